@@ -71,10 +71,10 @@ pub(crate) enum RollbackVerdict {
 pub(crate) enum Request {
     /// Asks for the receiver's bootstrap state. `peers` is a fingerprint of the sender's configured peer list.
     Probe { peers: u64 },
-    /// Asks to join the cluster with this empty directory. `levels` are sent only to a cluster that is above level 1.
+    /// Asks to join the cluster with this empty directory. `levels` are those that the sender supports.
     Join {
         directory: DirectoryId,
-        levels: Option<LevelRange>,
+        levels: LevelRange,
     },
     /// For the leader of the metadata group.
     Propose(Proposal),
@@ -158,11 +158,6 @@ pub(crate) enum Reply {
         Vec<TransactionReply>,
     ),
 }
-
-/// Rejects a join request without levels. A program from before feature levels logs the text; a later one recognizes it
-/// and sends its levels, so the text never changes.
-pub(crate) const LEVELS_REQUIRED: &str =
-    "the cluster is above feature level 1; upgrade this node to the version of the other nodes";
 
 /// The first byte of an encoded request or reply.
 const VERSION: u8 = 3;

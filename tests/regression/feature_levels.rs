@@ -27,7 +27,7 @@ fn kafka_features_describes_the_levels() {
     tool.args(["--bootstrap-server", &broker.bootstrap(), "describe"]);
     let described = ctl::run(&mut tool, &dir);
     let words: Vec<&str> = described.stdout.split_whitespace().collect();
-    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 7 FinalizedVersionLevel: 7";
+    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 1 FinalizedVersionLevel: 1";
     assert!(words.join(" ").contains(expected), "{described:?}");
     broker.finish();
 }
@@ -39,11 +39,11 @@ fn assert_newest_level(broker: &Broker) {
     let response = Wire::connect_to(broker.kafka_address()).call(3, &request);
     let supported = &response.supported_features[0];
     assert_eq!(supported.name.as_str(), "chronik.version");
-    assert_eq!((supported.min_version, supported.max_version), (1, 7));
-    assert_eq!(response.finalized_features[0].max_version_level, 7);
+    assert_eq!((supported.min_version, supported.max_version), (1, 1));
+    assert_eq!(response.finalized_features[0].max_version_level, 1);
 
     wait::until("the metric", Duration::from_secs(60), || {
-        (counter(broker, "chronik_feature_level") == 7).then_some(())
+        (counter(broker, "chronik_feature_level") == 1).then_some(())
     })
     .unwrap();
 }

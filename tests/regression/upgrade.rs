@@ -1,4 +1,5 @@
-//! Rolling upgrades between two programs. The older one is this source with its highest feature level capped.
+//! Rolling upgrades between two programs. The older one is the ordinary build, and the newer one a `chaos` build that
+//! also supports feature level 2.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,12 +17,11 @@ use crate::support::{TestDir, chaos_server, server, test_dir};
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);
 const TOPIC_ALREADY_EXISTS: i16 = 36;
-const REFUSAL: &str = "the cluster is at feature level 7, and this program supports only level";
+const REFUSAL: &str = "the cluster is at feature level 2, and this program supports only level 1";
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
-    /// Supports no level above this one.
-    Older(&'static str),
+    Older,
     Newer,
     /// The newer one with one feature gate removed.
     Ungated,
@@ -41,25 +41,15 @@ enum Shutdown {
 #[test]
 #[ignore = "full: builds a second server"]
 fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
-    assert_upgrade_loses_nothing("3");
-}
-
-#[test]
-#[ignore = "full: builds a second server"]
-fn an_upgrade_from_level_1_loses_nothing_either() {
-    assert_upgrade_loses_nothing("1");
-}
-
-fn assert_upgrade_loses_nothing(level: &'static str) {
     use Shutdown::{Graceful, Kill, Wipe};
 
     let dir = test_dir();
-    assert_nothing_is_lost_with(&older_options(&dir, level), |cluster| {
+    assert_nothing_is_lost_with(&older_options(&dir), |cluster| {
         let mut topics = Vec::new();
         // Node 1 is first, so that after a wipe its snapshots come from the other version.
         for (program, shutdowns) in [
             (Program::Newer, [Wipe, Graceful, Kill]),
-            (Program::Older(level), [Wipe, Kill, Graceful]),
+            (Program::Older, [Wipe, Kill, Graceful]),
             (Program::Newer, [Graceful, Kill, Graceful]),
         ] {
             for (id, shutdown) in ALL.into_iter().zip(shutdowns) {
@@ -75,7 +65,7 @@ fn assert_upgrade_loses_nothing(level: &'static str) {
                 if id == 2 {
                     assert_finalize_is_blocked(cluster, "supports only feature level");
                 }
-                assert_eq!(upgrade_status(cluster.node(id))["level"].to_string(), level);
+                assert_eq!(upgrade_status(cluster.node(id))["level"], 1);
                 assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
             }
         }
@@ -84,7 +74,8 @@ fn assert_upgrade_loses_nothing(level: &'static str) {
         assert_finalize_is_blocked(cluster, "node 3 has not reported");
         cluster.node_mut(3).start().unwrap();
         finalize(cluster);
-        assert_older_program_is_refused(cluster, level);
+        assert_test_command_is_committed(cluster);
+        assert_older_program_is_refused(cluster);
 
         for id in ALL {
             let has_all = |found: &Metadata| {
@@ -99,16 +90,54 @@ fn assert_upgrade_loses_nothing(level: &'static str) {
     });
 }
 
+#[test]
+#[ignore = "full: builds a second server"]
+fn a_single_node_keeps_its_level_until_finalizing_and_never_lowers_it() {
+    let dir = test_dir();
+    let mut node = older_options(&dir).start().unwrap();
+    assert_eq!(
+        probe::create_topic(node.kafka_address(), "orders", 1, 1).unwrap(),
+        0
+    );
+    let identity_file = node.data_dir().join("meta.toml");
+    let read_identity = || fs::read_to_string(&identity_file).unwrap();
+    let original = read_identity();
+
+    replace(&mut node, Program::Newer, Shutdown::Kill);
+    node.await_ready().unwrap();
+    let status = upgrade_status(&node);
+    assert_eq!([&status["level"], &status["target_level"]], [1, 2]);
+    let unsupported = run_upgrade(&node, &["finalize", "--level", "999", "--yes"]);
+    assert_eq!(unsupported.code, 11, "{unsupported:?}");
+    assert_eq!(read_identity(), original);
+
+    let finalized = run_upgrade(&node, &["finalize", "--yes"]);
+    assert_eq!(finalized.code, 0, "{finalized:?}");
+    wait::until("the level in meta.toml", BOUND, || {
+        read_identity().contains("feature_level = 2").then_some(())
+    })
+    .unwrap();
+
+    replace(&mut node, Program::Newer, Shutdown::Kill);
+    node.await_ready().unwrap();
+    assert_eq!(upgrade_status(&node)["level"], 2);
+    let lowered = run_upgrade(&node, &["finalize", "--level", "1", "--yes"]);
+    assert_eq!(lowered.code, 11, "{lowered:?}");
+    let metadata = probe::metadata(node.kafka_address(), None).unwrap();
+    assert_eq!(metadata.partitions("orders").len(), 1);
+    node.stop().unwrap();
+}
+
 /// The first step of an upgrade with a faulty program: the logs have errors, and the older nodes are not ready.
 #[test]
 #[ignore = "full: builds a second server"]
 fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
     let dir = test_dir();
-    let mut cluster = older_options(&dir, "1").cluster(ALL.len()).unwrap();
+    let mut cluster = older_options(&dir).cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
     replace(cluster.node_mut(1), Program::Ungated, Shutdown::Graceful);
 
-    let reason = "this version does not know command 66";
+    let reason = "this version does not know feature level 2";
     wait::until("the older nodes to report the command", BOUND, || {
         request_metadata_leadership(&cluster, 1);
         let has_reported = |id: usize| {
@@ -126,11 +155,10 @@ fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
     assert_eq!(cluster.unexpected_errors(&[reason]).unwrap(), [""; 0]);
 }
 
-fn older_options(dir: &TestDir, level: &str) -> ChronikOptions {
+fn older_options(dir: &TestDir) -> ChronikOptions {
     // Compiles the newer program before any node runs.
-    server();
-    ChronikOptions::new(chaos_server(), dir.path())
-        .with("chaos.max_feature_level", level)
+    chaos_server();
+    ChronikOptions::new(server(), dir.path())
         .with("peer.failure_timeout", "5s")
         .with("raft.election_ticks", "20")
 }
@@ -144,15 +172,15 @@ fn replace(node: &mut Node, program: Program, shutdown: Shutdown) {
         Shutdown::Wipe => node.kill().and_then(|()| node.wipe()).unwrap(),
     }
 
-    let (path, max_level, skips_gate) = match program {
-        Program::Older(level) => (chaos_server(), level, ""),
-        // The ordinary build ignores the cap.
-        Program::Newer => (server(), "1", ""),
-        Program::Ungated => (chaos_server(), "6", "1"),
+    let (path, skips_gate) = match program {
+        Program::Older => (server(), ""),
+        Program::Newer => (chaos_server(), ""),
+        Program::Ungated => (chaos_server(), "1"),
     };
 
+    // The ordinary build ignores both.
     let variables = [
-        ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", max_level),
+        ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", "2"),
         ("CHRONIK_CHAOS_SKIP_VERSION_GATE", skips_gate),
     ];
     node.set_program(path, &variables);
@@ -184,7 +212,7 @@ fn create_topic(node: &Node, name: &str) {
 /// On a busy machine the first reason may be that another node was too slow to report.
 fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
     wait::until("the reason why finalizing is blocked", BOUND, || {
-        let arguments = ["finalize", "--level", "7", "--yes", "--checks", "warn"];
+        let arguments = ["finalize", "--level", "2", "--yes", "--checks", "warn"];
         let blocked = run_upgrade(cluster.node(1), &arguments);
         assert!(matches!(blocked.code, 3 | 11), "{blocked:?}");
         blocked.stdout.contains(reason).then_some(())
@@ -198,26 +226,38 @@ fn finalize(cluster: &Cluster) {
         (finalized.code == 0).then_some(())
     })
     .unwrap();
-    wait::until("level 7 in every data directory", BOUND, || {
+    wait::until("level 2 in every data directory", BOUND, || {
         let has_level = |id: usize| {
             let identity = fs::read_to_string(cluster.node(id).data_dir().join("meta.toml"));
-            identity.unwrap().contains("feature_level = 7")
+            identity.unwrap().contains("feature_level = 2")
         };
         ALL.into_iter().all(has_level).then_some(())
     })
     .unwrap();
 }
 
+/// Every node uses what the new level adds, so the metadata log holds entries that the older program cannot read.
+fn assert_test_command_is_committed(cluster: &Cluster) {
+    wait::until("the command of level 2 from every node", BOUND, || {
+        let has_committed = |id: usize| {
+            let log = fs::read_to_string(cluster.node(id).log()).unwrap();
+            log.contains("committed the command of the test level")
+        };
+        ALL.into_iter().all(has_committed).then_some(())
+    })
+    .unwrap();
+}
+
 /// The older program neither starts on the data of node 3 nor joins in its place; the newer one then does.
-fn assert_older_program_is_refused(cluster: &mut Cluster, level: &'static str) {
+fn assert_older_program_is_refused(cluster: &mut Cluster) {
     cluster.node_mut(3).stop().unwrap();
     let absent = &upgrade_status(cluster.node(1))["nodes"][2];
     assert_eq!(absent["reachable"], false, "{absent}");
-    assert_eq!(absent["levels"]["max"], 7, "{absent}");
+    assert_eq!(absent["levels"]["max"], 2, "{absent}");
 
     let node = cluster.node_mut(3);
     let assert_refused = |node: &mut Node, shutdown: Shutdown, action: &str| {
-        replace(node, Program::Older(level), shutdown);
+        replace(node, Program::Older, shutdown);
         wait::until("the exit", BOUND, || (!node.is_running()).then_some(())).unwrap();
         let errors = node.unexpected_errors(&[]).unwrap();
         let is_refusal = |line: &String| line.contains(action) && line.contains(REFUSAL);
@@ -246,7 +286,7 @@ pub(crate) fn modification_times(directory: &Path) -> BTreeMap<PathBuf, SystemTi
 }
 
 /// Runs a verb of `chronikctl upgrade` against a node, with JSON output.
-pub(crate) fn run_upgrade(node: &Node, arguments: &[&str]) -> Ended {
+fn run_upgrade(node: &Node, arguments: &[&str]) -> Ended {
     let home = test_dir();
     let mut command = ctl::command(&home);
     command.args(["--admin", &node.admin_address().unwrap().to_string()]);
@@ -254,7 +294,7 @@ pub(crate) fn run_upgrade(node: &Node, arguments: &[&str]) -> Ended {
     ctl::run(&mut command, &home)
 }
 
-pub(crate) fn upgrade_status(node: &Node) -> Value {
+fn upgrade_status(node: &Node) -> Value {
     let status = run_upgrade(node, &["status"]);
     assert_eq!(status.code, 0, "{status:?}");
     serde_json::from_str::<Value>(&status.stdout).unwrap()["data"].take()

@@ -32,6 +32,13 @@ pub(crate) fn health_reasons(admin: &AdminEndpoint) -> Option<Vec<String>> {
         .collect()
 }
 
+/// The highest feature level that a member supports.
+pub(crate) fn read_target_level(admin: &AdminEndpoint) -> Option<u64> {
+    let body = probe::http_ok(admin, "/v1/upgrade/status")?;
+    let status: Value = serde_json::from_str(&body).ok()?;
+    status["target_level"].as_u64()
+}
+
 pub(crate) fn read_metric(admin: &AdminEndpoint, series: &str) -> Option<u64> {
     let page = probe::http_ok(admin, "/metrics")?;
     let mut lines = page.lines();

@@ -205,11 +205,12 @@ impl Node {
         ))
     }
 
-    pub(crate) fn has_variable(&self, name: &str) -> bool {
+    pub(crate) fn has_variable(&self, name: &str, value: &str) -> bool {
         match &self.control {
-            Control::Managed { launch, .. } => {
-                launch.environment.iter().any(|(key, _)| key == name)
-            }
+            Control::Managed { launch, .. } => launch
+                .environment
+                .iter()
+                .any(|(key, found)| key == name && found == value),
             Control::External(_) => false,
         }
     }

@@ -83,13 +83,6 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
         TargetKind::Attached(_) => {
             "chronik-chaos secures only nodes that it starts; give an attached cluster's credentials with --client-config"
         }
-        _ if scenario
-            .cluster
-            .settings
-            .contains_key("chaos.max_feature_level") =>
-        {
-            "it begins with an older version, which has no users or ACLs; run it without --secure"
-        }
         _ => return Ok(plan),
     };
 

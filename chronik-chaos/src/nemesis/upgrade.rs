@@ -1,11 +1,13 @@
-//! A rolling upgrade that stops half way. The older version is a `chaos` build whose feature level is capped at 1.
+//! A rolling upgrade that stops half way. Both versions are a `chaos` build; only the newer one supports feature level 2.
 
 use super::operator::{await_health, join_proofs, start_and_await_ready};
 use super::{Active, NemesisError, Proof, World};
-use crate::cluster::admin::read_metric;
+use crate::cluster::admin::read_target_level;
 
 /// The variable of the setting `chaos.max_feature_level`, with which a scenario begins at the older version.
-const LEVEL_CAP: &str = "CHRONIK_CHAOS_MAX_FEATURE_LEVEL";
+const MAX_LEVEL: &str = "CHRONIK_CHAOS_MAX_FEATURE_LEVEL";
+const OLDER_LEVEL: &str = "1";
+const NEWER_LEVEL: &str = "2";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Version {
@@ -17,19 +19,20 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         let node = world.target.node(number);
-        if !node.has_variable(LEVEL_CAP) {
+        if !node.has_variable(MAX_LEVEL, OLDER_LEVEL) {
             proofs.push(Err(format!("n{number} already ran the newer version")));
             continue;
         }
-        // Other builds ignore the cap.
         let admin = node.admin.clone();
-        let level = world.on_client_host(|_| read_metric(&admin, "chronik_feature_level"));
-        if level.is_some_and(|level| level > 1) {
+        proofs.push(restart_with(world, number, Version::Newer)?);
+
+        // Other builds ignore the variable.
+        let level = world.on_client_host(|_| read_target_level(&admin));
+        if level == Some(1) && proofs.last().is_some_and(Result::is_ok) {
             let fault = active.fault;
             let what = "a server built with the feature `chaos`";
             return Err(NemesisError::Needs { fault, what });
         }
-        proofs.push(restart_with(world, number, Version::Newer)?);
     }
 
     active.proof = Some(join_proofs(proofs));
@@ -39,7 +42,7 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
 /// Upgrades the remaining nodes, each while the cluster is healthy. It does not finalize.
 pub(super) fn finish(world: &mut World) -> Result<Option<Proof>, NemesisError> {
     let nodes = world.target.nodes.iter();
-    let older = nodes.filter(|node| node.has_variable(LEVEL_CAP));
+    let older = nodes.filter(|node| node.has_variable(MAX_LEVEL, OLDER_LEVEL));
     let older: Vec<u32> = older.map(|node| node.number).collect();
     let mut proofs = Vec::new();
     for number in older {
@@ -62,13 +65,13 @@ pub(super) fn restart_with(
     number: u32,
     version: Version,
 ) -> Result<Proof, NemesisError> {
-    let (cap, name) = match version {
-        Version::Older => (Some("1"), "older"),
-        Version::Newer => (None, "newer"),
+    let (level, name) = match version {
+        Version::Older => (OLDER_LEVEL, "older"),
+        Version::Newer => (NEWER_LEVEL, "newer"),
     };
     let node = world.target.node(number);
     node.stop()?;
-    node.set_variable(LEVEL_CAP, cap);
+    node.set_variable(MAX_LEVEL, Some(level));
     let ready = start_and_await_ready(world, number)?;
     Ok(ready.map(|()| format!("n{number} is ready with the {name} version")))
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{MetadataWatch, ProposeError, Settings};
 use crate::peer::Peers;
-use crate::rpc::{LEVELS_REQUIRED, Reply, Request};
+use crate::rpc::{Reply, Request};
 use crate::shard::ShardRouter;
 use crate::shard::event::ControlEvent;
 use crate::storage::DirectoryId;
@@ -138,15 +138,15 @@ impl Proposals {
         &self,
         node: NodeId,
         directory: DirectoryId,
-        levels: Option<LevelRange>,
+        levels: LevelRange,
     ) -> Reply {
         let check_level = || {
             let level = self.metadata.view().catalog.feature_level;
-            let is_supported = levels.unwrap_or(LevelRange::V1_ONLY).contains(level);
-            (!is_supported).then(|| match levels {
-                Some(_) => Reply::UnsupportedLevel(level),
-                None => Reply::Rejected(LEVELS_REQUIRED.to_owned()),
-            })
+            if levels.contains(level) {
+                None
+            } else {
+                Some(Reply::UnsupportedLevel(level))
+            }
         };
 
         if let Some(refusal) = check_level() {

@@ -2,39 +2,37 @@
 
 use std::time::Duration;
 
-use chronik_core::catalog::{Command, NodeVersion};
+use chronik_core::catalog::{Command, NodeVersion, Outcome};
 use chronik_core::feature::{Feature, LevelRange};
 use chronik_core::ids::NodeId;
+use tracing::info;
 
 use crate::broker::Broker;
 use crate::peer::Peers;
-use crate::rpc::{LEVELS_REQUIRED, Reply, Request};
+use crate::rpc::{Reply, Request};
 use crate::storage::DirectoryId;
 
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits the rate of proposals that fail at once.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Asks a member to admit this node. The first request is one that a member of any version can decode.
+/// Asks a member to admit this node.
 pub(super) async fn request_admission(
     peers: &Peers,
     member: NodeId,
     directory: DirectoryId,
     timeout: Duration,
 ) -> Option<Reply> {
-    let join = |levels| Request::Join { directory, levels };
-    let reply = match join(None).send(peers, member, timeout).await? {
-        Reply::Rejected(reason) if reason == LEVELS_REQUIRED => {
-            let levels = Some(LevelRange::supported());
-            join(levels).send(peers, member, timeout).await
-        }
+    let levels = LevelRange::supported();
+    let request = Request::Join { directory, levels };
+    match request.send(peers, member, timeout).await? {
+        // Such a refusal would end the process, and cannot be true.
+        Reply::UnsupportedLevel(level) if levels.contains(level) => None,
         reply => Some(reply),
-    };
-    // Such a refusal would end the process, and cannot be true.
-    reply.filter(|reply| !matches!(reply, Reply::UnsupportedLevel(level) if LevelRange::supported().contains(*level)))
+    }
 }
 
-/// Keeps this node's version registered, once the feature level allows that. Never returns.
+/// Keeps this node's version registered. Never returns.
 pub(crate) async fn keep_registered(broker: Broker, incarnation: u64) {
     let own = NodeVersion {
         node: broker.settings().node,
@@ -43,6 +41,8 @@ pub(crate) async fn keep_registered(broker: Broker, incarnation: u64) {
         levels: LevelRange::supported(),
     };
 
+    // Only a `chaos` build that stands in for a later version supports this level.
+    let mut owes_test_command = own.levels.contains(Feature::TestCommand.level());
     let mut changes = broker.view_changes();
     loop {
         let view = changes.borrow_and_update().clone();
@@ -50,12 +50,19 @@ pub(crate) async fn keep_registered(broker: Broker, incarnation: u64) {
         let registered = catalog.nodes.get(&own.node);
         let is_member = registered.is_some_and(|node| node.incarnation == incarnation)
             && catalog.ending(own.node, incarnation).is_none();
-        if is_member
-            && catalog.require(Feature::NodeVersions).is_ok()
-            && catalog.versions.get(&own.node) != Some(&own)
-        {
+        if is_member && catalog.versions.get(&own.node) != Some(&own) {
             let register = Command::RegisterVersion(own.clone());
             _ = broker.proposals().propose(register, REGISTER_TIMEOUT).await;
+            tokio::time::sleep(RETRY_DELAY).await;
+        } else if is_member && owes_test_command && catalog.require(Feature::TestCommand).is_ok() {
+            let outcome = broker
+                .proposals()
+                .propose(Command::TestUpgrade, REGISTER_TIMEOUT)
+                .await;
+            if outcome == Ok(Outcome::Done) {
+                info!("committed the command of the test level");
+                owes_test_command = false;
+            }
             tokio::time::sleep(RETRY_DELAY).await;
         } else if changes.changed().await.is_err() {
             return std::future::pending().await;

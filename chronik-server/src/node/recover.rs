@@ -311,7 +311,8 @@ fn apply_plan(
     let mut deleted = deleted_groups(planned, &plan);
     deleted.retain(|group| now.partitions.contains_key(group));
 
-    // First, so that an older program refuses the directory instead of failing on its log.
+    // A survivor may not have seen the last upgrade. The level is written first, so that an older program
+    // refuses the directory instead of failing on its log.
     if identity.feature_level < plan.catalog.feature_level {
         identity.feature_level = plan.catalog.feature_level;
         data_dir.write_identity(&identity)?;

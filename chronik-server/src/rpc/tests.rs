@@ -84,14 +84,10 @@ fn requests() -> Vec<Request> {
         Request::Probe { peers: 7 },
         Request::Join {
             directory: [5; 16],
-            levels: None,
-        },
-        Request::Join {
-            directory: [5; 16],
-            levels: Some(LevelRange {
+            levels: LevelRange {
                 min: FeatureLevel(1),
                 max: FeatureLevel(2),
-            }),
+            },
         },
         Request::Propose(proposal),
         Request::LeaderAndIsr(vec![LeaderAndIsr {
@@ -288,7 +284,7 @@ fn a_node_registers_only_itself_and_a_stranger_may_only_join() {
         (
             Request::Join {
                 directory,
-                levels: None,
+                levels: LevelRange::supported(),
             },
             true,
             true,

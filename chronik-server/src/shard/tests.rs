@@ -284,12 +284,15 @@ fn propose(replica: &mut Replica, command: Command) {
 #[test]
 fn the_leader_appends_no_upgrade_that_could_be_rejected() {
     let finalize = Command::FinalizeUpgrade {
-        level: FeatureLevel::V2,
+        level: FeatureLevel::TEST,
         nodes: vec![NodeVersion {
             node: NodeId(7),
             incarnation: 1,
             version: "v".to_owned(),
-            levels: LevelRange::supported(),
+            levels: LevelRange {
+                min: FeatureLevel::V1,
+                max: FeatureLevel::TEST,
+            },
         }],
     };
     let check = |replica: &Replica| check_upgrade(replica.metadata().expect("metadata"), &finalize);

@@ -4,7 +4,7 @@ pub mod logging;
 pub mod metrics;
 pub mod traces;
 
-/// The version that this node reports. A `chaos` build that stands in for an older program has its own.
+/// The version that this node reports. A `chaos` build that stands in for another program has its own.
 pub(crate) fn reported_version() -> String {
     let version = env!("CARGO_PKG_VERSION");
     match chronik_fault::FeatureFaults::installed().max_level {

@@ -3,10 +3,14 @@
 //! The catalog holds the cluster's level, and a program supports a range of levels. A node writes only what the
 //! cluster's level allows, so every program that supports that level can read it.
 //!
-//! To add something that an older program cannot read, add a row to the table of [`Feature`], and then:
+//! Everything is level 1 so far. Until the first release a format changes without a new level, and older data is refused;
+//! CONTRIBUTING.md has the steps. Level 2 exists only in the server's `chaos` build, where it lets tests perform an upgrade.
+//!
+//! After that release, to add something that an older program cannot read, raise [`FeatureLevel::newest`], add a row to
+//! the table of [`Feature`], and then:
 //!
 //! - for a catalog command, name the row in `Command::feature`; proposing it too early is then refused;
-//! - for catalog state, encode it in the section of its level in `Catalog::encode`;
+//! - for catalog state, encode it after the existing state, and only from its level on;
 //! - for a peer request, a log entry or a file, call `Catalog::require` before writing it.
 
 use std::fmt;
@@ -14,25 +18,22 @@ use std::fmt;
 use chronik_fault::FeatureFaults;
 use serde::{Deserialize, Serialize};
 
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
-    /// The formats from before there were feature levels.
     pub const V1: FeatureLevel = FeatureLevel(1);
-    pub const V2: FeatureLevel = FeatureLevel(2);
-    pub const V3: FeatureLevel = FeatureLevel(3);
-    pub const V4: FeatureLevel = FeatureLevel(4);
-    pub const V5: FeatureLevel = FeatureLevel(5);
-    pub const V6: FeatureLevel = FeatureLevel(6);
-    pub const V7: FeatureLevel = FeatureLevel(7);
+    /// The level that only a `chaos` build supports, and only if a test asks for it.
+    pub const TEST: FeatureLevel = FeatureLevel(2);
 
     /// The highest level that this program supports, at which new clusters begin.
     pub fn newest() -> FeatureLevel {
-        let cap = FeatureFaults::installed().max_level;
-        cap.map_or(FeatureLevel::V7, FeatureLevel)
+        match FeatureFaults::installed().max_level {
+            Some(level) => FeatureLevel(level),
+            None => FeatureLevel::V1,
+        }
     }
 
     /// Reads a level, and rejects one that this program does not support.
@@ -47,7 +48,7 @@ impl FeatureLevel {
     /// Checks that a cluster at this level may use a feature.
     pub fn require(self, feature: Feature) -> Result<(), FeatureDisabled> {
         let is_skipped =
-            feature == Feature::NodeVersions && FeatureFaults::installed().skips_version_gate;
+            feature == Feature::TestCommand && FeatureFaults::installed().skips_version_gate;
         if self >= feature.level() || is_skipped {
             Ok(())
         } else {
@@ -73,12 +74,6 @@ pub struct LevelRange {
 }
 
 impl LevelRange {
-    /// The range of a program that reports none.
-    pub const V1_ONLY: LevelRange = LevelRange {
-        min: FeatureLevel::V1,
-        max: FeatureLevel::V1,
-    };
-
     /// The range of this program.
     pub fn supported() -> LevelRange {
         LevelRange {
@@ -89,18 +84,6 @@ impl LevelRange {
 
     pub fn contains(self, level: FeatureLevel) -> bool {
         (self.min..=self.max).contains(&level)
-    }
-
-    pub fn write(self, out: &mut Writer) -> &mut Writer {
-        out.u16(self.min.0).u16(self.max.0)
-    }
-
-    /// Accepts any levels: a newer program has some that this one does not know.
-    pub fn read(input: &mut Reader<'_>) -> Result<LevelRange, WireError> {
-        Ok(LevelRange {
-            min: FeatureLevel(input.u16()?),
-            max: FeatureLevel(input.u16()?),
-        })
     }
 }
 
@@ -153,20 +136,7 @@ macro_rules! features {
 
 // What each level adds. The rows of a released level never change.
 features! {
-    NodeVersions V2 "registering each node's version and supported feature levels",
-    ReplicaSizes V2 "reporting the size of each replica, to rebalance by bytes",
-    Recovery V2 "recovering from the loss of a majority",
-    Security V3 "managing users, API tokens, ACLs, roles and quotas",
-    NamedListeners V3 "advertising named Kafka listeners",
-    Rejoin V4 "rejoining without an operator after damage to the newest part of the log",
-    ColdFiles V4 "moving old records from the WAL to cold files, and compacting them",
-    Repair V4 "repairing damaged data from other replicas",
-    ObjectStore V5 "tiered storage and backups in an object store",
-    Transactions V6 "using transactions",
-    TopicDefaults V6 "setting cluster-wide defaults for topic configs",
-    ConsumerProtocol V6 "using the consumer group protocol of KIP-848",
-    Hibernation V7 "ticking idle partitions more slowly, and exchanging digests of their leaders",
-    Zones V7 "using observers and leader preference by zone",
+    TestCommand TEST "a metadata command that exists only to test upgrades",
 }
 
 /// A feature was used before the cluster reached its level.
@@ -184,7 +154,7 @@ pub struct FeatureDisabled {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Catalog, Command};
+    use crate::catalog::{Catalog, CatalogError, Command, Outcome};
     use crate::ids::NodeId;
 
     fn bootstrap(feature_level: FeatureLevel) -> Command {
@@ -203,10 +173,6 @@ mod tests {
         catalog
     }
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     #[test]
     fn a_feature_is_refused_below_its_level_with_the_command_that_enables_it() {
         for feature in Feature::ALL {
@@ -217,52 +183,20 @@ mod tests {
     }
 
     #[test]
-    fn the_bootstrap_command_has_its_golden_bytes_at_each_level() {
-        let fields = "01000000 63 01000000 0100000000000000 00000000";
-        for (level, header, security) in [
-            (FeatureLevel::V1, "02 11", ""),
-            (FeatureLevel::V2, "02 40 0200", ""),
-            (FeatureLevel::V3, "02 40 0300", "00 00 00000000"),
-            (FeatureLevel::V4, "02 40 0400", "00 00 00000000"),
-            (FeatureLevel::V5, "02 40 0500", "00 00 00000000"),
-            (FeatureLevel::V6, "02 40 0600", "00 00 00000000"),
-            (FeatureLevel::V7, "02 40 0700", "00 00 00000000"),
-        ] {
-            let bytes = bootstrap(level).encode();
-            assert_eq!(
-                hex(&bytes),
-                [header, fields, security].concat().replace(' ', "")
-            );
-            assert_eq!(Command::decode(&bytes), Ok(bootstrap(level)));
-        }
-    }
+    fn the_command_of_the_test_level_is_gated_and_an_ordinary_program_cannot_decode_it() {
+        let too_early = catalog_at(FeatureLevel::V1).apply(Command::TestUpgrade);
+        assert!(matches!(
+            too_early,
+            Outcome::Rejected(CatalogError::FeatureDisabled(_))
+        ));
+        let allowed = catalog_at(FeatureLevel::TEST).apply(Command::TestUpgrade);
+        assert_eq!(allowed, Outcome::Done);
 
-    #[test]
-    fn a_catalog_has_its_golden_bytes_below_level_3() {
-        let golden = [
-            // Catalog version and cluster id.
-            "0100000000000000 01000000 63",
-            // The next Raft group and producer ids.
-            "0004000000000000 0100000000000000",
-            // Metadata voters.
-            "01000000 0100000000000000",
-            // Incarnations.
-            "01000000 0100000000000000 0100000000000000 00000000000000000000000000000000 00",
-            // Nodes, topics, drained nodes, the throttle and paused operations.
-            "00000000 00000000 00000000 00 00000000",
-        ];
-        // Level 2 adds the versions, and the events, survivors and leaders of recoveries.
-        for (level, header, added) in [
-            (FeatureLevel::V1, "05", ""),
-            (
-                FeatureLevel::V2,
-                "06 0200",
-                "00000000 00000000 00000000 00000000",
-            ),
-        ] {
-            let expected = [header, &golden.concat(), added].concat();
-            assert_eq!(hex(&catalog_at(level).encode()), expected.replace(' ', ""));
-        }
+        let error = Command::decode(&Command::TestUpgrade.encode()).unwrap_err();
+        assert!(
+            error.to_string().contains("does not know feature level 2"),
+            "{error}"
+        );
     }
 
     #[test]

@@ -150,9 +150,9 @@ impl Planted {
 /// decoders consult them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FeatureFaults {
-    /// Makes the process an older program, which supports no level above this one.
+    /// The highest level that the process supports. With 2 it stands in for a later version.
     pub max_level: Option<u16>,
-    /// Removes one feature gate: the node registers its version at every level.
+    /// Removes one feature gate: the node proposes the command of level 2 at every level.
     pub skips_version_gate: bool,
 }
 

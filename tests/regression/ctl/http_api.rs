@@ -147,7 +147,7 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
         ),
         "/v1/backup/upload" | "/v1/backup/allow-deletions" => ("", r#"{"dry_run":true}"#),
         "/v1/placement/balance-leaders" => ("", r#"{"dry_run":true}"#),
-        "/v1/upgrade/finalize" => ("", r#"{"level":7,"dry_run":true}"#),
+        "/v1/upgrade/finalize" => ("", r#"{"level":1,"dry_run":true}"#),
         "/v1/topics/create" => ("", r#"{"name":"fresh","configs":{"retention.ms":"1"}}"#),
         "/v1/topics/add-partitions" => ("", r#"{"name":"orders","total":2}"#),
         "/v1/topics/delete" => ("", r#"{"name":"orders","dry_run":true}"#),

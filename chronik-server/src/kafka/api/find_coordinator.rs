@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::catalog::{Catalog, Node, name};
+use chronik_core::catalog::Node;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
@@ -86,7 +86,6 @@ async fn find_node(
             node.map_err(|error| (error.into(), error.to_string()))
         }
         TRANSACTION => {
-            check_transactions(&context.broker().view().catalog)?;
             let node = context.transactions().find(key).await;
             node.map_err(|error| (ErrorCode::of_transaction(error, true), error.to_string()))
         }
@@ -97,18 +96,6 @@ async fn find_node(
     }
 }
 
-/// Only an operator can remove this obstacle, so the error is one that clients report instead of retrying.
-fn check_transactions(catalog: &Catalog) -> Result<(), Rejection> {
-    let obstacle = match catalog.topic(name::TRANSACTION_STATE) {
-        Some(topic) => (!topic.internal).then_some(&topic.name),
-        None => catalog.collision(name::TRANSACTION_STATE),
-    };
-    obstacle.map_or(Ok(()), |topic| {
-        let message = format!("the topic {topic}, which a client created, takes the name of the transaction coordinator's topic; delete it to use transactions");
-        Err((ErrorCode::InvalidRequest, message))
-    })
-}
-
 fn error_response(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator {
     Coordinator::default()
         .with_key(key)
@@ -116,36 +103,4 @@ fn error_response(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator
         .with_port(-1)
         .with_error_code(error.number())
         .with_error_message(Some(text(message)))
-}
-
-#[cfg(test)]
-mod tests {
-    use chronik_core::catalog::{Command, NewTopic};
-    use chronik_core::ids::{NodeId, TopicId};
-
-    use super::*;
-
-    #[test]
-    fn a_user_topic_with_the_name_of_the_state_topic_prevents_transactions() {
-        for (name, internal) in [
-            (name::TRANSACTION_STATE, true),
-            (name::TRANSACTION_STATE, false),
-            ("__transaction.state", false),
-        ] {
-            let mut catalog = Catalog::default();
-            assert!(check_transactions(&catalog).is_ok());
-            let topic = NewTopic {
-                name: name.to_owned(),
-                id: TopicId([1; 16]),
-                internal,
-                partitions: vec![vec![NodeId(1)]],
-                configs: Vec::new(),
-            };
-            catalog.apply(Command::CreateTopics {
-                topics: vec![topic],
-                max_partitions: u32::MAX,
-            });
-            assert_eq!(check_transactions(&catalog).is_ok(), internal, "{name}");
-        }
-    }
 }

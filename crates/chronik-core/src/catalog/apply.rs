@@ -53,6 +53,7 @@ impl Catalog {
                 membership::set_meta_voters(self, &present, wanted)?
             }
             Command::RegisterVersion(version) => upgrade::register_version(self, version)?,
+            Command::TestUpgrade => {}
             Command::FinalizeUpgrade { level, nodes } => {
                 upgrade::finalize_upgrade(self, level, nodes)?
             }

@@ -114,6 +114,8 @@ pub enum Command {
         change: SecurityChange,
     },
     ChangeBucket(BucketChange),
+    /// Changes nothing. It stands in for a command of a later version, so that tests can upgrade a cluster.
+    TestUpgrade,
 }
 
 /// Reassignments that start together. Those planned for a specific assignment start only if all their preconditions
@@ -241,6 +243,7 @@ impl Command {
             | Command::SetMetaVoters { .. }
             | Command::ChangeSecurity { .. }
             | Command::ChangeBucket(_) => None,
+            Command::TestUpgrade => Some(Feature::TestCommand),
         }
     }
 

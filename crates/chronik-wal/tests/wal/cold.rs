@@ -8,8 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use bytes::Bytes;
 use chronik_wal::{
-    From, Kind, MovePolicy, Options, Plan, Record, ReplaceError, Retention, Rewritten, Stage,
-    StageHook, Trim,
+    From, Kind, MovePolicy, Options, Plan, Record, Retention, Rewritten, Stage, StageHook, Trim,
 };
 
 use crate::support::{

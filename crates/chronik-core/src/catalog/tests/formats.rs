@@ -171,6 +171,7 @@ fn commands() -> Vec<Command> {
                 observers: nodes(&[3]),
             }],
         },
+        Command::TestUpgrade,
     ]);
 
     for (id, change) in (1..).zip(one_of_each_change()) {
@@ -194,7 +195,9 @@ fn full_catalog() -> Catalog {
 #[test]
 fn every_command_has_its_golden_bytes() {
     for command in commands() {
-        assert_eq!(Command::decode(&command.encode()), Ok(command));
+        if command.unsupported_level().is_none() {
+            assert_eq!(Command::decode(&command.encode()), Ok(command));
+        }
     }
 
     let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "commands");

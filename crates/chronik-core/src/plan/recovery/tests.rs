@@ -29,13 +29,13 @@ fn create_topic(catalog: &mut Catalog, name: &str) {
     });
 }
 
-fn catalog(feature_level: FeatureLevel) -> Catalog {
+fn catalog() -> Catalog {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
         cluster_id: "green".to_owned(),
         voters: nodes(&FIVE),
         seen: Vec::new(),
-        feature_level,
+        feature_level: crate::feature::FeatureLevel::V1,
         security: Default::default(),
     });
     create_topic(&mut catalog, "t");
@@ -61,7 +61,7 @@ fn survivor(node: u64, end: (u64, u64)) -> Survivor {
     let hosted = hosted.filter(|(_, voters)| voters.contains(&node));
     Survivor {
         directory: [node as u8; 16],
-        catalog: catalog(FeatureLevel::V1),
+        catalog: catalog(),
         metadata: log(node, &FIVE, end),
         partitions: hosted
             .map(|(uid, voters)| (GroupUid(uid), log(node, voters, end)))
@@ -254,7 +254,7 @@ fn a_joint_membership_needs_both_majorities() {
 #[test]
 fn a_recovery_that_is_committed_twice_takes_effect_once() {
     for (number, logs) in [(0, vec![log(1, &[1, 2, 3], (2, 9))]), (2, Vec::new())] {
-        let mut catalog = catalog(FeatureLevel::V2);
+        let mut catalog = catalog();
         let topic = catalog.topic("t").unwrap().clone();
         let plan = plan_partition(&catalog, (&topic, number), logs, &[NodeId(1)], 0).unwrap();
         let command = Command::RecoverPartitions {
@@ -262,8 +262,6 @@ fn a_recovery_that_is_committed_twice_takes_effect_once() {
             partitions: vec![plan.recovery],
         };
         assert_eq!(Command::decode(&command.encode()).unwrap(), command);
-        let too_early = self::catalog(FeatureLevel::V1).check_feature(&command);
-        assert!(too_early.is_err());
         assert!(matches!(catalog.apply(command.clone()), Outcome::Topics(_)));
         let once = (catalog.topics.clone(), catalog.recoveries.clone());
         assert!(matches!(catalog.apply(command), Outcome::Rejected(_)));
@@ -283,7 +281,7 @@ fn different_plans_have_different_snapshot_positions() {
 
 #[test]
 fn a_discarded_leader_cannot_finish_a_reassignment_that_removes_the_kept_replica() {
-    let mut catalog = catalog(FeatureLevel::V2);
+    let mut catalog = catalog();
     let mut topic = (**catalog.topic("t").unwrap()).clone();
     let id = topic.id;
     let reassigned_at = catalog.version;

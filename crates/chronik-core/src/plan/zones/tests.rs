@@ -29,7 +29,7 @@ fn cluster(zones: &str) -> Catalog {
         cluster_id: "c".to_owned(),
         voters: nodes(&[1, 2, 3]),
         seen: Vec::new(),
-        feature_level: FeatureLevel::V7,
+        feature_level: FeatureLevel::V1,
         security: Default::default(),
     });
 
@@ -170,21 +170,10 @@ fn zones_are_in_use_until_the_last_key_and_its_effects_are_gone() {
 }
 
 #[test]
-fn the_keys_need_level_7_and_a_topic_cannot_make_an_observer_zone() {
+fn a_topic_cannot_make_an_observer_zone() {
     let mut catalog = with_observers();
     let refused = Outcome::Rejected(CatalogError::NoObserverZone("e".into()));
     assert_eq!(set(&mut catalog, OBSERVER_ZONES, "e:1"), refused);
-    catalog.feature_level = FeatureLevel::V6;
-
-    for outcome in [
-        set(&mut catalog, LEADER_ZONES, "e"),
-        set_default(&mut catalog, LEADER_ZONES, "e"),
-    ] {
-        assert!(matches!(
-            outcome,
-            Outcome::Rejected(CatalogError::FeatureDisabled(_))
-        ));
-    }
 
     for malformed in ["w", ":1", "w:-1", "w:256", "w:1,w:2"] {
         assert!(topic_config::check(OBSERVER_ZONES, malformed).is_err());
