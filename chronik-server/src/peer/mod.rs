@@ -63,8 +63,6 @@ pub struct LaneId(u8);
 
 impl LaneId {
     const CONTROL: LaneId = LaneId(0);
-    /// The bulk lane that every node has.
-    const FIRST_BULK: LaneId = LaneId(1);
 
     fn bulk(number: usize) -> LaneId {
         LaneId(1 + number as u8)

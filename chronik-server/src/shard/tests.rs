@@ -274,6 +274,21 @@ fn metadata_leader(commands: Vec<Command>) -> Replica {
     leader(State::Metadata(Box::new(replica)))
 }
 
+#[test]
+fn the_stored_records_of_a_replica_have_their_golden_bytes() {
+    let creation = super::replica::ReplicaCreation {
+        topic: TopicId([7; 16]),
+        partition: 3,
+        replica: ME,
+        voters: vec![ME],
+    };
+
+    let mut golden = chronik_golden::Golden::new(env!("CARGO_MANIFEST_DIR"), "replica");
+    golden.add("creation", creation.encode());
+    golden.add("metadata replica", metadata_leader(Vec::new()).encode());
+    golden.check();
+}
+
 fn propose(replica: &mut Replica, command: Command) {
     let origin = Origin { boot: 1, number: 1 };
     let entry = Proposal { origin, command }.encode();

@@ -69,6 +69,8 @@ mod cold;
 mod error;
 mod event;
 mod format;
+#[cfg(test)]
+mod golden_tests;
 mod io;
 mod limits;
 mod maintenance;

@@ -240,7 +240,7 @@ fn write(
         mut records,
     } = plan;
 
-    let (imported, mut parts): (Vec<Part>, Vec<Part>) = parts
+    let (imported, parts): (Vec<Part>, Vec<Part>) = parts
         .into_iter()
         .partition(|part| records.contains_key(&part.group));
     let data_dir = DataDir::take_vacant(&config.node.data_dir)?;

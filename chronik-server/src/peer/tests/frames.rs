@@ -5,6 +5,7 @@ use chronik_core::ids::NodeId;
 use chronik_core::raft::eraftpb::{
     ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
 };
+use chronik_golden::Golden;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -35,6 +36,139 @@ fn payloads_share_the_memory_of_their_frame() {
     };
     let data = &read[0].message.entries[0].data;
     assert!(bytes.as_ptr_range().contains(&data.as_ptr()));
+}
+
+fn sample_identity(node: u64) -> Identity {
+    Identity {
+        node: NodeId(node),
+        cluster_id: Some("green".into()),
+        incarnation: 3,
+        boot: 4,
+    }
+}
+
+/// A Raft message in which every field is set.
+fn sample_message() -> GroupMessage {
+    let mut entry = Entry {
+        index: 8,
+        term: 3,
+        data: Bytes::from_static(b"entry"),
+        context: Bytes::from_static(b"context"),
+        ..Entry::default()
+    };
+    entry.set_entry_type(EntryType::EntryConfChangeV2);
+
+    let mut members = ConfState::default();
+    members.set_voters(vec![1, 2]);
+    members.set_learners(vec![3]);
+    let mut metadata = SnapshotMetadata {
+        index: 6,
+        term: 2,
+        ..SnapshotMetadata::default()
+    };
+    metadata.set_conf_state(members);
+    let mut snapshot = Snapshot {
+        data: Bytes::from_static(b"state"),
+        ..Snapshot::default()
+    };
+    snapshot.set_metadata(metadata);
+
+    let mut message = Message {
+        to: 2,
+        from: 1,
+        term: 3,
+        log_term: 4,
+        index: 5,
+        commit: 6,
+        commit_term: 7,
+        request_snapshot: 8,
+        reject: true,
+        reject_hint: 9,
+        deprecated_priority: 10,
+        priority: 11,
+        context: Bytes::from_static(b"context"),
+        ..Message::default()
+    };
+    message.set_msg_type(MessageType::MsgAppend);
+    message.set_entries(vec![entry].into());
+    message.set_snapshot(snapshot);
+    GroupMessage {
+        group: 1024,
+        message,
+    }
+}
+
+#[test]
+fn every_frame_has_its_golden_bytes() {
+    let hello = Hello::new(LaneId(1), NodeId(2), sample_identity(1));
+    let heartbeat = NodeHeartbeat {
+        echo: 5,
+        wal_ok: true,
+        identity: sample_identity(1),
+    };
+    let body = Bytes::from_static(b"body");
+    let frames = [
+        ("hello", PeerFrame::Hello(hello)),
+        ("messages", PeerFrame::Messages(vec![sample_message()])),
+        ("ping", PeerFrame::Ping(heartbeat.clone())),
+        ("pong", PeerFrame::Pong(heartbeat)),
+        (
+            "identity request",
+            PeerFrame::Request {
+                id: 6,
+                payload: RequestBody::Identity,
+            },
+        ),
+        (
+            "call",
+            PeerFrame::Request {
+                id: 6,
+                payload: RequestBody::Call(body.clone()),
+            },
+        ),
+        (
+            "response",
+            PeerFrame::Response {
+                id: 6,
+                outcome: Ok(body),
+            },
+        ),
+        (
+            "failure",
+            PeerFrame::Response {
+                id: 6,
+                outcome: Err("reason".to_owned()),
+            },
+        ),
+    ];
+
+    let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "peer_frames");
+    for (name, frame) in frames {
+        golden.add(name, encoded(&frame));
+    }
+    golden.check();
+}
+
+#[test]
+fn a_peer_of_an_older_protocol_is_refused_with_a_remedy() {
+    let own = sample_identity(2);
+    let current = Hello::new(LaneId::CONTROL, own.node, sample_identity(1));
+    assert_eq!(current.mismatch(&own), None);
+
+    let older = Hello {
+        oldest_version: 1,
+        newest_version: 2,
+        ..current
+    };
+    let refusal = older.mismatch(&own).expect("it is refused");
+    assert!(
+        refusal.contains("peer protocol versions 1 to 2"),
+        "{refusal}"
+    );
+    assert!(
+        refusal.contains("run the same version on both"),
+        "{refusal}"
+    );
 }
 
 #[test]

@@ -210,3 +210,18 @@ fn an_interrupted_move_of_rolled_back_data_is_completed_at_the_next_start() {
     let kept = Identity::read(&kept.expect("the old data").path());
     assert_eq!(kept.expect("readable"), Some(old));
 }
+
+#[test]
+fn the_identity_file_has_its_golden_bytes() {
+    let (_scratch, config) = scratch();
+    let (data_dir, mut identity) = DataDir::open(&config).expect("created");
+    identity.cluster_id = "green".to_owned();
+    identity.node_uuid = [7; 16];
+    identity.restored = Some("abcd".to_owned());
+    identity.seen = vec![(2, [8; 16])];
+    data_dir.write_identity(&identity).expect("written");
+
+    let mut golden = chronik_golden::Golden::new(env!("CARGO_MANIFEST_DIR"), "identity");
+    golden.add("meta.toml", fs::read(meta_of(&config)).expect("read"));
+    golden.check();
+}

@@ -91,6 +91,15 @@ fn written(codec: SnapshotCompression, sections: &[Vec<Part>]) -> Vec<u8> {
     writer.end().unwrap().0
 }
 
+/// The file is uncompressed, because the output of a compressor may change with its version.
+#[test]
+fn a_snapshot_file_has_its_golden_bytes() {
+    let sections = [vec![part(1024, 40, 33)], vec![meta()]];
+    let mut golden = chronik_golden::Golden::new(env!("CARGO_MANIFEST_DIR"), "snapshot_file");
+    golden.add("file", written(SnapshotCompression::None, &sections));
+    golden.check();
+}
+
 fn valid() -> Vec<u8> {
     let sections = [vec![part(1024, 40, 33), part(1025, 9, 7)], vec![meta()]];
     written(SnapshotCompression::Zstd, &sections)

@@ -124,7 +124,7 @@ fn the_planted_tiering_faults_are_detected() {
 
 impl World {
     fn new(seed: u64, planted: Planted) -> World {
-        let mut catalog = Catalog::default();
+        let catalog = Catalog::default();
         let restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
         let retained = (seed & 2 != 0).then_some(RETAINED_RECORDS * RECORD_BYTES);
         let shared = Shared {

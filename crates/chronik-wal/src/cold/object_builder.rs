@@ -235,3 +235,29 @@ impl ObjectBuilder {
         self.body_lens.push(body_len);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_tests::{ENTRY, SALT, add_sectors, new_golden, sample_row};
+    use crate::read::reader::StoredEntry;
+
+    #[test]
+    fn an_object_has_its_golden_bytes() {
+        // Nothing is compressed, because the output of zstd may change with its version.
+        let mut builder = ObjectBuilder::new(0x51, 7, 70, 1 << 20, |_, _| false).unwrap();
+        builder.salt = SALT;
+        for index in [7, 8] {
+            let entry = StoredEntry {
+                row: sample_row(index),
+                bytes: Bytes::from_static(ENTRY),
+            };
+            builder.add_item(Item::Entry(entry), u64::MAX).unwrap();
+        }
+        let (object, _) = builder.finish().unwrap();
+
+        let mut golden = new_golden("object");
+        add_sectors(&mut golden, "object", &object);
+        golden.check();
+    }
+}

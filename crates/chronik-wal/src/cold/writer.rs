@@ -50,6 +50,12 @@ impl ColdWriter {
         })
     }
 
+    /// Replaces the random salt of a file that has no entries yet.
+    #[cfg(test)]
+    pub(crate) fn set_salt(&mut self, salt: u32) {
+        self.file.salt = salt;
+    }
+
     /// Continues an open file. The first write discards what an unfinished round left beyond `file.len`.
     pub(crate) fn resume(store: &Arc<ColdDirectory>, group: GroupUid, file: ColdFile) -> Self {
         assert!(!file.is_closed, "a closed file does not grow");

@@ -8,6 +8,8 @@
 //! - `rules`: what a request does to an entry; `machine`: writes in flight, markers, timers and waiting requests.
 
 mod entry;
+#[cfg(test)]
+mod golden_tests;
 mod image;
 mod machine;
 mod message;
