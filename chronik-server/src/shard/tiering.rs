@@ -195,7 +195,10 @@ impl Tiering {
     }
 
     fn begin_check(&mut self, replicas: &ReplicaTable) {
-        if let Some(catalog) = replicas.catalog().filter(|it| it.bucket.is_used()) {
+        if replicas
+            .catalog()
+            .is_some_and(|catalog| catalog.bucket.is_used())
+        {
             let uploads = |topic: &Topic| TierConfig::of(topic).uploads;
             self.check
                 .begin(replicas, uploads, self.partitions.keys().copied());
