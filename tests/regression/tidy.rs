@@ -139,8 +139,8 @@ const CORE_LAYERS: Layers = Layers {
     crate_src: "crates/chronik-core/src",
     parent: &[],
     layers: &[
-        &["ids", "wire"],
-        &["feature", "lane", "shard", "throttle"],
+        &["ids", "time", "wire"],
+        &["feature", "lane", "shard", "throttle", "transaction"],
         &["raft", "security"],
         &["catalog"],
         &["partition"],
@@ -151,11 +151,10 @@ const CORE_LAYERS: Layers = Layers {
             "election",
             "fetch_session",
             "hibernation",
-            "plan",
             "repair",
             "tier",
         ],
-        &["consumer_group", "transaction"],
+        &["consumer_group", "plan", "transaction_coordinator"],
     ],
     same_layer_imports: &[],
 };

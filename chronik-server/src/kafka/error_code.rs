@@ -6,7 +6,7 @@ use chronik_core::fetch_session::SessionError;
 use chronik_core::partition::{self, producers::SequenceError};
 use chronik_core::security::SecurityError;
 use chronik_core::transaction::EnlistError;
-use chronik_core::transaction::coordinator;
+use chronik_core::transaction_coordinator;
 use chronik_records::BatchError;
 use chronik_records::{InvalidBatch, RecordsError};
 
@@ -114,8 +114,11 @@ impl ErrorCode {
     }
 
     /// Maps an error of the transaction coordinator. Old versions of each API lack PRODUCER_FENCED.
-    pub(super) fn of_transaction(error: coordinator::TransactionError, knows_fenced: bool) -> Self {
-        use coordinator::TransactionError as Error;
+    pub(super) fn of_transaction(
+        error: transaction_coordinator::TransactionError,
+        knows_fenced: bool,
+    ) -> Self {
+        use transaction_coordinator::TransactionError as Error;
         match error {
             Error::NotCoordinator | Error::StaleConnection => ErrorCode::NotCoordinator,
             Error::Loading | Error::NeedsProducerId => ErrorCode::CoordinatorLoadInProgress,

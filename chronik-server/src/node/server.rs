@@ -17,7 +17,7 @@ use chronik_core::consumer_group;
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::security::Founding;
-use chronik_core::transaction;
+use chronik_core::transaction_coordinator;
 use chronik_fault::{Fault, Planted};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -1394,9 +1394,9 @@ fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Option
     }
 }
 
-fn transaction_config(config: &Config, planted: Planted) -> transaction::coordinator::Config {
+fn transaction_config(config: &Config, planted: Planted) -> transaction_coordinator::Config {
     let settings = &config.transaction;
-    transaction::coordinator::Config {
+    transaction_coordinator::Config {
         max_timeout_ms: i32::try_from(settings.max_timeout.as_millis()).unwrap_or(i32::MAX),
         id_expiration_ms: u64::try_from(settings.id_expiration.as_millis()).unwrap_or(u64::MAX),
         last_epoch: settings.last_epoch.cast_signed(),

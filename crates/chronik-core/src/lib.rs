@@ -21,7 +21,9 @@
 //! - [`shard`]: which shard owns a Raft group, and the order in which shards write to their common WAL.
 //! - [`throttle`]: token buckets, for reassignments and for the rate limits of clients.
 //! - [`tier`]: the manifest of a partition's objects in the bucket, and what its leader uploads and deletes.
-//! - [`transaction`]: the transaction coordinator, and what it exchanges with partitions.
+//! - [`time`]: the monotonic time that the owner of the I/O passes in.
+//! - [`transaction`]: the messages between a transaction coordinator and the leaders of partitions.
+//! - [`transaction_coordinator`]: gives out producer epochs, and decides the outcome of transactions.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
 
 pub mod catalog;
@@ -43,5 +45,7 @@ pub mod security;
 pub mod shard;
 pub mod throttle;
 pub mod tier;
+pub mod time;
 pub mod transaction;
+pub mod transaction_coordinator;
 pub mod wire;

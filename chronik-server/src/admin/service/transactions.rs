@@ -8,7 +8,7 @@ use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::transaction::Outcome;
-use chronik_core::transaction::coordinator::{Description, Filter, Phase, TransactionError};
+use chronik_core::transaction_coordinator::{Description, Filter, Phase, TransactionError};
 use futures_util::future::join_all;
 use tracing::info;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use chronik_core::ids::GroupUid;
-use chronik_core::transaction::coordinator::{Cause, Coordinator, Effect, Phase, Request};
 use chronik_core::transaction::{End, Outcome};
+use chronik_core::transaction_coordinator::{Cause, Coordinator, Effect, Phase, Request};
 use tracing::{info, warn};
 
 use super::TRANSACTIONS_TOPIC;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use chronik_core::catalog::Node;
 use chronik_core::ids::GroupUid;
-use chronik_core::transaction::coordinator::{
+use chronik_core::transaction::{Outcome, ProducerEpoch, Serial};
+use chronik_core::transaction_coordinator::{
     Connection, Coordinator, Description, Filter, Participant, Reply, Request, TransactionError,
 };
-use chronik_core::transaction::{Outcome, ProducerEpoch, Serial};
 use tokio::time::Instant;
 
 use crate::broker::Broker;

@@ -4,7 +4,7 @@ mod driver;
 mod handle;
 
 use chronik_core::catalog::name;
-use chronik_core::transaction::coordinator::{Config, Coordinator};
+use chronik_core::transaction_coordinator::{Config, Coordinator};
 
 use super::runtime::{CoordinatorRuntime, InternalTopic, RuntimeOptions};
 use crate::broker::Broker;

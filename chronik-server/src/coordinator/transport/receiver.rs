@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use chronik_core::ids::GroupUid;
-use chronik_core::transaction::coordinator::{Participant, TransactionError};
 use chronik_core::transaction::{EnlistError, Grant, ProducerEpoch, Standing};
+use chronik_core::transaction_coordinator::{Participant, TransactionError};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 

@@ -1,7 +1,7 @@
 //! AddPartitionsToTxn and AddOffsetsToTxn: a client without KIP-890 enlists the partitions of its transaction.
 
 use chronik_core::transaction::ProducerEpoch;
-use chronik_core::transaction::coordinator::Participant;
+use chronik_core::transaction_coordinator::Participant;
 use kafka_protocol::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
 };

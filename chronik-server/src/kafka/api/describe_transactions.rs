@@ -1,6 +1,6 @@
 //! DescribeTransactions: the newest transaction of each transactional id.
 
-use chronik_core::transaction::coordinator::Description;
+use chronik_core::transaction_coordinator::Description;
 use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState};
 use kafka_protocol::messages::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, ProducerId,

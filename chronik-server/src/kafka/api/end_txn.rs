@@ -1,7 +1,7 @@
 //! EndTxn: commits or aborts a transaction. The response waits for the decision, not for the markers.
 
-use chronik_core::transaction::coordinator::TransactionError;
 use chronik_core::transaction::{Outcome, ProducerEpoch};
+use chronik_core::transaction_coordinator::TransactionError;
 use kafka_protocol::messages::{EndTxnRequest, EndTxnResponse, ProducerId};
 
 use crate::kafka::authorization::{self, Access};

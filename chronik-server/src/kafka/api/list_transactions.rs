@@ -1,6 +1,6 @@
 //! ListTransactions: the transactional ids that this node coordinates.
 
-use chronik_core::transaction::coordinator::{Description, Filter, Phase};
+use chronik_core::transaction_coordinator::{Description, Filter, Phase};
 use kafka_protocol::messages::list_transactions_response::TransactionState;
 use kafka_protocol::messages::{
     ListTransactionsRequest, ListTransactionsResponse, ProducerId, TransactionalId,

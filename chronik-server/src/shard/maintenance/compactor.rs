@@ -19,10 +19,10 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::Topic;
+use chronik_core::catalog::topic_config::CompactionConfig;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::compaction::{
-    CleanProgress, ColdFile, CompactionConfig, LogState, PassEnd, PassReport, Schedule, Step,
-    tombstones_below,
+    CleanProgress, ColdFile, LogState, PassEnd, PassReport, Schedule, Step, tombstones_below,
 };
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Control;

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_core::election::Liveness;
-use chronik_core::hibernation::{PeerHealth, slowdown};
+use chronik_core::hibernation::slowdown;
 use chronik_core::ids::{NodeId, ReplicaId};
+use chronik_core::raft::PeerHealth;
 use chronik_fault::{Fault, Planted};
 
 use crate::chaos::clock_offset_ms;

@@ -13,9 +13,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Topic};
-use chronik_core::hibernation::{Clock, PeerHealth};
+use chronik_core::hibernation::Clock;
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::Control;
+use chronik_core::raft::PeerHealth;
 use chronik_core::raft::RaftGroup;
 use chronik_core::shard::ShardId;
 use rustc_hash::FxHashMap;

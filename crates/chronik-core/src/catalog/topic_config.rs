@@ -4,7 +4,6 @@
 //! says why: rejecting the value would stop MirrorMaker or an operator's manifest from creating the topic at all.
 
 use super::{Topic, zones};
-use crate::compaction::CompactionConfig;
 
 /// The type of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +54,18 @@ pub struct LogConfig {
     /// How far a record's timestamp may lie before and after the leader's clock.
     pub timestamp_before_max_ms: i64,
     pub timestamp_after_max_ms: i64,
+}
+
+/// A topic's settings for when its partitions are compacted.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct CompactionConfig {
+    /// The fraction of a log that may be dirty.
+    pub dirty_ratio: f64,
+    /// Minimum time that a record stays uncompacted.
+    pub min_lag_ms: u64,
+    /// Maximum time before dirty records are compacted, however few they are.
+    pub max_lag_ms: u64,
+    pub delete_retention_ms: i64,
 }
 
 /// The largest batch that is accepted, whatever `max.message.bytes` says.

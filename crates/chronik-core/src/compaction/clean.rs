@@ -4,8 +4,8 @@ use chronik_records::batch::NO_TIMESTAMP;
 use chronik_records::{BatchHeader, Record, records};
 
 use super::offset_map::{OffsetMap, OffsetMapFull};
-use super::transactions::TransactionView;
 use crate::partition::Control;
+use crate::partition::TransactionView;
 
 /// The inputs of one compaction pass over the log.
 #[derive(Clone, Debug)]

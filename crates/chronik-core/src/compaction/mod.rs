@@ -9,20 +9,19 @@
 //! processes its batch, the batch gets a *delete horizon* `delete.retention.ms` later; the tombstone is removed after
 //! that time, once no replica holds a record that it supersedes ([`Pass::tombstones_below`]). A replica that received
 //! an old record from one member must find the tombstone on every other member. The markers of transactions are
-//! removed in the same way; see [`TransactionView`].
+//! removed in the same way; see [`TransactionView`](crate::partition::TransactionView).
 
 mod clean;
 mod offset_map;
 mod plan;
-mod transactions;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod transaction_tests;
 
 pub use clean::{Outcome, Pass, Retained, index_keys, without_records};
 pub use offset_map::{OffsetMap, OffsetMapFull};
 pub use plan::{
-    CleanProgress, ColdFile, CompactionConfig, LogState, PassEnd, PassReport, Schedule, Step,
-    tombstones_below,
+    CleanProgress, ColdFile, LogState, PassEnd, PassReport, Schedule, Step, tombstones_below,
 };
-pub use transactions::TransactionView;

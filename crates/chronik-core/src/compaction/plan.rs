@@ -1,5 +1,7 @@
 //! Decides when a log is due for a compaction pass, and when its tombstones may be removed.
 
+use crate::catalog::topic_config::CompactionConfig;
+
 /// A move may end the active WAL segment of the whole node, so the dirty ratio asks for one only for this many bytes...
 const MIN_MOVE_BYTES: u64 = 1 << 20;
 /// ...or for records that have waited this long.
@@ -27,18 +29,6 @@ pub struct LogState<'a> {
     pub clean_offset: i64,
     /// See [`tombstones_below`].
     pub tombstones_below: i64,
-}
-
-/// A topic's settings for when its partitions are compacted.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct CompactionConfig {
-    /// The fraction of a log that may be dirty.
-    pub dirty_ratio: f64,
-    /// Minimum time that a record stays uncompacted.
-    pub min_lag_ms: u64,
-    /// Maximum time before dirty records are compacted, however few they are.
-    pub max_lag_ms: u64,
-    pub delete_retention_ms: i64,
 }
 
 /// The work that a log needs.

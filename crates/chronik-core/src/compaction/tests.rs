@@ -7,6 +7,8 @@ use chronik_records::{BatchBuilder, BatchHeader, Header, Record, batch, records}
 use proptest::prelude::*;
 
 use super::*;
+use crate::catalog::topic_config::CompactionConfig;
+use crate::partition::TransactionView;
 
 const HEADER: Header<'_> = (b"h", Some(b"x"));
 const KEYS: u8 = 4;

@@ -11,7 +11,8 @@ use super::groups::Groups;
 use super::message::{Reply, TopicOutcome};
 use super::modern::migrate;
 use super::records::Record;
-use super::static_member::Replacement;
+use super::static_member::{self, Replacement};
+use super::sync;
 use crate::coordinator::{AppendError, Ticket, Token};
 
 /// In-flight appends.
@@ -128,10 +129,10 @@ impl Purpose {
                 assignments,
                 ..
             } => {
-                group.assignment_stored(context, generation, assignments, error);
+                sync::assignment_stored(group, context, generation, assignments, error);
             }
             Purpose::Replacement(replacement) => {
-                group.replacement_stored(context, *replacement, error)
+                static_member::replacement_stored(group, context, *replacement, error)
             }
             Purpose::Modern { .. } => migrate::finish_append(group, context, error),
             Purpose::Commit {
@@ -140,9 +141,9 @@ impl Purpose {
                 offsets,
                 ..
             } => {
-                offsets
-                    .iter()
-                    .for_each(|(topic, partition)| group.finish_in_flight(topic, *partition));
+                for (topic, partition) in &offsets {
+                    group.finish_in_flight(topic, *partition);
+                }
                 context.reply(ticket, Reply::CommitOffsets(error.map_or(Ok(outcome), Err)));
             }
             Purpose::DeleteOffsets {

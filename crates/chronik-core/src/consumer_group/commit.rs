@@ -38,11 +38,11 @@ pub(super) fn commit(
     let checked = if context.config.planted.is(Fault::NoGenerationFencing) {
         Ok(())
     } else {
-        group.check_commit(context, &request, kind)
+        check_commit(group, context, &request, kind)
     };
     match checked {
         Err(error) => context.reply(ticket, Reply::CommitOffsets(Err(error))),
-        Ok(()) => group.commit(context, ticket, &request, transaction),
+        Ok(()) => append_offsets(group, context, ticket, &request, transaction),
     }
 
     groups.advance(context, &request.group);
@@ -59,131 +59,134 @@ fn check(groups: &Groups, request: &CommitRequest) -> Result<(), GroupError> {
     Ok(())
 }
 
-impl ConsumerGroup {
-    fn check_commit(
-        &mut self,
-        context: &Context<'_>,
-        request: &CommitRequest,
-        kind: CommitKind,
-    ) -> Result<(), GroupError> {
-        if matches!(self.phase, Phase::Deleting) {
-            return Err(GroupError::CoordinatorNotAvailable);
-        }
-
-        // Before KIP-447, a producer knew nothing about the group's members.
-        let is_anonymous =
-            kind == CommitKind::Transactional && request.member == MemberRef::default();
-        if request.generation < 0 && (is_anonymous || matches!(self.phase, Phase::Empty)) {
-            return Ok(());
-        }
-
-        if let Phase::Modern(modern) = &self.phase {
-            return match (modern.check_commit(context, request), kind) {
-                // Producers do not know the former error.
-                (Err(GroupError::StaleMemberEpoch), CommitKind::Transactional) => {
-                    Err(GroupError::IllegalGeneration)
-                }
-                (checked, _) => checked,
-            };
-        }
-
-        self.check_member(&request.member)?;
-        if request.generation != self.generation {
-            return Err(GroupError::IllegalGeneration);
-        }
-
-        let is_completing = matches!(self.phase, Phase::Completing { .. });
-        self.member_mut(&request.member.member_id)
-            .renew(context.now_ms);
-
-        // The member knows the new generation but not yet its assignment.
-        if is_completing && kind == CommitKind::Plain {
-            Err(GroupError::RebalanceInProgress)
-        } else {
-            Ok(())
-        }
+fn check_commit(
+    group: &mut ConsumerGroup,
+    context: &Context<'_>,
+    request: &CommitRequest,
+    kind: CommitKind,
+) -> Result<(), GroupError> {
+    if matches!(group.phase, Phase::Deleting) {
+        return Err(GroupError::CoordinatorNotAvailable);
     }
 
-    fn commit(
-        &mut self,
-        context: &mut Context<'_>,
-        ticket: Ticket,
-        request: &CommitRequest,
-        transaction: Option<Enlistment>,
-    ) {
-        let mut records = Vec::new();
-        let mut offsets = Vec::new();
-        let mut outcome = Vec::new();
-        for topic in &request.topics {
-            let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for committed in &topic.partitions {
-                let error = rejection(context, &topic.topic, committed);
-                partitions.push((committed.partition, error));
-                if error.is_none() {
-                    records.push(self.offset_record(
-                        context.now_ms,
-                        request,
-                        &topic.topic,
-                        committed,
-                    ));
-                    offsets.push((topic.topic.clone(), committed.partition));
-                }
+    // Before KIP-447, a producer knew nothing about the group's members.
+    let is_anonymous = kind == CommitKind::Transactional && request.member == MemberRef::default();
+    if request.generation < 0 && (is_anonymous || matches!(group.phase, Phase::Empty)) {
+        return Ok(());
+    }
+
+    if let Phase::Modern(modern) = &group.phase {
+        return match (modern.check_commit(context, request), kind) {
+            // Producers do not know the error STALE_MEMBER_EPOCH.
+            (Err(GroupError::StaleMemberEpoch), CommitKind::Transactional) => {
+                Err(GroupError::IllegalGeneration)
             }
-
-            outcome.push(TopicOutcome {
-                topic: topic.topic.clone(),
-                partitions,
-            });
-        }
-
-        if records.is_empty() {
-            return context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
-        }
-        if context.config.planted.is(Fault::CommitAckedEarly) && transaction.is_none() {
-            context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
-            let group = self.id.clone();
-            return self.store(context, records, Purpose::Tombstones { group });
-        }
-
-        offsets
-            .iter()
-            .for_each(|(topic, partition)| self.start_in_flight(topic, *partition));
-        let purpose = Purpose::Commit {
-            group: self.id.clone(),
-            ticket,
-            outcome,
-            offsets,
+            (checked, _) => checked,
         };
-        self.appends_in_flight += 1;
-        context.append_in(transaction, records, purpose);
     }
 
-    fn offset_record(
-        &self,
-        now_ms: u64,
-        request: &CommitRequest,
-        topic: &str,
-        committed: &CommittedPartition,
-    ) -> Record {
-        let committed_at_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
-        let retention_ms = request
-            .retention_ms
-            .map(|retention_ms| i64::try_from(retention_ms).unwrap_or(i64::MAX));
-        Record::Offset {
-            key: OffsetKey {
-                group: self.id.clone(),
-                topic: topic.to_owned(),
-                partition: committed.partition,
-            },
-            value: Some(OffsetValue {
-                offset: committed.offset,
-                leader_epoch: committed.leader_epoch,
-                metadata: committed.metadata.clone(),
-                committed_at_ms,
-                expires_at_ms: retention_ms
-                    .map(|retention_ms| committed_at_ms.saturating_add(retention_ms)),
-            }),
+    group.check_member(&request.member)?;
+    if request.generation != group.generation {
+        return Err(GroupError::IllegalGeneration);
+    }
+
+    let is_completing = matches!(group.phase, Phase::Completing { .. });
+    group
+        .members
+        .expect_mut(&request.member.member_id)
+        .renew(context.now_ms);
+
+    // The member knows the new generation but not yet its assignment.
+    if is_completing && kind == CommitKind::Plain {
+        Err(GroupError::RebalanceInProgress)
+    } else {
+        Ok(())
+    }
+}
+
+fn append_offsets(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: &CommitRequest,
+    transaction: Option<Enlistment>,
+) {
+    let mut records = Vec::new();
+    let mut offsets = Vec::new();
+    let mut outcome = Vec::new();
+    for topic in &request.topics {
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for committed in &topic.partitions {
+            let error = rejection(context, &topic.topic, committed);
+            partitions.push((committed.partition, error));
+            if error.is_none() {
+                records.push(offset_record(
+                    group,
+                    context.now_ms,
+                    request,
+                    &topic.topic,
+                    committed,
+                ));
+                offsets.push((topic.topic.clone(), committed.partition));
+            }
         }
+
+        outcome.push(TopicOutcome {
+            topic: topic.topic.clone(),
+            partitions,
+        });
+    }
+
+    if records.is_empty() {
+        return context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
+    }
+    if context.config.planted.is(Fault::CommitAckedEarly) && transaction.is_none() {
+        context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
+        let purpose = Purpose::Tombstones {
+            group: group.id.clone(),
+        };
+        return group.store(context, records, purpose);
+    }
+
+    for (topic, partition) in &offsets {
+        group.start_in_flight(topic, *partition);
+    }
+
+    let purpose = Purpose::Commit {
+        group: group.id.clone(),
+        ticket,
+        outcome,
+        offsets,
+    };
+    group.appends_in_flight += 1;
+    context.append_in(transaction, records, purpose);
+}
+
+fn offset_record(
+    group: &ConsumerGroup,
+    now_ms: u64,
+    request: &CommitRequest,
+    topic: &str,
+    committed: &CommittedPartition,
+) -> Record {
+    let committed_at_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
+    let retention_ms = request
+        .retention_ms
+        .map(|retention_ms| i64::try_from(retention_ms).unwrap_or(i64::MAX));
+    Record::Offset {
+        key: OffsetKey {
+            group: group.id.clone(),
+            topic: topic.to_owned(),
+            partition: committed.partition,
+        },
+        value: Some(OffsetValue {
+            offset: committed.offset,
+            leader_epoch: committed.leader_epoch,
+            metadata: committed.metadata.clone(),
+            committed_at_ms,
+            expires_at_ms: retention_ms
+                .map(|retention_ms| committed_at_ms.saturating_add(retention_ms)),
+        }),
     }
 }
 

@@ -8,7 +8,7 @@ use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{DeleteOffsetsRequest, Reply, TopicOutcome};
-use super::records::{OffsetKey, Record};
+use super::records::Record;
 use super::subscription::CONSUMER;
 use crate::coordinator::Ticket;
 
@@ -20,7 +20,7 @@ pub(super) fn delete_group(
 ) {
     match groups.get_mut(group_id) {
         None => context.reply(ticket, Reply::DeleteGroup(Err(GroupError::GroupIdNotFound))),
-        Some(group) => group.delete(context, ticket),
+        Some(group) => delete_empty_group(group, context, ticket),
     }
 }
 
@@ -35,7 +35,7 @@ pub(super) fn delete_offsets(
             ticket,
             Reply::DeleteOffsets(Err(GroupError::GroupIdNotFound)),
         ),
-        Some(group) => group.delete_offsets(context, ticket, request.topics),
+        Some(group) => delete_unsubscribed_offsets(group, context, ticket, request.topics),
     }
 }
 
@@ -59,106 +59,84 @@ pub(super) fn delete_topic_offsets(groups: &mut Groups, context: &mut Context<'_
     }
 }
 
-impl ConsumerGroup {
-    fn delete(&mut self, context: &mut Context<'_>, ticket: Ticket) {
-        let rejection = match self.phase {
-            Phase::Empty if self.pending_members.is_empty() => None,
-            Phase::Deleting => Some(GroupError::GroupIdNotFound),
-            _ => Some(GroupError::NonEmptyGroup),
-        };
-        if let Some(error) = rejection {
-            return context.reply(ticket, Reply::DeleteGroup(Err(error)));
-        }
-
-        let mut records = self.modern_tombstones(context);
-        for (topic, partition) in self.known_offsets(context) {
-            records.push(self.offset_tombstone(&topic, partition));
-        }
-
-        records.push(Record::Group {
-            group: self.id.clone(),
-            value: None,
-        });
-        self.enter(Phase::Deleting, context.now_ms);
-
-        let purpose = Purpose::DeleteGroup {
-            group: self.id.clone(),
-            ticket,
-        };
-        self.store(context, records, purpose);
+fn delete_empty_group(group: &mut ConsumerGroup, context: &mut Context<'_>, ticket: Ticket) {
+    let rejection = match group.phase {
+        Phase::Empty if group.pending_members.is_empty() => None,
+        Phase::Deleting => Some(GroupError::GroupIdNotFound),
+        _ => Some(GroupError::NonEmptyGroup),
+    };
+    if let Some(error) = rejection {
+        return context.reply(ticket, Reply::DeleteGroup(Err(error)));
     }
 
-    fn delete_offsets(
-        &mut self,
-        context: &mut Context<'_>,
-        ticket: Ticket,
-        topics: Vec<(String, Vec<i32>)>,
-    ) {
-        let is_subscribed = match self.subscription_filter() {
-            Ok(is_subscribed) => is_subscribed,
-            Err(error) => return context.reply(ticket, Reply::DeleteOffsets(Err(error))),
+    let mut records = group.modern_tombstones(context);
+    for (topic, partition) in group.known_offsets(context) {
+        records.push(group.offset_tombstone(&topic, partition));
+    }
+
+    records.push(Record::Group {
+        group: group.id.clone(),
+        value: None,
+    });
+    group.enter(Phase::Deleting, context.now_ms);
+
+    let purpose = Purpose::DeleteGroup {
+        group: group.id.clone(),
+        ticket,
+    };
+    group.store(context, records, purpose);
+}
+
+fn delete_unsubscribed_offsets(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    topics: Vec<(String, Vec<i32>)>,
+) {
+    let is_subscribed = match subscription_filter(group) {
+        Ok(is_subscribed) => is_subscribed,
+        Err(error) => return context.reply(ticket, Reply::DeleteOffsets(Err(error))),
+    };
+    let mut records = Vec::new();
+    let mut outcome = Vec::new();
+    let known = group.known_offsets(context);
+    for (topic, partitions) in topics {
+        let error = if is_subscribed(&topic) {
+            Some(GroupError::GroupSubscribedToTopic)
+        } else {
+            None
         };
-        let mut records = Vec::new();
-        let mut outcome = Vec::new();
-        let known = self.known_offsets(context);
-        for (topic, partitions) in topics {
-            let error = is_subscribed(&topic).then_some(GroupError::GroupSubscribedToTopic);
-            for partition in &partitions {
-                if error.is_none() && known.contains(&(topic.clone(), *partition)) {
-                    records.push(self.offset_tombstone(&topic, *partition));
-                }
+        for partition in &partitions {
+            if error.is_none() && known.contains(&(topic.clone(), *partition)) {
+                records.push(group.offset_tombstone(&topic, *partition));
             }
-            let partitions = partitions
-                .into_iter()
-                .map(|partition| (partition, error))
-                .collect();
-            outcome.push(TopicOutcome { topic, partitions });
         }
-
-        if records.is_empty() {
-            return context.reply(ticket, Reply::DeleteOffsets(Ok(outcome)));
-        }
-
-        let purpose = Purpose::DeleteOffsets {
-            group: self.id.clone(),
-            ticket,
-            outcome,
-        };
-        self.store(context, records, purpose);
-    }
-
-    /// Returns a predicate for the topics whose offsets cannot be deleted because members subscribe to them.
-    fn subscription_filter(&self) -> Result<impl Fn(&str) -> bool + use<>, GroupError> {
-        let topics = match self.phase {
-            Phase::Deleting => return Err(GroupError::GroupIdNotFound),
-            Phase::Empty => Some(BTreeSet::new()),
-            _ if self.protocol_type.as_deref() == Some(CONSUMER) => self.subscribed_topics(),
-            _ => return Err(GroupError::NonEmptyGroup),
-        };
-        Ok(move |topic: &str| topics.as_ref().is_none_or(|topics| topics.contains(topic)))
-    }
-
-    /// Returns the offsets that are committed, pending or in flight.
-    pub(super) fn known_offsets(&self, context: &Context<'_>) -> BTreeSet<(String, i32)> {
-        let logged = context
-            .image
-            .group(&self.id)
+        let partitions = partitions
             .into_iter()
-            .flat_map(|image| image.offsets());
-        let logged = logged.map(|(topic, partition, _)| (topic.to_owned(), partition));
-        let pending = context.image.pending.keys_of(&self.id);
-        logged
-            .chain(pending.map(|key| (key.topic.clone(), key.partition)))
-            .chain(self.offsets_in_flight.keys().cloned())
-            .collect()
+            .map(|partition| (partition, error))
+            .collect();
+        outcome.push(TopicOutcome { topic, partitions });
     }
 
-    pub(super) fn offset_tombstone(&self, topic: &str, partition: i32) -> Record {
-        let key = OffsetKey {
-            group: self.id.clone(),
-            topic: topic.to_owned(),
-            partition,
-        };
-        Record::Offset { key, value: None }
+    if records.is_empty() {
+        return context.reply(ticket, Reply::DeleteOffsets(Ok(outcome)));
     }
+
+    let purpose = Purpose::DeleteOffsets {
+        group: group.id.clone(),
+        ticket,
+        outcome,
+    };
+    group.store(context, records, purpose);
+}
+
+/// Returns a predicate for the topics whose offsets cannot be deleted because members subscribe to them.
+fn subscription_filter(group: &ConsumerGroup) -> Result<impl Fn(&str) -> bool + use<>, GroupError> {
+    let topics = match group.phase {
+        Phase::Deleting => return Err(GroupError::GroupIdNotFound),
+        Phase::Empty => Some(BTreeSet::new()),
+        _ if group.protocol_type.as_deref() == Some(CONSUMER) => group.subscribed_topics(),
+        _ => return Err(GroupError::NonEmptyGroup),
+    };
+    Ok(move |topic: &str| topics.as_ref().is_none_or(|topics| topics.contains(topic)))
 }

@@ -16,7 +16,7 @@ pub(super) fn describe(groups: &Groups, context: &mut Context<'_>, ticket: Ticke
         .get(group_id)
         .map(|group| match group.logged_modern(context) {
             Some(modern) => modern.describe(group_id, context.catalog),
-            None => group.describe(),
+            None => describe_classic_group(group),
         });
     context.reply(ticket, Reply::Describe(description));
 }
@@ -38,33 +38,33 @@ pub(super) fn list(groups: &Groups, context: &mut Context<'_>, ticket: Ticket) {
     context.reply(ticket, reply);
 }
 
-impl ConsumerGroup {
-    fn describe(&self) -> GroupDescription {
-        let stable_protocol = self
-            .protocol_name
-            .as_deref()
-            .filter(|_| matches!(self.phase, Phase::Stable));
-        let entry = |(member_id, member): (&String, &Member)| MemberDescription {
-            member: MemberRef {
-                member_id: member_id.clone(),
-                instance_id: member.instance_id.clone(),
-            },
-            client_id: member.client_id.clone(),
-            client_host: member.client_host.clone(),
-            metadata: stable_protocol
-                .map(|name| member.metadata_for(name))
-                .unwrap_or_default(),
-            assignment: stable_protocol.map_or_else(Bytes::new, |_| member.assignment.clone()),
-            details: None,
-        };
+fn describe_classic_group(group: &ConsumerGroup) -> GroupDescription {
+    // As in Kafka, the protocol and the assignments are shown only while the group is stable.
+    let stable_protocol = match group.phase {
+        Phase::Stable => group.protocol_name.as_deref(),
+        _ => None,
+    };
 
-        GroupDescription {
-            group: self.id.clone(),
-            state: self.state(),
-            protocol_type: self.protocol_type.clone().unwrap_or_default(),
-            protocol_name: stable_protocol.unwrap_or_default().to_owned(),
-            members: self.members.iter().map(entry).collect(),
-            epochs: None,
-        }
+    let entry = |(member_id, member): (&String, &Member)| MemberDescription {
+        member: MemberRef {
+            member_id: member_id.clone(),
+            instance_id: member.instance_id.clone(),
+        },
+        client_id: member.client_id.clone(),
+        client_host: member.client_host.clone(),
+        metadata: stable_protocol
+            .map(|name| member.metadata_for(name))
+            .unwrap_or_default(),
+        assignment: stable_protocol.map_or_else(Bytes::new, |_| member.assignment.clone()),
+        details: None,
+    };
+
+    GroupDescription {
+        group: group.id.clone(),
+        state: group.state(),
+        protocol_type: group.protocol_type.clone().unwrap_or_default(),
+        protocol_name: stable_protocol.unwrap_or_default().to_owned(),
+        members: group.members.iter().map(entry).collect(),
+        epochs: None,
     }
 }

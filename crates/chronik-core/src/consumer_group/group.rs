@@ -9,9 +9,10 @@ use super::coordinator::Context;
 use super::error::GroupError;
 use super::image::GroupImage;
 use super::member::Member;
-use super::message::{GroupState, JoinedMember, MemberRef, Protocol, Reply};
+use super::members::Members;
+use super::message::{GroupState, Joined, JoinedMember, MemberRef, Protocol, Reply};
 use super::modern::{ModernGroup, ModernState};
-use super::records::{GroupMetadata, MemberMetadata, Record};
+use super::records::{GroupMetadata, MemberMetadata, OffsetKey, Record};
 use super::subscription;
 
 #[derive(Clone, Debug)]
@@ -20,10 +21,8 @@ pub(super) struct ConsumerGroup {
     pub(super) generation: i32,
     pub(super) protocol_type: Option<String>,
     pub(super) protocol_name: Option<String>,
-    pub(super) leader: Option<String>,
-    pub(super) members: BTreeMap<String, Member>,
-    /// Static members: instance id to the member id that holds it now.
-    pub(super) instances: BTreeMap<String, String>,
+    /// The members of a classic group.
+    pub(super) members: Members,
     /// Pending member ids, given to clients that have yet to join with them (KIP-394), each with its deadline.
     pub(super) pending_members: BTreeMap<String, u64>,
     pub(super) phase: Phase,
@@ -73,9 +72,7 @@ impl ConsumerGroup {
             generation: 0,
             protocol_type: None,
             protocol_name: None,
-            leader: None,
-            members: BTreeMap::new(),
-            instances: BTreeMap::new(),
+            members: Members::default(),
             pending_members: BTreeMap::new(),
             phase: Phase::Empty,
             phase_since_ms: now_ms,
@@ -105,7 +102,9 @@ impl ConsumerGroup {
             return;
         };
 
-        if let Some(epoch) = modern.epoch.filter(|_| metadata.is_none()) {
+        if metadata.is_none()
+            && let Some(epoch) = modern.epoch
+        {
             self.generation = epoch.epoch;
             self.protocol_type = Some(subscription::CONSUMER.to_owned());
             self.phase_since_ms = u64::try_from(epoch.changed_at_ms).unwrap_or(now_ms);
@@ -121,28 +120,16 @@ impl ConsumerGroup {
         self.generation = logged.generation;
         self.protocol_type = Some(logged.protocol_type.clone()).filter(|name| !name.is_empty());
         self.phase_since_ms = u64::try_from(logged.state_since_ms).unwrap_or(now_ms);
-        let Some(protocol_name) = logged
-            .protocol_name
-            .as_ref()
-            .filter(|_| !logged.members.is_empty())
-        else {
+        let Some(protocol_name) = &logged.protocol_name else {
             return;
         };
-
-        for member in &logged.members {
-            if let Some(instance_id) = &member.instance_id {
-                self.instances
-                    .insert(instance_id.clone(), member.member_id.clone());
-            }
-            self.members.insert(
-                member.member_id.clone(),
-                Member::from_log(member, protocol_name, now_ms),
-            );
+        if logged.members.is_empty() {
+            return;
         }
 
+        self.members = Members::from_log(logged, protocol_name, now_ms);
         self.protocol_name = Some(protocol_name.clone());
-        self.leader.clone_from(&logged.leader);
-        self.phase = match self.leader {
+        self.phase = match self.members.leader() {
             Some(_) => Phase::Stable,
             // The coordinator assigned this generation, under the consumer protocol.
             None => Phase::Preparing {
@@ -153,9 +140,9 @@ impl ConsumerGroup {
     }
 
     pub(super) fn clear_members(&mut self) {
-        self.members.clear();
-        self.instances.clear();
-        (self.leader, self.protocol_name, self.sync_ends_ms) = (None, None, None);
+        self.members = Members::default();
+        self.protocol_name = None;
+        self.sync_ends_ms = None;
     }
 
     /// Returns what the log has of a group with the consumer protocol, which may be empty.
@@ -164,7 +151,7 @@ impl ConsumerGroup {
         let is_modern = matches!(self.phase, Phase::Modern(_) | Phase::Empty)
             && image.metadata.is_none()
             && image.modern.epoch.is_some();
-        is_modern.then_some(&image.modern)
+        if is_modern { Some(&image.modern) } else { None }
     }
 
     /// Returns the tombstones for whatever the log has of the consumer protocol.
@@ -187,10 +174,6 @@ impl ConsumerGroup {
     pub(super) fn enter(&mut self, phase: Phase, now_ms: u64) {
         self.phase = phase;
         self.phase_since_ms = now_ms;
-    }
-
-    pub(super) fn is_leader(&self, member_id: &str) -> bool {
-        self.leader.as_deref() == Some(member_id)
     }
 
     /// Returns the approximate memory used by its members.
@@ -223,32 +206,11 @@ impl ConsumerGroup {
             return Err(GroupError::CoordinatorNotAvailable);
         }
 
-        let holder = member
-            .instance_id
-            .as_ref()
-            .map(|instance_id| self.instances.get(instance_id));
-        match holder {
-            Some(Some(holder)) if *holder != member.member_id => Err(GroupError::FencedInstanceId),
-            Some(Some(_)) => Ok(()),
-            Some(None) => Err(GroupError::UnknownMemberId),
-            None if self.members.contains_key(&member.member_id) => Ok(()),
-            None => Err(GroupError::UnknownMemberId),
-        }
-    }
-
-    pub(super) fn member_mut(&mut self, member_id: &str) -> &mut Member {
-        self.members
-            .get_mut(member_id)
-            .expect("the member was checked before")
+        self.members.check_identity(member)
     }
 
     pub(super) fn add_member(&mut self, member_id: String, member: Member) {
         self.pending_members.remove(&member_id);
-        if let Some(instance_id) = &member.instance_id {
-            self.instances
-                .insert(instance_id.clone(), member_id.clone());
-        }
-        self.leader.get_or_insert_with(|| member_id.clone());
         self.members.insert(member_id, member);
     }
 
@@ -258,22 +220,6 @@ impl ConsumerGroup {
             return;
         };
 
-        let holds_instance_id = |instance_id: &String| {
-            self.instances
-                .get(instance_id)
-                .is_some_and(|holder| holder == member_id)
-        };
-        if let Some(instance_id) = member
-            .instance_id
-            .as_ref()
-            .filter(|id| holds_instance_id(id))
-        {
-            self.instances.remove(instance_id);
-        }
-
-        if self.is_leader(member_id) {
-            self.leader = self.members.keys().next().cloned();
-        }
         if let Some(ticket) = member.parked_join {
             context.reply(ticket, Reply::Join(Err(GroupError::UnknownMemberId.into())));
         }
@@ -287,40 +233,28 @@ impl ConsumerGroup {
         if self.members.is_empty() {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
-        let all_support = |name: &str| self.members.values().all(|member| member.supports(name));
+
         self.protocol_type.as_deref() == Some(protocol_type)
-            && protocols.iter().any(|protocol| all_support(&protocol.name))
+            && protocols
+                .iter()
+                .any(|protocol| self.members.all_support(&protocol.name))
     }
 
-    /// Selects the protocol that most members prefer among those that all support; the first candidate wins a tie.
-    pub(super) fn elect_protocol(&self) -> Option<String> {
-        let candidates: Vec<&str> = self
-            .members
-            .values()
-            .next()?
-            .protocols
-            .iter()
-            .map(|protocol| protocol.name.as_str())
-            .filter(|name| self.members.values().all(|member| member.supports(name)))
-            .collect();
-
-        let preferred = |member: &Member| {
-            let mut names = member
-                .protocols
-                .iter()
-                .map(|protocol| protocol.name.as_str());
-            names.find_map(|name| candidates.iter().position(|candidate| *candidate == name))
-        };
-
-        let mut votes = vec![0_usize; candidates.len()];
-        self.members
-            .values()
-            .filter_map(preferred)
-            .for_each(|candidate| votes[candidate] += 1);
-
-        let most = votes.iter().max()?;
-        let winner = votes.iter().position(|count| count == most)?;
-        Some(candidates[winner].to_owned())
+    /// Returns the JoinGroup response for a member of the current generation.
+    pub(super) fn joined(&self, member_id: &str) -> Joined {
+        Joined {
+            generation: self.generation,
+            protocol_type: self.protocol_type.clone(),
+            protocol_name: self.protocol_name.clone(),
+            leader: self.members.leader().unwrap_or_default().to_owned(),
+            member_id: member_id.to_owned(),
+            skip_assignment: false,
+            members: if self.members.is_leader(member_id) {
+                self.joined_members()
+            } else {
+                Vec::new()
+            },
+        }
     }
 
     pub(super) fn joined_members(&self) -> Vec<JoinedMember> {
@@ -369,7 +303,7 @@ impl ConsumerGroup {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             generation: self.generation,
             protocol_name: self.protocol_name.clone(),
-            leader: self.leader.clone(),
+            leader: self.members.leader().map(str::to_owned),
             state_since_ms: i64::try_from(self.phase_since_ms).unwrap_or(i64::MAX),
             members: self.members.iter().map(entry).collect(),
         };
@@ -391,6 +325,30 @@ impl ConsumerGroup {
         context.append(records, purpose);
     }
 
+    /// Returns the offsets that are committed, pending or in flight.
+    pub(super) fn known_offsets(&self, context: &Context<'_>) -> BTreeSet<(String, i32)> {
+        let logged = context
+            .image
+            .group(&self.id)
+            .into_iter()
+            .flat_map(|image| image.offsets());
+        let logged = logged.map(|(topic, partition, _)| (topic.to_owned(), partition));
+        let pending = context.image.pending.keys_of(&self.id);
+        logged
+            .chain(pending.map(|key| (key.topic.clone(), key.partition)))
+            .chain(self.offsets_in_flight.keys().cloned())
+            .collect()
+    }
+
+    pub(super) fn offset_tombstone(&self, topic: &str, partition: i32) -> Record {
+        let key = OffsetKey {
+            group: self.id.clone(),
+            topic: topic.to_owned(),
+            partition,
+        };
+        Record::Offset { key, value: None }
+    }
+
     pub(super) fn start_in_flight(&mut self, topic: &str, partition: i32) {
         *self
             .offsets_in_flight
@@ -400,11 +358,16 @@ impl ConsumerGroup {
 
     pub(super) fn finish_in_flight(&mut self, topic: &str, partition: i32) {
         let key = (topic.to_owned(), partition);
-        let left = self.offsets_in_flight.get_mut(&key).map(|count| {
-            *count -= 1;
-            *count
-        });
-        if left == Some(0) {
+        debug_assert!(
+            self.offsets_in_flight.contains_key(&key),
+            "a commit finishes only after it has started"
+        );
+        let Some(count) = self.offsets_in_flight.get_mut(&key) else {
+            return;
+        };
+
+        *count -= 1;
+        if *count == 0 {
             self.offsets_in_flight.remove(&key);
         }
     }

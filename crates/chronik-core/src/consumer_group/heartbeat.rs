@@ -19,30 +19,32 @@ pub(super) fn heartbeat(
         Some(group) if matches!(group.phase, Phase::Modern(_)) => {
             classic::heartbeat(group, context, &request)
         }
-        Some(group) => group.heartbeat(context.now_ms, &request),
+        Some(group) => renew_session(group, context.now_ms, &request),
     };
     context.reply(ticket, Reply::Heartbeat(result));
     groups.advance(context, &request.group);
 }
 
-impl ConsumerGroup {
-    fn heartbeat(&mut self, now_ms: u64, request: &HeartbeatRequest) -> Result<(), GroupError> {
-        self.check_member(&request.member)?;
-        if request.generation != self.generation {
-            return Err(GroupError::IllegalGeneration);
-        }
+fn renew_session(
+    group: &mut ConsumerGroup,
+    now_ms: u64,
+    request: &HeartbeatRequest,
+) -> Result<(), GroupError> {
+    group.check_member(&request.member)?;
+    if request.generation != group.generation {
+        return Err(GroupError::IllegalGeneration);
+    }
 
-        let is_preparing = matches!(self.phase, Phase::Preparing { .. });
-        let member = self.member_mut(&request.member.member_id);
-        // A new member's join timeout is longer than a session timeout; only its first JoinGroup response ends it.
-        if !member.is_new {
-            member.renew(now_ms);
-        }
+    let is_preparing = matches!(group.phase, Phase::Preparing { .. });
+    let member = group.members.expect_mut(&request.member.member_id);
+    // A new member's join timeout is longer than a session timeout; only its first JoinGroup response ends it.
+    if !member.is_new {
+        member.renew(now_ms);
+    }
 
-        if is_preparing {
-            Err(GroupError::RebalanceInProgress)
-        } else {
-            Ok(())
-        }
+    if is_preparing {
+        Err(GroupError::RebalanceInProgress)
+    } else {
+        Ok(())
     }
 }

@@ -6,9 +6,10 @@ use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
-use super::message::{FirstJoin, JoinError, JoinRequest, Joined, MemberRef, Reply};
+use super::message::{FirstJoin, JoinError, JoinRequest, MemberRef, Reply};
 use super::modern::classic;
 use super::records::TEXT_BYTES_MAX;
+use super::static_member;
 use crate::coordinator::Ticket;
 
 /// The end of a generated id: a dash and a UUID.
@@ -31,7 +32,7 @@ pub(super) fn join(
         .saturating_sub(groups.members_bytes());
     let group = groups.get_or_new(&group_id, context.now_ms);
     if !matches!(group.phase, Phase::Modern(_)) {
-        group.join(context, ticket, request);
+        join_classic_group(group, context, ticket, request);
     } else if let Err(rejected) = classic::join(group, context, ticket, &request, free_bytes) {
         context.reply(ticket, Reply::Join(Err(rejected)));
     }
@@ -96,150 +97,170 @@ fn reject(context: &mut Context<'_>, ticket: Ticket, request: &JoinRequest, erro
     context.reply(ticket, Reply::Join(Err(rejected)));
 }
 
-impl ConsumerGroup {
-    fn join(&mut self, context: &mut Context<'_>, ticket: Ticket, request: JoinRequest) {
-        let rejection = if matches!(self.phase, Phase::Deleting) {
-            Some(GroupError::CoordinatorNotAvailable)
-        } else if !self.has_capacity_for(&request, context.config.group_size_max) {
-            Some(GroupError::GroupMaxSizeReached)
-        } else if !self.accepts_protocols(&request.protocol_type, &request.protocols) {
-            Some(GroupError::InconsistentGroupProtocol)
-        } else {
-            None
-        };
-        match rejection {
-            Some(error) => reject(context, ticket, &request, error),
-            None if request.member_id.is_empty() => self.first_join(context, ticket, request),
-            None => self.rejoin(context, ticket, request),
-        }
+fn join_classic_group(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: JoinRequest,
+) {
+    let rejection = if matches!(group.phase, Phase::Deleting) {
+        Some(GroupError::CoordinatorNotAvailable)
+    } else if !has_capacity_for(group, &request, context.config.group_size_max) {
+        Some(GroupError::GroupMaxSizeReached)
+    } else if !group.accepts_protocols(&request.protocol_type, &request.protocols) {
+        Some(GroupError::InconsistentGroupProtocol)
+    } else {
+        None
+    };
+    match rejection {
+        Some(error) => reject(context, ticket, &request, error),
+        None if request.member_id.is_empty() => first_join(group, context, ticket, request),
+        None => rejoin(group, context, ticket, request),
     }
+}
 
-    fn has_capacity_for(&self, request: &JoinRequest, group_size_max: usize) -> bool {
-        let is_known = self.members.contains_key(&request.member_id)
-            || self.pending_members.contains_key(&request.member_id)
-            || request
-                .instance_id
-                .as_ref()
-                .is_some_and(|id| self.instances.contains_key(id));
-        is_known || self.members.len() + self.pending_members.len() < group_size_max
-    }
-
-    fn first_join(&mut self, context: &mut Context<'_>, ticket: Ticket, request: JoinRequest) {
-        let member_id = new_member_id(&request);
-        let holder = request
+fn has_capacity_for(group: &ConsumerGroup, request: &JoinRequest, group_size_max: usize) -> bool {
+    let is_known = group.members.contains(&request.member_id)
+        || group.pending_members.contains_key(&request.member_id)
+        || request
             .instance_id
             .as_ref()
-            .and_then(|id| self.instances.get(id))
-            .cloned();
-        match (holder, request.first_join) {
-            (Some(old_member_id), _) => {
-                self.replace_static(context, ticket, &old_member_id, member_id, request)
-            }
-            (None, FirstJoin::RequireMemberId) if request.instance_id.is_none() => {
-                let timeout_ms = u64::try_from(request.session_timeout_ms).unwrap_or(0);
-                self.pending_members
-                    .insert(member_id.clone(), context.now_ms.saturating_add(timeout_ms));
-                let rejected = JoinError {
-                    error: GroupError::MemberIdRequired,
-                    member_id,
-                };
-                context.reply(ticket, Reply::Join(Err(rejected)));
-            }
-            (None, _) => self.admit(context, ticket, member_id, request),
+            .is_some_and(|id| group.members.holder_of(id).is_some());
+    is_known || group.members.len() + group.pending_members.len() < group_size_max
+}
+
+fn first_join(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: JoinRequest,
+) {
+    let member_id = new_member_id(&request);
+    let holder = request
+        .instance_id
+        .as_ref()
+        .and_then(|id| group.members.holder_of(id))
+        .map(str::to_owned);
+    match (holder, request.first_join) {
+        (Some(old_member_id), _) => static_member::replace_static(
+            group,
+            context,
+            ticket,
+            &old_member_id,
+            member_id,
+            request,
+        ),
+        (None, FirstJoin::RequireMemberId) if request.instance_id.is_none() => {
+            let timeout_ms = u64::try_from(request.session_timeout_ms).unwrap_or(0);
+            group
+                .pending_members
+                .insert(member_id.clone(), context.now_ms.saturating_add(timeout_ms));
+            let rejected = JoinError {
+                error: GroupError::MemberIdRequired,
+                member_id,
+            };
+            context.reply(ticket, Reply::Join(Err(rejected)));
+        }
+        (None, _) => admit_member(group, context, ticket, member_id, request),
+    }
+}
+
+fn rejoin(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: JoinRequest,
+) {
+    if group.pending_members.contains_key(&request.member_id) && request.instance_id.is_none() {
+        let member_id = request.member_id.clone();
+        return admit_member(group, context, ticket, member_id, request);
+    }
+
+    let member = MemberRef {
+        member_id: request.member_id.clone(),
+        instance_id: request.instance_id.clone(),
+    };
+    if let Err(error) = group.check_member(&member) {
+        return reject(context, ticket, &request, error);
+    }
+
+    let is_unchanged = group.members.expect_mut(&request.member_id).protocols == request.protocols;
+    let may_keep_generation = match group.phase {
+        // The member may have missed the JoinGroup response.
+        Phase::Completing { .. } => is_unchanged,
+        // The group leader rejoins because it saw a change that requires a new assignment.
+        Phase::Stable => is_unchanged && !group.members.is_leader(&request.member_id),
+        Phase::Empty | Phase::Preparing { .. } | Phase::Modern(_) | Phase::Deleting => false,
+    };
+
+    if may_keep_generation {
+        group
+            .members
+            .expect_mut(&request.member_id)
+            .renew(context.now_ms);
+        context.reply(ticket, Reply::Join(Ok(group.joined(&request.member_id))));
+    } else {
+        group
+            .members
+            .expect_mut(&request.member_id)
+            .update_from_join(&request);
+        park_join(group, context, &request.member_id, ticket);
+        group.prepare_unless_preparing(context);
+    }
+}
+
+fn admit_member(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    member_id: String,
+    request: JoinRequest,
+) {
+    if group.members.is_empty() {
+        group.protocol_type = Some(request.protocol_type.clone());
+        // An empty group changes its kind.
+        let tombstones = group.modern_tombstones(context);
+        if !tombstones.is_empty() {
+            let purpose = Purpose::Tombstones {
+                group: group.id.clone(),
+            };
+            group.store(context, tombstones, purpose);
         }
     }
 
-    fn rejoin(&mut self, context: &mut Context<'_>, ticket: Ticket, request: JoinRequest) {
-        if self.pending_members.contains_key(&request.member_id) && request.instance_id.is_none() {
-            let member_id = request.member_id.clone();
-            return self.admit(context, ticket, member_id, request);
-        }
+    let join_deadline_ms = context
+        .now_ms
+        .saturating_add(context.config.new_member_join_timeout_ms);
+    let mut member = Member::from_join(&request, join_deadline_ms);
+    member.parked_join = Some(ticket);
+    group.add_member(member_id, member);
 
-        let member = MemberRef {
-            member_id: request.member_id.clone(),
-            instance_id: request.instance_id.clone(),
-        };
-        if let Err(error) = self.check_member(&member) {
-            return reject(context, ticket, &request, error);
-        }
-
-        let is_unchanged = self.members[&request.member_id].protocols == request.protocols;
-        let may_keep_generation = match self.phase {
-            // The member may have missed the JoinGroup response.
-            Phase::Completing { .. } => is_unchanged,
-            // The group leader rejoins because it saw a change that requires a new assignment.
-            Phase::Stable => is_unchanged && !self.is_leader(&request.member_id),
-            Phase::Empty | Phase::Preparing { .. } | Phase::Modern(_) | Phase::Deleting => false,
-        };
-
-        if may_keep_generation {
-            self.member_mut(&request.member_id).renew(context.now_ms);
-            context.reply(ticket, Reply::Join(Ok(self.joined(&request.member_id))));
-        } else {
-            self.member_mut(&request.member_id)
-                .update_from_join(&request);
-            self.park_join(context, &request.member_id, ticket);
-            self.prepare_unless_preparing(context);
-        }
+    if let Phase::Preparing {
+        first: Some(first), ..
+    } = &mut group.phase
+    {
+        first.member_joined = true;
     }
+    group.prepare_unless_preparing(context);
+}
 
-    fn admit(
-        &mut self,
-        context: &mut Context<'_>,
-        ticket: Ticket,
-        member_id: String,
-        request: JoinRequest,
-    ) {
-        if self.members.is_empty() {
-            self.protocol_type = Some(request.protocol_type.clone());
-            // An empty group changes its kind.
-            let tombstones = self.modern_tombstones(context);
-            if !tombstones.is_empty() {
-                let group = self.id.clone();
-                self.store(context, tombstones, Purpose::Tombstones { group });
-            }
-        }
-
-        let join_deadline_ms = context
-            .now_ms
-            .saturating_add(context.config.new_member_join_timeout_ms);
-        let mut member = Member::from_join(&request, join_deadline_ms);
-        member.parked_join = Some(ticket);
-        self.add_member(member_id, member);
-
-        if let Phase::Preparing {
-            first: Some(first), ..
-        } = &mut self.phase
-        {
-            first.member_joined = true;
-        }
-        self.prepare_unless_preparing(context);
-    }
-
-    /// Parks a join until its round ends. An earlier parked join of the same member was abandoned by its client.
-    pub(super) fn park_join(&mut self, context: &mut Context<'_>, member_id: &str, ticket: Ticket) {
-        if let Some(abandoned) = self.member_mut(member_id).parked_join.replace(ticket) {
-            context.reply(
-                abandoned,
-                Reply::Join(Err(GroupError::RebalanceInProgress.into())),
-            );
-        }
-    }
-
-    pub(super) fn joined(&self, member_id: &str) -> Joined {
-        Joined {
-            generation: self.generation,
-            protocol_type: self.protocol_type.clone(),
-            protocol_name: self.protocol_name.clone(),
-            leader: self.leader.clone().unwrap_or_default(),
-            member_id: member_id.to_owned(),
-            skip_assignment: false,
-            members: if self.is_leader(member_id) {
-                self.joined_members()
-            } else {
-                Vec::new()
-            },
-        }
+/// Parks a join until its round ends. An earlier parked join of the same member was abandoned by its client.
+fn park_join(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    member_id: &str,
+    ticket: Ticket,
+) {
+    if let Some(abandoned) = group
+        .members
+        .expect_mut(member_id)
+        .parked_join
+        .replace(ticket)
+    {
+        context.reply(
+            abandoned,
+            Reply::Join(Err(GroupError::RebalanceInProgress.into())),
+        );
     }
 }
 

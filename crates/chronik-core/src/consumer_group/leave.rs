@@ -14,7 +14,9 @@ pub(super) fn leave(
     ticket: Ticket,
     request: LeaveRequest,
 ) {
-    if let Some(Phase::Modern(modern)) = groups.get_mut(&request.group).map(|it| &mut it.phase) {
+    if let Some(Phase::Modern(modern)) =
+        groups.get_mut(&request.group).map(|group| &mut group.phase)
+    {
         classic::leave(modern, context, ticket, request.members);
         return groups.advance(context, &request.group);
     }
@@ -28,48 +30,50 @@ pub(super) fn leave(
         Some(group) if matches!(group.phase, Phase::Deleting) => {
             Err(GroupError::CoordinatorNotAvailable)
         }
-        Some(group) => Ok(group.leave(context, request.members)),
+        Some(group) => Ok(remove_members(group, context, request.members)),
     };
     context.reply(ticket, Reply::Leave(result));
     groups.advance(context, &request.group);
 }
 
-impl ConsumerGroup {
-    fn leave(&mut self, context: &mut Context<'_>, members: Vec<MemberRef>) -> Vec<LeftMember> {
-        members
-            .into_iter()
-            .map(|member| {
-                let result = self.leave_one(context, &member);
-                left(member, result)
-            })
-            .collect()
+fn remove_members(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    members: Vec<MemberRef>,
+) -> Vec<LeftMember> {
+    members
+        .into_iter()
+        .map(|member| {
+            let result = remove_leaving_member(group, context, &member);
+            left(member, result)
+        })
+        .collect()
+}
+
+fn remove_leaving_member(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    member: &MemberRef,
+) -> Result<(), GroupError> {
+    if group.pending_members.remove(&member.member_id).is_some() {
+        return Ok(());
     }
 
-    fn leave_one(
-        &mut self,
-        context: &mut Context<'_>,
-        member: &MemberRef,
-    ) -> Result<(), GroupError> {
-        if self.pending_members.remove(&member.member_id).is_some() {
-            return Ok(());
+    let member_id = match &member.instance_id {
+        // An operator knows a static member's instance id, not its current member id.
+        Some(instance_id) if member.member_id.is_empty() => group
+            .members
+            .holder_of(instance_id)
+            .map(str::to_owned)
+            .ok_or(GroupError::UnknownMemberId)?,
+        _ => {
+            group.check_member(member)?;
+            member.member_id.clone()
         }
-
-        let member_id = match &member.instance_id {
-            // An operator knows a static member's instance id, not its current member id.
-            Some(instance_id) if member.member_id.is_empty() => self
-                .instances
-                .get(instance_id)
-                .cloned()
-                .ok_or(GroupError::UnknownMemberId)?,
-            _ => {
-                self.check_member(member)?;
-                member.member_id.clone()
-            }
-        };
-        self.remove_member(context, &member_id);
-        self.prepare_unless_preparing(context);
-        Ok(())
-    }
+    };
+    group.remove_member(context, &member_id);
+    group.prepare_unless_preparing(context);
+    Ok(())
 }
 
 fn left(member: MemberRef, result: Result<(), GroupError>) -> LeftMember {

@@ -6,7 +6,7 @@
 //!
 //! - [`message`]: requests and responses.
 //! - [`records`]: the log format, which is Kafka's; [`image`]: the state that the records add up to.
-//! - `group`, `member`: the in-memory state; `rebalance`: how one generation of a classic group follows another.
+//! - `group`, `members`, `member`: the in-memory state; `rebalance`: how one generation of a classic group follows another.
 //! - `modern`: the second kind of group, with the consumer protocol (KIP-848).
 //! - `pending`: the offsets of open transactions; `transaction`: their markers.
 //! - one file per request: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
@@ -26,6 +26,7 @@ pub mod image;
 mod join;
 mod leave;
 mod member;
+mod members;
 pub mod message;
 mod modern;
 mod pending;

@@ -6,6 +6,7 @@ use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, InitialDelay, Phase};
 use super::member::Member;
+use super::members::Members;
 use super::message::Reply;
 
 /// Minimum delay before the next check when no member has joined, because a member's own timeout may be zero.
@@ -153,7 +154,7 @@ impl ConsumerGroup {
         self.remove_all(context, has_left);
         if self.members.is_empty() {
             self.become_empty(context);
-        } else if self.elect_joined_leader() {
+        } else if self.members.elect_joined_leader() {
             self.begin_generation(context);
         } else {
             // Only static members are left and none has rejoined yet: wait until they do or their sessions expire.
@@ -168,7 +169,7 @@ impl ConsumerGroup {
     fn become_empty(&mut self, context: &mut Context<'_>) {
         self.advance_generation();
         self.protocol_name = None;
-        self.leader = None;
+        self.members = Members::default();
         self.enter(Phase::Empty, context.now_ms);
         let record = self.to_record(|_, member| member.assignment.clone());
         let purpose = Purpose::Emptied {
@@ -177,35 +178,28 @@ impl ConsumerGroup {
         self.store(context, vec![record], purpose);
     }
 
-    /// The group leader must be a member that joined this round.
-    fn elect_joined_leader(&mut self) -> bool {
-        let has_joined = |id: &String| {
-            self.members
-                .get(id)
-                .is_some_and(|member| member.parked_join.is_some())
-        };
-        if self.leader.as_ref().is_some_and(has_joined) {
-            return true;
-        }
-
-        let successor = self.members.keys().find(|id| has_joined(id)).cloned();
-        let is_found = successor.is_some();
-        self.leader = successor.or(self.leader.take());
-        is_found
-    }
-
     fn begin_generation(&mut self, context: &mut Context<'_>) {
+        debug_assert!(
+            matches!(self.phase, Phase::Preparing { .. }),
+            "a generation begins at the end of a rebalance"
+        );
+        debug_assert!(
+            self.members.leader().is_some(),
+            "a member computes the assignment"
+        );
+
         self.advance_generation();
         self.protocol_name = Some(
-            self.elect_protocol()
+            self.members
+                .elect_protocol()
                 .expect("a join without a common protocol is rejected"),
         );
         self.enter(Phase::Completing { storing: false }, context.now_ms);
         self.sync_ends_ms = Some(context.now_ms.saturating_add(self.rebalance_timeout_ms()));
 
-        let member_ids: Vec<String> = self.members.keys().cloned().collect();
+        let member_ids: Vec<String> = self.members.ids().cloned().collect();
         for member_id in member_ids {
-            let member = self.member_mut(&member_id);
+            let member = self.members.expect_mut(&member_id);
             member.has_synced = false;
             member.is_new = false;
             member.renew(context.now_ms);

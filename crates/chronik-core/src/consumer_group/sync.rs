@@ -23,119 +23,126 @@ pub(super) fn sync(
     match groups.get_mut(&group_id) {
         None => context.reply(ticket, Reply::Sync(Err(GroupError::UnknownMemberId))),
         Some(group) => {
-            group.sync(context, ticket, request);
+            sync_member(group, context, ticket, request);
             groups.advance(context, &group_id);
         }
     }
 }
 
-impl ConsumerGroup {
-    fn sync(&mut self, context: &mut Context<'_>, ticket: Ticket, request: SyncRequest) {
-        if let Phase::Modern(modern) = &mut self.phase {
-            if let Err(error) = classic::sync(modern, context, ticket, request) {
-                context.reply(ticket, Reply::Sync(Err(error)));
-            }
-            return;
+fn sync_member(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: SyncRequest,
+) {
+    if let Phase::Modern(modern) = &mut group.phase {
+        if let Err(error) = classic::sync(modern, context, ticket, request) {
+            context.reply(ticket, Reply::Sync(Err(error)));
         }
-        if let Err(error) = self.check_sync(&request) {
-            return context.reply(ticket, Reply::Sync(Err(error)));
-        }
-
-        let member_id = &request.member.member_id;
-        match self.phase {
-            Phase::Completing { storing } => {
-                let member = self.member_mut(member_id);
-                member.has_synced = true;
-                if let Some(abandoned) = member.parked_sync.replace(ticket) {
-                    context.reply(abandoned, Reply::Sync(Err(GroupError::RebalanceInProgress)));
-                }
-                if self.is_leader(member_id) && !storing {
-                    self.store_assignment(context, request.assignments);
-                }
-            }
-            Phase::Stable => {
-                let member = self.member_mut(member_id);
-                member.has_synced = true;
-                member.renew(context.now_ms);
-                let assignment = member.assignment.clone();
-                context.reply(ticket, Reply::Sync(Ok(self.synced(assignment))));
-            }
-            Phase::Preparing { .. } | Phase::Empty | Phase::Modern(_) | Phase::Deleting => {
-                context.reply(ticket, Reply::Sync(Err(GroupError::RebalanceInProgress)));
-            }
-        }
+        return;
+    }
+    if let Err(error) = check_sync(group, &request) {
+        return context.reply(ticket, Reply::Sync(Err(error)));
     }
 
-    fn check_sync(&self, request: &SyncRequest) -> Result<(), GroupError> {
-        self.check_member(&request.member)?;
-        // Clients before version 5 do not say which protocol they think they use.
-        let differs =
-            |theirs: &Option<String>, ours: &Option<String>| theirs.is_some() && theirs != ours;
-        if request.generation != self.generation {
-            Err(GroupError::IllegalGeneration)
-        } else if differs(&request.protocol_type, &self.protocol_type)
-            || differs(&request.protocol_name, &self.protocol_name)
-        {
-            Err(GroupError::InconsistentGroupProtocol)
-        } else {
-            Ok(())
+    let member_id = &request.member.member_id;
+    match group.phase {
+        Phase::Completing { storing } => {
+            let member = group.members.expect_mut(member_id);
+            member.has_synced = true;
+            if let Some(abandoned) = member.parked_sync.replace(ticket) {
+                context.reply(abandoned, Reply::Sync(Err(GroupError::RebalanceInProgress)));
+            }
+            if group.members.is_leader(member_id) && !storing {
+                store_assignment(group, context, request.assignments);
+            }
         }
-    }
-
-    fn store_assignment(&mut self, context: &mut Context<'_>, submitted: Vec<(String, Bytes)>) {
-        let mut assignments: BTreeMap<String, Bytes> = submitted.into_iter().collect();
-        assignments.retain(|member_id, _| self.members.contains_key(member_id));
-        let record =
-            self.to_record(|member_id, _| assignments.get(member_id).cloned().unwrap_or_default());
-        self.phase = Phase::Completing { storing: true };
-
-        let purpose = Purpose::Assignment {
-            group: self.id.clone(),
-            generation: self.generation,
-            assignments,
-        };
-        self.store(context, vec![record], purpose);
-    }
-
-    pub(super) fn assignment_stored(
-        &mut self,
-        context: &mut Context<'_>,
-        generation: i32,
-        mut assignments: BTreeMap<String, Bytes>,
-        error: Option<GroupError>,
-    ) {
-        if !matches!(self.phase, Phase::Completing { .. }) || self.generation != generation {
-            // Another round has started in the meantime and has already notified the members.
-            return;
-        }
-        if let Some(error) = error {
-            self.abandon_assignment(context, error);
-            return self.prepare(context);
-        }
-
-        self.enter(Phase::Stable, context.now_ms);
-        let protocol_type = self.protocol_type.clone();
-        let protocol_name = self.protocol_name.clone();
-        for (member_id, member) in &mut self.members {
-            member.assignment = assignments.remove(member_id).unwrap_or_default();
-            let Some(ticket) = member.parked_sync.take() else {
-                continue;
-            };
+        Phase::Stable => {
+            let member = group.members.expect_mut(member_id);
+            member.has_synced = true;
             member.renew(context.now_ms);
-            let synced = Synced {
-                protocol_type: protocol_type.clone(),
-                protocol_name: protocol_name.clone(),
-                assignment: member.assignment.clone(),
-            };
-            context.reply(ticket, Reply::Sync(Ok(synced)));
+            let assignment = member.assignment.clone();
+            context.reply(ticket, Reply::Sync(Ok(sync_response(group, assignment))));
+        }
+        Phase::Preparing { .. } | Phase::Empty | Phase::Modern(_) | Phase::Deleting => {
+            context.reply(ticket, Reply::Sync(Err(GroupError::RebalanceInProgress)));
         }
     }
+}
 
-    fn synced(&self, assignment: Bytes) -> Synced {
-        Synced {
-            protocol_type: self.protocol_type.clone(),
-            protocol_name: self.protocol_name.clone(),
-            assignment,
-        }
+fn check_sync(group: &ConsumerGroup, request: &SyncRequest) -> Result<(), GroupError> {
+    group.check_member(&request.member)?;
+    // Clients before version 5 do not say which protocol they think they use.
+    let differs =
+        |theirs: &Option<String>, ours: &Option<String>| theirs.is_some() && theirs != ours;
+    if request.generation != group.generation {
+        Err(GroupError::IllegalGeneration)
+    } else if differs(&request.protocol_type, &group.protocol_type)
+        || differs(&request.protocol_name, &group.protocol_name)
+    {
+        Err(GroupError::InconsistentGroupProtocol)
+    } else {
+        Ok(())
+    }
+}
+
+fn store_assignment(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    submitted: Vec<(String, Bytes)>,
+) {
+    let mut assignments: BTreeMap<String, Bytes> = submitted.into_iter().collect();
+    assignments.retain(|member_id, _| group.members.contains(member_id));
+    let record =
+        group.to_record(|member_id, _| assignments.get(member_id).cloned().unwrap_or_default());
+    group.phase = Phase::Completing { storing: true };
+
+    let purpose = Purpose::Assignment {
+        group: group.id.clone(),
+        generation: group.generation,
+        assignments,
+    };
+    group.store(context, vec![record], purpose);
+}
+
+pub(super) fn assignment_stored(
+    group: &mut ConsumerGroup,
+    context: &mut Context<'_>,
+    generation: i32,
+    mut assignments: BTreeMap<String, Bytes>,
+    error: Option<GroupError>,
+) {
+    if !matches!(group.phase, Phase::Completing { .. }) || group.generation != generation {
+        // Another round has started in the meantime and has already notified the members.
+        return;
+    }
+    if let Some(error) = error {
+        group.abandon_assignment(context, error);
+        return group.prepare(context);
+    }
+
+    group.enter(Phase::Stable, context.now_ms);
+    let protocol_type = group.protocol_type.clone();
+    let protocol_name = group.protocol_name.clone();
+    for (member_id, member) in group.members.iter_mut() {
+        member.assignment = assignments.remove(member_id).unwrap_or_default();
+        let Some(ticket) = member.parked_sync.take() else {
+            continue;
+        };
+        member.renew(context.now_ms);
+        let synced = Synced {
+            protocol_type: protocol_type.clone(),
+            protocol_name: protocol_name.clone(),
+            assignment: member.assignment.clone(),
+        };
+        context.reply(ticket, Reply::Sync(Ok(synced)));
+    }
+}
+
+fn sync_response(group: &ConsumerGroup, assignment: Bytes) -> Synced {
+    Synced {
+        protocol_type: group.protocol_type.clone(),
+        protocol_name: group.protocol_name.clone(),
+        assignment,
     }
 }

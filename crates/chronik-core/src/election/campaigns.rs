@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use chronik_fault::Fault;
 
+use super::Settings;
 use super::queue::CampaignQueue;
 use super::slots::Slots;
-use super::{Settings, Time};
 use crate::ids::GroupUid;
+use crate::time::Time;
 
 pub(super) struct Campaigns<T> {
     settings: Settings,

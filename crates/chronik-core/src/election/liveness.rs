@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Time;
-use crate::hibernation::PeerHealth;
 use crate::ids::NodeId;
+use crate::raft::PeerHealth;
+use crate::time::Time;
 
 /// Which other nodes are alive, suspected, or ineligible to lead. A node that was never seen is none of these.
 pub struct Liveness<T> {

@@ -8,6 +8,7 @@
 
 mod campaigns;
 mod liveness;
+mod priority;
 mod queue;
 mod scheduler;
 mod settings;
@@ -18,21 +19,16 @@ mod transfer_target;
 #[cfg(test)]
 mod tests;
 
-use std::ops::{Add, Sub};
 use std::time::Duration;
 
 pub use liveness::Liveness;
+pub use priority::election_priority;
 pub use scheduler::Scheduler;
 pub use settings::Settings;
 
 use crate::ids::{GroupUid, NodeId, ReplicaId};
-use crate::plan::election_priority::election_priority;
+
 use crate::raft::RaftGroup;
-
-/// A point in monotonic time: an `Instant` in the server, the time since the start in tests.
-pub trait Time: Copy + Ord + Add<Duration, Output = Self> + Sub<Output = Duration> {}
-
-impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Time for T {}
 
 /// Read access to the state of the node that runs the scheduler.
 pub trait Host {

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use super::Time;
 use crate::ids::GroupUid;
+use crate::time::Time;
 
 pub(super) struct CampaignQueue<T> {
     /// Includes cancelled and superseded deadlines, which are skipped when they are due.

@@ -7,14 +7,13 @@ use std::time::Duration;
 use chronik_fault::Fault;
 
 use super::campaigns::Campaigns;
+use super::priority::position_in;
 use super::slots::Slots;
 use super::sweep::{Sweep, Sweeps};
 use super::transfer_target::TransferTargets;
-use super::{
-    Action, Cause, Command, Event, GroupEvent, Host, Liveness, LocalReplica, Settings, Time,
-};
+use super::{Action, Cause, Command, Event, GroupEvent, Host, Liveness, LocalReplica, Settings};
 use crate::ids::{GroupUid, NodeId, ReplicaId};
-use crate::plan::election_priority::position_in;
+use crate::time::Time;
 
 /// The election policy of one node, for all its Raft groups.
 pub struct Scheduler<T> {

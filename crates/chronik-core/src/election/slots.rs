@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Time;
 use crate::ids::GroupUid;
+use crate::time::Time;
 
 /// A group occupies a slot until its operation completes or times out.
 pub(super) struct Slots<T> {

@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 
-use super::{Host, Liveness, LocalReplica, Time};
+use super::priority::position_in;
+use super::{Host, Liveness, LocalReplica};
 use crate::ids::{NodeId, ReplicaId};
-use crate::plan::election_priority::position_in;
 use crate::raft::Peer;
+use crate::time::Time;
 
 /// The state on which the choice depends.
 pub(super) struct TransferTargets<'a, T, H> {

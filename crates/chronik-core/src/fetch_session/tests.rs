@@ -283,11 +283,11 @@ impl World {
             prop_assert_eq!(self.known.get(&key), Some(&offsets(row)), "stale offsets");
             let got = delivered.get(&key).map_or(&[][..], Vec::as_slice);
             prop_assert!(records(row).starts_with(got));
-            match records(row).is_empty() {
-                true => self.passed_over[key] = 0,
-                // One that is marked during the wait is read last, whatever its turn.
-                false if round.while_waiting.is_empty() => self.passed_over[key] += 1,
-                false => {}
+            if records(row).is_empty() {
+                self.passed_over[key] = 0;
+            } else if round.while_waiting.is_empty() {
+                // A partition that is marked during the wait is read last, whatever its turn.
+                self.passed_over[key] += 1;
             }
             prop_assert!(self.passed_over[key] <= PARTITIONS, "{key} starves");
         }

@@ -6,9 +6,8 @@ use std::ops::Range;
 
 use chronik_fault::Fault;
 
-use super::PeerHealth;
 use crate::ids::GroupUid;
-use crate::raft::RaftGroup;
+use crate::raft::{PeerHealth, RaftGroup};
 use crate::shard::{SLOTS, slot_of};
 
 /// The groups of one shard, and which of them are awake.
@@ -16,7 +15,7 @@ use crate::shard::{SLOTS, slot_of};
 pub struct Clock {
     /// All groups, by slot.
     groups: BTreeSet<(usize, GroupUid)>,
-    /// Groups that were not quiescent when last seen, or must be examined again.
+    /// Groups that could not hibernate when last seen, or must be examined again.
     awake: BTreeSet<GroupUid>,
     /// Where the previous tick stopped, if it could not visit all of `awake`.
     last_awake: Option<GroupUid>,
@@ -51,7 +50,7 @@ const MIN_TURN: usize = 512;
 /// If more groups are awake, they take turns. That slows them far less than their hibernating followers are slowed.
 const MAX_AWAKE_PER_TICK: usize = 8192;
 
-/// How many times more slowly a quiescent group ticks. A leader and its followers must agree on it, so it depends only
+/// How many times more slowly a hibernating group ticks. A leader and its followers must agree on it, so it depends only
 /// on the catalog.
 pub fn slowdown(partitions: usize) -> usize {
     let needed = partitions.div_ceil(AWAKE_EQUIVALENT).next_power_of_two();
@@ -80,7 +79,7 @@ impl Clock {
         groups.map(|(_, group)| *group)
     }
 
-    /// Wakes a group unless it is quiescent. Call it after every drain.
+    /// Wakes a group unless it may hibernate. Call it after every drain.
     pub fn observe(&mut self, raft: &mut RaftGroup, health: impl Fn(u64) -> PeerHealth) {
         if !may_hibernate(raft, health) {
             raft.set_hibernating(false);
@@ -123,7 +122,7 @@ impl Clock {
             has_changed = self.awake.remove(&due.group);
             if has_turn {
                 let in_sync = raft.in_sync_count();
-                raft.tick_quiescent();
+                raft.tick_hibernating();
                 has_changed |= raft.in_sync_count() != in_sync;
             }
         } else {
@@ -174,5 +173,5 @@ fn may_hibernate(raft: &RaftGroup, health: impl Fn(u64) -> PeerHealth) -> bool {
             health(peer)
         }
     };
-    (raft.uid() != GroupUid::META && raft.is_quiescent(health)) || raft.is_sole_member()
+    (raft.uid() != GroupUid::META && raft.is_idle(health)) || raft.is_sole_member()
 }

@@ -9,9 +9,12 @@ pub mod manifest;
 pub mod producers;
 pub mod replica;
 pub mod restore;
+mod transaction_view;
 mod transactions;
 mod validate;
 
+#[cfg(test)]
+pub(crate) mod test_leader;
 #[cfg(test)]
 mod tests;
 
@@ -21,4 +24,5 @@ pub use enlistments::{Overdue, Question};
 pub use log::{Appended, EpochStart, Log, Rejected};
 pub use replica::{Acks, Action, Admission, Outcome, Replica, TransactionError};
 pub use restore::Restore;
+pub use transaction_view::TransactionView;
 pub use transactions::{OpenTransaction, TransactionScan, Transactions};

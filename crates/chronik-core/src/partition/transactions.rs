@@ -337,7 +337,7 @@ impl TransactionScan {
         }
     }
 
-    pub(super) fn finish(mut self, start_offset: i64, end_offset: i64) -> Transactions {
+    pub(crate) fn finish(mut self, start_offset: i64, end_offset: i64) -> Transactions {
         self.transactions.trim(start_offset);
         self.transactions.abandon(end_offset);
         self.transactions

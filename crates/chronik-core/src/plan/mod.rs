@@ -1,6 +1,5 @@
 //! Pure planners: they compute the next step from the current state, and the caller executes it.
 
-pub mod election_priority;
 pub mod growth;
 pub mod hold;
 pub mod membership;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::election_priority::election_priority;
 use crate::catalog::topic_config::LogConfig;
 use crate::catalog::zones::{LEADER_ZONES, Zoning};
 use crate::catalog::{Catalog, Partition, Topic};
+use crate::election::election_priority;
 use crate::ids::{NodeId, TopicId};
 
 #[cfg(test)]

@@ -5,13 +5,15 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Fetch, MAX_IN_FLIGHT, RaftAction, RaftGroup};
-use crate::ids::GroupUid;
+use super::{MAX_IN_FLIGHT, Raft, is_learner};
 
+/// The throttled learners of one Raft group, and the messages that wait for them.
 #[derive(Default)]
 pub(super) struct CatchUp {
+    /// A peer in this set is throttled only while it is a learner.
     throttled: BTreeSet<u64>,
     /// In the order in which they were created.
     waiting: VecDeque<Message>,
@@ -20,135 +22,96 @@ pub(super) struct CatchUp {
 /// Maximum in-flight messages to a throttled learner.
 const THROTTLED_IN_FLIGHT: usize = 1;
 
-impl RaftGroup {
-    /// Throttles these peers while they are learners: their catch-up messages wait for [`RaftGroup::release_throttled`].
-    pub fn throttle_learners(&mut self, peers: &[u64]) {
-        let is_same = peers.len() == self.catch_up.throttled.len()
-            && peers
-                .iter()
-                .all(|peer| self.catch_up.throttled.contains(peer));
-        if !is_same {
-            self.catch_up.throttled = peers.iter().copied().collect();
-            self.update_inflight_limits();
-        }
-    }
-
-    /// Returns whether a message is waiting to be released.
-    pub fn has_throttled_messages(&self) -> bool {
-        !self.catch_up.waiting.is_empty()
-    }
-
-    /// Returns whether a catch-up message for this peer is queued.
-    pub fn has_throttled_message_for(&self, peer: u64) -> bool {
-        let mut waiting = self.catch_up.waiting.iter();
-        waiting.any(|message| message.to == peer)
-    }
-
-    /// Returns whether a peer is a learner.
-    pub fn is_learner(&self, peer: u64) -> bool {
-        let progress = self.node.raft.prs();
-        progress.get(peer).is_some() && !progress.conf().voters().contains(peer)
-    }
-
-    /// Whether the node's limit for catch-up applies to a read: no commit waits for it, and it is neither for an in-sync
-    /// follower nor for a learner whose messages are throttled already.
-    pub fn may_throttle_fetch(&self, fetch: &Fetch) -> bool {
-        let tracker = self.node.raft.prs();
-        let is_exempt = tracker.iter().any(|(peer, progress)| {
-            progress.next_idx == fetch.low
-                && if self.is_learner(*peer) {
-                    self.is_throttled(*peer)
-                } else {
-                    self.is_in_sync(*peer)
-                }
-        });
-
-        let members = self.members();
-        let is_majority_in_sync = |voters: &[u64]| {
-            let in_sync = voters.iter().filter(|voter| self.is_in_sync(**voter));
-            voters.is_empty() || 2 * in_sync.count() > voters.len()
-        };
-        self.uid() != GroupUid::META
-            && !is_exempt
-            && is_majority_in_sync(&members.voters)
-            && is_majority_in_sync(&members.voters_outgoing)
-    }
-
-    /// The message that has waited longest, to be sent now.
-    pub fn release_throttled(&mut self) -> Option<Message> {
-        self.catch_up.waiting.pop_front()
-    }
-
-    /// Emits a send action for the messages that are not throttled, and queues the rest.
-    pub(super) fn send(&mut self, messages: Vec<Message>, out: &mut Vec<RaftAction>) {
-        let mut immediate = messages;
-        if !self.catch_up.throttled.is_empty() {
-            let waits =
-                |message: &mut Message| is_catch_up(message) && self.is_throttled(message.to);
-            let waiting: Vec<Message> = immediate.extract_if(.., waits).collect();
-            self.catch_up.waiting.extend(waiting);
-        }
-        if !immediate.is_empty() {
-            out.push(RaftAction::Send(immediate));
-        }
-    }
-
-    /// Sends the queued messages of peers that are no longer throttled.
-    pub(super) fn send_unthrottled(&mut self, out: &mut Vec<RaftAction>) {
-        if !self.has_throttled_messages() {
+impl CatchUp {
+    /// Replaces the set of throttled peers.
+    pub(super) fn set_throttled(&mut self, raft: &mut Raft, peers: &[u64]) {
+        let is_unchanged = peers.len() == self.throttled.len()
+            && peers.iter().all(|peer| self.throttled.contains(peer));
+        if is_unchanged {
             return;
         }
-        let waiting = std::mem::take(&mut self.catch_up.waiting).into_iter();
-        let (waiting, unthrottled) = waiting.partition(|message| self.is_throttled(message.to));
-        self.catch_up.waiting = waiting;
-        self.send(unthrottled.into(), out);
+
+        self.throttled = peers.iter().copied().collect();
+        self.update_inflight_limits(raft);
+    }
+
+    pub(super) fn is_throttled(&self, raft: &Raft, peer: u64) -> bool {
+        self.throttled.contains(&peer) && is_learner(raft, peer)
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(super) fn has_waiting_for(&self, peer: u64) -> bool {
+        self.waiting.iter().any(|message| message.to == peer)
+    }
+
+    /// Queues the appends and snapshots for throttled learners, and returns the other messages, to be sent now.
+    pub(super) fn hold_back(&mut self, raft: &Raft, mut messages: Vec<Message>) -> Vec<Message> {
+        if self.throttled.is_empty() {
+            return messages;
+        }
+
+        let held: Vec<Message> = messages
+            .extract_if(.., |message| {
+                is_catch_up(message) && self.is_throttled(raft, message.to)
+            })
+            .collect();
+        self.waiting.extend(held);
+        messages
+    }
+
+    /// Removes the message that has waited longest from the queue.
+    pub(super) fn take_oldest(&mut self) -> Option<Message> {
+        self.waiting.pop_front()
+    }
+
+    /// Removes the messages for peers that are no longer throttled from the queue.
+    pub(super) fn take_unthrottled(&mut self, raft: &Raft) -> Vec<Message> {
+        if self.waiting.is_empty() {
+            return Vec::new();
+        }
+
+        let (waiting, unthrottled) = std::mem::take(&mut self.waiting)
+            .into_iter()
+            .partition(|message| self.is_throttled(raft, message.to));
+        self.waiting = waiting;
+        unthrottled.into()
     }
 
     /// Drops the queued messages, which are obsolete after a change of leader or term.
-    pub(super) fn drop_throttled(&mut self) {
-        self.catch_up.waiting.clear();
-        self.update_inflight_limits();
+    pub(super) fn on_leadership_change(&mut self, raft: &mut Raft) {
+        self.waiting.clear();
+        self.update_inflight_limits(raft);
     }
 
-    /// Sets each peer's in-flight message limit according to whether it is throttled.
-    pub(super) fn update_inflight_limits(&mut self) {
-        if !self.is_leader() {
+    /// Sets each peer's limit of in-flight messages according to whether it is throttled.
+    pub(super) fn update_inflight_limits(&self, raft: &mut Raft) {
+        if raft.state != StateRole::Leader {
             return;
         }
 
-        let peers: Vec<u64> = self.node.raft.prs().iter().map(|(peer, _)| *peer).collect();
+        let peers: Vec<u64> = raft.prs().iter().map(|(peer, _)| *peer).collect();
         for peer in peers {
-            let limit = if self.is_throttled(peer) {
+            let limit = if self.is_throttled(raft, peer) {
                 THROTTLED_IN_FLIGHT
             } else {
                 MAX_IN_FLIGHT
             };
-            self.node.raft.adjust_max_inflight_msgs(peer, limit);
+            raft.adjust_max_inflight_msgs(peer, limit);
         }
     }
 
-    /// Returns whether a message could only trigger another message for a peer that already has one queued. It still
-    /// marks the peer as active.
-    pub(super) fn is_redundant_response(&mut self, message: &Message) -> bool {
+    /// Returns whether a response could only trigger another append for a peer that already has one queued.
+    pub(super) fn is_redundant_response(&self, raft: &Raft, message: &Message) -> bool {
         let triggers_append = match message.get_msg_type() {
             MessageType::MsgHeartbeatResponse => true,
             MessageType::MsgAppendResponse => message.reject,
             _ => false,
         };
-        let is_redundant_response = triggers_append
-            && message.term == self.term()
-            && self.has_throttled_message_for(message.from);
-        if is_redundant_response
-            && let Some(progress) = self.node.raft.mut_prs().get_mut(message.from)
-        {
-            progress.recent_active = true;
-        }
 
-        is_redundant_response
-    }
-
-    fn is_throttled(&self, peer: u64) -> bool {
-        self.catch_up.throttled.contains(&peer) && self.is_learner(peer)
+        triggers_append && message.term == raft.term && self.has_waiting_for(message.from)
     }
 }
 

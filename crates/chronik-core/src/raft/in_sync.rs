@@ -23,13 +23,20 @@ pub(super) struct InSync {
     term: u64,
     tick: u64,
     /// Samples of the last index, oldest first.
-    samples: VecDeque<(u64, u64)>,
+    samples: VecDeque<Sample>,
     peers: BTreeMap<u64, Follower>,
+}
+
+/// The leader's last index at one tick.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    tick: u64,
+    last_index: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Follower {
-    /// None if the peer is lost.
+    /// The tick of its last response, or `None` if the peer is lost.
     last_response: Option<u64>,
     is_in_sync: bool,
     caught_up_since: u64,
@@ -59,17 +66,18 @@ impl InSync {
         }
 
         self.tick += 1;
-        self.sample(last_index);
+        self.take_sample(last_index);
         let tick = self.tick;
         let lag = self.lag;
-        let (since, floor) = *self.samples.front().expect("a sample was just taken");
+        let oldest = *self.samples.front().expect("a sample was just taken");
 
-        // Until that much time has passed, no sample is old enough to lag behind.
-        let floor = if tick - since < lag.max_ticks {
+        // In the first ticks of a term, no sample is old enough for a peer to lag behind it.
+        let required_index = if tick - oldest.tick < lag.max_ticks {
             0
         } else {
-            floor
+            oldest.last_index
         };
+
         let mut peers = BTreeMap::new();
         for peer in voters {
             let fresh = Follower {
@@ -85,7 +93,7 @@ impl InSync {
             let is_caught_up = follower
                 .last_response
                 .is_some_and(|response| tick - response < lag.max_ticks)
-                && peer.matched >= floor;
+                && peer.matched >= required_index;
             if !is_caught_up {
                 follower.caught_up_since = tick;
                 follower.is_in_sync = false;
@@ -100,10 +108,12 @@ impl InSync {
 
     /// Takes a peer out of the ISR until it responds and keeps up again. Returns whether it was in sync.
     pub(super) fn remove(&mut self, replica: u64) -> bool {
-        self.peers.get_mut(&replica).is_some_and(|peer| {
-            peer.last_response = None;
-            std::mem::take(&mut peer.is_in_sync)
-        })
+        let Some(peer) = self.peers.get_mut(&replica) else {
+            return false;
+        };
+
+        peer.last_response = None;
+        std::mem::take(&mut peer.is_in_sync)
     }
 
     /// A voter is in sync until a tick finds otherwise: after an election, and after its promotion.
@@ -111,18 +121,21 @@ impl InSync {
         self.term != term || self.peers.get(&replica).is_none_or(|peer| peer.is_in_sync)
     }
 
-    fn sample(&mut self, last_index: u64) {
+    fn take_sample(&mut self, last_index: u64) {
         let interval = (self.lag.max_ticks / SAMPLES).max(1);
-        let newest = self.samples.back().map_or(0, |(tick, _)| *tick);
+        let newest = self.samples.back().map_or(0, |sample| sample.tick);
         if self.samples.is_empty() || self.tick - newest >= interval {
-            self.samples.push_back((self.tick, last_index));
+            self.samples.push_back(Sample {
+                tick: self.tick,
+                last_index,
+            });
         }
 
-        // The front is the newest sample that is old enough.
+        // Peers are compared with the front of the queue: the newest sample that is at least `max_ticks` old.
         while self
             .samples
             .get(1)
-            .is_some_and(|(tick, _)| self.tick - tick >= self.lag.max_ticks)
+            .is_some_and(|sample| self.tick - sample.tick >= self.lag.max_ticks)
         {
             self.samples.pop_front();
         }

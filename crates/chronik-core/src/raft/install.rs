@@ -55,8 +55,10 @@ impl Install {
 
     /// The snapshot that a message carries, if it has a readable one.
     pub fn from_message(message: &Message) -> Option<Install> {
-        let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-        is_snapshot.then(|| Install::from_raft(message.get_snapshot()))?
+        if message.get_msg_type() != MessageType::MsgSnapshot {
+            return None;
+        }
+        Install::from_raft(message.get_snapshot())
     }
 
     pub(crate) fn to_raft(&self) -> Snapshot {
@@ -79,9 +81,9 @@ impl Install {
     pub(super) fn from_raft(snapshot: &Snapshot) -> Option<Install> {
         let install = Install::decode(&snapshot.data).ok()?;
         let metadata = snapshot.get_metadata();
-        let same = install.trim.index == metadata.index
+        let is_consistent = install.trim.index == metadata.index
             && install.trim.term == metadata.term
             && install.members == Members::from_raft(metadata.get_conf_state());
-        same.then_some(install)
+        if is_consistent { Some(install) } else { None }
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! raft-rs makes the decisions; this module drives it asynchronously: a ready is *accepted* within one call, and
 //! *persisted* when [`RaftGroup::persisted`] reports its number. Between the two, no message that promises durability is
-//! sent. The rules behind the order of steps in [`RaftGroup::drain`] are in the architecture notes.
+//! sent. [`RaftGroup`] has its queries and events in this file, and turns readies into actions in `ready`.
 
 mod catch_up;
+mod hibernation;
 mod in_sync;
 mod initial_leader;
 mod install;
 mod members;
-mod quiescence;
 mod reads;
 mod ready;
 mod storage;
@@ -20,6 +20,7 @@ mod validate;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -31,6 +32,7 @@ use crate::ids::GroupUid;
 use crate::wire::{Reader, WireError, Writer};
 use catch_up::CatchUp;
 pub use catch_up::payload_bytes;
+pub use hibernation::PeerHealth;
 use in_sync::InSync;
 pub use in_sync::Lag;
 pub use initial_leader::announces_initial_leader;
@@ -44,6 +46,9 @@ pub use stored::{HardState, Stored, changes_members};
 pub use transfer::TransferRejected;
 pub use validate::InvalidMessage;
 pub(crate) use validate::{MAX_POSITION, MAX_TERM};
+
+/// The state machine of raft-rs. The parts of a [`RaftGroup`] take it as an argument.
+type Raft = raft::Raft<RaftStorage>;
 
 /// The settings of a Raft group: its identity in the cluster and the kind of its owner.
 #[derive(Clone, Debug)]
@@ -306,18 +311,27 @@ impl RaftGroup {
         } else {
             self.node.store().changes_after(as_of).collect()
         };
-        let is_pending = |entry: &&Entry| entry.index > as_of && changes_members(entry);
-        let mut latest = self.members();
-        let apply = |entry: &Entry| {
-            latest.voters = latest.voters_after(&members::changes_in(&entry.data));
-            latest.voters.clone()
-        };
-        entries.into_iter().filter(is_pending).map(apply).collect()
+
+        let mut members = self.members();
+        let mut pending = Vec::new();
+        for entry in entries {
+            if entry.index > as_of && changes_members(entry) {
+                members.voters = members.voters_after(&members::changes_in(&entry.data));
+                pending.push(members.voters.clone());
+            }
+        }
+
+        pending
     }
 
     /// Returns the index up to which membership changes are in effect.
     pub fn members_as_of(&self) -> u64 {
         self.members_as_of
+    }
+
+    /// Returns whether a peer is a member that does not vote.
+    pub fn is_learner(&self, peer: u64) -> bool {
+        is_learner(&self.node.raft, peer)
     }
 
     /// Returns whether this replica is the only member and voter; such a group needs no ticks and has a leader as soon
@@ -349,10 +363,13 @@ impl RaftGroup {
     /// A new leader's match index for every peer is 0, which says nothing about the peer's log. Until a voter accepts an
     /// append, the probed index is the best estimate: the last one before this term, lowered by each rejection.
     pub fn lag_start(&self, peer: &Peer) -> u64 {
+        if peer.replica == self.replica() {
+            return self.last_index();
+        }
+
         let tracker = self.node.raft.prs();
         let is_unconfirmed = peer.matched == 0 && tracker.conf().voters().contains(peer.replica);
         match tracker.get(peer.replica) {
-            _ if peer.replica == self.replica() => self.last_index(),
             Some(progress) if is_unconfirmed => progress.next_idx.saturating_sub(1),
             _ => peer.matched,
         }
@@ -411,7 +428,8 @@ impl RaftGroup {
             .iter()
             .map(|voter| progress.get(voter).map_or(0, |progress| progress.matched))
             .collect();
-        matched.sort_unstable_by(|one, other| other.cmp(one));
+
+        matched.sort_unstable_by_key(|index| Reverse(*index));
         matched.get(count - 1).copied().unwrap_or(0)
     }
 
@@ -437,6 +455,7 @@ impl RaftGroup {
         entries: impl IntoIterator<Item = Bytes>,
     ) -> Result<u64, ProposeRejected> {
         self.check_can_propose()?;
+
         let entries = entries.into_iter().map(|data| Entry {
             data,
             ..Entry::default()
@@ -459,7 +478,11 @@ impl RaftGroup {
     pub fn unannounced_commit(&self) -> Option<u64> {
         let committed = self.node.raft.raft_log.committed;
         let announces = self.is_leader() && !self.applies_entries && !self.is_sole_member();
-        (announces && committed > self.announced_commit).then_some(committed)
+        if announces && committed > self.announced_commit {
+            Some(committed)
+        } else {
+            None
+        }
     }
 
     /// Broadcasts the commit index, unless a proposal already carried this index.
@@ -505,19 +528,29 @@ impl RaftGroup {
             return Ok(());
         }
 
-        self.validate(&message)?;
+        validate::validate_message(&self.node.raft, &message)?;
+
+        if self
+            .catch_up
+            .is_redundant_response(&self.node.raft, &message)
+        {
+            // The response is dropped, but it still shows that the peer is alive.
+            if let Some(progress) = self.node.raft.mut_prs().get_mut(message.from) {
+                progress.recent_active = true;
+            }
+            return Ok(());
+        }
+
         let cannot_take_over =
             message.get_msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign();
-        if cannot_take_over
-            || self.is_redundant_response(&message)
-            || self.is_stale_rejection(&message)
-        {
+        if cannot_take_over || self.is_stale_rejection(&message) {
             return Ok(());
         }
 
         if self.planted.is(Fault::StaleTermAccepted) && message.term != 0 {
             message.term = message.term.max(self.term());
         }
+
         let from = message.from;
         if is_vote_request(message.get_msg_type()) && message.term > self.term() {
             // A replica that requests votes is no longer the leader, so its own lease must not block it.
@@ -536,6 +569,22 @@ impl RaftGroup {
         Ok(())
     }
 
+    /// Returns the entries of a message that this replica would append to its log.
+    pub fn new_entries<'message>(&self, message: &'message Message) -> &'message [Entry] {
+        let log = &self.node.raft.raft_log;
+        let is_accepted = message.get_msg_type() == MessageType::MsgAppend
+            && message.term >= self.term()
+            && message.index >= log.committed
+            && log.match_term(message.index, message.log_term);
+        if !is_accepted {
+            return &[];
+        }
+
+        let is_known = |entry: &&Entry| log.match_term(entry.index, entry.term);
+        let entries = message.get_entries();
+        &entries[entries.iter().take_while(is_known).count()..]
+    }
+
     /// Returns whether this is a vote request from a candidate whose log is behind this one, which is therefore
     /// rejected.
     pub fn is_stale_candidate(&self, message: &Message) -> bool {
@@ -544,10 +593,13 @@ impl RaftGroup {
             && !log.is_up_to_date(message.index, message.log_term)
     }
 
-    /// One tick of time.
+    /// Advances the election and heartbeat timers by one tick.
     pub fn tick(&mut self) {
         if self.defers_campaigns && !self.is_leader() && self.node.raft.promotable() {
-            self.node.raft.election_elapsed += usize::from(self.may_campaign());
+            // Only count the time. A tick of raft-rs would start the campaign itself.
+            if self.may_campaign() {
+                self.node.raft.election_elapsed += 1;
+            }
         } else if self.is_leader() || self.may_campaign() {
             self.node.tick();
         }
@@ -569,6 +621,64 @@ impl RaftGroup {
         if self.is_leader() {
             self.update_isr();
         }
+    }
+
+    /// Returns whether ticks have nothing to do until a message, a proposal or a change in `health` arrives, so that
+    /// the group may hibernate. That holds for a leader whose live members have every entry, for a follower of a live
+    /// leader, and for a replica that cannot be elected.
+    pub fn is_idle(&self, health: impl Fn(u64) -> PeerHealth) -> bool {
+        let raft = &self.node.raft;
+        if raft.leader_id == 0 {
+            return !raft.promotable() || !hibernation::has_live_quorum(raft, health);
+        }
+        if !self.reads.is_idle() {
+            return false;
+        }
+
+        if self.is_leader() {
+            hibernation::is_leader_idle(raft, &self.in_sync, self.planted, health)
+        } else {
+            health(raft.leader_id) == PeerHealth::Alive
+        }
+    }
+
+    pub(crate) fn set_hibernating(&mut self, is_hibernating: bool) {
+        self.is_hibernating = is_hibernating;
+    }
+
+    /// Runs the ticks of one heartbeat interval at once, and frees the buffers that an idle group does not need.
+    pub(crate) fn tick_hibernating(&mut self) {
+        debug_assert!(
+            self.is_hibernating,
+            "a group that is awake gets one tick at a time"
+        );
+        for _ in 0..self.node.raft.heartbeat_timeout() {
+            self.tick();
+        }
+
+        let raft = &mut self.node.raft;
+        raft.maybe_free_inflight_buffers();
+        raft.raft_log.unstable.entries.shrink_to_fit();
+        self.unpersisted.shrink_to_fit();
+    }
+
+    /// Removes lost peers from the ISR, which the slow ticks of a hibernating group would do far too late. Returns
+    /// whether the ISR has changed.
+    pub(crate) fn remove_from_isr(&mut self, is_lost: impl Fn(u64) -> bool) -> bool {
+        if !self.is_leader() {
+            return false;
+        }
+
+        let own_replica = self.replica();
+        let mut has_removed = false;
+        for (&replica, progress) in self.node.raft.mut_prs().iter_mut() {
+            if replica != own_replica && is_lost(replica) {
+                progress.recent_active = false;
+                has_removed |= self.in_sync.remove(replica);
+            }
+        }
+
+        has_removed
     }
 
     /// From now on a tick starts no election. The owner polls [`RaftGroup::is_timed_out`], and campaigns when it can.
@@ -606,6 +716,33 @@ impl RaftGroup {
         }
     }
 
+    /// Becomes leader of a newly created group, without an election and without waiting for a write.
+    ///
+    /// Only one replica of a group may do so, and only once: if it forgot that it led, it would write different entries
+    /// in the same term. A replica that is not sure must campaign instead.
+    pub fn assume_initial_leadership(&mut self) {
+        if self.leadership.leader == 0 {
+            initial_leader::become_initial_leader(&mut self.node.raft);
+        }
+    }
+
+    /// Starts a leadership transfer. Proposals are rejected until it has finished or timed out.
+    pub fn transfer_leadership(&mut self, to: u64) -> Result<(), TransferRejected> {
+        self.check_transfer(to)?;
+        self.node.transfer_leader(to);
+        Ok(())
+    }
+
+    /// Returns whether a transfer to this replica would be started now.
+    pub fn check_transfer(&self, to: u64) -> Result<(), TransferRejected> {
+        transfer::check_transfer(&self.node.raft, to)
+    }
+
+    /// Sends a heartbeat now, if this replica is the leader.
+    pub fn announce_leadership(&mut self) {
+        self.node.raft.ping();
+    }
+
     /// The failure detector reports this leader's node dead: its lease no longer blocks an election.
     pub fn forget_leader(&mut self, leader: u64) {
         if !self.is_leader() && self.node.raft.leader_id == leader {
@@ -638,8 +775,10 @@ impl RaftGroup {
         if !self.is_leader() {
             return;
         }
-        let progress = self.node.raft.mut_prs().get_mut(peer);
-        if let Some(progress) = progress.filter(|progress| progress.state == ProgressState::Probe) {
+
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(peer)
+            && progress.state == ProgressState::Probe
+        {
             progress.resume();
             self.node.raft.send_append(peer);
         }
@@ -652,6 +791,56 @@ impl RaftGroup {
             self.node.raft.abort_leader_transfer();
         }
         self.report_unreachable(peer);
+    }
+
+    /// Throttles these peers while they are learners: their catch-up messages wait for
+    /// [`RaftGroup::release_throttled`].
+    pub fn throttle_learners(&mut self, peers: &[u64]) {
+        self.catch_up.set_throttled(&mut self.node.raft, peers);
+    }
+
+    /// Returns whether a message is waiting to be released.
+    pub fn has_throttled_messages(&self) -> bool {
+        self.catch_up.has_waiting()
+    }
+
+    /// Returns whether a catch-up message for this peer is waiting to be released.
+    pub fn has_throttled_message_for(&self, peer: u64) -> bool {
+        self.catch_up.has_waiting_for(peer)
+    }
+
+    /// Returns the message that has waited longest, to be sent now.
+    pub fn release_throttled(&mut self) -> Option<Message> {
+        self.catch_up.take_oldest()
+    }
+
+    /// Returns whether the node's limit for catch-up may delay this read from disk.
+    ///
+    /// It may not if a commit could be waiting for the read, if the read is for an in-sync follower, or if it is for a
+    /// learner whose messages are throttled already.
+    pub fn may_throttle_fetch(&self, fetch: &Fetch) -> bool {
+        if self.uid == GroupUid::META {
+            return false;
+        }
+
+        let raft = &self.node.raft;
+        for (&peer, progress) in raft.prs().iter() {
+            let is_exempt = if self.is_learner(peer) {
+                self.catch_up.is_throttled(raft, peer)
+            } else {
+                self.is_in_sync(peer)
+            };
+            if progress.next_idx == fetch.low && is_exempt {
+                return false;
+            }
+        }
+
+        let members = self.members();
+        let is_majority_in_sync = |voters: &[u64]| {
+            let in_sync = voters.iter().filter(|voter| self.is_in_sync(**voter));
+            voters.is_empty() || 2 * in_sync.count() > voters.len()
+        };
+        is_majority_in_sync(&members.voters) && is_majority_in_sync(&members.voters_outgoing)
     }
 
     /// Reports the outcome of sending a snapshot; nothing else is sent to that peer until then.
@@ -675,7 +864,11 @@ impl RaftGroup {
 
         let applied = self.node.raft.raft_log.applied;
         assert!(index <= applied, "a snapshot covers only applied entries");
-        let term = self.term_of(index).filter(|_| index >= self.trim().index)?;
+        if index < self.trim().index {
+            return None;
+        }
+
+        let term = self.term_of(index)?;
         let trim = Trim { index, term };
         Some(Install {
             trim,
@@ -693,24 +886,26 @@ impl RaftGroup {
         };
 
         self.node.mut_store().offer(install);
+
+        let trim_index = self.trim().index;
         for peer in self.peers() {
-            let trimmed = self.trim().index;
-            let behind = |next: u64| next <= trimmed;
             let progress = self.node.raft.prs().get(peer.replica);
-            if peer.replica != self.replica() && progress.is_some_and(|p| behind(p.next_idx)) {
+            let needs_snapshot = progress.is_some_and(|progress| progress.next_idx <= trim_index);
+            if peer.replica != self.replica() && needs_snapshot {
                 self.node.raft.send_append(peer.replica);
             }
         }
     }
 
-    /// The entries of a [`Fetch`], from its lowest index on; none if they could not be read.
+    /// Takes the entries of a [`Fetch`], from its lowest index on. `entries` is empty if they could not be read.
     pub fn fetched(&mut self, id: u64, entries: Vec<Entry>) {
         let Some(contexts) = self.node.mut_store().provide_fetched(id, entries) else {
             return;
         };
-        contexts
-            .into_iter()
-            .for_each(|context| self.node.on_entries_fetched(context));
+
+        for context in contexts {
+            self.node.on_entries_fetched(context);
+        }
         self.node.mut_store().clear_fetched();
     }
 
@@ -815,31 +1010,36 @@ impl RaftGroup {
     }
 
     fn update_isr(&mut self) {
-        let me = self.replica();
-        let last_index = self.last_index();
-        let term = self.term();
-        let progress = self.node.raft.prs();
-        let voters = progress.conf().voters().ids();
-        let peer = |voter: u64| {
-            let progress = progress.get(voter);
-            Peer {
-                replica: voter,
-                matched: if voter == me {
-                    last_index
-                } else {
-                    progress.map_or(0, |progress| progress.matched)
-                },
-                is_active: voter == me || progress.is_some_and(|progress| progress.recent_active),
+        let raft = &self.node.raft;
+        let last_index = raft.raft_log.last_index();
+        let voter_ids = raft.prs().conf().voters().ids();
+        let voters = voter_ids.iter().map(|replica| {
+            if replica == raft.id {
+                return Peer {
+                    replica,
+                    matched: last_index,
+                    is_active: true,
+                };
             }
-        };
-        self.in_sync.tick(term, last_index, voters.iter().map(peer));
+
+            let progress = raft.prs().get(replica);
+            Peer {
+                replica,
+                matched: progress.map_or(0, |progress| progress.matched),
+                is_active: progress.is_some_and(|progress| progress.recent_active),
+            }
+        });
+
+        self.in_sync.tick(raft.term, last_index, voters);
     }
 
     /// The planted faults that commit an entry because a learner has it.
     fn plant_observer_commit(&mut self, from: u64) {
         let index = if self.planted.is(Fault::ObserverCountsForQuorum) && self.is_learner(from) {
-            let progress = self.node.raft.prs().get(from).filter(|_| self.is_leader());
-            progress.map_or(0, |it| it.matched.min(self.persisted_index()))
+            match self.node.raft.prs().get(from) {
+                Some(progress) if self.is_leader() => progress.matched.min(self.persisted_index()),
+                _ => 0,
+            }
         } else if self.planted.is(Fault::ObserverServesUncommitted)
             && self.is_learner(self.replica())
         {
@@ -857,8 +1057,10 @@ impl RaftGroup {
         voters.contains(self.replica()) && voters.ids().iter().all(|voter| voter == self.replica())
     }
 
-    /// raft-rs wins an election without a message when one vote is enough, and then expects every entry to be durable;
-    /// it also reads the log below a snapshot that is still being written to disk.
+    /// Returns whether raft-rs can safely start an election now.
+    ///
+    /// A sole voter wins without a message, and raft-rs then expects every entry to be durable. A campaign also reads the
+    /// log below a snapshot, so it must wait while one is being written to disk.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         self.installing.is_none() && (!self.is_sole_voter() || log.persisted == log.last_index())
@@ -893,6 +1095,11 @@ pub fn is_vote_request(kind: MessageType) -> bool {
         kind,
         MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
     )
+}
+
+fn is_learner(raft: &Raft, peer: u64) -> bool {
+    let tracker = raft.prs();
+    tracker.get(peer).is_some() && !tracker.conf().voters().contains(peer)
 }
 
 /// Records are never applied, so committed entries count as applied, up to the next membership change.

@@ -1,7 +1,7 @@
 //! Turns raft-rs readies into actions: acceptance, durability, commitment.
 
 use raft::StateRole;
-use raft::eraftpb::{self, Entry};
+use raft::eraftpb::{self, Entry, Message};
 
 use super::{
     Fault, HardState, Install, Leadership, Members, Persist, RaftAction, RaftGroup, Unpersisted,
@@ -19,7 +19,10 @@ impl RaftGroup {
         }
 
         self.node.on_persist_ready(number);
-        if self.installing.take_if(|ready| *ready <= number).is_some() {
+
+        // A snapshot counts as applied only once it is durable.
+        if self.installing.is_some_and(|ready| ready <= number) {
+            self.installing = None;
             let trimmed = self.trim().index;
             if self.node.raft.raft_log.applied < trimmed {
                 self.node.advance_apply_to(trimmed);
@@ -30,39 +33,66 @@ impl RaftGroup {
     /// Runs after every event: turns Raft's pending output into actions.
     pub fn drain(&mut self, out: &mut Vec<RaftAction>) {
         loop {
-            self.confirm_reads();
+            self.start_read_round();
             if !self.node.has_ready() {
                 break;
             }
             self.accept_ready(out);
         }
 
-        self.send_unthrottled(out);
+        let unthrottled = self.catch_up.take_unthrottled(&self.node.raft);
+        self.send(unthrottled, out);
+
         self.emit_commit(out);
         let storage = self.node.mut_store();
         out.extend(storage.take_fetches().into_iter().map(RaftAction::Fetch));
         if storage.take_snapshot_request() {
             out.push(RaftAction::SnapshotWanted);
         }
+
         if self.confirmed_commit.is_none() && self.is_serving() {
             self.confirmed_commit = Some(self.committed);
         }
 
         if let Some((round, index)) = self.reads.take_confirmed(self.committed) {
             self.confirmed_commit.get_or_insert(index);
-            self.awaited_confirmation
-                .take_if(|awaited| *awaited <= round);
+            if self
+                .awaited_confirmation
+                .is_some_and(|awaited| awaited <= round)
+            {
+                self.awaited_confirmation = None;
+            }
             out.push(RaftAction::ReadConfirmed { round, index });
-            // What was requested during that round needs the next one, and an idle group may not be drained again soon.
+
+            // Reads that were requested during that round need the next one. Start it now, because an idle group may
+            // not be drained again soon.
             if self.reads.is_round_due() {
                 self.drain(out);
             }
         }
     }
 
+    /// Returns the snapshot and the entries that were accepted since the last [`RaftGroup::drain`].
+    pub(crate) fn undrained(&self) -> (Option<Install>, &[Entry]) {
+        let log = &self.node.raft.raft_log;
+        let install = log
+            .unstable_snapshot()
+            .as_ref()
+            .and_then(Install::from_raft);
+        (install, log.unstable_entries())
+    }
+
+    /// Emits a send action for the messages that are not throttled, and queues the rest.
+    fn send(&mut self, messages: Vec<Message>, out: &mut Vec<RaftAction>) {
+        let messages = self.catch_up.hold_back(&self.node.raft, messages);
+        if !messages.is_empty() {
+            out.push(RaftAction::Send(messages));
+        }
+    }
+
     /// Starts a ReadIndex round. A leader that has not yet committed in its term drops such requests, so rounds wait
     /// here until it has.
-    fn confirm_reads(&mut self) {
+    fn start_read_round(&mut self) {
         if self.reads.is_round_due() && self.node.raft.commit_to_current_term() {
             self.node.read_index(self.reads.start_round());
         }
@@ -89,6 +119,7 @@ impl RaftGroup {
             self.unwritten = Some(hard_state);
         }
         self.emit_leadership(out);
+
         if changes_term_or_vote {
             // A single voter with learners wins inside `campaign`: its appends wait until its term is durable.
             after_persist.splice(0..0, immediate.drain(..));
@@ -98,9 +129,15 @@ impl RaftGroup {
         }
         self.send(immediate, out);
 
-        let writes = ready.must_sync();
-        let waits = writes || !self.unpersisted.is_empty();
-        if writes {
+        let must_write = ready.must_sync();
+        let waits_for_disk = must_write || !self.unpersisted.is_empty();
+        if must_write {
+            debug_assert!(
+                self.unpersisted
+                    .back()
+                    .is_none_or(|last| last.number < number),
+                "readies are written in the order of their numbers"
+            );
             if install.is_some() {
                 self.installing = Some(number);
             }
@@ -109,13 +146,13 @@ impl RaftGroup {
                 messages: after_persist,
             });
 
-            let hard_state =
-                if changes_term_or_vote || install.is_some() || entries.iter().any(changes_members)
-                {
-                    self.hard_state_to_write()
-                } else {
-                    None
-                };
+            let needs_hard_state =
+                changes_term_or_vote || install.is_some() || entries.iter().any(changes_members);
+            let hard_state = if needs_hard_state {
+                self.hard_state_to_write()
+            } else {
+                None
+            };
 
             out.push(RaftAction::Persist(Persist {
                 number,
@@ -131,7 +168,7 @@ impl RaftGroup {
         }
 
         self.node.advance_append_async(ready);
-        if !waits {
+        if !waits_for_disk {
             self.node.on_persist_ready(number);
         }
         self.apply_committed(committed, out);
@@ -141,6 +178,7 @@ impl RaftGroup {
         if ready.snapshot().is_empty() {
             return None;
         }
+
         let install = Install::from_raft(ready.snapshot())
             .expect("a snapshot is checked before Raft sees it");
         self.node.mut_store().install(&install);
@@ -199,7 +237,7 @@ impl RaftGroup {
 
         let members = Members::from_raft(&conf_state);
         self.node.mut_store().set_conf_state(members.to_raft());
-        self.update_inflight_limits();
+        self.catch_up.update_inflight_limits(&mut self.node.raft);
         out.push(RaftAction::Members {
             as_of: entry.index,
             members,
@@ -233,7 +271,7 @@ impl RaftGroup {
             self.reads.mark_lost();
             // A new leader is confirmed by its first commit.
             self.awaited_confirmation = None;
-            self.drop_throttled();
+            self.catch_up.on_leadership_change(&mut self.node.raft);
             out.push(RaftAction::Leadership(known));
         }
     }
@@ -244,6 +282,11 @@ impl RaftGroup {
             committed >= self.committed,
             "a commit index never decreases"
         );
+        debug_assert!(
+            committed <= self.last_index(),
+            "only entries of the log are committed"
+        );
+
         if committed > self.committed {
             self.committed = committed;
             out.push(RaftAction::Committed { index: committed });

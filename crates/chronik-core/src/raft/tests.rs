@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::hibernation::PeerHealth::{Alive, Down};
+use crate::raft::PeerHealth::{Alive, Down};
 
 const SETTINGS: Settings = Settings {
     uid: GroupUid(9),
@@ -331,19 +331,19 @@ fn a_stale_candidate_is_recognized() {
 }
 
 #[test]
-fn a_follower_is_quiescent_while_its_leader_is_alive() {
+fn a_follower_is_idle_while_its_leader_is_alive() {
     let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
-    assert!(!group.is_quiescent(|_| Alive), "no leader");
+    assert!(!group.is_idle(|_| Alive), "no leader");
     group
         .step(message(MessageType::MsgHeartbeat, 2, 5))
         .unwrap();
-    assert!(group.is_quiescent(|replica| if replica == 2 { Alive } else { Down }));
-    assert!(!group.is_quiescent(|replica| if replica == 2 { Down } else { Alive }));
+    assert!(group.is_idle(|replica| if replica == 2 { Alive } else { Down }));
+    assert!(!group.is_idle(|replica| if replica == 2 { Down } else { Alive }));
 
     sent(&mut group);
     group.read_index();
     assert_eq!(sent(&mut group), [], "its leader has committed nothing yet");
-    assert!(group.is_quiescent(|_| Alive));
+    assert!(group.is_idle(|_| Alive));
 
     let mut first = message(MessageType::MsgAppend, 2, 5);
     first.commit = 2;
@@ -356,7 +356,7 @@ fn a_follower_is_quiescent_while_its_leader_is_alive() {
 
     let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
     assert_eq!(sent(&mut group), answers);
-    assert!(!group.is_quiescent(|_| Alive), "a read may need a retry");
+    assert!(!group.is_idle(|_| Alive), "a read may need a retry");
 }
 
 #[test]

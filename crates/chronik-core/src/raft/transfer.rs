@@ -1,6 +1,8 @@
 //! Leadership transfer. Proposals wait meanwhile, for at most one election timeout; then raft-rs aborts the transfer.
 
-use super::RaftGroup;
+use raft::StateRole;
+
+use super::Raft;
 
 /// Why a leadership transfer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,27 +17,20 @@ pub enum TransferRejected {
     InProgress(u64),
 }
 
-impl RaftGroup {
-    pub fn transfer_leadership(&mut self, to: u64) -> Result<(), TransferRejected> {
-        self.check_transfer(to)?;
-        self.node.transfer_leader(to);
-        Ok(())
+/// Returns whether raft-rs would start a transfer to this replica now.
+pub(super) fn check_transfer(raft: &Raft, to: u64) -> Result<(), TransferRejected> {
+    if raft.state != StateRole::Leader {
+        return Err(TransferRejected::NotLeader);
+    }
+    if to == raft.id {
+        return Err(TransferRejected::AlreadyLeader(to));
+    }
+    if !raft.prs().conf().voters().contains(to) {
+        return Err(TransferRejected::NotVoter(to));
+    }
+    if let Some(transferee) = raft.lead_transferee {
+        return Err(TransferRejected::InProgress(transferee));
     }
 
-    /// Returns whether a transfer to this replica would be started now.
-    pub fn check_transfer(&self, to: u64) -> Result<(), TransferRejected> {
-        if !self.is_leader() {
-            return Err(TransferRejected::NotLeader);
-        }
-        if to == self.replica() {
-            return Err(TransferRejected::AlreadyLeader(to));
-        }
-        if !self.node.raft.prs().conf().voters().contains(to) {
-            return Err(TransferRejected::NotVoter(to));
-        }
-        if let Some(to) = self.node.raft.lead_transferee {
-            return Err(TransferRejected::InProgress(to));
-        }
-        Ok(())
-    }
+    Ok(())
 }

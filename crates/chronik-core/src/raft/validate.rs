@@ -4,9 +4,10 @@
 //! a restart. These checks keep such messages out. They do not make Raft tolerate a member that lies plausibly.
 
 use protobuf::Message as _;
-use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
+use raft::StateRole;
+use raft::eraftpb::{ConfChangeV2, EntryType, Message, MessageType};
 
-use super::{Install, RaftGroup};
+use super::{Install, Raft};
 
 /// No real history of elections leads beyond this term, so a replica does not jump past it.
 const MAX_PLAUSIBLE_TERM: u64 = 1 << 30;
@@ -46,105 +47,81 @@ pub enum InvalidMessage {
     Unsupported { what: &'static str, value: u64 },
 }
 
-impl RaftGroup {
-    pub(super) fn validate(&self, message: &Message) -> Result<(), InvalidMessage> {
-        use MessageType::*;
+/// Checks a message against the state of the replica that receives it.
+pub(super) fn validate_message(raft: &Raft, message: &Message) -> Result<(), InvalidMessage> {
+    use MessageType::*;
 
-        let kind = message.get_msg_type();
-        if message.from == 0 {
-            return Err(InvalidMessage::NotMember);
-        }
-        let max_term = (self.term() + MAX_TERM_STEP).clamp(MAX_PLAUSIBLE_TERM, MAX_TERM);
-
-        // raft-rs treats a message without a term as local.
-        if (message.term == 0) != (kind == MsgReadIndex) || message.term > max_term {
-            return Err(InvalidMessage::Term(message.term));
-        }
-
-        match kind {
-            MsgReadIndex if message.entries.len() != 1 => Err(InvalidMessage::Entries),
-            MsgAppend | MsgHeartbeat | MsgSnapshot => self.validate_from_leader(message),
-            MsgAppendResponse => self.validate_append_response(message),
-            MsgRequestVoteResponse if self.is_unsolicited_vote(message) => {
-                Err(InvalidMessage::Vote)
-            }
-            MsgHeartbeatResponse
-            | MsgRequestVote
-            | MsgRequestVoteResponse
-            | MsgRequestPreVote
-            | MsgRequestPreVoteResponse
-            | MsgTimeoutNow
-            | MsgReadIndex
-            | MsgReadIndexResp => Ok(()),
-            MsgHup | MsgBeat | MsgPropose | MsgUnreachable | MsgSnapStatus | MsgCheckQuorum
-            | MsgTransferLeader => Err(InvalidMessage::Type),
-        }
+    let kind = message.get_msg_type();
+    if message.from == 0 {
+        return Err(InvalidMessage::NotMember);
     }
 
-    /// The entries of a message that this replica would append to its log.
-    pub fn new_entries<'message>(&self, message: &'message Message) -> &'message [Entry] {
-        let log = &self.node.raft.raft_log;
-        let is_accepted = message.get_msg_type() == MessageType::MsgAppend
-            && message.term >= self.term()
-            && message.index >= log.committed
-            && log.match_term(message.index, message.log_term);
-        if !is_accepted {
-            return &[];
-        }
-
-        let is_known = |entry: &&Entry| log.match_term(entry.index, entry.term);
-        let entries = message.get_entries();
-        &entries[entries.iter().take_while(is_known).count()..]
+    // raft-rs treats a message without a term as local. Only a forwarded ReadIndex request lacks one.
+    let max_term = (raft.term + MAX_TERM_STEP).clamp(MAX_PLAUSIBLE_TERM, MAX_TERM);
+    if (message.term == 0) != (kind == MsgReadIndex) || message.term > max_term {
+        return Err(InvalidMessage::Term(message.term));
     }
 
-    /// The snapshot and the entries that were accepted since the last [`RaftGroup::drain`].
-    pub(crate) fn undrained(&self) -> (Option<Install>, &[Entry]) {
-        let log = &self.node.raft.raft_log;
-        let snapshot = log.unstable_snapshot().as_ref();
-        (
-            snapshot.and_then(Install::from_raft),
-            log.unstable_entries(),
-        )
+    match kind {
+        MsgReadIndex if message.entries.len() != 1 => Err(InvalidMessage::Entries),
+        MsgAppend | MsgHeartbeat | MsgSnapshot => validate_from_leader(raft, message),
+        MsgAppendResponse => validate_append_response(raft, message),
+        MsgRequestVoteResponse if is_unsolicited_vote(raft, message) => Err(InvalidMessage::Vote),
+        MsgHeartbeatResponse
+        | MsgRequestVote
+        | MsgRequestVoteResponse
+        | MsgRequestPreVote
+        | MsgRequestPreVoteResponse
+        | MsgTimeoutNow
+        | MsgReadIndex
+        | MsgReadIndexResp => Ok(()),
+        MsgHup | MsgBeat | MsgPropose | MsgUnreachable | MsgSnapStatus | MsgCheckQuorum
+        | MsgTransferLeader => Err(InvalidMessage::Type),
+    }
+}
+
+fn validate_from_leader(raft: &Raft, message: &Message) -> Result<(), InvalidMessage> {
+    // A deposed leader only gets a response with the current term.
+    if message.term < raft.term {
+        return Ok(());
+    }
+    let leader = raft.leader_id;
+    if message.term == raft.term && leader != 0 && leader != message.from {
+        return Err(InvalidMessage::SecondLeader);
     }
 
-    fn validate_from_leader(&self, message: &Message) -> Result<(), InvalidMessage> {
-        // A deposed leader only gets a response with the current term.
-        if message.term < self.term() {
-            return Ok(());
+    let commit = message.commit;
+    let last_index = raft.raft_log.last_index();
+    match message.get_msg_type() {
+        // A heartbeat's commit index never exceeds what the follower has acknowledged.
+        MessageType::MsgHeartbeat if commit > last_index => {
+            Err(InvalidMessage::CommitBeyondLog { commit, last_index })
         }
-        let leader = self.node.raft.leader_id;
-        if message.term == self.term() && leader != 0 && leader != message.from {
-            return Err(InvalidMessage::SecondLeader);
-        }
+        MessageType::MsgAppend => validate_entries(message),
+        MessageType::MsgSnapshot => validate_snapshot(message),
+        _ => Ok(()),
+    }
+}
 
-        let commit = message.commit;
-        let last_index = self.last_index();
-        match message.get_msg_type() {
-            // A heartbeat's commit index never exceeds what the follower has acknowledged.
-            MessageType::MsgHeartbeat if commit > last_index => {
-                Err(InvalidMessage::CommitBeyondLog { commit, last_index })
-            }
-            MessageType::MsgAppend => validate_entries(message),
-            MessageType::MsgSnapshot => validate_snapshot(message),
-            _ => Ok(()),
-        }
+/// A candidate sends its vote requests only once its whole log is durable.
+fn is_unsolicited_vote(raft: &Raft, message: &Message) -> bool {
+    raft.state == StateRole::Candidate
+        && message.term == raft.term
+        && raft.raft_log.persisted != raft.raft_log.last_index()
+}
+
+fn validate_append_response(raft: &Raft, message: &Message) -> Result<(), InvalidMessage> {
+    if raft.state != StateRole::Leader || message.term != raft.term {
+        return Ok(());
     }
 
-    /// A candidate sends its vote requests only once its whole log is durable.
-    fn is_unsolicited_vote(&self, message: &Message) -> bool {
-        self.is_candidate()
-            && message.term == self.term()
-            && self.persisted_index() != self.last_index()
-    }
-
-    fn validate_append_response(&self, message: &Message) -> Result<(), InvalidMessage> {
-        if !self.is_leader() || message.term != self.term() {
-            return Ok(());
-        }
-        let is_valid = message.index <= self.last_index()
-            && message.reject_hint <= message.index
-            && message.request_snapshot == 0;
-        is_valid.then_some(()).ok_or(InvalidMessage::Index)
+    let is_valid = message.index <= raft.raft_log.last_index()
+        && message.reject_hint <= message.index
+        && message.request_snapshot == 0;
+    if is_valid {
+        Ok(())
+    } else {
+        Err(InvalidMessage::Index)
     }
 }
 
@@ -160,6 +137,7 @@ fn validate_entries(message: &Message) -> Result<(), InvalidMessage> {
             return Err(InvalidMessage::Entries);
         }
         previous_term = entry.term;
+
         let is_readable = match entry.get_entry_type() {
             EntryType::EntryNormal => true,
             EntryType::EntryConfChangeV2 => ConfChangeV2::parse_from_bytes(&entry.data).is_ok(),
@@ -174,11 +152,15 @@ fn validate_entries(message: &Message) -> Result<(), InvalidMessage> {
 }
 
 fn validate_snapshot(message: &Message) -> Result<(), InvalidMessage> {
-    let is_valid = Install::from_raft(message.get_snapshot()).is_some_and(|install| {
-        (1..=MAX_POSITION).contains(&install.trim.index)
-            && (1..=message.term).contains(&install.trim.term)
-            && install.members_as_of <= MAX_POSITION
-            && install.members.is_consistent()
-    });
-    is_valid.then_some(()).ok_or(InvalidMessage::Snapshot)
+    let install = Install::from_raft(message.get_snapshot()).ok_or(InvalidMessage::Snapshot)?;
+
+    let is_valid = (1..=MAX_POSITION).contains(&install.trim.index)
+        && (1..=message.term).contains(&install.trim.term)
+        && install.members_as_of <= MAX_POSITION
+        && install.members.is_consistent();
+    if is_valid {
+        Ok(())
+    } else {
+        Err(InvalidMessage::Snapshot)
+    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chronik_fault::{Fault, Planted};
 
-use crate::election::Time;
+use crate::time::Time;
 
 /// One attempt to take a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

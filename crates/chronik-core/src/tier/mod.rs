@@ -26,6 +26,8 @@ mod uploader;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod transaction_tests;
 
 pub use config::{Limits, Settings, TierConfig};
 pub use delay::DeletionDelay;

@@ -361,11 +361,13 @@ impl Disk {
         let forgets_votes = mutant == Some(Mutant::NewestVoteRecycled);
         let is_needed = |frame: &WalFrame| {
             let mut records = frame.records.iter();
-            match frame.lsn <= checkpoint.lsn {
-                true => records.any(|record| checkpoint.needs(record, frame.lsn)),
-                // The frame has no row, but it may hold a vote that is newer than the checkpoint.
-                false if forgets_votes => records.any(|record| !record.is_vote()),
-                false => true,
+            if frame.lsn <= checkpoint.lsn {
+                records.any(|record| checkpoint.needs(record, frame.lsn))
+            } else if forgets_votes {
+                // The injected bug recycles a frame of votes that are newer than the checkpoint.
+                records.any(|record| !record.is_vote())
+            } else {
+                true
             }
         };
         self.segments

@@ -10,6 +10,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_fault::Planted;
 
 use crate::disk::Crash;
+use crate::nemesis;
 use crate::world::{Event, HostedReplica, World, group_index, group_uid, node_id};
 
 /// The simulated tick and heartbeat are about this much shorter than the server's. The scheduler's clock runs faster by
@@ -104,200 +105,198 @@ impl Host for NodeHost<'_> {
     }
 }
 
-impl World {
-    /// Passes an event to a node's scheduler and executes its actions.
-    pub(crate) fn step_scheduler(&mut self, node: usize, event: election::Event) {
-        let state = &mut self.nodes[node];
-        if !self.plan.has_scheduler || !state.is_up {
-            return;
-        }
-
-        let host = NodeHost {
-            hosted: &state.hosted,
-            assignments: &self.assignments,
-            is_disk_full: state.disk.full_until > self.now,
-        };
-        let now = Duration::from_micros(self.now * TIME_SCALE);
-        for action in state.elections.scheduler.step(now, event, &host) {
-            let group = group_index(action.group);
-            self.record_action(node, action);
-            self.with_raft(node, group, |raft| action.command.apply(raft));
-        }
-
-        self.arm_timer(node);
+/// Passes an event to a node's scheduler and executes its actions.
+pub(crate) fn step_scheduler(world: &mut World, node: usize, event: election::Event) {
+    let state = &mut world.nodes[node];
+    if !world.plan.has_scheduler || !state.is_up {
+        return;
     }
 
-    pub(crate) fn step_group_election(&mut self, node: usize, group: usize, event: GroupEvent) {
-        self.step_scheduler(node, election::Event::Group(group_uid(group), event));
+    let host = NodeHost {
+        hosted: &state.hosted,
+        assignments: &world.assignments,
+        is_disk_full: state.disk.full_until > world.now,
+    };
+    let now = Duration::from_micros(world.now * TIME_SCALE);
+    for action in state.elections.scheduler.step(now, event, &host) {
+        let group = group_index(action.group);
+        record_action(world, node, action);
+        world.with_raft(node, group, |raft| action.command.apply(raft));
     }
 
-    pub(crate) fn on_election_timer(&mut self, node: usize) {
-        let timer_at = &mut self.nodes[node].elections.timer_at;
-        if timer_at.take_if(|at| *at <= self.now).is_some() {
-            self.step_scheduler(node, election::Event::Timer);
-        }
+    arm_timer(world, node);
+}
+
+pub(crate) fn step_group_election(world: &mut World, node: usize, group: usize, event: GroupEvent) {
+    step_scheduler(world, node, election::Event::Group(group_uid(group), event));
+}
+
+pub(crate) fn on_election_timer(world: &mut World, node: usize) {
+    let timer_at = &mut world.nodes[node].elections.timer_at;
+    if timer_at.take_if(|at| *at <= world.now).is_some() {
+        step_scheduler(world, node, election::Event::Timer);
     }
+}
 
-    /// Raises the events that the server's maintenance timer raises.
-    pub(crate) fn tick_elections(&mut self, node: usize) {
-        self.detect_failures(node);
-        let state = &mut self.nodes[node];
-        state.elections.ticks += 1;
-        let ticks = state.elections.ticks;
-        let shutdown_deadline = state.elections.shutdown_deadline;
-        if ticks.is_multiple_of(RETRY_TRANSFERS_TICKS) {
-            if state.disk.full_until.max(state.disk.stalled_until) > self.now {
-                self.step_scheduler(node, election::Event::StorageUnwritable);
-            }
-            if shutdown_deadline.is_some() {
-                self.step_scheduler(node, election::Event::ShuttingDown);
-            }
+/// Raises the events that the server's maintenance timer raises.
+pub(crate) fn tick_elections(world: &mut World, node: usize) {
+    detect_failures(world, node);
+    let state = &mut world.nodes[node];
+    state.elections.ticks += 1;
+    let ticks = state.elections.ticks;
+    let shutdown_deadline = state.elections.shutdown_deadline;
+    if ticks.is_multiple_of(RETRY_TRANSFERS_TICKS) {
+        if state.disk.full_until.max(state.disk.stalled_until) > world.now {
+            step_scheduler(world, node, election::Event::StorageUnwritable);
         }
-
-        if ticks.is_multiple_of(BALANCE_TICKS) {
-            self.step_scheduler(node, election::Event::BalanceLeaders);
-        }
-        if shutdown_deadline.is_some_and(|at| at <= self.now || self.has_handed_off(node)) {
-            self.trace.output(|| format!("{} exits", node + 1));
-            if self.plan.has_faults {
-                self.crash_temporarily(node, Crash::Kill)
-            } else {
-                self.crash(node, Crash::Kill)
-            }
+        if shutdown_deadline.is_some() {
+            step_scheduler(world, node, election::Event::ShuttingDown);
         }
     }
 
-    /// Starts a graceful shutdown: the process exits once it has transferred its leadership.
-    pub(crate) fn shut_down(&mut self, node: usize) {
-        let deadline = &mut self.nodes[node].elections.shutdown_deadline;
-        deadline.get_or_insert(self.now + SHUTDOWN_TIMEOUT_US);
-        self.step_scheduler(node, election::Event::ShuttingDown);
+    if ticks.is_multiple_of(BALANCE_TICKS) {
+        step_scheduler(world, node, election::Event::BalanceLeaders);
     }
-
-    /// Reports a node as failed whatever its state; the next tick corrects the mistake.
-    pub(crate) fn suspect_falsely(&mut self, node: usize, other: usize) {
-        if let Some(peer) = self.nodes[node].elections.peers.get_mut(&other) {
-            peer.reported = Some(Status::Silent);
-            self.step_scheduler(node, liveness_event(other, Status::Silent));
-        }
-    }
-
-    /// Reports the changes in the other nodes' liveness and eligibility to a node's scheduler.
-    pub(crate) fn detect_failures(&mut self, node: usize) {
-        let now = self.now;
-        for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            let status = self.observe(node, other);
-            let remote = &self.nodes[other];
-            let is_eligible = remote.disk.full_until <= now && !remote.elections.is_shutting_down();
-            let peers = &mut self.nodes[node].elections.peers;
-            let peer = peers.entry(other).or_insert(PeerState {
-                observed: status,
-                observed_since: now,
-                reported: None,
-                reported_eligible: None,
-            });
-
-            if peer.observed != status {
-                (peer.observed, peer.observed_since) = (status, now);
-            }
-            let is_certain = matches!(status, Status::Alive { .. } | Status::Refused)
-                || now >= peer.observed_since + self.plan.failure_timeout_us;
-            let has_changed = is_certain && peer.reported.replace(status) != Some(status);
-            let sends_eligibility = matches!(status, Status::Alive { .. })
-                && (peer.reported_eligible.replace(is_eligible) != Some(is_eligible)
-                    || has_changed);
-            if has_changed {
-                self.step_scheduler(node, liveness_event(other, status));
-            }
-
-            if sends_eligibility {
-                let event = election::Event::NodeEligibility {
-                    node: node_id(other),
-                    is_eligible,
-                };
-                self.step_scheduler(node, event);
-            }
-        }
-    }
-
-    /// Returns the result of a node heartbeat, which needs both directions of the link.
-    fn observe(&self, node: usize, other: usize) -> Status {
-        let remote = &self.nodes[other];
-        if self.network.is_cut(node, other) || self.network.is_cut(other, node) {
-            Status::Silent
-        } else if !remote.is_up && self.now >= remote.crashed_at + REFUSED_AFTER_US {
-            Status::Refused
-        } else if remote.disk.stalled_until > self.now {
-            Status::Stalled
+    if shutdown_deadline.is_some_and(|at| at <= world.now || has_handed_off(world, node)) {
+        world.trace.output(|| format!("{} exits", node + 1));
+        if world.plan.has_faults {
+            nemesis::crash_temporarily(world, node, Crash::Kill)
         } else {
-            Status::Alive { boot: remote.boot }
+            world.crash(node, Crash::Kill)
         }
     }
+}
 
-    fn has_handed_off(&self, node: usize) -> bool {
-        let state = &self.nodes[node];
-        let host = NodeHost {
-            hosted: &state.hosted,
-            assignments: &self.assignments,
-            is_disk_full: state.disk.full_until > self.now,
-        };
-        !state.elections.scheduler.has_transferable_leadership(&host)
+/// Starts a graceful shutdown: the process exits once it has transferred its leadership.
+pub(crate) fn shut_down(world: &mut World, node: usize) {
+    let deadline = &mut world.nodes[node].elections.shutdown_deadline;
+    deadline.get_or_insert(world.now + SHUTDOWN_TIMEOUT_US);
+    step_scheduler(world, node, election::Event::ShuttingDown);
+}
+
+/// Reports a node as failed whatever its state; the next tick corrects the mistake.
+pub(crate) fn suspect_falsely(world: &mut World, node: usize, other: usize) {
+    if let Some(peer) = world.nodes[node].elections.peers.get_mut(&other) {
+        peer.reported = Some(Status::Silent);
+        step_scheduler(world, node, liveness_event(other, Status::Silent));
     }
+}
 
-    fn arm_timer(&mut self, node: usize) {
-        let elections = &mut self.nodes[node].elections;
-        let now = Duration::from_micros(self.now * TIME_SCALE);
-        let Some(deadline) = elections.scheduler.next_deadline(now) else {
+/// Reports the changes in the other nodes' liveness and eligibility to a node's scheduler.
+pub(crate) fn detect_failures(world: &mut World, node: usize) {
+    let now = world.now;
+    for other in (0..world.nodes.len()).filter(|other| *other != node) {
+        let status = observe_status(world, node, other);
+        let remote = &world.nodes[other];
+        let is_eligible = remote.disk.full_until <= now && !remote.elections.is_shutting_down();
+        let peers = &mut world.nodes[node].elections.peers;
+        let peer = peers.entry(other).or_insert(PeerState {
+            observed: status,
+            observed_since: now,
+            reported: None,
+            reported_eligible: None,
+        });
+
+        if peer.observed != status {
+            (peer.observed, peer.observed_since) = (status, now);
+        }
+        let is_certain = matches!(status, Status::Alive { .. } | Status::Refused)
+            || now >= peer.observed_since + world.plan.failure_timeout_us;
+        let has_changed = is_certain && peer.reported.replace(status) != Some(status);
+        let sends_eligibility = matches!(status, Status::Alive { .. })
+            && (peer.reported_eligible.replace(is_eligible) != Some(is_eligible) || has_changed);
+        if has_changed {
+            step_scheduler(world, node, liveness_event(other, status));
+        }
+
+        if sends_eligibility {
+            let event = election::Event::NodeEligibility {
+                node: node_id(other),
+                is_eligible,
+            };
+            step_scheduler(world, node, event);
+        }
+    }
+}
+
+/// Returns the result of a node heartbeat, which needs both directions of the link.
+fn observe_status(world: &World, node: usize, other: usize) -> Status {
+    let remote = &world.nodes[other];
+    if world.network.is_cut(node, other) || world.network.is_cut(other, node) {
+        Status::Silent
+    } else if !remote.is_up && world.now >= remote.crashed_at + REFUSED_AFTER_US {
+        Status::Refused
+    } else if remote.disk.stalled_until > world.now {
+        Status::Stalled
+    } else {
+        Status::Alive { boot: remote.boot }
+    }
+}
+
+fn has_handed_off(world: &World, node: usize) -> bool {
+    let state = &world.nodes[node];
+    let host = NodeHost {
+        hosted: &state.hosted,
+        assignments: &world.assignments,
+        is_disk_full: state.disk.full_until > world.now,
+    };
+    !state.elections.scheduler.has_transferable_leadership(&host)
+}
+
+fn arm_timer(world: &mut World, node: usize) {
+    let elections = &mut world.nodes[node].elections;
+    let now = Duration::from_micros(world.now * TIME_SCALE);
+    let Some(deadline) = elections.scheduler.next_deadline(now) else {
+        return;
+    };
+
+    let at = (deadline.as_nanos() as u64).div_ceil(1000 * TIME_SCALE);
+    let at = at.max(world.now);
+    if elections.timer_at.is_none_or(|armed| at < armed) {
+        elections.timer_at = Some(at);
+        world.at(at, Event::ElectionTimer(node));
+    }
+}
+
+fn record_action(world: &mut World, node: usize, action: election::Action) {
+    let coverage = &mut world.coverage;
+    let (name, counter) = match (action.command, action.cause) {
+        (Command::Campaign, _) => ("campaigns", &mut coverage.campaigns),
+        (Command::AssumeInitialLeadership, _) => {
+            ("is the initial leader", &mut coverage.initial_leaders)
+        }
+        (Command::ForgetLeader(_), _) => ("suspects its leader", &mut coverage.suspicions),
+        (Command::StepDown, _) => ("steps down", &mut coverage.step_downs),
+        (Command::TransferLeadership(_), Some(Cause::Preferred)) => (
+            "transfers to the preferred leader",
+            &mut coverage.transfers_to_preferred,
+        ),
+        (Command::TransferLeadership(_), Some(Cause::Stopping)) => (
+            "transfers for its shutdown",
+            &mut coverage.transfers_for_shutdown,
+        ),
+        (Command::TransferLeadership(_), Some(Cause::Storage)) => (
+            "transfers because of its storage",
+            &mut coverage.transfers_for_storage,
+        ),
+        (Command::TransferLeadership(_), _) => {
+            ("transfers on request", &mut coverage.transfers_requested)
+        }
+        (
+            Command::RequireConfirmation
+            | Command::PeerDead(_)
+            | Command::PeerUnreachable(_)
+            | Command::PeerRestarted(_),
+            _,
+        ) => {
             return;
-        };
-
-        let at = (deadline.as_nanos() as u64).div_ceil(1000 * TIME_SCALE);
-        let at = at.max(self.now);
-        if elections.timer_at.is_none_or(|armed| at < armed) {
-            elections.timer_at = Some(at);
-            self.at(at, Event::ElectionTimer(node));
         }
-    }
-
-    fn record_action(&mut self, node: usize, action: election::Action) {
-        let coverage = &mut self.coverage;
-        let (name, counter) = match (action.command, action.cause) {
-            (Command::Campaign, _) => ("campaigns", &mut coverage.campaigns),
-            (Command::AssumeInitialLeadership, _) => {
-                ("is the initial leader", &mut coverage.initial_leaders)
-            }
-            (Command::ForgetLeader(_), _) => ("suspects its leader", &mut coverage.suspicions),
-            (Command::StepDown, _) => ("steps down", &mut coverage.step_downs),
-            (Command::TransferLeadership(_), Some(Cause::Preferred)) => (
-                "transfers to the preferred leader",
-                &mut coverage.transfers_to_preferred,
-            ),
-            (Command::TransferLeadership(_), Some(Cause::Stopping)) => (
-                "transfers for its shutdown",
-                &mut coverage.transfers_for_shutdown,
-            ),
-            (Command::TransferLeadership(_), Some(Cause::Storage)) => (
-                "transfers because of its storage",
-                &mut coverage.transfers_for_storage,
-            ),
-            (Command::TransferLeadership(_), _) => {
-                ("transfers on request", &mut coverage.transfers_requested)
-            }
-            (
-                Command::RequireConfirmation
-                | Command::PeerDead(_)
-                | Command::PeerUnreachable(_)
-                | Command::PeerRestarted(_),
-                _,
-            ) => {
-                return;
-            }
-        };
-        *counter += 1;
-        self.trace
-            .step(name, [node as u64, action.group.0, self.now, 0]);
-        self.trace.output(|| format!("{} {name}", node + 1));
-    }
+    };
+    *counter += 1;
+    world
+        .trace
+        .step(name, [node as u64, action.group.0, world.now, 0]);
+    world.trace.output(|| format!("{} {name}", node + 1));
 }
 
 fn liveness_event(node: usize, status: Status) -> election::Event {

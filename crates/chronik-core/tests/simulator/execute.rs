@@ -7,10 +7,11 @@ use chronik_core::raft::eraftpb::{Message, MessageType};
 use chronik_core::raft::{Leadership, Persist, RaftAction, is_vote_request};
 
 use crate::clients::Ticket;
+use crate::elections;
 
 use crate::disk::{Completion, Payload, Record};
 use crate::machine::{Machine, STATE_GROUP};
-use crate::nemesis::OPERATOR;
+use crate::nemesis::{self, OPERATOR};
 use crate::world::{Event, World, node_of};
 
 /// How long the server waits for a proposal to carry the commit index.
@@ -182,7 +183,7 @@ impl World {
         });
         self.assignments[group] = nodes;
         for node in 0..self.nodes.len() {
-            self.step_group_election(node, group, GroupEvent::Assigned);
+            elections::step_group_election(self, node, group, GroupEvent::Assigned);
         }
     }
 
@@ -198,7 +199,7 @@ impl World {
             0 => GroupEvent::LeaderUnknown { is_new_term },
             _ => GroupEvent::LeaderElected(ReplicaId(leader).node()),
         };
-        self.step_group_election(node, group, event);
+        elections::step_group_election(self, node, group, event);
         if !is_local {
             return;
         }
@@ -236,7 +237,7 @@ impl World {
         };
 
         if let Some(install) = install {
-            self.maybe_crash_soon(node);
+            nemesis::maybe_crash_soon(self, node);
             self.coverage.snapshots_installed += 1;
             self.coverage.states_installed += u64::from(group == STATE_GROUP);
             let trim = install.trim;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use chronik_core::hibernation::{Claim, Clock, Comparison, Digests, PeerHealth, slowdown};
+use chronik_core::hibernation::{Claim, Clock, Comparison, Digests, slowdown};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::raft::eraftpb::Message;
-use chronik_core::raft::{Lag, RaftAction, RaftGroup, Settings, Stored};
+use chronik_core::raft::{Lag, PeerHealth, RaftAction, RaftGroup, Settings, Stored};
 use chronik_core::shard::slot_of;
 use chronik_fault::{Fault, Planted};
 

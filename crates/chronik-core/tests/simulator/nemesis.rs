@@ -8,7 +8,7 @@ use chronik_core::raft::{Change, Members, RaftGroup};
 use crate::clients::Ticket;
 
 use crate::disk::Crash;
-use crate::elections::MAX_STALL;
+use crate::elections::{self, MAX_STALL};
 use crate::machine::STATE_GROUP;
 use crate::network::NetworkProfile;
 use crate::rng::Rng;
@@ -134,374 +134,381 @@ impl Plan {
     }
 }
 
-impl World {
-    pub(crate) fn start_clients(&mut self) {
-        if !self.plan.has_faults {
-            return;
-        }
-
-        let all = Acks::All {
-            min_replicas: self.plan.min_replicas,
-        };
-        for in_flight in [5, 3, 1] {
-            self.clients.add(0, true, in_flight, all);
-        }
-
-        self.clients.add(0, false, 1, all);
-        self.clients.add(0, false, 1, Acks::Leader);
-        for group in 1..self.plan.groups {
-            // Nearly idle: its newest vote grows old on disk.
-            self.clients.add(group, group != STATE_GROUP, 1, all);
-        }
-
-        for client in 0..self.clients.all.len() {
-            let first = self.rng.within(1000, 100_000);
-            self.after(first, Event::Client(client));
-        }
+pub(crate) fn start_clients(world: &mut World) {
+    if !world.plan.has_faults {
+        return;
     }
 
-    /// The initial leader may lose power before it has written anything, while the followers continue with what it
-    /// sent.
-    pub(crate) fn schedule_initial_leader_crash(&mut self) {
-        let mut rng = Rng::new(self.plan.seed);
-        let initial_leader = self.plan.initial_leader(0);
-        let crash = rng.within(1_000, 60_000);
-        if rng.within(0, 1) == 0 {
-            self.nodes[initial_leader].disk.stalled_until = crash + 1;
-        }
-        self.at(crash, Event::Crash(initial_leader, Crash::PowerCut));
+    let all = Acks::All {
+        min_replicas: world.plan.min_replicas,
+    };
+    for in_flight in [5, 3, 1] {
+        world.clients.add(0, true, in_flight, all);
     }
 
-    /// Injects a random fault.
-    pub(crate) fn nemesis(&mut self) {
-        if !self.plan.has_faults {
-            return;
+    world.clients.add(0, false, 1, all);
+    world.clients.add(0, false, 1, Acks::Leader);
+    for group in 1..world.plan.groups {
+        // Nearly idle: its newest vote grows old on disk.
+        world.clients.add(group, group != STATE_GROUP, 1, all);
+    }
+
+    for client in 0..world.clients.all.len() {
+        let first = world.rng.within(1000, 100_000);
+        world.after(first, Event::Client(client));
+    }
+}
+
+/// The initial leader may lose power before it has written anything, while the followers continue with what it
+/// sent.
+pub(crate) fn schedule_initial_leader_crash(world: &mut World) {
+    let mut rng = Rng::new(world.plan.seed);
+    let initial_leader = world.plan.initial_leader(0);
+    let crash = rng.within(1_000, 60_000);
+    if rng.within(0, 1) == 0 {
+        world.nodes[initial_leader].disk.stalled_until = crash + 1;
+    }
+    world.at(crash, Event::Crash(initial_leader, Crash::PowerCut));
+}
+
+/// Injects a random fault.
+pub(crate) fn inject_fault(world: &mut World) {
+    if !world.plan.has_faults {
+        return;
+    }
+
+    let (low, high) = world.plan.nemesis_us;
+    let pause = world.rng.within(low, high);
+    world.after(pause, Event::Nemesis);
+    let nodes = world.nodes.len();
+    let victim = choose_victim(world);
+    let kind = world.rng.below(16);
+    world
+        .trace
+        .step("nemesis", [kind, victim as u64, world.now, 0]);
+
+    match kind {
+        0 | 1 => crash_temporarily(world, victim, Crash::Kill),
+        2 | 3 => crash_temporarily(world, victim, Crash::PowerCut),
+        4 => partition_network(world),
+        5 => {
+            let other = (victim + world.rng.within(1, nodes as u64 - 1) as usize) % nodes;
+            world.coverage.one_way_cuts += 1;
+            world.network.cut(victim, other);
         }
-
-        let (low, high) = self.plan.nemesis_us;
-        let pause = self.rng.within(low, high);
-        self.after(pause, Event::Nemesis);
-        let nodes = self.nodes.len();
-        let victim = self.victim();
-        let kind = self.rng.below(16);
-        self.trace
-            .step("nemesis", [kind, victim as u64, self.now, 0]);
-
-        match kind {
-            0 | 1 => self.crash_temporarily(victim, Crash::Kill),
-            2 | 3 => self.crash_temporarily(victim, Crash::PowerCut),
-            4 => self.partition_network(),
-            5 => {
-                let other = (victim + self.rng.within(1, nodes as u64 - 1) as usize) % nodes;
-                self.coverage.one_way_cuts += 1;
-                self.network.cut(victim, other);
+        6 => {
+            world.coverage.cuts += 1;
+            for other in (0..nodes).filter(|other| *other != victim) {
+                world.network.cut(victim, other);
+                world.network.cut(other, victim);
             }
-            6 => {
-                self.coverage.cuts += 1;
-                for other in (0..nodes).filter(|other| *other != victim) {
-                    self.network.cut(victim, other);
-                    self.network.cut(other, victim);
+        }
+        7..=9 => {
+            world.network.heal();
+            world.network.profile = world.plan.profile;
+        }
+        10 => {
+            world.coverage.disk_stalls += 1;
+            let until = world.now + world.rng.within(10_000, 600_000);
+            world.nodes[victim].disk.stalled_until = until;
+        }
+        11 => {
+            world.coverage.disks_full += 1;
+            let until = world.now + world.rng.within(10_000, 300_000);
+            world.nodes[victim].disk.full_until = until;
+        }
+        12 => {
+            world.coverage.clock_drifts += 1;
+            world.nodes[victim].tick_us = world.rng.within(6_000, 16_000);
+        }
+        13 => {
+            world.network.profile.lost = 300;
+            world.network.profile.duplicated = 100;
+        }
+        14 => elections::shut_down(world, victim),
+        _ => {
+            // All at once, as in a data center power failure.
+            for node in 0..nodes {
+                if world.rng.below(3) > 0 {
+                    crash_temporarily(world, node, Crash::PowerCut);
                 }
             }
-            7..=9 => {
-                self.network.heal();
-                self.network.profile = self.plan.profile;
-            }
-            10 => {
-                self.coverage.disk_stalls += 1;
-                let until = self.now + self.rng.within(10_000, 600_000);
-                self.nodes[victim].disk.stalled_until = until;
-            }
-            11 => {
-                self.coverage.disks_full += 1;
-                let until = self.now + self.rng.within(10_000, 300_000);
-                self.nodes[victim].disk.full_until = until;
-            }
-            12 => {
-                self.coverage.clock_drifts += 1;
-                self.nodes[victim].tick_us = self.rng.within(6_000, 16_000);
-            }
-            13 => {
-                self.network.profile.lost = 300;
-                self.network.profile.duplicated = 100;
-            }
-            14 => self.shut_down(victim),
-            _ => {
-                // All at once, as in a data center power failure.
-                for node in 0..nodes {
-                    if self.rng.below(3) > 0 {
-                        self.crash_temporarily(node, Crash::PowerCut);
-                    }
+        }
+    }
+}
+
+/// May schedule a crash while a snapshot replaces a log, which is a critical moment.
+pub(crate) fn maybe_crash_soon(world: &mut World, node: usize) {
+    if world.plan.has_faults && world.rng.below(6) == 0 {
+        let how = match world.rng.below(2) {
+            0 => Crash::Kill,
+            _ => Crash::PowerCut,
+        };
+        let delay = world.rng.within(0, 30_000);
+        world.after(delay, Event::Crash(node, how));
+    }
+}
+
+/// Performs a random action of an operator, retention or the node's own monitoring.
+pub(crate) fn step_operator(world: &mut World) {
+    if !world.plan.has_faults {
+        return;
+    }
+
+    let pause = world.rng.within(2_000, 40_000);
+    world.after(pause, Event::Operator);
+    let group = match world.rng.below(4) {
+        0 => world.rng.below(world.plan.groups as u64) as usize,
+        _ => 0,
+    };
+    let node = world.rng.below(world.nodes.len() as u64) as usize;
+    let kind = world.rng.below(18);
+    world
+        .trace
+        .step("operator", [kind, node as u64, world.now, 0]);
+    if !world.nodes[node].is_up {
+        return;
+    }
+
+    match kind {
+        0..=2 => apply_retention(world, node, group),
+        3..=4 => world.checkpoint(node),
+        5..=8 => world.read(node, group),
+        9 => disturb_elections(world, node, group),
+        10 => {
+            // Safety must not depend on the policy.
+            world.with_raft(node, group, RaftGroup::campaign);
+        }
+        11 => request_transfer(world, group),
+        12..=14 => change_members(world, group),
+        15 | 16 => trim_records(world, group),
+        _ => destroy_removed_replicas(world, group),
+    }
+
+    if world.plan.has_throttling && world.rng.below(4) == 0 {
+        throttle_learners(world, group);
+    }
+}
+
+/// Changes the reassignment throttle, pauses catch-up, or lifts either.
+fn throttle_learners(world: &mut World, group: usize) {
+    let limits = [None, Some(0), Some(200), Some(20_000)];
+    let limit = *world.rng.pick(&limits).expect("not empty");
+    let all_nodes = world
+        .nodes
+        .iter()
+        .filter_map(|node| node.hosted.get(&group));
+    let all_nodes: Vec<u64> = all_nodes.map(|hosted| hosted.id).collect();
+    let throttled: &[u64] = match limit {
+        Some(_) => &all_nodes,
+        None => &[],
+    };
+    for node in 0..world.nodes.len() {
+        let now_ms = world.now / 1000;
+        world.nodes[node].throttle.limit(now_ms, limit);
+        world.with_raft(node, group, |raft| raft.throttle_learners(throttled));
+    }
+}
+
+/// Trims the log, as retention does, or as a component does whose state replaces old records.
+fn trim_records(world: &mut World, group: usize) {
+    let Some(leader) = world.leader(group) else {
+        return;
+    };
+    let Some(log) = world.nodes[leader].hosted[&group].replica.log() else {
+        return;
+    };
+
+    let start = log.start_offset();
+    let end = log.high_watermark();
+    let offset = world.rng.within(start as u64, end as u64) as i64;
+    let control = match world.rng.below(2) {
+        0 => Control::Trim { offset },
+        _ => Control::Keep {
+            offset,
+            state: offset.to_be_bytes().to_vec().into(),
+        },
+    };
+    world.with_now(leader, group, |replica| {
+        replica.propose_control(OPERATOR, control)
+    });
+}
+
+/// Picks a node to fail; more often than not a leader.
+fn choose_victim(world: &mut World) -> usize {
+    let any = world.rng.below(world.nodes.len() as u64) as usize;
+    match world.rng.below(2) {
+        0 => world.leader(0).unwrap_or(any),
+        _ => any,
+    }
+}
+
+pub(crate) fn crash_temporarily(world: &mut World, node: usize, how: Crash) {
+    if !world.nodes[node].is_up {
+        // Power fails while the process is down: the page cache is lost.
+        if how == Crash::PowerCut {
+            world.crash(node, how);
+        }
+        return;
+    }
+    world.crash(node, how);
+    let pause = world.rng.within(1_000, 500_000);
+    world.after(pause, Event::Restart(node));
+}
+
+fn partition_network(world: &mut World) {
+    world.coverage.cuts += 1;
+    let sides = world.rng.next();
+    let nodes = world.nodes.len();
+    for (from, to) in (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))) {
+        if (sides >> from) & 1 != (sides >> to) & 1 {
+            world.network.cut(from, to);
+        }
+    }
+}
+
+fn apply_retention(world: &mut World, node: usize, group: usize) {
+    let Some(hosted) = world.nodes[node].hosted.get(&group) else {
+        return;
+    };
+    let newest = hosted.replica.group().trimmable();
+    let kept = *world.rng.pick(&[0, 3, 30]).expect("not empty");
+    world.trim(node, group, newest.saturating_sub(kept));
+}
+
+/// Reports a failure that did not happen: a dead leader, a lost connection, or a stall of the event loop.
+fn disturb_elections(world: &mut World, node: usize, group: usize) {
+    let Some(leader) = world.leader(group) else {
+        return;
+    };
+    if node == leader {
+        if world.rng.below(8) == 0 {
+            elections::step_scheduler(world, node, election::Event::Stalled(MAX_STALL));
+        }
+    } else if world.rng.below(4) == 0 {
+        elections::suspect_falsely(world, node, leader);
+    } else {
+        elections::step_scheduler(
+            world,
+            leader,
+            election::Event::ConnectionLost(node_id(node)),
+        );
+    }
+}
+
+/// Gives the leader one of the reasons to transfer its leadership.
+fn request_transfer(world: &mut World, group: usize) {
+    let Some(leader) = world.leader(group) else {
+        return;
+    };
+    let raft = world.nodes[leader].hosted[&group].replica.group();
+    let Some(to) = world
+        .rng
+        .pick(&raft.members().voters)
+        .copied()
+        .map(ReplicaId)
+    else {
+        return;
+    };
+
+    let event = match world.rng.below(8) {
+        0 => GroupEvent::Leaving,
+        1 => GroupEvent::Damaged {
+            index: raft.committed(),
+        },
+        2 => GroupEvent::LeaderRequested(to.node()),
+        _ => GroupEvent::TransferRequested(to),
+    };
+    elections::step_group_election(world, leader, group, event);
+}
+
+/// Makes a membership change, as a reassignment would.
+fn change_members(world: &mut World, group: usize) {
+    let Some(leader) = world.leader(group) else {
+        return;
+    };
+
+    let replica = &world.nodes[leader].hosted[&group].replica;
+    let members = replica.group().members();
+    if members.is_joint() {
+        return;
+    }
+
+    let committed = replica.group().committed();
+    let ready = replica
+        .group()
+        .peers()
+        .iter()
+        .find(|peer| members.learners.contains(&peer.replica) && peer.matched + 5 >= committed)
+        .copied();
+
+    let voter = world.rng.pick(&members.voters).copied();
+    let learner = world.rng.pick(&members.learners).copied();
+    let many = members.voters.len() >= 3;
+    let changes = match (world.rng.below(8), voter, learner, ready) {
+        (0..=1, _, _, Some(ready)) => vec![Change::Voter(ready.replica)],
+        (2..=3, Some(voter), _, Some(ready)) => {
+            vec![Change::Voter(ready.replica), Change::Remove(voter)]
+        }
+        (4, Some(voter), _, _) if many => vec![Change::Remove(voter)],
+        (5, Some(voter), _, Some(ready)) => {
+            vec![Change::Voter(ready.replica), Change::Learner(voter)]
+        }
+        (6, _, Some(learner), _) => vec![Change::Remove(learner)],
+        _ => match create_member(world, group, &members) {
+            Some(new_member) => vec![Change::Learner(new_member)],
+            None => return,
+        },
+    };
+    world
+        .trace
+        .step("change", [group as u64, changes.len() as u64, world.now, 0]);
+    world.with_raft(leader, group, |raft| raft.change_members(&changes));
+}
+
+/// Returns a replica that is not yet a member; if there is none, creates one for next time.
+fn create_member(world: &mut World, group: usize, members: &Members) -> Option<u64> {
+    for node in 0..world.nodes.len() {
+        match world.nodes[node].hosted.get(&group) {
+            Some(hosted) => {
+                let id = hosted.id;
+                let is_new = !members.contains(id) && !world.histories[group].removed.contains(&id);
+                // A replica must be durable before it becomes a member.
+                if is_new && world.nodes[node].disk.is_idle() {
+                    return Some(id);
                 }
             }
-        }
-    }
-
-    /// May schedule a crash while a snapshot replaces a log, which is a critical moment.
-    pub(crate) fn maybe_crash_soon(&mut self, node: usize) {
-        if self.plan.has_faults && self.rng.below(6) == 0 {
-            let how = match self.rng.below(2) {
-                0 => Crash::Kill,
-                _ => Crash::PowerCut,
-            };
-            let delay = self.rng.within(0, 30_000);
-            self.after(delay, Event::Crash(node, how));
-        }
-    }
-
-    /// Performs a random action of an operator, retention or the node's own monitoring.
-    pub(crate) fn step_operator(&mut self) {
-        if !self.plan.has_faults {
-            return;
-        }
-
-        let pause = self.rng.within(2_000, 40_000);
-        self.after(pause, Event::Operator);
-        let group = match self.rng.below(4) {
-            0 => self.rng.below(self.plan.groups as u64) as usize,
-            _ => 0,
-        };
-        let node = self.rng.below(self.nodes.len() as u64) as usize;
-        let kind = self.rng.below(18);
-        self.trace
-            .step("operator", [kind, node as u64, self.now, 0]);
-        if !self.nodes[node].is_up {
-            return;
-        }
-
-        match kind {
-            0..=2 => self.apply_retention(node, group),
-            3..=4 => self.checkpoint(node),
-            5..=8 => self.read(node, group),
-            9 => self.disturb_elections(node, group),
-            10 => {
-                // Safety must not depend on the policy.
-                self.with_raft(node, group, RaftGroup::campaign);
+            None if world.nodes[node].is_up => {
+                world.create(node, group, Vec::new());
+                return None;
             }
-            11 => self.request_transfer(group),
-            12..=14 => self.change(group),
-            15 | 16 => self.trim_records(group),
-            _ => self.destroy_removed_replicas(group),
-        }
-
-        if self.plan.has_throttling && self.rng.below(4) == 0 {
-            self.throttle_learners(group);
+            None => {}
         }
     }
+    None
+}
 
-    /// Changes the reassignment throttle, pauses catch-up, or lifts either.
-    fn throttle_learners(&mut self, group: usize) {
-        let limits = [None, Some(0), Some(200), Some(20_000)];
-        let limit = *self.rng.pick(&limits).expect("not empty");
-        let all_nodes = self.nodes.iter().filter_map(|node| node.hosted.get(&group));
-        let all_nodes: Vec<u64> = all_nodes.map(|hosted| hosted.id).collect();
-        let throttled: &[u64] = match limit {
-            Some(_) => &all_nodes,
-            None => &[],
-        };
-        for node in 0..self.nodes.len() {
-            let now_ms = self.now / 1000;
-            self.nodes[node].throttle.limit(now_ms, limit);
-            self.with_raft(node, group, |raft| raft.throttle_learners(throttled));
-        }
+/// Destroys removed replicas once the removal is durable on every member.
+pub(crate) fn destroy_removed_replicas(world: &mut World, group: usize) {
+    let (_, members) = world.histories[group].members.clone();
+    let knows = |replica: &u64| {
+        let node = &world.nodes[node_of(*replica)];
+        let hosted = node
+            .hosted
+            .get(&group)
+            .filter(|hosted| hosted.id == *replica);
+        let informed = hosted.is_some_and(|hosted| hosted.replica.group().members() == members);
+        node.is_up && informed && node.disk.is_idle()
+    };
+
+    if members.is_joint() || !members.voters.iter().chain(&members.learners).all(knows) {
+        return;
     }
 
-    /// Trims the log, as retention does, or as a component does whose state replaces old records.
-    fn trim_records(&mut self, group: usize) {
-        let Some(leader) = self.leader(group) else {
-            return;
-        };
-        let Some(log) = self.nodes[leader].hosted[&group].replica.log() else {
-            return;
-        };
-
-        let start = log.start_offset();
-        let end = log.high_watermark();
-        let offset = self.rng.within(start as u64, end as u64) as i64;
-        let control = match self.rng.below(2) {
-            0 => Control::Trim { offset },
-            _ => Control::Keep {
-                offset,
-                state: offset.to_be_bytes().to_vec().into(),
-            },
-        };
-        self.with_now(leader, group, |replica| {
-            replica.propose_control(OPERATOR, control)
-        });
-    }
-
-    /// Picks a node to fail; more often than not a leader.
-    fn victim(&mut self) -> usize {
-        let any = self.rng.below(self.nodes.len() as u64) as usize;
-        match self.rng.below(2) {
-            0 => self.leader(0).unwrap_or(any),
-            _ => any,
-        }
-    }
-
-    pub(crate) fn crash_temporarily(&mut self, node: usize, how: Crash) {
-        if !self.nodes[node].is_up {
-            // Power fails while the process is down: the page cache is lost.
-            if how == Crash::PowerCut {
-                self.crash(node, how);
-            }
-            return;
-        }
-        self.crash(node, how);
-        let pause = self.rng.within(1_000, 500_000);
-        self.after(pause, Event::Restart(node));
-    }
-
-    fn partition_network(&mut self) {
-        self.coverage.cuts += 1;
-        let sides = self.rng.next();
-        let nodes = self.nodes.len();
-        for (from, to) in (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))) {
-            if (sides >> from) & 1 != (sides >> to) & 1 {
-                self.network.cut(from, to);
-            }
-        }
-    }
-
-    fn apply_retention(&mut self, node: usize, group: usize) {
-        let Some(hosted) = self.nodes[node].hosted.get(&group) else {
-            return;
-        };
-        let newest = hosted.replica.group().trimmable();
-        let kept = *self.rng.pick(&[0, 3, 30]).expect("not empty");
-        self.trim(node, group, newest.saturating_sub(kept));
-    }
-
-    /// Reports a failure that did not happen: a dead leader, a lost connection, or a stall of the event loop.
-    fn disturb_elections(&mut self, node: usize, group: usize) {
-        let Some(leader) = self.leader(group) else {
-            return;
-        };
-        if node == leader {
-            if self.rng.below(8) == 0 {
-                self.step_scheduler(node, election::Event::Stalled(MAX_STALL));
-            }
-        } else if self.rng.below(4) == 0 {
-            self.suspect_falsely(node, leader);
-        } else {
-            self.step_scheduler(leader, election::Event::ConnectionLost(node_id(node)));
-        }
-    }
-
-    /// Gives the leader one of the reasons to transfer its leadership.
-    fn request_transfer(&mut self, group: usize) {
-        let Some(leader) = self.leader(group) else {
-            return;
-        };
-        let raft = self.nodes[leader].hosted[&group].replica.group();
-        let Some(to) = self
-            .rng
-            .pick(&raft.members().voters)
-            .copied()
-            .map(ReplicaId)
-        else {
-            return;
-        };
-
-        let event = match self.rng.below(8) {
-            0 => GroupEvent::Leaving,
-            1 => GroupEvent::Damaged {
-                index: raft.committed(),
-            },
-            2 => GroupEvent::LeaderRequested(to.node()),
-            _ => GroupEvent::TransferRequested(to),
-        };
-        self.step_group_election(leader, group, event);
-    }
-
-    /// Makes a membership change, as a reassignment would.
-    fn change(&mut self, group: usize) {
-        let Some(leader) = self.leader(group) else {
-            return;
-        };
-
-        let replica = &self.nodes[leader].hosted[&group].replica;
-        let members = replica.group().members();
-        if members.is_joint() {
-            return;
-        }
-
-        let committed = replica.group().committed();
-        let ready = replica
-            .group()
-            .peers()
-            .iter()
-            .find(|peer| members.learners.contains(&peer.replica) && peer.matched + 5 >= committed)
-            .copied();
-
-        let voter = self.rng.pick(&members.voters).copied();
-        let learner = self.rng.pick(&members.learners).copied();
-        let many = members.voters.len() >= 3;
-        let changes = match (self.rng.below(8), voter, learner, ready) {
-            (0..=1, _, _, Some(ready)) => vec![Change::Voter(ready.replica)],
-            (2..=3, Some(voter), _, Some(ready)) => {
-                vec![Change::Voter(ready.replica), Change::Remove(voter)]
-            }
-            (4, Some(voter), _, _) if many => vec![Change::Remove(voter)],
-            (5, Some(voter), _, Some(ready)) => {
-                vec![Change::Voter(ready.replica), Change::Learner(voter)]
-            }
-            (6, _, Some(learner), _) => vec![Change::Remove(learner)],
-            _ => match self.new_member(group, &members) {
-                Some(new_member) => vec![Change::Learner(new_member)],
-                None => return,
-            },
-        };
-        self.trace
-            .step("change", [group as u64, changes.len() as u64, self.now, 0]);
-        self.with_raft(leader, group, |raft| raft.change_members(&changes));
-    }
-
-    /// Returns a replica that is not yet a member; if there is none, creates one for next time.
-    fn new_member(&mut self, group: usize, members: &Members) -> Option<u64> {
-        for node in 0..self.nodes.len() {
-            match self.nodes[node].hosted.get(&group) {
-                Some(hosted) => {
-                    let id = hosted.id;
-                    let is_new =
-                        !members.contains(id) && !self.histories[group].removed.contains(&id);
-                    // A replica must be durable before it becomes a member.
-                    if is_new && self.nodes[node].disk.is_idle() {
-                        return Some(id);
-                    }
-                }
-                None if self.nodes[node].is_up => {
-                    self.create(node, group, Vec::new());
-                    return None;
-                }
-                None => {}
-            }
-        }
-        None
-    }
-
-    /// Destroys removed replicas once the removal is durable on every member.
-    pub(crate) fn destroy_removed_replicas(&mut self, group: usize) {
-        let (_, members) = self.histories[group].members.clone();
-        let knows = |replica: &u64| {
-            let node = &self.nodes[node_of(*replica)];
-            let hosted = node
-                .hosted
-                .get(&group)
-                .filter(|hosted| hosted.id == *replica);
-            let informed = hosted.is_some_and(|hosted| hosted.replica.group().members() == members);
-            node.is_up && informed && node.disk.is_idle()
-        };
-
-        if members.is_joint() || !members.voters.iter().chain(&members.learners).all(knows) {
-            return;
-        }
-
-        for node in 0..self.nodes.len() {
-            let hosted = self.nodes[node].hosted.get(&group);
-            if hosted.is_some_and(|hosted| self.histories[group].removed.contains(&hosted.id)) {
-                self.destroy(node, group);
-            }
+    for node in 0..world.nodes.len() {
+        let hosted = world.nodes[node].hosted.get(&group);
+        if hosted.is_some_and(|hosted| world.histories[group].removed.contains(&hosted.id)) {
+            world.destroy(node, group);
         }
     }
 }

@@ -11,7 +11,7 @@ use chronik_core::throttle::Throttle;
 use crate::coverage::Coverage;
 use crate::disk::Crash;
 use crate::mutants::Mutant;
-use crate::nemesis::Plan;
+use crate::nemesis::{self, Plan};
 use crate::trace::Trace;
 use crate::world::{World, node_id};
 
@@ -49,9 +49,9 @@ pub(crate) fn run(seed: u64, trace: Trace, mutant: Option<Mutant>) -> Result<Wor
     let ran = catch_panic(|| {
         let world = world.insert(World::new(Plan::random(seed), trace, mutant));
         (0..STEPS).for_each(|_| world.step());
-        world.heal();
-        world.check_leader_balancing();
-        world.check_failover();
+        heal(world);
+        check_leader_balancing(world);
+        check_failover(world);
     });
 
     let step = world.as_ref().map_or(0, |world| world.coverage.steps);
@@ -96,164 +96,165 @@ pub(crate) fn run_all(
     outcome.into_inner().expect("no thread panics here")
 }
 
-impl World {
-    /// Heals all faults; all replicas must then converge and every producer must learn its outcomes.
-    fn heal(&mut self) {
-        self.plan.has_faults = false;
-        self.plan.client_loss = 0;
-        self.clients.is_closing = true;
-        self.network.heal();
-        self.network.profile.lost = 0;
+/// Heals all faults; all replicas must then converge and every producer must learn its outcomes.
+fn heal(world: &mut World) {
+    world.plan.has_faults = false;
+    world.plan.client_loss = 0;
+    world.clients.is_closing = true;
+    world.network.heal();
+    world.network.profile.lost = 0;
 
-        for node in 0..self.nodes.len() {
-            self.nodes[node].disk.stalled_until = self.now;
-            self.nodes[node].disk.full_until = self.now;
-            self.nodes[node].tick_us = self.plan.tick_us;
-            self.nodes[node].throttle = Throttle::default();
-            if self.nodes[node].elections.is_shutting_down() {
-                self.crash(node, Crash::Kill);
-            }
-            self.restart(node);
+    for node in 0..world.nodes.len() {
+        world.nodes[node].disk.stalled_until = world.now;
+        world.nodes[node].disk.full_until = world.now;
+        world.nodes[node].tick_us = world.plan.tick_us;
+        world.nodes[node].throttle = Throttle::default();
+        if world.nodes[node].elections.is_shutting_down() {
+            world.crash(node, Crash::Kill);
         }
-
-        for step in 0..STEPS_TO_HEAL {
-            self.step();
-            if step % 64 == 0 && self.has_healed() {
-                self.compare();
-                return;
-            }
-        }
-
-        panic!("a healed cluster converges: {}", self.describe());
+        world.restart(node);
     }
 
-    /// On a fast network and fast disks, leadership must return to the preferred leader.
-    fn check_leader_balancing(&mut self) {
-        let quiet = Plan::quiet(self.plan.nodes, self.plan.voters);
-        (self.network.profile, self.plan.sync_us) = (quiet.profile, quiet.sync_us);
-        self.run_until(self.now + DRAIN_US);
-        let deadline = self.now + BALANCE_BOUND_US;
-        loop {
-            // A removed replica that still campaigns would disturb the failover that is checked next.
-            self.destroy_removed_replicas(0);
-            if self.has_converged(0) && self.leader(0).map(node_id) == Some(self.assignments[0][0])
-            {
-                return;
-            }
-            assert!(
-                self.now < deadline,
-                "leadership returns to the preferred leader: {}",
-                self.describe()
-            );
-            self.run_until(self.now + self.plan.tick_us);
-        }
-    }
-
-    /// Kills the leader: the scheduler must elect another well before Raft's own timeouts would.
-    fn check_failover(&mut self) {
-        // Campaigns that earlier vote requests scheduled must expire first: they could split the vote.
-        self.run_until(self.now + 20 * self.plan.tick_us);
-        let Some(leader) = self.leader(0).filter(|_| self.assignments[0].len() >= 3) else {
+    for step in 0..STEPS_TO_HEAL {
+        world.step();
+        if step % 64 == 0 && has_healed(world) {
+            compare_logs(world);
             return;
-        };
+        }
+    }
 
-        self.coverage.failovers_checked += 1;
-        self.crash(leader, Crash::Kill);
-        self.run_until(self.now + FAILOVER_BOUND_US);
+    panic!("a healed cluster converges: {}", describe_groups(world,));
+}
+
+/// On a fast network and fast disks, leadership must return to the preferred leader.
+fn check_leader_balancing(world: &mut World) {
+    let quiet = Plan::quiet(world.plan.nodes, world.plan.voters);
+    (world.network.profile, world.plan.sync_us) = (quiet.profile, quiet.sync_us);
+    world.run_until(world.now + DRAIN_US);
+    let deadline = world.now + BALANCE_BOUND_US;
+    loop {
+        // A removed replica that still campaigns would disturb the failover that is checked next.
+        nemesis::destroy_removed_replicas(world, 0);
+        if has_converged(world, 0) && world.leader(0).map(node_id) == Some(world.assignments[0][0])
+        {
+            return;
+        }
         assert!(
-            self.leader(0).is_some(),
-            "a dead leader is replaced promptly: {}",
-            self.describe()
+            world.now < deadline,
+            "leadership returns to the preferred leader: {}",
+            describe_groups(world,)
         );
+        world.run_until(world.now + world.plan.tick_us);
+    }
+}
+
+/// Kills the leader: the scheduler must elect another well before Raft's own timeouts would.
+fn check_failover(world: &mut World) {
+    // Campaigns that earlier vote requests scheduled must expire first: they could split the vote.
+    world.run_until(world.now + 20 * world.plan.tick_us);
+    let Some(leader) = world.leader(0).filter(|_| world.assignments[0].len() >= 3) else {
+        return;
+    };
+
+    world.coverage.failovers_checked += 1;
+    world.crash(leader, Crash::Kill);
+    world.run_until(world.now + FAILOVER_BOUND_US);
+    assert!(
+        world.leader(0).is_some(),
+        "a dead leader is replaced promptly: {}",
+        describe_groups(world,)
+    );
+}
+
+fn has_healed(world: &World) -> bool {
+    world.clients.is_settled() && (0..world.plan.groups).all(|group| has_converged(world, group))
+}
+
+fn has_converged(world: &World, group: usize) -> bool {
+    if world.leader(group).is_none() {
+        return false;
     }
 
-    fn has_healed(&self) -> bool {
-        self.clients.is_settled() && (0..self.plan.groups).all(|group| self.has_converged(group))
-    }
+    let members = &world.histories[group].members.1;
+    let committed = world.histories[group].committed();
+    let is_caught_up = |id: u64| {
+        let mut hosted = world
+            .nodes
+            .iter()
+            .filter_map(|node| node.hosted.get(&group));
+        hosted.any(|hosted| {
+            let group = hosted.replica.group();
+            hosted.id == id
+                && group.committed() == committed
+                && group.last_index() == committed
+                && group.members() == *members
+        })
+    };
+    let all_members = members.voters.iter().chain(&members.learners);
+    !members.is_joint() && all_members.copied().all(is_caught_up)
+}
 
-    fn has_converged(&self, group: usize) -> bool {
-        if self.leader(group).is_none() {
-            return false;
-        }
+/// Checks that all replicas built the same log from the same entries.
+fn compare_logs(world: &World) {
+    for group in 0..world.plan.groups {
+        let members = &world.histories[group].members.1;
+        let logs: Vec<&Log> = world
+            .nodes
+            .iter()
+            .filter_map(|node| node.hosted.get(&group))
+            .filter(|hosted| members.contains(hosted.id))
+            .filter_map(|hosted| hosted.replica.log())
+            .collect();
 
-        let members = &self.histories[group].members.1;
-        let committed = self.histories[group].committed();
-        let is_caught_up = |id: u64| {
-            let mut hosted = self.nodes.iter().filter_map(|node| node.hosted.get(&group));
-            hosted.any(|hosted| {
-                let group = hosted.replica.group();
-                hosted.id == id
-                    && group.committed() == committed
-                    && group.last_index() == committed
-                    && group.members() == *members
-            })
-        };
-        let all_members = members.voters.iter().chain(&members.learners);
-        !members.is_joint() && all_members.copied().all(is_caught_up)
-    }
-
-    /// Checks that all replicas built the same log from the same entries.
-    fn compare(&self) {
-        for group in 0..self.plan.groups {
-            let members = &self.histories[group].members.1;
-            let logs: Vec<&Log> = self
-                .nodes
-                .iter()
-                .filter_map(|node| node.hosted.get(&group))
-                .filter(|hosted| members.contains(hosted.id))
-                .filter_map(|hosted| hosted.replica.log())
-                .collect();
-
-            for log in &logs {
-                assert_eq!(
-                    log.end_offset(),
-                    logs[0].end_offset(),
-                    "all logs have the same end offset: {}",
-                    self.describe()
-                );
-                assert_eq!(
-                    log.producers(),
-                    logs[0].producers(),
-                    "all replicas have the same producer state"
-                );
-
-                let history = &self.histories[group];
-                assert_eq!(log.kept(), history.kept.as_ref(), "all keep the same state");
-                assert!(
-                    log.start_offset() >= history.start_offset,
-                    "trimmed records are gone on every replica"
-                );
-            }
-        }
-    }
-
-    fn describe(&self) -> String {
-        let mut text = format!("settled {}", self.clients.is_settled());
-        for group in 0..self.plan.groups {
-            text += &format!(
-                "\ngroup {group}: committed {}",
-                self.histories[group].committed()
+        for log in &logs {
+            assert_eq!(
+                log.end_offset(),
+                logs[0].end_offset(),
+                "all logs have the same end offset: {}",
+                describe_groups(world,)
             );
-            for (number, node) in self.nodes.iter().enumerate() {
-                let Some(hosted) = node.hosted.get(&group) else {
-                    continue;
-                };
-                let state = hosted.replica.group();
-                text += &format!(
-                    "\n  node {number} replica {} {:?} committed {} last {} trim {:?} members {:?} peers {:?}",
-                    hosted.id,
-                    state.leadership(),
-                    state.committed(),
-                    state.last_index(),
-                    state.trim(),
-                    state.members(),
-                    state.peers(),
-                );
-            }
-        }
+            assert_eq!(
+                log.producers(),
+                logs[0].producers(),
+                "all replicas have the same producer state"
+            );
 
-        text
+            let history = &world.histories[group];
+            assert_eq!(log.kept(), history.kept.as_ref(), "all keep the same state");
+            assert!(
+                log.start_offset() >= history.start_offset,
+                "trimmed records are gone on every replica"
+            );
+        }
     }
+}
+
+fn describe_groups(world: &World) -> String {
+    let mut text = format!("settled {}", world.clients.is_settled());
+    for group in 0..world.plan.groups {
+        text += &format!(
+            "\ngroup {group}: committed {}",
+            world.histories[group].committed()
+        );
+        for (number, node) in world.nodes.iter().enumerate() {
+            let Some(hosted) = node.hosted.get(&group) else {
+                continue;
+            };
+            let state = hosted.replica.group();
+            text += &format!(
+                "\n  node {number} replica {} {:?} committed {} last {} trim {:?} members {:?} peers {:?}",
+                hosted.id,
+                state.leadership(),
+                state.committed(),
+                state.last_index(),
+                state.trim(),
+                state.members(),
+                state.peers(),
+            );
+        }
+    }
+
+    text
 }
 
 thread_local! {

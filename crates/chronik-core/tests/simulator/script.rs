@@ -10,6 +10,7 @@ use chronik_core::election::{self, Command};
 use chronik_core::raft::Change;
 
 use crate::disk::Crash;
+use crate::elections;
 use crate::nemesis::Plan;
 use crate::trace::Trace;
 use crate::world::{Event, World, group_uid};
@@ -76,8 +77,12 @@ pub(crate) fn run_command(world: &mut World, verb: &str, args: &[&str]) {
             apply(world, first, Command::PeerDead(peer));
         }
         "step-down" => apply(world, first, Command::StepDown),
-        "shut-down" => world.shut_down(node(first)),
-        "pin" => world.step_scheduler(node(first), election::Event::LeaderPinned(group_uid(0))),
+        "shut-down" => elections::shut_down(world, node(first)),
+        "pin" => elections::step_scheduler(
+            world,
+            node(first),
+            election::Event::LeaderPinned(group_uid(0)),
+        ),
         "join" => _ = world.create(node(first), 0, Vec::new()),
         "change" => change(world, args),
         "throttle" => throttle_learners(world, args),

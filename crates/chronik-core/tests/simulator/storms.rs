@@ -5,7 +5,7 @@ use chronik_core::raft::ProposeRejected;
 use chronik_fault::{Fault, Planted};
 
 use crate::disk::Crash;
-use crate::elections::MAX_STALL;
+use crate::elections::{self, MAX_STALL};
 use crate::mutants::Mutant;
 use crate::nemesis::Plan;
 use crate::run::catch_panic;
@@ -85,7 +85,12 @@ fn fail_over(assignment: &[usize], mutant: Option<Mutant>) -> World {
     for group in 0..GROUPS {
         world.assignments[group] = assignment.iter().copied().map(node_id).collect();
         let leader = world.leader(group).expect("it has a leader");
-        world.step_group_election(leader, group, GroupEvent::LeaderRequested(node_id(0)));
+        elections::step_group_election(
+            &mut world,
+            leader,
+            group,
+            GroupEvent::LeaderRequested(node_id(0)),
+        );
     }
 
     run_until(&mut world, 60, "queued transfers complete", |world| {
@@ -133,7 +138,7 @@ fn a_group_with_a_waiting_client_is_elected_first() {
     let is_queued = |world: &World| world.nodes[1].elections.counts().1 > 0;
     run_until(&mut world, 20, "the failure is detected", is_queued);
     let last = GROUPS - 1;
-    world.step_group_election(1, last, GroupEvent::Wanted);
+    elections::step_group_election(&mut world, 1, last, GroupEvent::Wanted);
     run_until(&mut world, 600, "it is elected", |world| {
         world.leader(last).is_some()
     });
@@ -151,10 +156,14 @@ fn preferred_leaders_return_in_one_round_of_balancing() {
     world.run_until(1100 * MILLISECOND);
     for group in 0..GROUPS {
         world.assignments[group] = [0, 1, 2].map(node_id).to_vec();
-        (0..3).for_each(|node| world.step_group_election(node, group, GroupEvent::Assigned));
+        (0..3).for_each(|node| {
+            elections::step_group_election(&mut world, node, group, GroupEvent::Assigned)
+        });
     }
 
-    (0..3).for_each(|node| world.step_scheduler(node, election::Event::BalanceLeaders));
+    (0..3).for_each(|node| {
+        elections::step_scheduler(&mut world, node, election::Event::BalanceLeaders)
+    });
     assert_eq!(
         world.coverage.transfers_to_preferred,
         2 * settings().max_transfers as u64
@@ -211,7 +220,7 @@ fn an_absent_leader_is_confirmed_or_deposed_before_it_serves() {
             .check_can_propose()
     };
     let mut world = start(1, None);
-    world.step_scheduler(0, election::Event::Stalled(MAX_STALL));
+    elections::step_scheduler(&mut world, 0, election::Event::Stalled(MAX_STALL));
     assert_eq!(can_propose(&world), Err(ProposeRejected::NotReady));
     run_until(&mut world, 5, "it is confirmed", |world| {
         can_propose(world).is_ok()
@@ -230,7 +239,7 @@ fn an_absent_leader_is_confirmed_or_deposed_before_it_serves() {
     });
     assert_eq!(can_propose(&world), Ok(()));
     world.network.heal();
-    world.step_scheduler(0, election::Event::Stalled(MAX_STALL));
+    elections::step_scheduler(&mut world, 0, election::Event::Stalled(MAX_STALL));
     run_until(&mut world, 50, "it is deposed", |world| {
         assert!(can_propose(world).is_err());
         can_propose(world) == Err(ProposeRejected::NotLeader)

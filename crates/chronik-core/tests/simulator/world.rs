@@ -16,11 +16,11 @@ use chronik_fault::Planted;
 use crate::clients::{Clients, Sent, Ticket};
 use crate::coverage::Coverage;
 use crate::disk::{Completion, Crash, Disk, Payload, Record};
-use crate::elections::Elections;
+use crate::elections::{self, Elections};
 use crate::history::History;
 use crate::machine::{Machine, Recovering, STATE_GROUP};
 use crate::mutants::Mutant;
-use crate::nemesis::Plan;
+use crate::nemesis::{self, Plan};
 use crate::network::Network;
 use crate::rng::Rng;
 use crate::trace::Trace;
@@ -171,7 +171,7 @@ impl World {
 
         match self.events[place].take().expect("an event happens once") {
             Event::Tick(node) => self.tick(node),
-            Event::ElectionTimer(node) => self.on_election_timer(node),
+            Event::ElectionTimer(node) => elections::on_election_timer(self, node),
             Event::Deliver(group, message) => self.deliver(group, message),
             Event::Synced { node, boot } => self.synced(node, boot),
             Event::Fetched {
@@ -216,10 +216,10 @@ impl World {
                 self.clients
                     .on_response(ticket, answer, leader, nodes, rng, coverage);
             }
-            Event::Crash(node, how) => self.crash_temporarily(node, how),
+            Event::Crash(node, how) => nemesis::crash_temporarily(self, node, how),
             Event::Restart(node) => self.restart(node),
-            Event::Nemesis => self.nemesis(),
-            Event::Operator => self.step_operator(),
+            Event::Nemesis => nemesis::inject_fault(self),
+            Event::Operator => nemesis::step_operator(self),
         }
     }
 
@@ -327,8 +327,8 @@ impl World {
             self.settle(node, group);
         }
 
-        self.step_scheduler(node, election::Event::Started);
-        self.detect_failures(node);
+        elections::step_scheduler(self, node, election::Event::Started);
+        elections::detect_failures(self, node);
         self.recreate_lost_replicas(node);
     }
 
@@ -343,7 +343,12 @@ impl World {
             self.coverage.creations_lost += 1;
             self.create(node, group, self.plan.initial_voters());
             if self.mutant == Some(Mutant::InitialLeaderTwice) {
-                self.step_group_election(node, group, GroupEvent::CreatedAsInitialLeader);
+                elections::step_group_election(
+                    self,
+                    node,
+                    group,
+                    GroupEvent::CreatedAsInitialLeader,
+                );
             }
         }
     }
@@ -364,7 +369,7 @@ impl World {
 
         let replica = restore.into_machine(&self.settings(node, group, id));
         self.host(node, group, id, replica);
-        self.step_group_election(node, group, GroupEvent::Created);
+        elections::step_group_election(self, node, group, GroupEvent::Created);
         id
     }
 
@@ -372,7 +377,7 @@ impl World {
         let hosted = self.nodes[node].hosted.remove(&group);
         let replica = hosted.expect("only what is hosted is destroyed").id;
         self.nodes[node].left.insert(group);
-        self.step_scheduler(node, election::Event::Destroyed(group_uid(group)));
+        elections::step_scheduler(self, node, election::Event::Destroyed(group_uid(group)));
         self.coverage.replicas_destroyed += 1;
         self.trace
             .step("destroy", [node as u64, group as u64, replica, 0]);
@@ -405,7 +410,8 @@ impl World {
         let begins = self.now.max(disk.full_until);
         if disk.start() {
             let ends = (begins + latency).max(disk.stalled_until);
-            self.at(ends, Event::Synced { node, boot: *boot });
+            let boot = *boot;
+            self.at(ends, Event::Synced { node, boot });
         }
     }
 
@@ -509,9 +515,9 @@ impl World {
             self.at(first, Event::Tick(node));
         }
 
-        (0..self.plan.nodes).for_each(|node| self.detect_failures(node));
+        (0..self.plan.nodes).for_each(|node| elections::detect_failures(self, node));
         if self.plan.has_initial_leaders && self.plan.has_faults {
-            self.schedule_initial_leader_crash();
+            nemesis::schedule_initial_leader_crash(self);
         }
 
         let voters = self.plan.initial_voters();
@@ -526,11 +532,16 @@ impl World {
             }
             if self.plan.has_initial_leaders {
                 let node = self.plan.initial_leader(group);
-                self.step_group_election(node, group, GroupEvent::CreatedAsInitialLeader);
+                elections::step_group_election(
+                    self,
+                    node,
+                    group,
+                    GroupEvent::CreatedAsInitialLeader,
+                );
             }
         }
 
-        self.start_clients();
+        nemesis::start_clients(self);
         if self.plan.has_faults {
             self.after(50_000, Event::Nemesis);
             self.after(60_000, Event::Operator);
@@ -589,14 +600,14 @@ impl World {
             self.with_raft(node, group, RaftGroup::tick);
             let hosted = self.nodes[node].hosted.get(&group);
             if hosted.is_some_and(|hosted| hosted.replica.group().is_timed_out()) {
-                self.step_group_election(node, group, GroupEvent::TimedOut);
+                elections::step_group_election(self, node, group, GroupEvent::TimedOut);
             }
             let now_ms = self.now / 1000;
             while self.nodes[node].throttle.is_open(now_ms) && self.release_throttled(node, group) {
             }
         }
 
-        self.tick_elections(node);
+        elections::tick_elections(self, node);
     }
 
     /// Sends the longest-waiting message to a throttled learner; returns whether there was one.
@@ -636,13 +647,13 @@ impl World {
 
         let is_stale_candidate = hosted.replica.group().is_stale_candidate(&message);
         if is_vote_request(message.get_msg_type()) {
-            self.step_group_election(node, group, GroupEvent::VoteRequested);
+            elections::step_group_election(self, node, group, GroupEvent::VoteRequested);
         }
 
         self.with_now(node, group, |replica| replica.step(message));
         if is_stale_candidate {
             self.coverage.stale_candidates += 1;
-            self.step_group_election(node, group, GroupEvent::StaleCandidate);
+            elections::step_group_election(self, node, group, GroupEvent::StaleCandidate);
         }
     }
 

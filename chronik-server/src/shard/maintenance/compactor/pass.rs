@@ -12,11 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-use chronik_core::compaction::{
-    CompactionConfig, OffsetMap, OffsetMapFull, Pass, PassEnd, PassReport, TransactionView,
-    index_keys,
-};
+use chronik_core::catalog::topic_config::CompactionConfig;
+use chronik_core::compaction::{OffsetMap, OffsetMapFull, Pass, PassEnd, PassReport, index_keys};
 use chronik_core::ids::GroupUid;
+use chronik_core::partition::TransactionView;
 use chronik_inbox::Sender;
 use chronik_records::decompress_records;
 use chronik_wal::{

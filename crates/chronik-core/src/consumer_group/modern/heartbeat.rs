@@ -123,7 +123,9 @@ fn join<'a>(
     if let Phase::Modern(modern) = &group.phase {
         let state = modern.state();
         let holder = state.holder_of(instance_id).unwrap_or(member_id);
-        (size, before) = (state.members.len(), state.members.get(holder));
+        size = state.members.len();
+        before = state.members.get(holder);
+
         // A classic static member never says that it has stopped.
         if holder != member_id
             && before.is_some_and(|member| {
@@ -135,7 +137,7 @@ fn join<'a>(
     }
 
     let is_new =
-        before.is_none() && !instance_id.is_some_and(|id| group.instances.contains_key(id));
+        before.is_none() && instance_id.is_none_or(|id| group.members.holder_of(id).is_none());
     if is_new && size >= context.config.group_size_max {
         return Err(GroupError::GroupMaxSizeReached);
     }

@@ -481,20 +481,20 @@ impl World {
 
 fn check_group(group: &ConsumerGroup) {
     assert!(
-        group.members.is_empty() == group.leader.is_none()
+        group.members.is_empty() == group.members.leader().is_none()
             || matches!(group.phase, Phase::Preparing { .. })
     );
     assert!(
         group
-            .leader
-            .as_ref()
-            .is_none_or(|leader| group.members.contains_key(leader))
+            .members
+            .leader()
+            .is_none_or(|leader| group.members.contains(leader))
     );
     assert!(
         group
-            .instances
-            .values()
-            .all(|member_id| group.members.contains_key(member_id))
+            .members
+            .holders()
+            .all(|member_id| group.members.contains(member_id))
     );
 
     match group.phase {
@@ -509,7 +509,7 @@ fn check_group(group: &ConsumerGroup) {
             );
         }
         Phase::Stable => {
-            assert!(group.protocol_name.is_some() && group.elect_protocol().is_some());
+            assert!(group.protocol_name.is_some() && group.members.elect_protocol().is_some());
             assert!(
                 group
                     .members

@@ -5,7 +5,7 @@ use chronik_fault::Fault;
 use chronik_records::{BatchHeader, Marker, batch};
 
 use super::{Acks, Action, Cycle, Outcome, Payload, Queued, Replica, epoch};
-use crate::compaction::TransactionView;
+use crate::partition::TransactionView;
 use crate::partition::control::{Control, Open};
 use crate::partition::enlistments::{Overdue, Question};
 use crate::partition::log::Rejected;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::election_priority::election_priority;
 use super::{membership, placement};
 use crate::catalog::{Catalog, Node};
+use crate::election::election_priority;
 use crate::ids::{GroupUid, NodeId};
 use crate::raft::{Change, Members, Peer};
 

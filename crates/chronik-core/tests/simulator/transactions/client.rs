@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use chronik_core::transaction::coordinator::{
+use chronik_core::transaction::{Enlist, Outcome, ProducerEpoch};
+use chronik_core::transaction_coordinator::{
     Connection, Participant, Reply, Request, TransactionError,
 };
-use chronik_core::transaction::{Enlist, Outcome, ProducerEpoch};
 
 use super::history::{History, VALUES_PER_TRANSACTION};
 use super::{Answer, COMPACTED, Call, OFFSETS, ROUND_MS, TRANSACTIONS, Write, uid};

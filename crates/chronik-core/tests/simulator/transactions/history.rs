@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use chronik_core::consumer_group;
 use chronik_core::partition::Control;
-use chronik_core::transaction::coordinator::{self, Phase};
 use chronik_core::transaction::{Outcome, Serial};
+use chronik_core::transaction_coordinator::{self, Phase};
 use chronik_records::BatchHeader;
 
 use super::client::KEYS;
@@ -24,7 +24,7 @@ type TransactionId = (i64, Serial);
 pub(super) struct History {
     logs: [CommittedLog; 4],
     /// The replays of the two coordinators' whole logs.
-    ids: coordinator::Image,
+    ids: transaction_coordinator::Image,
     groups: consumer_group::Image,
     transactions: BTreeMap<TransactionId, Transaction>,
     unfinished: BTreeSet<TransactionId>,
@@ -99,7 +99,7 @@ impl History {
             let Some(header) = &row.header else { continue };
             self.logs[group].end_offset = header.next_offset();
             if group == TRANSACTIONS {
-                replay::<coordinator::Coordinator>(&mut self.ids, row);
+                replay::<transaction_coordinator::Coordinator>(&mut self.ids, row);
                 self.follow_coordinator();
                 continue;
             }
@@ -207,7 +207,7 @@ impl History {
     }
 
     /// `next_offset` is the first offset that the image does not cover.
-    pub(super) fn check_ids(&self, image: &coordinator::Image, next_offset: i64) {
+    pub(super) fn check_ids(&self, image: &transaction_coordinator::Image, next_offset: i64) {
         let is_behind = next_offset < self.logs[TRANSACTIONS].end_offset;
         assert!(
             is_behind || *image == self.ids,

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::Question;
-use chronik_core::transaction::coordinator::{Reply, Request, TransactionError};
 use chronik_core::transaction::{End, Enlist, Inquiry, Serial};
+use chronik_core::transaction_coordinator::{Reply, Request, TransactionError};
 use chronik_fault::{Fault, Planted};
 
 use crate::run::catch_panic;

@@ -17,10 +17,10 @@ use chronik_core::partition::{
 use chronik_core::plan::membership::next_step;
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{Members, RaftAction};
-use chronik_core::transaction::coordinator::{
+use chronik_core::transaction::{self, End, Enlist, EnlistError, Grant};
+use chronik_core::transaction_coordinator::{
     self, Cause, Effect, Reply, Request, TransactionError,
 };
-use chronik_core::transaction::{self, End, Enlist, EnlistError, Grant};
 use chronik_fault::Planted;
 use chronik_records::BatchBuilder;
 
@@ -52,10 +52,10 @@ pub(super) struct World {
     rng: Rng,
     now_ms: u64,
     has_faults: bool,
-    configs: (coordinator::Config, consumer_group::Config),
+    configs: (transaction_coordinator::Config, consumer_group::Config),
     hosts: BTreeMap<Address, Host>,
     /// By replica.
-    coordinators: BTreeMap<u64, Runtime<coordinator::Coordinator>>,
+    coordinators: BTreeMap<u64, Runtime<transaction_coordinator::Coordinator>>,
     group_coordinators: BTreeMap<u64, Runtime<consumer_group::Coordinator>>,
     /// By Raft group: the newest committed membership with its index, and the voters that it should have.
     members: Vec<(u64, Members)>,
@@ -84,7 +84,7 @@ impl World {
             )
         };
 
-        let transactions = coordinator::Config {
+        let transactions = transaction_coordinator::Config {
             last_epoch: 6,
             id_expiration_ms: 7000,
             planted,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use chronik_fault::{Fault, Planted};
 use chronik_records::BatchHeader;
 
-use crate::partition::Transactions;
+use super::Transactions;
 
 /// The transactions of a log at the start of a pass.
 #[derive(Clone, Debug)]
@@ -46,13 +46,18 @@ impl TransactionView {
             settled_below: transactions.settled_below(),
             aborted: aborted
                 .iter()
-                .map(|it| ((it.producer_id, it.marker_offset), it.first_offset))
+                .map(|transaction| {
+                    (
+                        (transaction.producer_id, transaction.marker_offset),
+                        transaction.first_offset,
+                    )
+                })
                 .collect(),
             planted,
         }
     }
 
-    /// The value for [`Pass::tombstones_below`](super::Pass::tombstones_below).
+    /// The value for [`Pass::tombstones_below`](crate::compaction::Pass::tombstones_below).
     pub fn erasable_below(&self) -> i64 {
         self.erasable_below
     }
@@ -67,7 +72,7 @@ impl TransactionView {
         self.is_aborted(batch) && !self.planted.is(Fault::AbortedSurveyed)
     }
 
-    pub(super) fn is_aborted(&self, batch: &BatchHeader) -> bool {
+    pub(crate) fn is_aborted(&self, batch: &BatchHeader) -> bool {
         let id = batch.producer_id;
         let offset = batch.base_offset;
         let mut later = self.aborted.range((id, offset)..=(id, i64::MAX));
@@ -77,12 +82,12 @@ impl TransactionView {
     }
 
     /// A restore finds an aborted transaction in the bucket by the entry that opened it.
-    pub(super) fn needs_open_entry(&self, first_offset: i64) -> bool {
+    pub(crate) fn needs_open_entry(&self, first_offset: i64) -> bool {
         first_offset >= self.opens_below
     }
 
     /// The newest one stays. It tells the state of an older snapshot file which markers will never come.
-    pub(super) fn needs_settled_entry(&self, below: i64) -> bool {
+    pub(crate) fn needs_settled_entry(&self, below: i64) -> bool {
         below >= self.settled_below
     }
 }

@@ -28,7 +28,7 @@ pub fn election_priority(group: GroupUid, preference: &[NodeId]) -> Vec<NodeId> 
 }
 
 /// Returns a node's position in a priority order; a node that is not listed comes last.
-pub(crate) fn position_in(order: &[NodeId], node: NodeId) -> usize {
+pub(super) fn position_in(order: &[NodeId], node: NodeId) -> usize {
     let position = order.iter().position(|other| *other == node);
     position.unwrap_or(usize::MAX)
 }

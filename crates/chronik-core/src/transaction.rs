@@ -1,4 +1,9 @@
-//! The requests and responses between a transaction coordinator and the leader of a partition.
+//! The messages between a transaction coordinator and the leader of a partition.
+//!
+//! A partition takes a transactional batch only after the coordinator has durably enlisted it ([`Enlist`]), and every
+//! enlisted partition gets a marker ([`End`]), so no transaction can hang. As a second defence, a leader asks about
+//! transactions that stay open ([`Inquiry`]). The two sides are [`crate::partition`] and
+//! [`crate::transaction_coordinator`].
 
 use serde::{Deserialize, Serialize};
 
