@@ -26,6 +26,8 @@ pub(crate) struct Failure {
     pub(crate) error: AdminError,
     /// Overrides the error's exit code.
     exit: Option<u8>,
+    /// If a request failed on several nodes, their errors without the sentence that introduces them.
+    pub(crate) node_errors: Option<Box<str>>,
 }
 
 /// A machine-readable error.
@@ -89,6 +91,7 @@ impl Failure {
         Failure {
             error: AdminError::new(Code::Blocked, message),
             exit: Some(DECLINED),
+            node_errors: None,
         }
     }
 
@@ -97,6 +100,7 @@ impl Failure {
         Failure {
             error: AdminError::new(Code::Deadline, message),
             exit: Some(INTERRUPTED),
+            node_errors: None,
         }
     }
 
@@ -122,6 +126,10 @@ impl Failure {
 
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Failure {
-        Failure { error, exit: None }
+        Failure {
+            error,
+            exit: None,
+            node_errors: None,
+        }
     }
 }

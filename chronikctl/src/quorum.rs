@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chronik_admin::Code;
+use chronik_admin::FindingCode;
 use chronik_admin::client::Timeouts;
 use chronik_admin::v1::ClusterView;
 use futures_util::future::join_all;
 use kafka_protocol::messages::MetadataResponse;
 use tokio::time::timeout;
 
-use crate::commands::{CommandOutput, node};
+use crate::commands::{CommandOutput, explain, node};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
 use crate::login::Interaction;
@@ -76,9 +77,11 @@ pub(crate) async fn explain_failure(session: &Session, failure: Failure) -> Fail
 
 /// Returns `no quorum: nodes 1 and 2 are unreachable` if the queried node says so.
 pub(crate) fn reported_loss(view: &ClusterView) -> Option<&str> {
-    let reasons = view.health.iter().flat_map(|health| &health.reasons);
-    let mut messages = reasons.map(|reason| reason.message.as_str());
-    messages.find(|message| message.starts_with(NO_QUORUM))
+    if !view.health.as_ref()?.quorum_lost {
+        return None;
+    }
+    let reason = explain::find_reason(view, FindingCode::NodeUnreachable)?;
+    Some(&reason.message)
 }
 
 async fn probe(session: &Session) -> Option<Failure> {

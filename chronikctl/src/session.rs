@@ -230,16 +230,16 @@ fn combine(mut errors: Vec<AdminError>, addresses: &[String]) -> Failure {
             let code = index.map_or(Code::Unreachable, |index| errors[index].code);
             let messages: Vec<&str> = errors.iter().map(|error| error.message.as_str()).collect();
             let count = addresses.len();
-            let message = format!(
-                "the request failed on all {count} nodes: {}",
-                messages.join("; ")
-            );
+            let node_errors = messages.join("; ");
+            let message = format!("the request failed on all {count} nodes: {node_errors}");
 
             // A node that is not ready is running, and knows the next step better.
             let advising = errors
                 .iter()
                 .find(|error| error.code == Code::NotReady && !error.hint.is_empty());
-            Failure::new(code, message).hint(advising.map_or(hint, |error| error.hint.as_str()))
+            let mut failure = Failure::new(code, message);
+            failure.node_errors = Some(node_errors.into());
+            failure.hint(advising.map_or(hint, |error| error.hint.as_str()))
         }
     }
 }

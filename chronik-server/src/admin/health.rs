@@ -9,6 +9,7 @@ mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{
     DamagedRange, Health, HealthRequest, Lag, LeaderChanged, NodeReport, NodeRow, Progress,
     RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
@@ -118,7 +119,7 @@ pub(super) fn assess_cluster(
     let mut reasons = Vec::new();
     if cluster_id.is_empty() {
         reasons.push(Reason {
-            code: "NO_CLUSTER".to_owned(),
+            code: FindingCode::NoCluster.name().to_owned(),
             count: 1,
             message: "the queried node has not joined a cluster yet".to_owned(),
             hint: "chronikctl status".to_owned(),
@@ -131,7 +132,7 @@ pub(super) fn assess_cluster(
         .filter(|expected| reachable < *expected)
     {
         reasons.push(Reason {
-            code: "NODES_MISSING".to_owned(),
+            code: FindingCode::NodesMissing.name().to_owned(),
             count: u64::from(expected - reachable),
             message: format!("only {reachable} of {expected} expected nodes are reachable"),
             hint: "chronikctl node list".to_owned(),
@@ -149,6 +150,7 @@ pub(super) fn assess_cluster(
         reasons,
         warnings: Vec::new(),
         bucket_snapshot_age_ms: None,
+        quorum_lost: is_quorum_lost(nodes, groups),
         cluster_id: cluster_id.to_owned(),
     }
 }
@@ -189,17 +191,17 @@ fn assess_group(
             .any(|other| one.term == other.term && one.node_id != other.node_id)
     });
     if has_two_leaders {
-        problems.push("TWO_LEADERS");
+        problems.push(FindingCode::TwoLeaders);
     }
     if views.iter().any(|view| view.damage.is_some()) {
-        problems.push("DAMAGED");
+        problems.push(FindingCode::Damaged);
     }
     if find_lost_range(&views).is_some() {
-        problems.push("DATA_LOST");
+        problems.push(FindingCode::DataLost);
     }
 
     match leader {
-        None => problems.push("LEADERLESS"),
+        None => problems.push(FindingCode::Leaderless),
         Some(leader) => {
             let is_in_sync = |node: &NodeId| {
                 let progress = leader.progress.iter().find(|peer| peer.node_id == node.0);
@@ -221,7 +223,7 @@ fn assess_group(
                 .filter(|node| !is_catching_up(node.0));
             let leaving = assignment.removing.iter().filter(|node| is_voter(node.0));
             if !staying.chain(leaving).all(is_in_sync) {
-                problems.push("UNDER_REPLICATED");
+                problems.push(FindingCode::UnderReplicated);
             }
 
             let lags = |peer: &&Progress| match max_lag_entries {
@@ -234,7 +236,7 @@ fn assess_group(
                 |peer: &&Progress| assignment.observers.contains(&NodeId(peer.node_id));
             let mut members = leader.progress.iter().filter(|peer| !is_observer(peer));
             if members.any(|peer| !is_catching_up(peer.node_id) && lags(&peer)) {
-                problems.push("LAGGING");
+                problems.push(FindingCode::Lagging);
             }
         }
     }
@@ -242,7 +244,10 @@ fn assess_group(
     RaftGroup {
         group_id: uid.0,
         name: assignment.name.clone(),
-        problems: problems.into_iter().map(str::to_owned).collect(),
+        problems: problems
+            .into_iter()
+            .map(|code| code.name().to_owned())
+            .collect(),
         leader: leader.map(|leader| leader.node_id),
         term,
         views,
@@ -278,9 +283,17 @@ fn raft_node((node, reports): (&NodeId, &Result<&NodeReport, &str>)) -> RaftNode
     }
 }
 
+/// Whether unreachable nodes have left the metadata log without a quorum.
+fn is_quorum_lost(nodes: &[NodeRow], groups: &[RaftGroup]) -> bool {
+    nodes.iter().any(|node| !node.reachable)
+        && groups
+            .iter()
+            .any(|group| is_metadata(group) && has_lost_quorum(group))
+}
+
 fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
-    let reason = |code: &str, affected: Vec<&NodeRow>, text: &str, hint: String| Reason {
-        code: code.to_owned(),
+    let reason = |code: FindingCode, affected: Vec<&NodeRow>, text: &str, hint: String| Reason {
+        code: code.name().to_owned(),
         count: affected.len() as u64,
         message: text.to_owned(),
         hint,
@@ -296,13 +309,15 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
     if let Some(first) = unreachable.first() {
         let hint = format!("check the process and the log of node {}", first.node_id);
         let mut text = format!("{} unreachable", nodes_subject(&unreachable, IS));
-        if groups
-            .iter()
-            .any(|group| is_metadata(group) && has_lost_quorum(group))
-        {
+        if is_quorum_lost(nodes, groups) {
             text.insert_str(0, "no quorum: ");
         }
-        reasons.push(reason("NODE_UNREACHABLE", unreachable, &text, hint));
+        reasons.push(reason(
+            FindingCode::NodeUnreachable,
+            unreachable,
+            &text,
+            hint,
+        ));
     }
 
     let unready: Vec<&NodeRow> = nodes
@@ -318,7 +333,7 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
             causes.join("; ")
         );
         let hint = format!("chronikctl node describe {}", first.node_id);
-        reasons.push(reason("NODE_NOT_READY", unready, &text, hint));
+        reasons.push(reason(FindingCode::NodeNotReady, unready, &text, hint));
     }
 
     let is_full = |node: &&NodeRow| {
@@ -330,7 +345,7 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
         let subject = nodes_subject(&full, HAS);
         let text = format!("{subject} a disk that is more than {DISK_FULL_PERCENT} % full");
         let hint = format!("chronikctl node describe {}", first.node_id);
-        reasons.push(reason("DISK_FULL", full, &text, hint));
+        reasons.push(reason(FindingCode::DiskFull, full, &text, hint));
     }
 
     reasons
@@ -339,35 +354,39 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
 fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
     let problems = [
         (
-            "TWO_LEADERS",
+            FindingCode::TwoLeaders,
             HAS,
             "two leaders in the same term, which violates Raft's safety",
         ),
         (
-            "LEADERLESS",
+            FindingCode::Leaderless,
             HAS,
             "no reachable leader and cannot accept writes",
         ),
         (
-            "MAJORITY_LOST",
+            FindingCode::MajorityLost,
             HAS,
             "too few reachable replicas to elect a leader",
         ),
         (
-            "DAMAGED",
+            FindingCode::Damaged,
             HAS,
             "a replica with damaged data on disk; see `chronikctl doctor`",
         ),
-        ("DATA_LOST", HAS, "damaged data that no replica can repair"),
-        ("UNDER_REPLICATED", IS, "under-replicated"),
-        ("LAGGING", HAS, "a lagging replica"),
+        (
+            FindingCode::DataLost,
+            HAS,
+            "damaged data that no replica can repair",
+        ),
+        (FindingCode::UnderReplicated, IS, "under-replicated"),
+        (FindingCode::Lagging, HAS, "a lagging replica"),
     ];
 
     let mut reasons = Vec::new();
     for (code, verb, problem) in problems {
         let affected: Vec<&RaftGroup> = groups
             .iter()
-            .filter(|group| group.problems.iter().any(|it| it == code))
+            .filter(|group| group.has_problem(code))
             .collect();
         let Some(first) = affected.first() else {
             continue;
@@ -375,17 +394,21 @@ fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
 
         let examples = affected.iter().take(EXAMPLES);
         let mut message = format!("{} {problem}", groups_subject(&affected, verb));
-        if let Some(lost) = find_lost_range(&first.views).filter(|_| code == "DATA_LOST") {
+        if code == FindingCode::DataLost
+            && let Some(lost) = find_lost_range(&first.views)
+        {
             message = format!("{message}; {}: {}", first.name, lost.summary);
         }
 
         reasons.push(Reason {
-            code: code.to_owned(),
+            code: code.name().to_owned(),
             count: affected.len() as u64,
             message,
             hint: match code {
-                "DATA_LOST" => format!("chronikctl storage skip --dry-run {}", first.name),
-                "DAMAGED" | "MAJORITY_LOST" => {
+                FindingCode::DataLost => {
+                    format!("chronikctl storage skip --dry-run {}", first.name)
+                }
+                FindingCode::Damaged | FindingCode::MajorityLost => {
                     format!("chronikctl explain partition {}", first.name)
                 }
                 _ => "chronikctl raft status".to_owned(),

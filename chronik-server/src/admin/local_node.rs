@@ -421,6 +421,7 @@ fn log_summary_to_proto(summary: logging::LogSummary) -> LogSummary {
         first_at_ms: summary.first_at_ms,
         last_at_ms: summary.last_at_ms,
         last_fields: summary.fields,
+        code: summary.code.map_or("", |code| code.name()).to_owned(),
     }
 }
 

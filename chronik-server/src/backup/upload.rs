@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_admin::LogCode;
 use sha2::{Digest, Sha256};
 use tracing::{info, warn};
 
@@ -91,7 +92,7 @@ impl Uploader {
             };
             self.metrics.snapshot.upload_failures.increment();
             if backoff == MIN_BACKOFF {
-                warn!(snapshot = id, %error, "cannot store a snapshot in the bucket; retrying");
+                warn!(code = LogCode::SnapshotUploadFailed.name(), snapshot = id, %error, "cannot store a snapshot in the bucket; retrying");
             }
             let uploads = &self.snapshots.uploads;
             uploads.send_modify(|status| status.error = Some(error.to_string()));

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_admin::LogCode;
 use chronik_core::discovery::{self, Voter};
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::NodeId;
@@ -421,6 +422,7 @@ impl<'a> Bootstrapper<'a> {
             && self.requires_all_nodes().is_none()
         {
             warn!(
+                code = LogCode::PartialBootstrap.name(),
                 "forming a new, empty cluster without {missing}: data there from an earlier cluster will not be part of \
                  it; in production set `cluster.bootstrap = \"all\"`"
             );

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use chronik_admin::LogCode;
 use chronik_core::catalog::{self, DEFAULT_LISTENER, Node};
 use chronik_core::consumer_group;
 use chronik_core::feature::UnsupportedLevel;
@@ -1425,7 +1426,11 @@ async fn publish_readiness(
             if next.ready {
                 info!(bootstrap = %format!("{host}:{port}"), "serving");
             } else if was_ready {
-                warn!("no longer ready: {}", next.reasons.join("; "));
+                warn!(
+                    code = LogCode::NotReady.name(),
+                    "no longer ready: {}",
+                    next.reasons.join("; ")
+                );
             } else {
                 debug!("{}", next.reasons.join("; "));
             }

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_admin::LogCode;
 use chronik_security::tls::{AsyncStream, TlsError, explain, starts_tls_record};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
@@ -60,7 +61,7 @@ enum DialError {
     Stream(Status),
     /// Retrying does not help until an operator fixes the mismatch.
     #[error("{0}")]
-    Mismatch(String),
+    Mismatch(String, Option<LogCode>),
     /// The same for certificates and TLS settings.
     #[error("TLS: {0}")]
     Tls(String),
@@ -260,7 +261,7 @@ async fn open_client(
 async fn open(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, DialError> {
     let address = &link.member().peer_address;
     let port = &shared.options().security.port;
-    let node = Some(certified_id(link.node()).map_err(DialError::Mismatch)?);
+    let node = Some(certified_id(link.node()).map_err(|why| DialError::Mismatch(why, None))?);
     let (mut client, socket) =
         open_client(port, address, node, CALL_BYTES + FRAME_OVERHEAD_BYTES).await?;
     let metrics = &shared.options().metrics;
@@ -284,7 +285,8 @@ async fn open(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, 
         return Err(DialError::Unexpected);
     };
     if let Some(mismatch) = hello.mismatch(&shared.identity()) {
-        return Err(DialError::Mismatch(mismatch));
+        let code = hello.identity.mismatch_code(&shared.identity());
+        return Err(DialError::Mismatch(mismatch, code));
     }
 
     link.set_dialed_boot(hello.identity.boot);
@@ -351,7 +353,9 @@ fn handle_pong(
     lane: LaneId,
     heartbeat: &NodeHeartbeat,
 ) -> Result<(), DialError> {
-    check_identity(&heartbeat.identity, link, shared).map_err(DialError::Mismatch)?;
+    check_identity(&heartbeat.identity, link, shared).map_err(|why| {
+        DialError::Mismatch(why, heartbeat.identity.mismatch_code(&shared.identity()))
+    })?;
     if lane == LaneId::CONTROL {
         let round_trip_us = shared.now_us().saturating_sub(heartbeat.echo);
         let round_trips = shared.options().metrics.peer.round_trip.at(link.label());
@@ -402,7 +406,12 @@ fn classify_handshake(error: io::Error) -> DialError {
 
 fn classify_status(status: Status) -> DialError {
     match status.code() {
-        Code::FailedPrecondition => DialError::Mismatch(status.message().to_owned()),
+        Code::FailedPrecondition => {
+            let code = str::from_utf8(status.details())
+                .ok()
+                .and_then(LogCode::from_name);
+            DialError::Mismatch(status.message().to_owned(), code)
+        }
         Code::PermissionDenied => DialError::Tls(status.message().to_owned()),
         _ => DialError::Stream(status),
     }
@@ -424,7 +433,7 @@ impl ConnectionLog {
     /// The failure detector decides whether a broken connection matters.
     fn on_disconnect(&mut self, link: &Link, lane: LaneId, error: &DialError) {
         match error {
-            DialError::Mismatch(_) => self.failed(link, lane, error),
+            DialError::Mismatch(..) => self.failed(link, lane, error),
             _ => info!(
                 peer = link.node().0,
                 ?lane,
@@ -437,9 +446,13 @@ impl ConnectionLog {
         let peer = link.node().0;
         let address = &link.member().peer_address;
         match error {
-            DialError::Mismatch(text) | DialError::Tls(text) if *text != self.mismatch => {
+            DialError::Mismatch(text, _) | DialError::Tls(text) if *text != self.mismatch => {
                 self.mismatch.clone_from(text);
-                error!(peer, %address, "cannot connect to peer: {error}");
+                let code = match error {
+                    DialError::Mismatch(_, Some(code)) => Some(code.name()),
+                    _ => None,
+                };
+                error!(code, peer, %address, "cannot connect to peer: {error}");
             }
             error if lane == LaneId::CONTROL && !self.is_failing => {
                 info!(peer, %address, "peer is unreachable: {error}; retrying");

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
+use chronik_admin::LogCode;
 use chronik_core::ids::NodeId;
 
 use super::LaneId;
@@ -231,6 +232,12 @@ impl Identity {
         let theirs = self.cluster_id.as_ref()?;
         let ours = own.cluster_id.as_ref()?;
         (theirs != ours).then_some(theirs)
+    }
+
+    /// Returns the code under which a mismatch with `own` is logged, if it has one.
+    pub(super) fn mismatch_code(&self, own: &Identity) -> Option<LogCode> {
+        self.foreign_cluster(own)?;
+        Some(LogCode::OtherCluster)
     }
 
     /// Encodes the identity as the body of a response.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
+use chronik_admin::LogCode;
 use chronik_core::ids::NodeId;
 use futures_util::future::join_all;
 use tokio::sync::futures::Notified;
@@ -297,7 +298,7 @@ fn report_change(shared: &Shared, link: &Link, change: Liveness) {
                 .is_some();
 
             if has_cluster {
-                warn!(peer, %address, "node {peer} is suspected of failure: {why}; the partitions it leads will fail over")
+                warn!(code = LogCode::NodeSuspected.name(), peer, %address, "node {peer} is suspected of failure: {why}; the partitions it leads will fail over")
             } else {
                 // The nodes of a new cluster start one after another.
                 info!(peer, %address, "node {peer} is not available yet: {why}")

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_admin::LogCode;
 use chronik_core::ids::NodeId;
 use chronik_security::tls::{AsyncStream, starts_tls_record};
 use futures_util::future::BoxFuture;
@@ -290,7 +291,8 @@ async fn accept_stream(
     }
 
     if let Some(mismatch) = hello.mismatch(&identity) {
-        return Err(reject_mismatch(&shared, peer, address, mismatch));
+        let code = hello.identity.mismatch_code(&identity);
+        return Err(reject_mismatch(&shared, peer, address, mismatch, code));
     }
 
     let superseded = shared.begin_stream(&hello.identity, hello.lane);
@@ -340,14 +342,24 @@ async fn accept_stream(
     }))
 }
 
-fn reject_mismatch(shared: &Shared, peer: NodeId, address: SocketAddr, mismatch: String) -> Status {
+fn reject_mismatch(
+    shared: &Shared,
+    peer: NodeId,
+    address: SocketAddr,
+    mismatch: String,
+    code: Option<LogCode>,
+) -> Status {
+    let code = code.map(LogCode::name);
     if shared
         .refusals()
         .count(PeerRefusal::Connection, address, &mismatch)
     {
-        error!(peer = peer.0, %address, "rejected a peer's connection: {mismatch}");
+        error!(code, peer = peer.0, %address, "rejected a peer's connection: {mismatch}");
     }
-    Status::failed_precondition(mismatch)
+
+    // The other node logs the rejection under the same code.
+    let details = code.unwrap_or_default().into();
+    Status::with_details(tonic::Code::FailedPrecondition, mismatch, details)
 }
 
 /// The response half of a stream; dropping it stops the reader.
@@ -443,7 +455,9 @@ impl StreamReader {
     fn handle_ping(&mut self, heartbeat: NodeHeartbeat) -> Result<(), StreamError> {
         let own = self.shared.identity();
         if let Some(mismatch) = heartbeat.identity.mismatch(&own) {
-            let status = reject_mismatch(&self.shared, self.peer.node, self.address, mismatch);
+            let code = heartbeat.identity.mismatch_code(&own);
+            let status =
+                reject_mismatch(&self.shared, self.peer.node, self.address, mismatch, code);
             return Err(StreamError::Rejected(status));
         }
 

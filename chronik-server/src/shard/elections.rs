@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chronik_admin::LogCode;
 use chronik_core::election::{
     Action, Cause, Command, Event, Host, Liveness, LocalReplica, Scheduler, Settings,
 };
@@ -158,8 +159,8 @@ impl Elections {
                 let affected = replicas.summarize(actions.iter().map(|action| action.group));
                 let late_ms = stall.as_millis() as u64;
                 warn!(
-                    late_ms,
-                    affected, "event loop stalled; confirming leadership before serving"
+                    code = LogCode::EventLoopStalled.name(),
+                    late_ms, affected, "event loop stalled; confirming leadership before serving"
                 );
                 self.metrics.shard.stalls.increment();
             }
@@ -289,7 +290,7 @@ fn log_failover(failover: &Failover, replicas: &ReplicaTable) {
             };
             match summarize(electing) {
                 Some(affected) => {
-                    warn!(%node, affected, "node {cause}; electing new leaders for the Raft groups it led")
+                    warn!(code = LogCode::LeadersLost.name(), %node, affected, "node {cause}; electing new leaders for the Raft groups it led")
                 }
                 None if replicas.shard().is_first() => info!(%node, "node {cause}"),
                 None => {}
@@ -300,8 +301,8 @@ fn log_failover(failover: &Failover, replicas: &ReplicaTable) {
 
     if let Some(affected) = summarize(stepping_down) {
         warn!(
-            affected,
-            "no quorum: too few nodes are reachable; stepping down as leader"
+            code = LogCode::QuorumLost.name(),
+            affected, "no quorum: too few nodes are reachable; stepping down as leader"
         );
     }
 }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
+use chronik_admin::LogCode;
 use chronik_core::election::{self, Cause, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
@@ -794,10 +795,14 @@ impl Shard {
             // cold files.
             self.checkpointer.request();
             warn!(
+                code = LogCode::DiskFull.name(),
                 "the disk is full; rejecting writes and transferring leadership until space is freed"
             );
         } else {
-            warn!("the disk has space again; accepting writes");
+            warn!(
+                code = LogCode::DiskFreed.name(),
+                "the disk has space again; accepting writes"
+            );
         }
 
         self.announce_eligibility();

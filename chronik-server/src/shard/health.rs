@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use chronik_admin::LogCode;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::shard::ShardId;
 use tokio::sync::watch;
@@ -138,6 +139,7 @@ impl HealthMonitor {
             let leaderless = replicas.iter().filter(|replica| replica.leader().is_none());
             let affected = replicas.summarize(leaderless.map(Replica::uid));
             warn!(
+                code = LogCode::Leaderless.name(),
                 affected,
                 "some partitions have no leader and reject writes until one is elected{}",
                 unreachable()

@@ -9,6 +9,7 @@ mod tests;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use chronik_admin::LogCode;
 use chronik_security::certificate::{Description, format_time};
 use chronik_security::tls::{Fingerprint, TlsError};
 use tokio::signal::unix::Signal;
@@ -195,7 +196,7 @@ impl Tls {
             Err(error) => {
                 if before.is_none_or(|(known, _)| known != fingerprint) {
                     self.0.metrics.tls.reload_failures.increment();
-                    warn!(listener = name, %error, "changed TLS files are refused; the previous ones stay in use, but a restart would fail");
+                    warn!(code = LogCode::TlsFilesRefused.name(), listener = name, %error, "changed TLS files are refused; the previous ones stay in use, but a restart would fail");
                     self.0.audit.record(event().detail(&error), Outcome::Failed);
                 }
                 Err(error)

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use chronik_admin::LogCode;
 use chronik_core::throttle::Buckets;
 use chronik_security::tls::{AsyncStream, CertificateDer, TlsError, explain, server_name};
 use rustls::CertificateError;
@@ -257,7 +258,7 @@ impl SecuredPort {
     fn report_cause(&self, cause: String, client: SocketAddr, is_login: bool) {
         let listener = &*self.settings.name;
         if self.may_warn() {
-            warn!(listener, %client, "TLS handshake failed: {cause}");
+            warn!(code = LogCode::TlsHandshakeFailed.name(), listener, %client, "TLS handshake failed: {cause}");
         } else {
             debug!(listener, %client, "TLS handshake failed: {cause}");
         }

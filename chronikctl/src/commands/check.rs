@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use chronik_admin::FindingCode;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
     ClockRequest, Clocks, ClusterView, GroupLagRequest, NodeRow, RaftGroup, RaftStatus,
@@ -346,7 +347,6 @@ fn measure_raft_groups(metric: Metric, status: &RaftStatus) -> (u64, String) {
     let count = |is_match: &dyn Fn(&RaftGroup) -> bool| {
         status.groups.iter().filter(|group| is_match(group)).count() as u64
     };
-    let has = |group: &RaftGroup, problem: &str| group.problems.iter().any(|item| item == problem);
     match metric {
         Metric::Raft => {
             let count = count(&|group| !group.problems.is_empty());
@@ -357,7 +357,8 @@ fn measure_raft_groups(metric: Metric, status: &RaftStatus) -> (u64, String) {
         }
         Metric::Partitions => {
             let is_match = |group: &RaftGroup| {
-                let is_degraded = has(group, "LEADERLESS") || has(group, "UNDER_REPLICATED");
+                let is_degraded = group.has_problem(FindingCode::Leaderless)
+                    || group.has_problem(FindingCode::UnderReplicated);
                 is_degraded && group.name != "meta"
             };
             let count = count(&is_match);
@@ -368,14 +369,14 @@ fn measure_raft_groups(metric: Metric, status: &RaftStatus) -> (u64, String) {
         }
         Metric::Lag => worst_lag(status),
         Metric::Leaderless => {
-            let count = count(&|group| has(group, "LEADERLESS"));
+            let count = count(&|group| group.has_problem(FindingCode::Leaderless));
             (
                 count,
                 format!("{count} of {total} Raft groups are leaderless"),
             )
         }
         _ => {
-            let count = count(&|group| has(group, "UNDER_REPLICATED"));
+            let count = count(&|group| group.has_problem(FindingCode::UnderReplicated));
             (
                 count,
                 format!("{count} of {total} Raft groups are under-replicated"),

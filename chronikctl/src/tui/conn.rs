@@ -123,7 +123,11 @@ pub(super) async fn poll(session: &Session, connection: &mut Option<Client>) -> 
             *connection = Some(client);
             Update::Polled(Box::new(data))
         }
-        Err(failure) => Update::Failed(failure.error.message),
+        Err(failure) => Update::Failed(
+            failure
+                .node_errors
+                .map_or(failure.error.message, String::from),
+        ),
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterEvent, GroupLag, GroupLags, Identity, Transaction};
 use ratatui::crossterm::event::KeyEvent;
 
@@ -699,7 +700,13 @@ impl State {
             return;
         };
 
-        let is_node = code.starts_with("NODE") || code == "DISK_FULL";
+        let is_node = matches!(
+            FindingCode::from_name(code),
+            FindingCode::NodeUnreachable
+                | FindingCode::NodeNotReady
+                | FindingCode::NodesMissing
+                | FindingCode::DiskFull
+        );
         let (screen, id) = if is_node {
             (Screen::Overview, format!("node {item}"))
         } else {

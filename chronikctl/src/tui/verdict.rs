@@ -1,5 +1,6 @@
 //! The answer to "is the cluster well?": one word, its root cause, and what follows from it.
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::Reason;
 
 use super::data::Data;
@@ -23,15 +24,7 @@ pub(crate) fn assess(state: &State) -> Verdict {
         _ => format!("What is shown is {age} old; still trying."),
     };
     let (word, tone, cause) = match &state.failure {
-        Some(why) => (
-            "UNREACHABLE",
-            Tone::Bad,
-            format!(
-                "no node responds: {}",
-                why.split_once(" nodes: ")
-                    .map_or(why.as_str(), |(_, causes)| causes)
-            ),
-        ),
+        Some(why) => ("UNREACHABLE", Tone::Bad, format!("no node responds: {why}")),
         None if data.at_ms == 0 => (
             "CONNECTING",
             Tone::Accent,
@@ -84,8 +77,11 @@ fn assess_health(state: &State, data: &Data) -> Verdict {
     let counts = data.cluster.partition_counts.unwrap_or_default();
     let is_tolerable = |reason: &Reason| {
         matches!(
-            reason.code.as_str(),
-            "NODE_UNREACHABLE" | "NODE_NOT_READY" | "UNDER_REPLICATED" | "LAGGING"
+            FindingCode::from_name(&reason.code),
+            FindingCode::NodeUnreachable
+                | FindingCode::NodeNotReady
+                | FindingCode::UnderReplicated
+                | FindingCode::Lagging
         )
     };
 
@@ -118,9 +114,11 @@ fn assess_health(state: &State, data: &Data) -> Verdict {
     Verdict {
         word: "UNHEALTHY",
         tone: if is_available { Tone::Warn } else { Tone::Bad },
-        cause: match since.filter(|_| cause.code == "NODE_UNREACHABLE") {
-            Some(ms) => format!("{} (for {})", cause.message, duration_ms(ms)),
-            None => cause.message.clone(),
+        cause: match since {
+            Some(ms) if cause.code == FindingCode::NodeUnreachable.name() => {
+                format!("{} (for {})", cause.message, duration_ms(ms))
+            }
+            _ => cause.message.clone(),
         },
         effect: effect.join("; "),
         next: format!("{}; X explains, n goes there", cause.hint),

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use tonic::{Code as Grpc, Status};
 
+use crate::FindingCode;
+
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -46,6 +48,10 @@ pub struct AdminError {
     /// The leader's admin address, if the request needed the leader and it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
+    /// The code of the problem that blocks the request, if a client may need to tell it from others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub finding: Option<FindingCode>,
 }
 
 /// A code's gRPC status, HTTP status and exit code, and whether a retry may help.
@@ -119,6 +125,7 @@ impl AdminError {
             hint: String::new(),
             retryable: code.mapping().is_retryable,
             leader: None,
+            finding: None,
         }
     }
 

@@ -5,12 +5,16 @@
 #[cfg(feature = "client")]
 pub mod client;
 mod error;
+mod finding;
+mod log_code;
 mod methods;
 mod openapi;
 #[cfg(test)]
 mod tests;
 
 pub use error::{AdminError, Code};
+pub use finding::{FindingCode, Severity, WaitCode};
+pub use log_code::{LogCode, Persistence};
 pub use methods::{Form, Impact, METHODS, Method, Role, Verb};
 pub use openapi::document as openapi;
 

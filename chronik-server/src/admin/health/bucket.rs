@@ -1,6 +1,7 @@
 //! Reports the age of the newest snapshot in the bucket, failed uploads, nodes that do not share their bucket, and a
 //! hold on deletions.
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{Health, NodeBucket, Reason};
 use chronik_core::catalog::{Catalog, Hold};
 
@@ -42,7 +43,7 @@ pub(in crate::admin) fn deletion_hold(catalog: &Catalog) -> Option<&'static str>
 /// The hint is not the command that ends the hold, which on a drill would delete the living cluster's objects.
 fn describe_hold(reason: &str) -> Reason {
     Reason {
-        code: "DELETIONS_ON_HOLD".to_owned(),
+        code: FindingCode::DeletionsOnHold.name().to_owned(),
         count: 1,
         message: "obsolete objects stay in the bucket until an operator confirms that no other cluster needs them; see docs/backup.md".to_owned(),
         hint: "chronikctl backup status".to_owned(),
@@ -58,7 +59,7 @@ fn find_failed_uploads(buckets: &Buckets<'_>) -> Option<Reason> {
     let nodes: Vec<u64> = failed.map(|(node, _)| node).collect();
     let subject = node_list(nodes.iter().copied());
     let message = format!("{subject} cannot store snapshots in the bucket: {error}");
-    Some(warning("SNAPSHOT_UPLOAD_FAILED", message, &nodes))
+    Some(warning(FindingCode::SnapshotUploadFailed, message, &nodes))
 }
 
 fn find_unshared(buckets: &Buckets<'_>, has_records: bool) -> Option<Reason> {
@@ -79,16 +80,20 @@ fn find_unshared(buckets: &Buckets<'_>, has_records: bool) -> Option<Reason> {
                 _ => continue,
             };
             let message = format!("nodes {one} and {other} do not share a bucket: {cause}");
-            return Some(warning("BUCKET_NOT_SHARED", message, &[*one, *other]));
+            return Some(warning(
+                FindingCode::BucketNotShared,
+                message,
+                &[*one, *other],
+            ));
         }
     }
 
     None
 }
 
-fn warning(code: &str, message: String, nodes: &[u64]) -> Reason {
+fn warning(code: FindingCode, message: String, nodes: &[u64]) -> Reason {
     Reason {
-        code: code.to_owned(),
+        code: code.name().to_owned(),
         count: nodes.len() as u64,
         message,
         hint: "chronikctl storage check".to_owned(),

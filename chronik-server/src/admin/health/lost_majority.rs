@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{LogEnd, PendingVoters, RaftGroup};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::plan::recovery::{ReplicaLog, has_majority};
@@ -61,7 +62,9 @@ pub(super) fn mark_lost_majorities(groups: &mut [RaftGroup], reports: &Reports<'
             has_metadata_leader && !is_report_missing
         };
         if is_recoverable && !has_majority(logs) {
-            group.problems.push("MAJORITY_LOST".to_owned());
+            group
+                .problems
+                .push(FindingCode::MajorityLost.name().to_owned());
         }
     }
 }

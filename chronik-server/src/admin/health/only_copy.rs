@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{NodeRow, Reason};
 use chronik_core::ids::NodeId;
 
@@ -43,7 +44,7 @@ pub(in crate::admin) fn find_only_copy(
         None => "started with an empty data directory".to_owned(),
     };
     Some(Reason {
-        code: "ONLY_COPY".to_owned(),
+        code: FindingCode::OnlyCopy.name().to_owned(),
         count: holders.len() as u64,
         message: format!("{keep} {holds} of the data of cluster {original}: {lost} {state}"),
         hint: format!(
@@ -68,7 +69,7 @@ pub(in crate::admin) fn find_other_cluster(
         .map(|(node, id)| format!("node {node} has the data of another cluster, {id}"));
 
     Some(Reason {
-        code: "OTHER_CLUSTER".to_owned(),
+        code: FindingCode::OtherCluster.name().to_owned(),
         count: found.len() as u64,
         message: clauses.collect::<Vec<_>>().join("; "),
         hint: format!(

@@ -1,5 +1,6 @@
 //! Finds single points of failure in a cluster that has enough nodes to avoid them.
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{Health, Reason};
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::plan::growth::{self, FAULT_TOLERANT_REPLICAS};
@@ -37,9 +38,12 @@ pub(in crate::admin) fn check_replication(catalog: &Catalog, health: &mut Health
         };
         let message = "the metadata log or an internal topic has one replica, so one node's failure can stop the cluster; it grows once three nodes are reachable, unless an operator has reduced it";
         health.healthy = false;
-        health
-            .reasons
-            .push(reason("SINGLE_REPLICA", &names, message.to_owned(), hint));
+        health.reasons.push(reason(
+            FindingCode::SingleReplica,
+            &names,
+            message.to_owned(),
+            hint,
+        ));
     }
 
     if let Some(first) = low.first() {
@@ -50,9 +54,12 @@ pub(in crate::admin) fn check_replication(catalog: &Catalog, health: &mut Health
         );
         let has_user_topic = low.iter().any(|topic| !topic.internal);
         let hint = raise_command(if has_user_topic { "--all" } else { &first.name });
-        health
-            .warnings
-            .push(reason("LOW_REPLICATION_FACTOR", &names, message, hint));
+        health.warnings.push(reason(
+            FindingCode::LowReplicationFactor,
+            &names,
+            message,
+            hint,
+        ));
     }
 }
 
@@ -68,9 +75,9 @@ fn raise_command(topics: &str) -> String {
     format!("chronikctl topic set-replication-factor {topics} --replicas {FAULT_TOLERANT_REPLICAS}")
 }
 
-fn reason(code: &str, names: &[&str], message: String, hint: String) -> Reason {
+fn reason(code: FindingCode, names: &[&str], message: String, hint: String) -> Reason {
     Reason {
-        code: code.to_owned(),
+        code: code.name().to_owned(),
         count: names.len() as u64,
         message,
         hint,

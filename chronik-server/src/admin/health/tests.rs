@@ -291,7 +291,9 @@ fn a_lost_metadata_quorum_is_named() {
     ]);
     let groups = assess_groups(&assignments, &reports, None);
     let rows = [row(1, None), row(2, None), row(3, Some(&three))];
-    let reasons = assess_cluster(&HealthRequest::default(), "c", &rows, &groups).reasons;
+    let health = assess_cluster(&HealthRequest::default(), "c", &rows, &groups);
+    assert!(health.quorum_lost);
+    let reasons = health.reasons;
     assert_eq!(
         reasons[0].message,
         "no quorum: nodes 1 and 2 are unreachable"

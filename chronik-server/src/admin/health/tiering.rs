@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{Health, NodeRow, NodeStatus, Reason, Tiering};
 
 use super::EXAMPLES;
@@ -16,7 +17,7 @@ pub(in crate::admin) fn check_tiering(nodes: &[NodeRow], health: &mut Health) {
     if count > 0 {
         health.healthy = false;
         health.reasons.push(Reason {
-            code: "OBJECTS_LOST".to_owned(),
+            code: FindingCode::ObjectsLost.name().to_owned(),
             count: count as u64,
             message: format!(
                 "consumers cannot read {}: missing or damaged in the bucket, and no longer on the leader's disk",
@@ -47,7 +48,7 @@ fn describe_failures(failing: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {
     let examples = failing.iter().take(EXAMPLES);
 
     Some(Reason {
-        code: "UPLOADS_FAILING".to_owned(),
+        code: FindingCode::UploadsFailing.name().to_owned(),
         count: failing.len() as u64,
         message: format!(
             "{nodes} cannot write to the bucket ({error}); {backlog} wait for their upload{outlook}"

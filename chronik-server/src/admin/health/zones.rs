@@ -1,5 +1,6 @@
 //! Warns of voters that are badly placed in zones, and of observers that are missing or serve no readers.
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::Reason;
 use chronik_core::ids::NodeId;
 use chronik_core::plan::zones::find_critical_zone;
@@ -9,24 +10,24 @@ use crate::admin::names::{META, plural};
 use crate::broker::View;
 
 /// The code, problem and hint of each warning.
-const WARNINGS: [(&str, &str, &str); 4] = [
+const WARNINGS: [(FindingCode, &str, &str); 4] = [
     (
-        "ZONE_LOSS_NOT_TOLERATED",
+        FindingCode::ZoneLossNotTolerated,
         "half or more of the voters are in one of several zones, whose loss stops writes and can lose records",
         "spread the voters over three zones, or keep them in one and use observers: docs/zones.md",
     ),
     (
-        "VOTERS_IN_OBSERVER_ZONE",
+        FindingCode::VotersInObserverZone,
         "a voter is in an observer zone, so commits may wait for that zone",
         "reassign these replicas, or take the zone out of `observer.zones`: docs/zones.md",
     ),
     (
-        "OBSERVERS_MISSING",
+        FindingCode::ObserversMissing,
         "there are fewer observers than `observer.zones` asks for",
         "chronikctl node list",
     ),
     (
-        "OBSERVERS_LAGGING",
+        FindingCode::ObserversLagging,
         "an observer is unreachable, or further behind than `observer.max.lag.ms`",
         "chronikctl raft status --all",
     ),
@@ -35,7 +36,7 @@ const WARNINGS: [(&str, &str, &str); 4] = [
 pub(in crate::admin) fn check_zones(view: &View) -> Vec<Reason> {
     let catalog = &view.catalog;
     let mut reasons = WARNINGS.map(|(code, problem, hint)| Reason {
-        code: code.to_owned(),
+        code: code.name().to_owned(),
         message: problem.to_owned(),
         hint: hint.to_owned(),
         ..Reason::default()

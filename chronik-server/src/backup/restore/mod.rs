@@ -9,6 +9,7 @@ mod restore_cluster;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{Restoration, RestoredFile, RestoredPartition};
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{BucketChange, Catalog, Command};
@@ -511,7 +512,12 @@ impl RestoreRejected {
                 "add a snapshot of one of the listed nodes",
             ),
         };
-        AdminError::new(code, format!("{check}{self}")).hint(hint)
+
+        let mut error = AdminError::new(code, format!("{check}{self}")).hint(hint);
+        if matches!(self, RestoreRejected::Alone) {
+            error.finding = Some(FindingCode::Alone);
+        }
+        error
     }
 }
 

@@ -138,6 +138,7 @@ fn invalid_requests_are_rejected_with_their_own_codes() {
 
     let alone = rejection(&config, &request(&[&whole]));
     assert!(alone.message.starts_with("ALONE"), "{alone}");
+    assert_eq!(alone.finding, Some(chronik_admin::FindingCode::Alone));
     DataDir::open(&config).expect("a node uses it");
     let used = rejection(&config, &new_cluster(&[&whole]));
     assert!(used.message.starts_with("NOT_EMPTY"), "{used}");

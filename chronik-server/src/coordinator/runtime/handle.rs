@@ -71,7 +71,7 @@ impl<M: StateMachine> RuntimeHandle<M> {
     pub(crate) async fn find_coordinator(&self, key: &str) -> Option<Arc<Node>> {
         let topic = self.topic.get_or_create(&self.broker).await.inspect_err(|error| {
             let topic = self.topic.name;
-            tracing::warn!(topic, %error, "cannot create the internal topic; clients find no coordinator and retry");
+            tracing::warn!(code = topic::classify_failure(error).name(), topic, %error, "cannot create the internal topic; clients find no coordinator and retry");
         });
         let topic = topic.ok()?;
         let partition = topic::partition_for(&topic, key)?;

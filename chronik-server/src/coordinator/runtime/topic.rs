@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_admin::LogCode;
 use chronik_core::catalog::{CatalogError, Partition, Topic};
 use chronik_core::ids::GroupUid;
 
@@ -81,4 +82,16 @@ pub(super) fn partition_name(broker: &Broker, topic: &str, group: GroupUid) -> S
             .position(|partition| partition.group == group)
     });
     index.map_or_else(|| topic.to_owned(), |index| format!("{topic}/{index}"))
+}
+
+/// Tells a failure to create an internal topic that needs an operator from one that a retry overcomes.
+pub(super) fn classify_failure(error: &CreateTopicError) -> LogCode {
+    match error {
+        CreateTopicError::Partitions(_)
+        | CreateTopicError::ReplicationFactor { .. }
+        | CreateTopicError::Catalog(CatalogError::TooManyPartitions { .. }) => {
+            LogCode::InternalTopicRefused
+        }
+        _ => LogCode::InternalTopicDelayed,
+    }
 }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use chronik_admin::LogCode;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber, callsite};
 use tracing_subscriber::Layer;
@@ -24,6 +25,8 @@ pub struct Digest {
 pub struct LogSummary {
     pub level: Level,
     pub target: &'static str,
+    /// The `code` field of the last line.
+    pub code: Option<LogCode>,
     /// The message of the last line.
     pub message: String,
     /// The other fields of the last line.
@@ -63,12 +66,14 @@ impl Digest {
         let known = known.or_insert_with(|| LogSummary {
             level: *metadata.level(),
             target: metadata.target(),
+            code: None,
             message: String::new(),
             fields: String::new(),
             count: 0,
             first_at_ms: now_ms,
             last_at_ms: now_ms,
         });
+        known.code = text.code;
         known.message = truncate(text.message);
         known.fields = truncate(text.fields);
         known.count += 1;
@@ -91,11 +96,22 @@ impl<S: Subscriber> Layer<S> for DigestLayer {
 /// The message and fields of an event, as text.
 #[derive(Default)]
 struct EventText {
+    code: Option<LogCode>,
     message: String,
     fields: String,
 }
 
 impl Visit for EventText {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        if field.name() == "code"
+            && let Some(code) = LogCode::from_name(value)
+        {
+            self.code = Some(code);
+        } else {
+            self.record_debug(field, &value);
+        }
+    }
+
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         // Writing to a string cannot fail.
         _ = match field.name() {
@@ -129,7 +145,10 @@ mod tests {
         let subscriber = tracing_subscriber::registry().with(layer);
         tracing::subscriber::with_default(subscriber, || {
             for node in 1..=3 {
-                warn!(node, "node {node} is slow");
+                warn!(
+                    code = LogCode::NodeSuspected.name(),
+                    node, "node {node} is slow"
+                );
             }
             info!("all is well");
             error!(error = %"no space", "{}", "long ".repeat(1000));
@@ -143,6 +162,8 @@ mod tests {
             (slow.count, slow.message.as_str(), slow.fields.as_str()),
             (3, "node 3 is slow", "node=3")
         );
+
+        assert_eq!(slow.code, Some(LogCode::NodeSuspected));
 
         let long = summaries.iter().find(|known| known.level == Level::ERROR);
         let long = long.unwrap();

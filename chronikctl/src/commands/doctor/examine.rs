@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::{LeaderChanged, LogSummary, RaftGroup, RaftView};
+use chronik_admin::{FindingCode, LogCode, Persistence};
 
 use super::Problem;
 use super::evidence::{Evidence, NodeEvidence};
@@ -10,7 +11,7 @@ use super::outage::Outage;
 use super::security::check_security;
 use crate::clock;
 use crate::commands::check;
-use crate::commands::explain::{self, Cause};
+use crate::commands::explain::{self, Cause, Subject};
 use crate::commands::raft::{evidence, leader};
 use crate::output::{bytes, duration_ms, operand, plural};
 
@@ -34,27 +35,8 @@ const WRITES_MIN: f64 = 200.0;
 /// A very slow disk completes few writes, but this much time in all of them is not chance.
 const WRITES_TOTAL_MIN_S: f64 = 15.0;
 
-/// Parts of log messages about conditions that other checks examine directly. If such a condition lasts, it is a
-/// finding already; otherwise it is over.
-const TRANSIENT_MESSAGES: [&str; 12] = [
-    "is suspected of failure",
-    "electing new leaders",
-    "stepping down as leader",
-    "no longer ready",
-    "some partitions have no leader",
-    "forming a new, empty cluster without",
-    "clusters never mix",
-    "the disk is full; rejecting writes",
-    "the disk has space again",
-    "TLS files are refused",
-    "cannot store a snapshot in the bucket",
-    // Any stranger can cause this one.
-    "TLS handshake failed",
-];
-/// Fewer stalls of the event loop than this are past events, such as one pause of a virtual machine.
-const MANY_STALLS: u64 = 5;
-/// Parts of the errors for which creating an internal topic fails until an operator acts.
-const LASTING_ERRORS: [&str; 2] = ["replication factor", "partition"];
+/// An event that is harmless if it is rare, such as one pause of a virtual machine, is a finding from this count on.
+const MANY_EVENTS: u64 = 5;
 const TIMEOUTS: &str = "chronik_io_timeouts_total";
 
 /// Returns all problems and informational findings.
@@ -95,47 +77,38 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         .iter()
         .flat_map(|health| health.reasons.iter().chain(&health.warnings));
     let from_health = [
-        "SINGLE_REPLICA",
-        "LOW_REPLICATION_FACTOR",
-        "SNAPSHOT_UPLOAD_FAILED",
-        "BUCKET_NOT_SHARED",
-        "UPLOADS_FAILING",
-        "DELETIONS_ON_HOLD",
-        "OBJECTS_LOST",
-        "ZONE_LOSS_NOT_TOLERATED",
-        "VOTERS_IN_OBSERVER_ZONE",
-        "OBSERVERS_MISSING",
-        "OBSERVERS_LAGGING",
+        FindingCode::SingleReplica,
+        FindingCode::LowReplicationFactor,
+        FindingCode::SnapshotUploadFailed,
+        FindingCode::BucketNotShared,
+        FindingCode::UploadsFailing,
+        FindingCode::DeletionsOnHold,
+        FindingCode::ObjectsLost,
+        FindingCode::ZoneLossNotTolerated,
+        FindingCode::VotersInObserverZone,
+        FindingCode::ObserversMissing,
+        FindingCode::ObserversLagging,
     ];
 
-    for reason in all.filter(|reason| from_health.contains(&&*reason.code)) {
+    for reason in all.filter(|reason| from_health.contains(&FindingCode::from_name(&reason.code))) {
         causes.push(Cause::from(reason).with(reason.items.clone()));
     }
     if view.cluster_id.is_empty() {
-        let cause = Cause::new("NO_CLUSTER", "the queried node has not joined a cluster");
-        causes.push(
-            cause
-                .advise("see docs/runbooks/cold-start.md")
-                .next("chronikctl status"),
+        let cause = Cause::new(
+            FindingCode::NoCluster,
+            "the queried node has not joined a cluster",
         );
+        causes.push(cause.next("chronikctl status"));
     }
 
     for row in &view.nodes {
-        let name = format!("node {}", row.node_id);
-        let own = explain::node_causes(row, view);
-        let named = own.into_iter().map(|cause| Cause {
-            message: match cause.message.strip_prefix("it ") {
-                Some(rest) => format!("{name} {rest}"),
-                None if cause.message.starts_with(&name) => cause.message,
-                None => format!("{name}: {}", cause.message),
-            },
-            ..cause
-        });
-
-        let reported = ["LEADERLESS", "NODE_UNREACHABLE", "OTHER_CLUSTER"];
-        let mut named: Vec<Cause> = named
-            .filter(|cause| !reported.contains(&&*cause.code))
-            .collect();
+        let reported = [
+            FindingCode::Leaderless,
+            FindingCode::NodeUnreachable,
+            FindingCode::OtherCluster,
+        ];
+        let mut named = explain::node_causes(row, view, Subject::Named);
+        named.retain(|cause| !reported.contains(&cause.kind()));
         add_full_wal(evidence, row.node_id, &mut named);
         causes.append(&mut named);
 
@@ -146,15 +119,15 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         causes.extend(fills.map(|disk| {
             let free = bytes(disk.available_bytes);
             let message = format!("node {}: disk is {} % full", row.node_id, disk.used_percent);
-            Cause::new("DISK_USAGE_HIGH", message)
+            Cause::new(FindingCode::DiskUsageHigh, message)
                 .with([format!("{free} free in {}", disk.path)])
-                .advise("reduce the retention of large topics, or add disk space")
         }));
     }
 
     if outage.stops_the_cluster() {
-        let is_symptom =
-            |cause: &mut Cause| ["NODE_NOT_READY", "NO_CLUSTER"].contains(&&*cause.code);
+        let is_symptom = |cause: &mut Cause| {
+            [FindingCode::NodeNotReady, FindingCode::NoCluster].contains(&cause.kind())
+        };
         causes
             .extract_if(.., is_symptom)
             .for_each(|symptom| outage.attribute(symptom));
@@ -171,10 +144,14 @@ fn add_full_wal(of: &Evidence, node: u64, causes: &mut Vec<Cause>) {
     }
 
     let message = format!("node {node} cannot allocate a WAL segment: its disk is full");
-    match causes.iter_mut().find(|cause| cause.code == "DISK_FULL") {
+    match causes
+        .iter_mut()
+        .find(|cause| cause.kind() == FindingCode::DiskFull)
+    {
         Some(full) => full.evidence.push(message),
         None => causes.push(
-            Cause::new("DISK_FULL", message).next(format!("chronikctl node describe {node}")),
+            Cause::new(FindingCode::DiskFull, message)
+                .next(format!("chronikctl node describe {node}")),
         ),
     }
 }
@@ -184,12 +161,13 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     let mut own: BTreeMap<&str, Vec<&RaftGroup>> = BTreeMap::new();
     let mut explained = own.clone();
     for group in &of.raft.groups {
-        let has = |problem: &str| group.problems.iter().any(|it| it == problem);
         for problem in &group.problems {
             let is_explained = outage.explains_problem(problem, group);
-            let is_implied = match problem.as_str() {
-                "LEADERLESS" => has("MAJORITY_LOST"),
-                "LAGGING" => is_explained && has("UNDER_REPLICATED"),
+            let is_implied = match FindingCode::from_name(problem) {
+                FindingCode::Leaderless => group.has_problem(FindingCode::MajorityLost),
+                FindingCode::Lagging => {
+                    is_explained && group.has_problem(FindingCode::UnderReplicated)
+                }
                 _ => false,
             };
             if !is_implied {
@@ -204,14 +182,15 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     }
 
     let cause = |(problem, groups): (&str, Vec<&RaftGroup>)| {
-        let what = match problem {
-            "LEADERLESS" => "without a leader",
-            "MAJORITY_LOST" => "with too few reachable replicas to elect a leader",
-            "UNDER_REPLICATED" => "under-replicated",
-            "DAMAGED" => "with damaged data on a replica's disk",
-            "DATA_LOST" => "with damaged data that no replica can repair",
-            "LAGGING" => "with a lagging replica",
-            "TWO_LEADERS" => "with two leaders in one term, which is a bug in Chronik",
+        let code = FindingCode::from_name(problem);
+        let what = match code {
+            FindingCode::Leaderless => "without a leader",
+            FindingCode::MajorityLost => "with too few reachable replicas to elect a leader",
+            FindingCode::UnderReplicated => "under-replicated",
+            FindingCode::Damaged => "with damaged data on a replica's disk",
+            FindingCode::DataLost => "with damaged data that no replica can repair",
+            FindingCode::Lagging => "with a lagging replica",
+            FindingCode::TwoLeaders => "with two leaders in one term, which is a bug in Chronik",
             _ => "with a problem",
         };
 
@@ -221,12 +200,12 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             lines.map(move |line| format!("{}: {line}", group.name))
         });
         let first = &groups[0].name;
-        let cause = Cause::new(problem, format!("{count} {what}")).with(shown);
+        let cause = Cause::reported(problem, format!("{count} {what}")).with(shown);
         let next = format!("chronikctl explain partition {}", operand(first));
-        match problem {
-            "MAJORITY_LOST" => explain::remedy_for_lost_majority(cause, first),
-            "DATA_LOST" => explain::remedy_for_lost_data(cause, first),
-            "DAMAGED" => cause.advise("see docs/runbooks/damaged-log.md").next(next),
+        match code {
+            FindingCode::MajorityLost => explain::remedy_for_lost_majority(cause, first),
+            FindingCode::DataLost => explain::remedy_for_lost_data(cause, first),
+            FindingCode::Damaged => cause.advise("see docs/runbooks/damaged-log.md").next(next),
             _ => cause.next(next),
         }
     };
@@ -270,9 +249,8 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
     });
 
     vec![
-        Cause::new("TWO_REPLICAS", message)
+        Cause::new(FindingCode::TwoReplicas, message)
             .with(examples)
-            .advise("add a third replica to each")
             .next(next.unwrap_or_default()),
     ]
 }
@@ -326,7 +304,7 @@ fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
         leader.node_id,
         duration_ms(since_ms)
     );
-    let cause = Cause::new("STALE_TERM", message).with([newest, known]);
+    let cause = Cause::new(FindingCode::StaleTerm, message).with([newest, known]);
     Some(cause.next(format!("chronikctl raft status --group={name}")))
 }
 
@@ -350,13 +328,9 @@ fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Caus
         "node {} is leader in term {term} and its log ends at {last}",
         new.node_id
     );
-    let cause = Cause::new("COMMIT_BEYOND_LEADER", message).with([detail, has]);
+    let cause = Cause::new(FindingCode::CommitBeyondLeader, message).with([detail, has]);
 
-    Some(
-        cause
-            .advise("attach a support bundle to a bug report")
-            .next("chronikctl bundle create"),
-    )
+    Some(cause.next("chronikctl bundle create"))
 }
 
 /// Finds a leader that still counts a stale incarnation of a node as a member.
@@ -379,7 +353,7 @@ fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -
         "the replica belongs to incarnation {} of node {node}, which is now at incarnation {}",
         stale.incarnation, incarnations[&node]
     );
-    let cause = Cause::new("STALE_INCARNATION", message).with([detail]);
+    let cause = Cause::new(FindingCode::StaleIncarnation, message).with([detail]);
     Some(cause.next(format!("chronikctl wait caught-up {}", operand(name))))
 }
 
@@ -426,7 +400,7 @@ fn check_elections(of: &Evidence) -> Vec<Cause> {
         )
     });
     debug_assert!(!times.is_empty());
-    let cause = Cause::new("ELECTION_STORM", message).with(shown);
+    let cause = Cause::new(FindingCode::ElectionStorm, message).with(shown);
     vec![cause.next(format!("chronikctl raft history --group={first}"))]
 }
 
@@ -435,12 +409,8 @@ fn check_clocks(of: &Evidence) -> Vec<Cause> {
     if skew_ms < MAX_CLOCK_SKEW_MS {
         return Vec::new();
     }
-    let cause = Cause::new("CLOCK_SKEW", message);
-    vec![
-        cause
-            .advise("check NTP on both machines (docs/runbooks/clock-skew.md)")
-            .next("chronikctl status --extra"),
-    ]
+    let cause = Cause::new(FindingCode::ClockSkew, message);
+    vec![cause.next("chronikctl status --extra")]
 }
 
 fn check_configs(of: &Evidence) -> Vec<Cause> {
@@ -460,7 +430,7 @@ fn check_configs(of: &Evidence) -> Vec<Cause> {
     });
 
     let cause = Cause::new(
-        "CONFIGS_DIFFER",
+        FindingCode::ConfigsDiffer,
         format!("{count} should be the same on all nodes"),
     );
     vec![cause.with(shown).next("chronikctl config diff")]
@@ -482,7 +452,7 @@ fn find_nodes_without_join_address(of: &Evidence) -> Vec<Cause> {
         let addresses: Vec<&String> = others.map(|row| &row.peer_address).collect();
         (peers < 2 && !has_seeds && !addresses.is_empty()).then(|| {
             let message = format!("node {node} would form a new, empty cluster if it lost its data directory");
-            Cause::new("NO_JOIN_ADDRESS", message)
+            Cause::new(FindingCode::NoJoinAddress, message)
                 .with(["its configuration names no other node".to_owned()])
                 .advise(format!("add to the [cluster] section of node {node} and restart it: join = {addresses:?}"))
         })
@@ -503,13 +473,11 @@ fn check_versions(of: &Evidence) -> Vec<Cause> {
 
     let shown = versions.iter();
     let shown = shown.map(|(node, version)| format!("node {node} runs {version}"));
-    let cause = Cause::new("VERSIONS_DIFFER", "the nodes run different versions");
-    vec![
-        cause
-            .with(shown)
-            .advise("finish the rolling upgrade")
-            .next("chronikctl version --nodes"),
-    ]
+    let cause = Cause::new(
+        FindingCode::VersionsDiffer,
+        "the nodes run different versions",
+    );
+    vec![cause.with(shown).next("chronikctl version --nodes")]
 }
 
 fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
@@ -525,7 +493,7 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         let all = operation.partitions;
         if stuck.is_empty() {
             let message = format!("operation {id} is in progress: {done}/{all} partitions");
-            let cause = Cause::new("REASSIGNING", message);
+            let cause = Cause::new(FindingCode::Reassigning, message);
             causes.push(cause.next(format!("chronikctl rebalance wait {id}")));
             continue;
         }
@@ -536,11 +504,8 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             "{} of operation {id} stalled",
             plural(stuck.len() as u64, "reassignment")
         );
-        let cause = Cause::new("REASSIGNMENT_STALLED", message).with(shown);
-        if stuck
-            .iter()
-            .all(|one| outage.explains_wait(&one.waiting_for))
-        {
+        let cause = Cause::new(FindingCode::ReassignmentStalled, message).with(shown);
+        if stuck.iter().all(|one| outage.explains_wait(one)) {
             outage.attribute(cause)
         } else {
             causes.push(cause.next(format!("chronikctl explain operation {id}")))
@@ -560,7 +525,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
             let message = format!(
                 "consumer group {name} missed records: they were deleted from {partitions} before it consumed them"
             );
-            causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(next.clone()));
+            causes.push(Cause::new(FindingCode::OffsetOutOfRange, message).next(next.clone()));
         }
 
         if group.beyond_end > 0 {
@@ -568,7 +533,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
             let message = format!(
                 "consumer group {name} may skip records: its committed offsets are beyond the end of {partitions}"
             );
-            causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(next.clone()));
+            causes.push(Cause::new(FindingCode::OffsetOutOfRange, message).next(next.clone()));
         }
 
         if group.members == 0 && group.lag > 0 {
@@ -576,7 +541,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
                 "consumer group {name} has no active members and lags by {} records",
                 group.lag
             );
-            causes.push(Cause::new("NO_ACTIVE_MEMBERS", message).next(next));
+            causes.push(Cause::new(FindingCode::NoActiveMembers, message).next(next));
         }
     }
 
@@ -599,8 +564,8 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
             "node {node} has {} of {} files open",
             system.open_files, system.open_files_limit
         );
-        let cause = Cause::new("FILES_NEAR_LIMIT", message);
-        causes.push(cause.advise("raise the limit (LimitNOFILE=), and restart the node"));
+        let cause = Cause::new(FindingCode::FilesNearLimit, message);
+        causes.push(cause);
     }
 
     let free = percent(system.memory_available_bytes, system.memory_total_bytes);
@@ -608,7 +573,8 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
         let left = bytes(system.memory_available_bytes);
         let message = format!("the machine of node {node} has {left} of memory left");
         causes.push(
-            Cause::new("MEMORY_LOW", message).next(format!("chronikctl node describe {node}")),
+            Cause::new(FindingCode::MemoryLow, message)
+                .next(format!("chronikctl node describe {node}")),
         );
     }
 
@@ -618,22 +584,21 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
     if slow_s >= WRITES_SLOW_S && (writes >= WRITES_MIN || total_s >= WRITES_TOTAL_MIN_S) {
         let slow = duration_ms((slow_s * 1e3) as u64);
         let message = format!("node {node} has a p99 fsync latency of {slow} since it started");
-        let cause = Cause::new("DISK_SLOW", message);
-        causes.push(
-            cause
-                .advise("check what else uses that disk")
-                .next("chronikctl status"),
-        );
+        let cause = Cause::new(FindingCode::DiskSlow, message);
+        causes.push(cause.next("chronikctl status"));
     }
 
     let timeouts = count_disk_timeouts(own);
     if timeouts > 0.0 {
         let message = format!("node {node} had {timeouts} disk timeouts since it started");
-        let cause = Cause::new("IO_TIMEOUTS", message);
-        causes.push(cause.advise("check its disk; see docs/runbooks/high-latency.md"));
+        let cause = Cause::new(FindingCode::IoTimeouts, message);
+        causes.push(cause);
     }
 
-    for (level, code) in [("ERROR", "LOG_ERRORS"), ("WARN", "LOG_WARNINGS")] {
+    for (level, code) in [
+        ("ERROR", FindingCode::LogErrors),
+        ("WARN", FindingCode::LogWarnings),
+    ] {
         let summaries = own.digest.summaries.iter();
         let summaries: Vec<_> = summaries
             .filter(|one| one.level == level && !is_transient(one))
@@ -644,9 +609,14 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
         let lines: u64 = summaries.iter().map(|one| one.count).sum();
         let kinds = plural(summaries.len() as u64, "kind");
         let message = format!("node {node} logged {lines} {level} lines of {kinds}");
+        let mut advice = vec![format!("check the log of node {node}")];
+        for summary in &summaries {
+            advice.extend(LogCode::from_name(&summary.code).map(|code| code.advice().to_owned()));
+        }
+
         let shown = summaries.into_iter().take(MAX_EXAMPLES).map(describe_log);
         let cause = Cause::new(code, message).with(shown);
-        let cause = cause.advise(format!("check the log of node {node}"));
+        let cause = cause.advise(advice.join("; "));
         causes.push(cause.next(format!("chronikctl api get node/log-digest node_id={node}")));
     }
 
@@ -669,7 +639,7 @@ fn summarize_past_events(of: &Evidence) -> Option<Cause> {
     }
 
     let cause = Cause::new(
-        "PAST_EVENTS",
+        FindingCode::PastEvents,
         "the nodes recorded earlier failovers, warnings or timeouts",
     );
     (!lines.is_empty()).then(|| cause.with(lines).next("chronikctl raft history"))
@@ -682,16 +652,11 @@ fn count_disk_timeouts(own: &NodeEvidence) -> f64 {
 }
 
 fn is_transient(summary: &LogSummary) -> bool {
-    let says = |part: &str| summary.message.contains(part);
-    // No other check examines these two conditions.
-    if says("event loop stalled") {
-        return summary.count < MANY_STALLS;
+    match LogCode::from_name(&summary.code).map(LogCode::persistence) {
+        Some(Persistence::Transient) => true,
+        Some(Persistence::TransientIfRare) => summary.count < MANY_EVENTS,
+        Some(Persistence::Lasting) | None => false,
     }
-    if says("cannot create the internal topic") {
-        let mut errors = LASTING_ERRORS.iter();
-        return !errors.any(|error| summary.last_fields.contains(error));
-    }
-    TRANSIENT_MESSAGES.into_iter().any(says)
 }
 
 fn describe_log(summary: &LogSummary) -> String {

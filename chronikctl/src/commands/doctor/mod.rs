@@ -11,6 +11,7 @@ mod security;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chronik_admin::Severity;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -81,17 +82,6 @@ pub(crate) struct Gap {
     reason: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-enum Severity {
-    /// Something is broken, or an invariant is violated.
-    Critical,
-    /// Something will break unless an operator acts.
-    Warning,
-    /// Informational.
-    Note,
-}
-
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let collected = bundle::collect(session, args.since).await?;
     let mut files = BTreeMap::new();
@@ -119,13 +109,13 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 /// Builds the diagnosis from the collected evidence.
 pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> Report {
     let mut problems = examine::examine(evidence);
-    problems.sort_by_key(|problem| severity(&problem.cause.code));
+    problems.sort_by_key(|problem| problem.cause.kind().severity());
     let numbered = problems.into_iter().zip(1..);
     let findings = numbered.map(|(mut problem, number)| {
         problem.cause.next = settings.with_cluster_flags(&problem.cause.next);
         Finding {
             number,
-            severity: severity(&problem.cause.code),
+            severity: problem.cause.kind().severity(),
             problem,
         }
     });
@@ -199,32 +189,4 @@ fn lines(finding: &Finding) -> Vec<(Tone, String)> {
         .chain(evidence)
         .chain(consequences);
     lines.chain(cause.remedy_lines("     ")).collect()
-}
-
-fn severity(code: &str) -> Severity {
-    match code {
-        "TWO_LEADERS"
-        | "COMMIT_BEYOND_LEADER"
-        | "ONLY_COPY"
-        | "SINGLE_REPLICA"
-        | "MAJORITY_LOST"
-        | "OTHER_CLUSTER"
-        | "LEADERLESS"
-        | "NODE_UNREACHABLE"
-        | "NO_CLUSTER"
-        | "DISK_FULL"
-        | "DAMAGED"
-        | "DATA_LOST"
-        | "OBJECTS_LOST"
-        | "CERTIFICATE_EXPIRED"
-        | "LOG_ERRORS"
-        | "OFFSET_OUT_OF_RANGE" => Severity::Critical,
-        "DRAINED"
-        | "LOW_REPLICATION_FACTOR"
-        | "VERSIONS_DIFFER"
-        | "REASSIGNING"
-        | "PAST_EVENTS"
-        | "NO_ACTIVE_MEMBERS" => Severity::Note,
-        _ => Severity::Warning,
-    }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use chronik_admin::v1::{ClusterView, RaftGroup};
+use chronik_admin::FindingCode;
+use chronik_admin::WaitCode;
+use chronik_admin::v1::{ClusterView, RaftGroup, ReassignmentProgress};
 
 use super::{Consequence, Problem};
 use crate::commands::explain::{self, Cause};
@@ -26,10 +28,10 @@ impl Outage {
         let rows = view.nodes.iter().filter(|row| row.status.is_none());
         let unreachable = rows.map(|row| row.node_id).collect();
         let has_lost_quorum = quorum::reported_loss(view).is_some();
-        let reported = |code: &str| explain::find_reason(view, code).map(Cause::from);
-        let only_copy = reported("ONLY_COPY");
+        let reported = |code| explain::find_reason(view, code).map(Cause::from);
+        let only_copy = reported(FindingCode::OnlyCopy);
         let has_only_copy = only_copy.is_some();
-        let foreign = only_copy.or_else(|| reported("OTHER_CLUSTER"));
+        let foreign = only_copy.or_else(|| reported(FindingCode::OtherCluster));
         let down = describe_down_nodes(view, has_lost_quorum && foreign.is_none());
         let (causes, symptoms) = if has_only_copy {
             (Vec::from_iter(foreign), Vec::from_iter(down))
@@ -61,22 +63,22 @@ impl Outage {
         let is_affected = group.views.iter().any(|view| is_missing(view.node_id));
         let progress = leader(group).into_iter().flat_map(|view| &view.progress);
         let mut others = progress.filter(|peer| !is_missing(peer.node_id));
-        let is_explained = match problem {
-            "LEADERLESS" | "MAJORITY_LOST" => true,
-            "UNDER_REPLICATED" => others.all(|peer| peer.in_sync),
-            "LAGGING" => others.all(|peer| peer.lag_ms <= explain::MAX_LAG_MS),
+        let is_explained = match FindingCode::from_name(problem) {
+            FindingCode::Leaderless | FindingCode::MajorityLost => true,
+            FindingCode::UnderReplicated => others.all(|peer| peer.in_sync),
+            FindingCode::Lagging => others.all(|peer| peer.lag_ms <= explain::MAX_LAG_MS),
             _ => return false,
         };
         self.has_only_copy || (is_affected && is_explained)
     }
 
     /// Whether a reassignment waits for a missing node, or for the quorum.
-    pub(super) fn explains_wait(&self, waiting_for: &str) -> bool {
-        self.stops_the_cluster()
-            || self
-                .unreachable
-                .iter()
-                .any(|node| waiting_for.contains(&format!("node {node} is unreachable")))
+    pub(super) fn explains_wait(&self, reassignment: &ReassignmentProgress) -> bool {
+        let waits_for_missing_node = reassignment.waiting_code == WaitCode::NodeUnreachable.name()
+            && reassignment
+                .waiting_node
+                .is_some_and(|node| self.unreachable.contains(&node));
+        self.stops_the_cluster() || waits_for_missing_node
     }
 
     /// Records a symptom that this outage explains.
@@ -96,7 +98,9 @@ impl Outage {
 
         for symptom in self.symptoms {
             // Starting the nodes may not be enough, so the remedy includes the recovery.
-            if symptom.code == "MAJORITY_LOST" && cause.code == "NODE_UNREACHABLE" {
+            if symptom.kind() == FindingCode::MajorityLost
+                && cause.kind() == FindingCode::NodeUnreachable
+            {
                 cause.advice = symptom.advice;
                 if !symptom.next.is_empty() {
                     cause.next = symptom.next;
@@ -117,7 +121,7 @@ fn describe_down_nodes(view: &ClusterView, is_quorum_lost: bool) -> Option<Cause
     let rows = view.nodes.iter().filter(|row| row.status.is_none());
     let mut down: Vec<(u64, Cause)> = rows
         .map(|row| (row.node_id, explain::unreachable_cause(row, view)))
-        .filter(|(_, cause)| cause.code == "NODE_UNREACHABLE")
+        .filter(|(_, cause)| cause.kind() == FindingCode::NodeUnreachable)
         .collect();
     let next = format!("chronikctl explain node {}", down.first()?.0);
     let prefix = if is_quorum_lost { NO_QUORUM } else { "" };
@@ -129,7 +133,7 @@ fn describe_down_nodes(view: &ClusterView, is_quorum_lost: bool) -> Option<Cause
             let evidence = down.iter();
             let evidence =
                 evidence.map(|(node, own)| format!("node {node}: {}", own.evidence.join("; ")));
-            Cause::new("NODE_UNREACHABLE", "")
+            Cause::new(FindingCode::NodeUnreachable, "")
                 .with(evidence)
                 .advise("check the processes and the logs of these nodes")
         }

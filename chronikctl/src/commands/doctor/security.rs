@@ -1,5 +1,6 @@
 //! Findings about exposed ports, the authorization mode and certificates.
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::PortSecurity;
 
 use super::Evidence;
@@ -10,8 +11,6 @@ use crate::output::plural;
 
 const EXPIRY_WARNING_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 const STATUS: &str = "chronikctl security status";
-const RENEW: &str =
-    "renew it with `chronikctl cert create-node --overwrite` (docs/runbooks/certificates.md)";
 
 pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
     // The time of collection, so that a bundle gives the same findings later.
@@ -25,7 +24,7 @@ pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
 
     let exposed = report_ports(
         of,
-        "INSECURE_PORT",
+        FindingCode::InsecurePort,
         "open to other hosts without TLS or authentication",
         |port| {
             (!port.secured && !port.loopback).then(|| format!("{} is {}", port.address, port.mode))
@@ -34,40 +33,30 @@ pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
 
     let expired = report_ports(
         of,
-        "CERTIFICATE_EXPIRED",
+        FindingCode::CertificateExpired,
         "with an expired certificate",
         |port| expiry_within(port, 0, now_ms),
     );
 
     let expiring = report_ports(
         of,
-        "CERTIFICATE_EXPIRING",
+        FindingCode::CertificateExpiring,
         "with a certificate that expires within 30 days",
         |port| expiry_within(port, now_ms, now_ms + EXPIRY_WARNING_MS),
     );
 
     let refused = report_ports(
         of,
-        "RELOAD_FAILED",
+        FindingCode::ReloadFailed,
         "with refused TLS files, on which a restart would fail",
         |port| port.reload_error.clone(),
     );
 
     let causes = [
-        exposed.map(|cause| {
-            cause
-                .advise(
-                    "secure the cluster as in docs/security.md, then remove `security.insecure`",
-                )
-                .next(STATUS)
-        }),
-        expired.map(|cause| cause.advise(RENEW).next(STATUS)),
-        expiring.map(|cause| cause.advise(RENEW).next(STATUS)),
-        refused.map(|cause| {
-            cause
-                .advise("correct the files; the previous ones are still in use")
-                .next("chronikctl cert reload")
-        }),
+        exposed.map(|cause| cause.next(STATUS)),
+        expired.map(|cause| cause.next(STATUS)),
+        expiring.map(|cause| cause.next(STATUS)),
+        refused.map(|cause| cause.next("chronikctl cert reload")),
         check_authorization_mode(of),
     ];
     causes.into_iter().flatten().collect()
@@ -76,7 +65,7 @@ pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
 /// One finding for all ports of which `describe` has something to say.
 fn report_ports(
     of: &Evidence,
-    code: &str,
+    code: FindingCode,
     problem: &str,
     describe: impl Fn(&PortSecurity) -> Option<String>,
 ) -> Option<Cause> {
@@ -107,8 +96,7 @@ fn check_authorization_mode(of: &Evidence) -> Option<Cause> {
         let message = format!(
             "the authorization mode is {mode}: every Kafka client that logs in may do everything"
         );
-        Cause::new("ACLS_NOT_ENFORCED", message)
-            .advise("create the ACLs, check the audit log in mode audit, then enforce them")
+        Cause::new(FindingCode::AclsNotEnforced, message)
             .next("chronikctl security mode enforce --dry-run")
     })
 }

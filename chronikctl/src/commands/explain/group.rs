@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chronik_admin::FindingCode;
 use tokio::time::sleep;
 
 use super::{Cause, Explanation, render};
@@ -51,7 +52,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         let records = plural(after.total_lag.unsigned_abs(), "record");
         causes.push(
             Cause::new(
-                "NO_ACTIVE_MEMBERS",
+                FindingCode::NoActiveMembers,
                 format!("the group has no active members and lags by {records}"),
             )
             .advise("start its consumers"),
@@ -61,8 +62,11 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     let leaderless = after.partitions.iter().filter(|item| item.end.is_none());
     causes.extend(leaderless.map(|position| {
         let name = name(position);
-        Cause::new("LEADERLESS", format!("{name} has no leader to read from"))
-            .next(format!("chronikctl explain partition {name}"))
+        Cause::new(
+            FindingCode::Leaderless,
+            format!("{name} has no leader to read from"),
+        )
+        .next(format!("chronikctl explain partition {name}"))
     }));
 
     let removed = after.partitions.iter().filter(|item| item.below_start);
@@ -71,7 +75,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             "records of {} were deleted before they were consumed",
             name(position)
         );
-        Cause::new("OFFSET_OUT_OF_RANGE", message)
+        Cause::new(FindingCode::OffsetOutOfRange, message)
             .with([format!(
                 "committed offset {} is below the log start offset",
                 position.committed.unwrap_or_default()
@@ -91,10 +95,12 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             "committed offset {committed} is beyond the end of {}, {end}: new records below it may be skipped",
             name(position)
         );
-        causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(format!(
-            "chronikctl group seek {} --topic {} --partition {} --to {end}",
-            after.group, position.topic, position.partition
-        )));
+        causes.push(
+            Cause::new(FindingCode::OffsetOutOfRange, message).next(format!(
+                "chronikctl group seek {} --topic {} --partition {} --to {end}",
+                after.group, position.topic, position.partition
+            )),
+        );
     }
 
     if after.members.is_empty() {
@@ -123,7 +129,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         let partitions = plural(stalled.len() as u64, "partition");
         let message =
             format!("committed offsets in {partitions} did not advance between two samples");
-        let cause = Cause::new("CONSUMER_STALLED", message).with(evidence);
+        let cause = Cause::new(FindingCode::ConsumerStalled, message).with(evidence);
         causes.push(cause.next(format!("chronikctl group describe {}", after.group)));
     }
 

@@ -6,6 +6,7 @@ mod node;
 mod operation;
 mod partition;
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, Reason};
 use clap::Subcommand;
 use schemars::JsonSchema;
@@ -16,7 +17,7 @@ use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
-pub(crate) use node::{DISK_FULL_PERCENT, MAX_LAG_MS, node_causes, unreachable_cause};
+pub(crate) use node::{DISK_FULL_PERCENT, MAX_LAG_MS, Subject, node_causes, unreachable_cause};
 pub(crate) use partition::{remedy_for_lost_data, remedy_for_lost_majority};
 
 #[derive(Debug, Subcommand)]
@@ -68,7 +69,13 @@ pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Report, 
 }
 
 impl Cause {
-    pub(crate) fn new(code: &str, message: impl Into<String>) -> Cause {
+    /// Creates a finding with the advice of its code.
+    pub(crate) fn new(code: FindingCode, message: impl Into<String>) -> Cause {
+        Cause::reported(code.name(), message).advise(code.advice())
+    }
+
+    /// Creates a finding that a node has reported, whose code this version may not know.
+    pub(crate) fn reported(code: &str, message: impl Into<String>) -> Cause {
         Cause {
             code: code.to_owned(),
             message: message.into(),
@@ -76,6 +83,10 @@ impl Cause {
             advice: String::new(),
             next: String::new(),
         }
+    }
+
+    pub(crate) fn kind(&self) -> FindingCode {
+        FindingCode::from_name(&self.code)
     }
 
     pub(crate) fn with(mut self, evidence: impl IntoIterator<Item = String>) -> Cause {
@@ -105,7 +116,7 @@ impl Cause {
 impl From<&Reason> for Cause {
     /// A node's hint is either a command or advice.
     fn from(reason: &Reason) -> Cause {
-        let cause = Cause::new(&reason.code, &reason.message);
+        let cause = Cause::reported(&reason.code, &reason.message);
         if reason.hint.starts_with("chronikctl ") {
             cause.next(&reason.hint)
         } else {
@@ -115,9 +126,9 @@ impl From<&Reason> for Cause {
 }
 
 /// Returns the reason with this code for which the cluster is unhealthy.
-pub(crate) fn find_reason<'a>(view: &'a ClusterView, code: &str) -> Option<&'a Reason> {
+pub(crate) fn find_reason(view: &ClusterView, code: FindingCode) -> Option<&Reason> {
     let mut reasons = view.health.iter().flat_map(|health| &health.reasons);
-    reasons.find(|reason| reason.code == code)
+    reasons.find(|reason| reason.code == code.name())
 }
 
 fn render(settings: &Settings, cluster_id: &str, mut explanation: Explanation) -> Report {

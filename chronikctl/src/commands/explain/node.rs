@@ -1,5 +1,6 @@
 //! `chronikctl explain node`: the node's own status, how the other nodes see it, and the affected Raft groups.
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, Progress, RaftStatus};
 
 use super::{Cause, Explanation, find_reason, render};
@@ -22,6 +23,24 @@ pub(crate) const MAX_LAG_MS: u64 = 5_000;
 /// Maximum number of Raft groups named as examples.
 const MAX_EXAMPLES: usize = 5;
 
+/// How a finding refers to its node.
+#[derive(Clone, Copy)]
+pub(crate) enum Subject {
+    /// As "it", in a report about this one node.
+    Implied,
+    /// By its id, in a report about the cluster.
+    Named,
+}
+
+impl Subject {
+    fn name(self, node: u64) -> String {
+        match self {
+            Subject::Implied => "it".to_owned(),
+            Subject::Named => format!("node {node}"),
+        }
+    }
+}
+
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (_, view) = node::view(session).await?;
     let row = node::find(&view, args.node)?;
@@ -43,20 +62,24 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 }
 
 fn causes(row: &NodeRow, view: &ClusterView, groups: &RaftStatus) -> Vec<Cause> {
-    let mut causes = node_causes(row, view);
+    let mut causes = node_causes(row, view, Subject::Implied);
     causes.extend(out_of_sync(row, groups));
     causes.extend(lagging(row, groups));
     causes
 }
 
 /// Returns the causes that concern the node itself, independent of its Raft groups.
-pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
+pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView, subject: Subject) -> Vec<Cause> {
     let mut causes = match &row.status {
         None => vec![unreachable_cause(row, view)],
-        Some(status) => self_reported_causes(status, view),
+        Some(status) => self_reported_causes(status, view, subject),
     };
     if row.drained {
-        let cause = Cause::new("DRAINED", "it is drained and is assigned no replicas");
+        let name = subject.name(row.node_id);
+        let cause = Cause::new(
+            FindingCode::Drained,
+            format!("{name} is drained and is assigned no replicas"),
+        );
         causes.push(cause.next(format!("chronikctl node undrain {}", row.node_id)));
     }
     causes
@@ -65,7 +88,7 @@ pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
 /// Says why a node has no status: it does not respond, or it belongs to another cluster.
 pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
     let node = row.node_id;
-    let foreign = find_reason(view, "OTHER_CLUSTER");
+    let foreign = find_reason(view, FindingCode::OtherCluster);
     if let Some(reason) = foreign.filter(|reason| reason.items.contains(&node.to_string())) {
         return reason.into();
     }
@@ -79,45 +102,44 @@ pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
         )
     });
 
-    let statuses = view.nodes.iter().filter_map(|row| row.status.as_ref());
-    let others = statuses.flat_map(|status| {
-        let peers = status.peers.iter().filter(|peer| peer.node_id == node);
-        peers.map(|peer| {
-            if peer.alive {
-                format!(
-                    "node {} can reach it, which suggests a network partition",
-                    status.node_id
-                )
-            } else {
-                format!("node {} cannot reach it either", status.node_id)
-            }
-        })
-    });
-    let others =
-        others.filter(|line| !line.starts_with(&format!("node {} cannot", view.queried_node)));
-    let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} is unreachable"));
+    let mut others = Vec::new();
+    for status in view.nodes.iter().filter_map(|row| row.status.as_ref()) {
+        let reporter = status.node_id;
+        let Some(peer) = status.peers.iter().find(|peer| peer.node_id == node) else {
+            continue;
+        };
+        if peer.alive {
+            others.push(format!(
+                "node {reporter} can reach it, which suggests a network partition"
+            ));
+        } else if reporter != view.queried_node {
+            others.push(format!("node {reporter} cannot reach it either"));
+        }
+    }
+
+    let cause = Cause::new(
+        FindingCode::NodeUnreachable,
+        format!("node {node} is unreachable"),
+    );
     let cause = cause.with(why.chain(since).chain(others));
     cause.advise(format!("check the process and the log of node {node}"))
 }
 
-fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
+fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subject) -> Vec<Cause> {
     let node = status.node_id;
+    let name = subject.name(node);
     let mut causes = Vec::new();
     if !status.ready {
-        let cause = Cause::new("NODE_NOT_READY", "it is not ready");
+        let cause = Cause::new(FindingCode::NodeNotReady, format!("{name} is not ready"));
         let cause = cause.with(status.reasons.iter().cloned());
-        causes.push(
-            cause
-                .advise("if it stays so, see docs/runbooks/cold-start.md")
-                .next("chronikctl wait healthy"),
-        );
+        causes.push(cause.next("chronikctl wait healthy"));
     }
 
     if status.leaderless > 0 {
         let groups = plural(status.leaderless, "Raft group");
         let cause = Cause::new(
-            "LEADERLESS",
-            format!("it has replicas of {groups} without a leader"),
+            FindingCode::Leaderless,
+            format!("{name} has replicas of {groups} without a leader"),
         );
         causes.push(cause.next("chronikctl raft status"));
     }
@@ -127,10 +149,12 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
     causes.extend(full.map(|disk| {
         let free = bytes(disk.available_bytes);
         let total = bytes(disk.total_bytes);
-        let message = format!("disk is {} % full", disk.used_percent);
-        Cause::new("DISK_FULL", message)
+        let message = match subject {
+            Subject::Implied => format!("disk is {} % full", disk.used_percent),
+            Subject::Named => format!("{name}: disk is {} % full", disk.used_percent),
+        };
+        Cause::new(FindingCode::DiskFull, message)
             .with([format!("{free} of {total} free in {}", disk.path)])
-            .advise("free space or grow the disk; see docs/runbooks/disk-full.md")
             .next(format!("chronikctl node describe {node}"))
     }));
 
@@ -143,16 +167,19 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
     let cut_off = cut_off.filter(|peer| !peer.alive && !is_unreachable(peer.node_id));
     causes.extend(cut_off.map(|peer| {
         let other = peer.node_id;
-        Cause::new("PEER_UNREACHABLE", format!("it cannot reach node {other}"))
-            .with(peer.since_ms.map(|ms| format!("for {}", duration_ms(ms))))
-            .next(format!("chronikctl explain node {other}"))
+        Cause::new(
+            FindingCode::PeerUnreachable,
+            format!("{name} cannot reach node {other}"),
+        )
+        .with(peer.since_ms.map(|ms| format!("for {}", duration_ms(ms))))
+        .next(format!("chronikctl explain node {other}"))
     }));
     causes
 }
 
 /// Reports the Raft groups whose leaders see this node as out of sync.
 fn out_of_sync(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
-    replica_cause(row, groups, "OUT_OF_SYNC", "out of sync", |own| {
+    replica_cause(row, groups, FindingCode::OutOfSync, "out of sync", |own| {
         !own.in_sync
     })
 }
@@ -160,13 +187,13 @@ fn out_of_sync(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
 /// Reports the replicas that `health` calls lagging although they have not left the ISR yet.
 fn lagging(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
     let lags = |own: &Progress| row.reachable && own.in_sync && own.lag_ms > MAX_LAG_MS;
-    replica_cause(row, groups, "LAGGING", "lagging", lags)
+    replica_cause(row, groups, FindingCode::Lagging, "lagging", lags)
 }
 
 fn replica_cause(
     row: &NodeRow,
     groups: &RaftStatus,
-    code: &str,
+    code: FindingCode,
     state: &str,
     is_affected: impl Fn(&Progress) -> bool,
 ) -> Option<Cause> {

@@ -1,5 +1,7 @@
 //! `chronikctl explain operation`: what each unfinished partition reassignment is waiting for.
 
+use chronik_admin::FindingCode;
+use chronik_admin::WaitCode;
 use chronik_admin::v1::ReassignmentProgress;
 
 use super::{Cause, Explanation, render};
@@ -49,15 +51,15 @@ pub(super) fn reassignment_cause(operation: u64, one: &ReassignmentProgress) -> 
         evidence.push(format!("waiting for: {}", one.waiting_for));
     }
     let message = format!("{} is being reassigned from {from} to {to}", one.group);
-    let cause = Cause::new("REASSIGNING", message).with(evidence);
-    add_next_step(cause, operation, &one.waiting_for)
+    let cause = Cause::new(FindingCode::Reassigning, message).with(evidence);
+    add_next_step(cause, operation, WaitCode::from_name(&one.waiting_code))
 }
 
 /// Waiting does not end a pause, nor a throttle that is lower than the write rate.
-fn add_next_step(cause: Cause, operation: u64, waiting_for: &str) -> Cause {
-    if waiting_for.ends_with("is paused") {
+fn add_next_step(cause: Cause, operation: u64, wait: Option<WaitCode>) -> Cause {
+    if wait == Some(WaitCode::Paused) {
         cause.next(format!("chronikctl rebalance resume {operation}"))
-    } else if waiting_for.starts_with("throttled") {
+    } else if wait == Some(WaitCode::Throttled) {
         cause.advise("if the copy does not catch up: chronikctl rebalance throttle RATE")
     } else {
         cause.next(format!("chronikctl wait operation {operation}"))
@@ -70,17 +72,17 @@ mod tests {
 
     #[test]
     fn the_next_step_removes_the_cause() {
-        let step = |waiting_for| add_next_step(Cause::new("", ""), 7, waiting_for);
+        let step = |wait| add_next_step(Cause::new(FindingCode::Reassigning, ""), 7, wait);
         assert!(
-            step("operation 7 is paused")
+            step(Some(WaitCode::Paused))
                 .next
                 .ends_with("rebalance resume 7")
         );
         assert!(
-            step("throttled on node 1")
+            step(Some(WaitCode::Throttled))
                 .advice
                 .contains("rebalance throttle")
         );
-        assert!(step("").next.ends_with("wait operation 7"));
+        assert!(step(None).next.ends_with("wait operation 7"));
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use chronik_admin::Code;
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, Operation, RaftGroup};
 
 use super::{Cause, Explanation, operation, render};
@@ -44,19 +45,19 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 }
 
 fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Vec<Cause> {
-    let next = |problem: &str| match problem {
-        "LEADERLESS" => "chronikctl raft history --group",
+    let next = |problem: &str| match FindingCode::from_name(problem) {
+        FindingCode::Leaderless => "chronikctl raft history --group",
         _ => "chronikctl raft status --group",
     };
     let problems = group.problems.iter().map(|problem| {
-        let cause = Cause::new(problem, describe_problem(problem, group));
+        let cause = Cause::reported(problem, describe_problem(problem, group));
         let cause = cause.with(raft::evidence(problem, group));
-        match problem.as_str() {
-            "DAMAGED" => cause
+        match FindingCode::from_name(problem) {
+            FindingCode::Damaged => cause
                 .advise("check the node's disk; see docs/runbooks/damaged-log.md")
                 .next("chronikctl storage status"),
-            "DATA_LOST" => remedy_for_lost_data(cause, &group.name),
-            "MAJORITY_LOST" => remedy_for_lost_majority(cause, &group.name),
+            FindingCode::DataLost => remedy_for_lost_data(cause, &group.name),
+            FindingCode::MajorityLost => remedy_for_lost_majority(cause, &group.name),
             _ => cause.next(format!("{} {}", next(problem), group.name)),
         }
     });
@@ -74,7 +75,10 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
                 view.queried_node
             )
         });
-        let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} is unreachable"));
+        let cause = Cause::new(
+            FindingCode::NodeUnreachable,
+            format!("node {node} is unreachable"),
+        );
         let cause = cause.with([why.to_owned()].into_iter().chain(since));
         Some(cause.next(format!("chronikctl explain node {node}")))
     });
@@ -116,9 +120,10 @@ pub(crate) fn remedy_for_lost_majority(cause: Cause, group: &str) -> Cause {
 fn lost_metadata_majority(view: &ClusterView) -> Option<Cause> {
     let mut reasons = view.health.iter().flat_map(|health| &health.reasons);
     let lost = reasons.find(|reason| {
-        reason.code == "MAJORITY_LOST" && reason.items.iter().any(|group| group == META)
+        reason.code == FindingCode::MajorityLost.name()
+            && reason.items.iter().any(|group| group == META)
     })?;
-    let cause = Cause::new("MAJORITY_LOST", lost.message.clone());
+    let cause = Cause::new(FindingCode::MajorityLost, lost.message.clone());
     Some(remedy_for_lost_majority(cause, META))
 }
 
@@ -142,30 +147,34 @@ fn describe_problem(problem: &str, group: &RaftGroup) -> String {
         .filter(|view| view.reachable && voters.contains(&view.node_id));
     let reachable_count = responses.count();
     let all = voters.len();
-    let is_majority_lost = group.problems.iter().any(|it| it == "MAJORITY_LOST");
+    let is_majority_lost = group.has_problem(FindingCode::MajorityLost);
 
-    match problem {
-        "MAJORITY_LOST" => {
+    match FindingCode::from_name(problem) {
+        FindingCode::MajorityLost => {
             "too few replicas are left to elect a leader; a wiped node has no vote".to_owned()
         }
-        "LEADERLESS" if is_majority_lost && (all == 0 || reachable_count > all / 2) => {
+        FindingCode::Leaderless if is_majority_lost && (all == 0 || reachable_count > all / 2) => {
             "no leader".to_owned()
         }
-        "LEADERLESS" if reachable_count > all / 2 => {
+        FindingCode::Leaderless if reachable_count > all / 2 => {
             format!(
                 "no leader, although {reachable_count} of {all} voters are reachable: an election should follow"
             )
         }
-        "LEADERLESS" => format!(
+        FindingCode::Leaderless => format!(
             "no quorum: {} of {all} voters are needed, {reachable_count} reachable",
             all / 2 + 1
         ),
-        "UNDER_REPLICATED" => "a replica is out of sync or unreachable".to_owned(),
-        "DAMAGED" => "a replica has damaged data on disk, which it does not serve".to_owned(),
-        "DATA_LOST" => "no replica can supply the damaged data".to_owned(),
-        "LAGGING" => "a replica has been behind the leader for several seconds".to_owned(),
-        "TWO_LEADERS" => "two leaders in one term: this is a bug in Chronik".to_owned(),
-        other => format!("{other} was reported"),
+        FindingCode::UnderReplicated => "a replica is out of sync or unreachable".to_owned(),
+        FindingCode::Damaged => {
+            "a replica has damaged data on disk, which it does not serve".to_owned()
+        }
+        FindingCode::DataLost => "no replica can supply the damaged data".to_owned(),
+        FindingCode::Lagging => {
+            "a replica has been behind the leader for several seconds".to_owned()
+        }
+        FindingCode::TwoLeaders => "two leaders in one term: this is a bug in Chronik".to_owned(),
+        _ => format!("{problem} was reported"),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Evidence of a problem, taken from the nodes' views of a Raft group.
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::{RaftGroup, RaftView};
 
 use crate::output::duration_ms;
@@ -18,9 +19,9 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
     let unreachable = group.views.iter().filter(|view| !view.reachable);
     let unreachable = unreachable.map(|view| format!("node {} is unreachable", view.node_id));
     let progress = leader(group).into_iter().flat_map(|view| &view.progress);
-    match problem {
-        "MAJORITY_LOST" => Vec::new(),
-        "LEADERLESS" => {
+    match FindingCode::from_name(problem) {
+        FindingCode::MajorityLost => Vec::new(),
+        FindingCode::Leaderless => {
             let describe = |view: &RaftView| match view.leader {
                 Some(leader) => format!("node {} considers node {leader} the leader", view.node_id),
                 None => format!(
@@ -37,7 +38,7 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
                 .map(describe);
             unreachable.chain(views).collect()
         }
-        "DAMAGED" => {
+        FindingCode::Damaged => {
             let damage = |view: &RaftView| {
                 let state = view.damaged_ranges.first();
                 let state = state.map_or(String::new(), |range| format!("; {}", range.summary));
@@ -49,7 +50,7 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
             };
             group.views.iter().filter_map(damage).collect()
         }
-        "DATA_LOST" => {
+        FindingCode::DataLost => {
             let ranges = group.views.iter().flat_map(|view| &view.damaged_ranges);
             let lost = ranges.filter(|range| range.state == "lost");
             let mut summaries: Vec<String> = lost.map(|range| range.summary.clone()).collect();
@@ -57,7 +58,7 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
             summaries.dedup();
             summaries
         }
-        "TWO_LEADERS" => {
+        FindingCode::TwoLeaders => {
             let leads = group.views.iter().filter(|view| view.role == "leader");
             let leads =
                 leads.map(|view| format!("node {} is leader{}", view.node_id, in_term(view.term)));

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use chronik_admin::FindingCode;
 use chronik_admin::v1::Restoration;
 
 use super::server;
@@ -101,7 +102,7 @@ impl Args {
         line.extend(self.files.iter().map(OsString::from));
         let restored = self.program.restore(session, line).await;
         restored.map_err(|failure| {
-            if failure.error.message.starts_with("ALONE") {
+            if failure.error.finding == Some(FindingCode::Alone) {
                 // The server's message refers to its own configuration.
                 failure.hint("name the nodes with --peers, or add --new-cluster if all are lost")
             } else {

@@ -259,6 +259,7 @@ fn log_digest(cluster: &FakeCluster, node: u64) -> LogDigest {
         first_at_ms: FIXED_TIME_MS,
         last_at_ms: FIXED_TIME_MS,
         last_fields: "peer=3".to_owned(),
+        code: "NODE_SUSPECTED".to_owned(),
     };
     LogDigest {
         node_id: node,

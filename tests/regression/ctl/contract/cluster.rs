@@ -289,6 +289,7 @@ impl FakeCluster {
         Verdict {
             warnings: Vec::new(),
             bucket_snapshot_age_ms: None,
+            quorum_lost: false,
             healthy: reasons.is_empty(),
             nodes_expected: 3,
             nodes_reachable: NODES

@@ -113,6 +113,8 @@ fn operation(id: u64, is_over: bool) -> Operation {
             entries_total: Some(100),
             entries_done: Some(40),
             waiting_for: "node 3 is unreachable".to_owned(),
+            waiting_code: "NODE_UNREACHABLE".to_owned(),
+            waiting_node: Some(3),
             bytes_total: Some(4_000),
             bytes_done: Some(1_600),
         }]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_admin::WaitCode;
 use chronik_admin::v1::{CatchUp, NodeReplica, Operation, RaftView, ReassignmentProgress, Sender};
 use chronik_core::catalog::{Catalog, Partition};
 use chronik_core::ids::NodeId;
@@ -34,7 +35,12 @@ pub(super) fn operations(
                 operation.paused = catalog.is_paused(partition);
                 let mut state = progress_of(name, partition, leader, reports);
                 if operation.paused {
-                    state.waiting_for = format!("operation {id} is paused");
+                    set_wait(
+                        &mut state,
+                        WaitCode::Paused,
+                        None,
+                        format!("operation {id} is paused"),
+                    );
                 }
                 add_progress(operation, state);
             } else {
@@ -95,15 +101,15 @@ fn progress_of(
 ) -> ReassignmentProgress {
     let adding = partition.adding();
     let removing = partition.removing();
-    let state = ReassignmentProgress {
+    let mut state = ReassignmentProgress {
         group,
         from: raw_ids(partition.rollback_replicas()),
         to: raw_ids(&partition.replicas),
         adding: raw_ids(&adding),
         removing: raw_ids(&removing),
-        waiting_for: waiting_for(&adding, leader, reports),
         ..ReassignmentProgress::default()
     };
+    explain_wait(&mut state, &adding, leader, reports);
 
     let view = leader.and_then(|leader| leader.view.as_ref());
     let Some((view, (first, last))) =
@@ -163,27 +169,42 @@ fn find_leader<'a>(partition: &Partition, reports: &Reports<'a>) -> Option<&'a N
         .max_by_key(|replica| replica.view.as_ref().and_then(|view| view.term))
 }
 
-fn waiting_for(adding: &[NodeId], leader: Option<&NodeReplica>, reports: &Reports<'_>) -> String {
+/// Records why a reassignment makes no progress, if it does not.
+fn explain_wait(
+    state: &mut ReassignmentProgress,
+    adding: &[NodeId],
+    leader: Option<&NodeReplica>,
+    reports: &Reports<'_>,
+) {
     let Some(leader) = leader else {
-        return "the partition has no leader".to_owned();
+        let text = "the partition has no leader".to_owned();
+        return set_wait(state, WaitCode::Leaderless, None, text);
     };
     if let Some(node) = adding
         .iter()
         .find(|node| reports.get(node).is_none_or(Result::is_err))
     {
-        return format!("node {node} is unreachable");
+        let text = format!("node {node} is unreachable");
+        return set_wait(state, WaitCode::NodeUnreachable, Some(node.0), text);
     }
 
+    let Some(catch_up) = &leader.catch_up else {
+        return;
+    };
     let sender = leader.view.as_ref().map_or(0, |view| view.node_id);
-    match &leader.catch_up {
-        Some(catch_up) if catch_up.queued => {
-            format!("queued behind other reassignments on node {sender}")
-        }
-        Some(catch_up) if !catch_up.throttled_nodes.is_empty() => {
-            format!("throttled on node {sender}")
-        }
-        _ => String::new(),
+    if catch_up.queued {
+        let text = format!("queued behind other reassignments on node {sender}");
+        set_wait(state, WaitCode::Queued, Some(sender), text);
+    } else if !catch_up.throttled_nodes.is_empty() {
+        let text = format!("throttled on node {sender}");
+        set_wait(state, WaitCode::Throttled, Some(sender), text);
     }
+}
+
+fn set_wait(state: &mut ReassignmentProgress, code: WaitCode, node: Option<u64>, text: String) {
+    state.waiting_code = code.name().to_owned();
+    state.waiting_node = node;
+    state.waiting_for = text;
 }
 
 #[cfg(test)]

@@ -99,6 +99,7 @@ fn degraded() -> Evidence {
     evidence.raft.groups = vec![group];
 
     let mut own = logged("node 3 is suspected of failure: connection attempts fail");
+    own.digest.summaries[0].code = LogCode::NodeSuspected.name().to_owned();
     own.metrics = "chronik_io_timeouts_total{operation=\"peer_call\"} 4\n".to_owned();
     evidence.nodes.insert(1, own);
     evidence
@@ -302,7 +303,11 @@ fn a_disk_too_slow_for_many_writes_is_slow_but_one_slow_write_is_not() {
 #[test]
 fn a_dead_node_is_one_finding_and_hides_no_other_cause() {
     let mut evidence = degraded();
-    evidence.operations.operations = vec![operation("node 3 is unreachable")];
+    let mut stalled = operation("node 3 is unreachable");
+    stalled.reassignments[0].waiting_code =
+        chronik_admin::WaitCode::NodeUnreachable.name().to_owned();
+    stalled.reassignments[0].waiting_node = Some(3);
+    evidence.operations.operations = vec![stalled];
     assert_eq!(codes(&evidence), ["NODE_UNREACHABLE"]);
     let expected = ["UNDER_REPLICATED", "REASSIGNMENT_STALLED"];
     assert_eq!(consequences(&examine(&evidence)[0]), expected);
@@ -326,6 +331,7 @@ fn a_lost_quorum_is_one_finding_and_another_cluster_is_not_an_unreachable_node()
     let message = "no quorum: nodes 2 and 3 are unreachable";
     evidence.view.health.get_or_insert_default().reasons =
         vec![reason("NODE_UNREACHABLE", message, "2")];
+    evidence.view.health.get_or_insert_default().quorum_lost = true;
     assert_eq!(codes(&evidence), ["NODE_UNREACHABLE"]);
     let found = examine(&evidence).remove(0);
     assert_eq!(found.cause.message, message);
@@ -370,20 +376,18 @@ fn what_a_finished_restart_explains_is_only_a_note() {
 
 #[test]
 fn repeated_stalls_and_a_refused_internal_topic_are_not_past_events() {
-    let stall = "event loop stalled; confirming leadership before serving";
-    let topic = "cannot create the internal topic; clients find no coordinator and retry";
-    for (message, count, fields, expected) in [
-        (stall, 1, "", "PAST_EVENTS"),
-        (stall, MANY_STALLS, "", "LOG_WARNINGS"),
-        (topic, 9, "error=not committed in time", "PAST_EVENTS"),
-        (topic, 9, "error=replication factor 3", "LOG_WARNINGS"),
+    for (code, count, expected) in [
+        (LogCode::EventLoopStalled, 1, "PAST_EVENTS"),
+        (LogCode::EventLoopStalled, MANY_EVENTS, "LOG_WARNINGS"),
+        (LogCode::InternalTopicDelayed, 9, "PAST_EVENTS"),
+        (LogCode::InternalTopicRefused, 9, "LOG_WARNINGS"),
     ] {
-        let mut own = logged(message);
+        let mut own = logged("the wording does not matter");
         own.digest.summaries[0].count = count;
-        own.digest.summaries[0].last_fields = fields.to_owned();
+        own.digest.summaries[0].code = code.name().to_owned();
         let mut evidence = healthy();
         evidence.nodes.insert(1, own);
-        assert_eq!(codes(&evidence), [expected], "{message} {fields}");
+        assert_eq!(codes(&evidence), [expected], "{code:?}");
     }
 }
 
