@@ -3,8 +3,6 @@
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::action::Action;
-use super::overlay::Overlay;
-use super::state::{Effect, State};
 use crate::cli::Cli;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -171,39 +169,5 @@ pub(super) fn edit(text: &mut String, key: KeyEvent) {
         (KeyCode::Char('u'), true) => text.clear(),
         (KeyCode::Char(letter), false) if text.len() < MAX_INPUT_BYTES => text.push(letter),
         _ => {}
-    }
-}
-
-impl State {
-    pub(super) fn on_form_key(&mut self, mut form: Form, key: KeyEvent) -> Vec<Effect> {
-        let count = form.values.len();
-        match key.code {
-            KeyCode::Esc => return Vec::new(),
-            KeyCode::Enter => match self.submit(&form) {
-                Ok(effects) => return effects,
-                Err(why) => form.error = Some(why),
-            },
-            KeyCode::Tab | KeyCode::Down => form.at = (form.at + 1) % count,
-            KeyCode::BackTab | KeyCode::Up => form.at = (form.at + count - 1) % count,
-            _ => edit(&mut form.values[form.at], key),
-        }
-
-        self.overlay = Some(Overlay::Form(form));
-        Vec::new()
-    }
-
-    fn submit(&mut self, form: &Form) -> Result<Vec<Effect>, String> {
-        if let Some(action) = form.action() {
-            parse(action.arguments())?;
-            return Ok(self.request_plan(action, Some(form.clone())));
-        }
-
-        if let Some(browser) = &mut self.browser {
-            match form.purpose {
-                Purpose::Jump => browser.jump(form.values[0].trim(), form.values[1].trim())?,
-                _ => browser.search(&form.values[0]),
-            }
-        }
-        Ok(Vec::new())
     }
 }

@@ -6,10 +6,11 @@ use chronik_admin::v1::RaftGroup;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde_json::Value;
 
-use super::action::{Action, Choice};
+use super::action::{self, Action, Choice, cancel, pause_or_resume};
 use super::form::{self, Form, Purpose};
 use super::grid::ColumnKind;
 use super::keys::{KeyCommand, key_command};
+use super::prompt::{self, Target};
 use super::screens::Screen;
 use super::state::{Click, Effect, Page, Scope, State};
 use super::{topics, verdict};
@@ -298,7 +299,7 @@ impl State {
                 .selected_node()
                 .map(|id| (Screen::Node, Scope::Node(id))),
             Screen::Config => {
-                let form = self.setting_form(&self.selected_topic().unwrap_or_default());
+                let form = action::setting_form(self, &self.selected_topic().unwrap_or_default());
                 return self.choose(Choice::Fill(form));
             }
             Screen::Node | Screen::Messages | Screen::Transactions => None,
@@ -465,6 +466,221 @@ impl State {
             lines
         };
         Overlay::text(title, lines)
+    }
+
+    /// Handles a key of the Reassign screen, or reports why it does not apply.
+    pub(super) fn on_reassignment_key(&mut self, command: KeyCommand) -> Vec<Effect> {
+        let operation = action::selected_operation(self);
+        let choice = match (self.page().screen, command) {
+            (Screen::Reassign, KeyCommand::Throttle) => {
+                Ok(Choice::Fill(Form::new(Purpose::Throttle, &[])))
+            }
+            (Screen::Reassign, KeyCommand::Cancel) => operation
+                .map(cancel)
+                .ok_or("no operation in progress to cancel"),
+            (Screen::Reassign, _) => operation
+                .map(pause_or_resume)
+                .ok_or("no operation in progress to pause"),
+            _ => Err("this key works only on the Reassign screen"),
+        };
+
+        match choice {
+            Ok(choice) => self.choose(choice),
+            Err(why) => self.decline(why),
+        }
+    }
+
+    /// Shows why a key did nothing.
+    pub(super) fn decline(&mut self, why: &str) -> Vec<Effect> {
+        self.status_line = Some((Tone::Warn, why.to_owned()));
+        Vec::new()
+    }
+
+    pub(super) fn open_actions(&mut self) -> Vec<Effect> {
+        self.open_menu(
+            "Actions",
+            action::available_actions(self),
+            self.read_only_reason().unwrap_or_default(),
+        )
+    }
+
+    pub(super) fn open_contexts(&mut self) -> Vec<Effect> {
+        let why = "there is no other context; add one with: chronikctl context add NAME --admin HOST:PORT";
+        self.open_menu("Contexts", action::other_contexts(self).collect(), why)
+    }
+
+    fn open_menu(
+        &mut self,
+        title: &'static str,
+        choices: Vec<Choice>,
+        why_empty: &str,
+    ) -> Vec<Effect> {
+        if choices.is_empty() {
+            return self.decline(why_empty);
+        }
+        self.overlay = Some(Overlay::Menu {
+            title,
+            choices,
+            at: 0,
+        });
+        Vec::new()
+    }
+
+    pub(super) fn on_menu_key(
+        &mut self,
+        title: &'static str,
+        mut choices: Vec<Choice>,
+        at: usize,
+        key: KeyEvent,
+    ) -> Vec<Effect> {
+        let last = choices.len() - 1;
+        let at = match key_command(key) {
+            Some(KeyCommand::Down) => (at + 1).min(last),
+            Some(KeyCommand::Up) => at.saturating_sub(1),
+            Some(KeyCommand::First) => 0,
+            Some(KeyCommand::Last) => last,
+            Some(KeyCommand::Open) => return self.choose(choices.swap_remove(at)),
+            Some(KeyCommand::Back | KeyCommand::Quit) => return Vec::new(),
+            _ => at,
+        };
+        self.overlay = Some(Overlay::Menu { title, choices, at });
+        Vec::new()
+    }
+
+    pub(super) fn choose(&mut self, choice: Choice) -> Vec<Effect> {
+        match (choice, self.read_only_reason()) {
+            _ if self.is_acting => self.decline("wait until the running action has ended"),
+            (Choice::Context(_), _) if self.options.is_recording || self.options.is_replay => {
+                self.decline("a recording holds one cluster, so the context cannot be switched")
+            }
+            (Choice::Context(name), _) => vec![Effect::SwitchContext(name)],
+            (_, Some(why)) => self.decline(why),
+            (Choice::Act(action), None) => self.request_plan(action, None),
+            (Choice::Fill(form), None) => {
+                self.overlay = Some(Overlay::Form(form));
+                Vec::new()
+            }
+        }
+    }
+
+    /// Requests an action's plan, to be shown before confirmation. If it is rejected, its form is shown again.
+    pub(super) fn request_plan(&mut self, action: Action, form: Option<Form>) -> Vec<Effect> {
+        self.overlay = Some(Overlay::Waiting(action.clone(), form));
+        vec![Effect::Plan(action)]
+    }
+
+    pub(super) fn on_confirm_key(
+        &mut self,
+        action: Action,
+        lines: Vec<(Tone, String)>,
+        mut typed: String,
+        from: Cell<usize>,
+        key: KeyEvent,
+    ) -> Vec<Effect> {
+        if !matches!(key.code, KeyCode::Char(_)) || !self.options.is_protected {
+            from.set(scrolled(from.get(), key).unwrap_or(from.get()));
+        }
+        let is_yes = match (self.options.is_protected, key.code) {
+            (_, KeyCode::Esc) | (false, KeyCode::Char('n' | 'q')) => {
+                return self.decline("nothing was changed");
+            }
+            (false, KeyCode::Char('y')) => true,
+            (true, KeyCode::Enter) => self.options.context == typed,
+            (true, _) => {
+                form::edit(&mut typed, key);
+                false
+            }
+            _ => false,
+        };
+
+        if is_yes {
+            self.status_line = Some((Tone::Accent, format!("{}…", action.title())));
+            self.is_acting = true;
+            return vec![Effect::Confirm];
+        }
+
+        self.overlay = Some(Overlay::Confirm {
+            action,
+            lines,
+            typed,
+            from,
+        });
+        Vec::new()
+    }
+
+    pub(super) fn type_prompt(
+        &mut self,
+        mut typed: String,
+        at: usize,
+        key: KeyEvent,
+    ) -> Vec<Effect> {
+        let mut at = at;
+        match key.code {
+            KeyCode::Esc => return Vec::new(),
+            KeyCode::Enter => {
+                let mut entries = prompt::entries(self, &typed);
+                return if at < entries.len() {
+                    self.follow(entries.swap_remove(at).target)
+                } else {
+                    Vec::new()
+                };
+            }
+            KeyCode::Down | KeyCode::Tab => {
+                let last = prompt::entries(self, &typed).len().saturating_sub(1);
+                at = (at + 1).min(last);
+            }
+            KeyCode::Up | KeyCode::BackTab => at = at.saturating_sub(1),
+            _ => {
+                form::edit(&mut typed, key);
+                at = 0;
+            }
+        }
+
+        self.overlay = Some(Overlay::Prompt { typed, at });
+        Vec::new()
+    }
+
+    fn follow(&mut self, target: Target) -> Vec<Effect> {
+        match target {
+            Target::Open(screen, None) => self.go_to(screen),
+            Target::Open(screen, scope) => self.open(Page::new(screen, scope)),
+            Target::Visit(place) => self.visit(place),
+            Target::KeyCommand(command) => return self.run_command(command),
+            Target::Choose(choice) => return self.choose(choice),
+        }
+        Vec::new()
+    }
+
+    pub(super) fn on_form_key(&mut self, mut form: Form, key: KeyEvent) -> Vec<Effect> {
+        let count = form.values.len();
+        match key.code {
+            KeyCode::Esc => return Vec::new(),
+            KeyCode::Enter => match self.submit(&form) {
+                Ok(effects) => return effects,
+                Err(why) => form.error = Some(why),
+            },
+            KeyCode::Tab | KeyCode::Down => form.at = (form.at + 1) % count,
+            KeyCode::BackTab | KeyCode::Up => form.at = (form.at + count - 1) % count,
+            _ => form::edit(&mut form.values[form.at], key),
+        }
+
+        self.overlay = Some(Overlay::Form(form));
+        Vec::new()
+    }
+
+    fn submit(&mut self, form: &Form) -> Result<Vec<Effect>, String> {
+        if let Some(action) = form.action() {
+            form::parse(action.arguments())?;
+            return Ok(self.request_plan(action, Some(form.clone())));
+        }
+
+        if let Some(browser) = &mut self.browser {
+            match form.purpose {
+                Purpose::Jump => browser.jump(form.values[0].trim(), form.values[1].trim())?,
+                _ => browser.search(&form.values[0]),
+            }
+        }
+        Ok(Vec::new())
     }
 }
 

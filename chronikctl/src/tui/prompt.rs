@@ -1,22 +1,19 @@
 //! The command palette: finds any page or action by part of its name.
 
-use ratatui::crossterm::event::{KeyCode, KeyEvent};
-
-use super::action::Choice;
+use super::action::{self, Choice};
 use super::keys::KeyCommand;
-use super::overlay::Overlay;
 use super::screens::Screen;
-use super::state::{Effect, Page, Scope, State};
+use super::state::{Scope, State};
 
 /// One line of the palette.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) title: String,
-    target: Target,
+    pub(super) target: Target,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Target {
+pub(super) enum Target {
     Open(Screen, Option<Scope>),
     KeyCommand(KeyCommand),
     Choose(Choice),
@@ -40,130 +37,86 @@ const COMMANDS: [(&str, KeyCommand); 10] = [
     ("quit", KeyCommand::Quit),
 ];
 
-impl State {
-    /// Returns the entries that contain every typed word: first those that begin with the text, then screens.
-    pub(crate) fn entries(&self, typed: &str) -> Vec<Entry> {
-        let typed = typed.to_lowercase();
-        let words: Vec<&str> = typed.split_whitespace().collect();
-        let is_wanted = |entry: &Entry| {
-            let title = entry.title.to_lowercase();
-            words.iter().all(|word| title.contains(word))
-        };
-        let mut entries: Vec<Entry> = self
-            .all_entries()
-            .filter(is_wanted)
-            .take(MAX_ENTRIES)
-            .collect();
-        entries.sort_by_key(|entry| !entry.title.starts_with(&typed));
-        entries
-    }
+/// Returns the entries that contain every typed word: first those that begin with the text, then screens.
+pub(crate) fn entries(state: &State, typed: &str) -> Vec<Entry> {
+    let typed = typed.to_lowercase();
+    let words: Vec<&str> = typed.split_whitespace().collect();
+    let is_wanted = |entry: &Entry| {
+        let title = entry.title.to_lowercase();
+        words.iter().all(|word| title.contains(word))
+    };
+    let mut entries: Vec<Entry> = all_entries(state)
+        .filter(is_wanted)
+        .take(MAX_ENTRIES)
+        .collect();
+    entries.sort_by_key(|entry| !entry.title.starts_with(&typed));
+    entries
+}
 
-    fn all_entries(&self) -> impl Iterator<Item = Entry> {
-        let entry = |title: String, target: Target| Entry { title, target };
-        let open = move |title: String, screen, scope| entry(title, Target::Open(screen, scope));
-        let screens = Screen::NUMBERED.iter();
-        let screens = screens.map(move |screen| {
-            let title = format!("screen {}", screen.title());
-            open(title, *screen, None)
-        });
-        let problems = self.problems().into_iter().enumerate();
-        let problems = problems.map(move |(place, (code, item))| {
-            entry(format!("problem {code} {item}"), Target::Visit(place))
-        });
-        let actions = self.all_actions().into_iter().chain(self.other_contexts());
-        let actions = actions.map(move |choice| entry(choice.title(), Target::Choose(choice)));
-        let commands = COMMANDS.iter();
-        let commands = commands
-            .map(move |(title, command)| entry((*title).to_owned(), Target::KeyCommand(*command)));
-        let data = self.data();
-        let nodes = data.cluster.nodes.iter().map(move |row| {
-            let scope = Scope::Node(row.node_id);
-            open(format!("node {}", row.node_id), Screen::Node, Some(scope))
-        });
-        let topics = data.topics.topics.iter().map(move |topic| {
-            let scope = Scope::Topic(topic.name.clone());
-            open(format!("topic {}", topic.name), Screen::Topic, Some(scope))
-        });
-        let messages = data.topics.topics.iter().map(move |topic| {
-            let scope = Scope::records(&topic.name, None, None);
-            open(
-                format!("messages of {}", topic.name),
-                Screen::Messages,
-                Some(scope),
-            )
-        });
+fn all_entries(state: &State) -> impl Iterator<Item = Entry> {
+    let entry = |title: String, target: Target| Entry { title, target };
+    let open = move |title: String, screen, scope| entry(title, Target::Open(screen, scope));
+    let screens = Screen::NUMBERED.iter();
+    let screens = screens.map(move |screen| {
+        let title = format!("screen {}", screen.title());
+        open(title, *screen, None)
+    });
+    let problems = state.problems().into_iter().enumerate();
+    let problems = problems.map(move |(place, (code, item))| {
+        entry(format!("problem {code} {item}"), Target::Visit(place))
+    });
+    let actions = action::all_actions(state)
+        .into_iter()
+        .chain(action::other_contexts(state));
+    let actions = actions.map(move |choice| entry(choice.title(), Target::Choose(choice)));
+    let commands = COMMANDS.iter();
+    let commands = commands
+        .map(move |(title, command)| entry((*title).to_owned(), Target::KeyCommand(*command)));
+    let data = state.data();
+    let nodes = data.cluster.nodes.iter().map(move |row| {
+        let scope = Scope::Node(row.node_id);
+        open(format!("node {}", row.node_id), Screen::Node, Some(scope))
+    });
+    let topics = data.topics.topics.iter().map(move |topic| {
+        let scope = Scope::Topic(topic.name.clone());
+        open(format!("topic {}", topic.name), Screen::Topic, Some(scope))
+    });
+    let messages = data.topics.topics.iter().map(move |topic| {
+        let scope = Scope::records(&topic.name, None, None);
+        open(
+            format!("messages of {}", topic.name),
+            Screen::Messages,
+            Some(scope),
+        )
+    });
 
-        let consumers = self.groups().iter().map(move |group| {
-            let scope = Scope::ConsumerGroup(group.group.clone());
-            open(
-                format!("group {}", group.group),
-                Screen::ConsumerGroup,
-                Some(scope),
-            )
-        });
+    let consumers = state.groups().iter().map(move |group| {
+        let scope = Scope::ConsumerGroup(group.group.clone());
+        open(
+            format!("group {}", group.group),
+            Screen::ConsumerGroup,
+            Some(scope),
+        )
+    });
 
-        let partitions = data.raft.groups.iter().map(move |group| {
-            let scope = Scope::RaftGroup(group.name.clone());
-            open(
-                format!("partition {}", group.name),
-                Screen::RaftGroup,
-                Some(scope),
-            )
-        });
+    let partitions = data.raft.groups.iter().map(move |group| {
+        let scope = Scope::RaftGroup(group.name.clone());
+        open(
+            format!("partition {}", group.name),
+            Screen::RaftGroup,
+            Some(scope),
+        )
+    });
 
-        let places = nodes
-            .chain(topics)
-            .chain(messages)
-            .chain(consumers)
-            .chain(partitions);
+    let places = nodes
+        .chain(topics)
+        .chain(messages)
+        .chain(consumers)
+        .chain(partitions);
 
-        screens
-            .chain(problems)
-            .chain(actions)
-            .chain(commands)
-            .chain(places)
-    }
-
-    pub(super) fn type_prompt(
-        &mut self,
-        mut typed: String,
-        at: usize,
-        key: KeyEvent,
-    ) -> Vec<Effect> {
-        let mut at = at;
-        match key.code {
-            KeyCode::Esc => return Vec::new(),
-            KeyCode::Enter => {
-                let mut entries = self.entries(&typed);
-                return if at < entries.len() {
-                    self.follow(entries.swap_remove(at).target)
-                } else {
-                    Vec::new()
-                };
-            }
-            KeyCode::Down | KeyCode::Tab => {
-                let last = self.entries(&typed).len().saturating_sub(1);
-                at = (at + 1).min(last);
-            }
-            KeyCode::Up | KeyCode::BackTab => at = at.saturating_sub(1),
-            _ => {
-                super::form::edit(&mut typed, key);
-                at = 0;
-            }
-        }
-
-        self.overlay = Some(Overlay::Prompt { typed, at });
-        Vec::new()
-    }
-
-    fn follow(&mut self, target: Target) -> Vec<Effect> {
-        match target {
-            Target::Open(screen, None) => self.go_to(screen),
-            Target::Open(screen, scope) => self.open(Page::new(screen, scope)),
-            Target::Visit(place) => self.visit(place),
-            Target::KeyCommand(command) => return self.run_command(command),
-            Target::Choose(choice) => return self.choose(choice),
-        }
-        Vec::new()
-    }
+    screens
+        .chain(problems)
+        .chain(actions)
+        .chain(commands)
+        .chain(places)
 }

@@ -753,6 +753,42 @@ impl State {
 
         effects
     }
+
+    /// Returns the reason why changes are disabled, if they are.
+    pub(super) fn read_only_reason(&self) -> Option<&'static str> {
+        let role = self
+            .identity
+            .as_ref()
+            .and_then(|identity| identity.role.as_deref());
+        match (self.options.is_replay, self.options.is_read_only) {
+            (true, _) => Some("actions are disabled during a replay"),
+            (_, true) => Some("actions are disabled: this dashboard is read-only"),
+            _ if role == Some("viewer") => Some("actions are disabled: your role is viewer"),
+            _ => None,
+        }
+    }
+
+    /// The node that the page or its selected row is about.
+    pub(super) fn selected_node(&self) -> Option<u64> {
+        let page = self.page();
+        if let (Screen::Node, Some(Scope::Node(node))) = (page.screen, &page.scope) {
+            return Some(*node);
+        }
+        let id = match page.screen {
+            Screen::Overview | Screen::RaftGroup | Screen::Metrics => self.selected_id()?,
+            _ => return None,
+        };
+        let number = id.rsplit_once("node ")?.1;
+        number.parse().ok()
+    }
+
+    pub(super) fn selected_topic(&self) -> Option<String> {
+        match (self.page().screen, &self.page().scope) {
+            (Screen::Topics, _) => self.selected_id(),
+            (_, Some(Scope::Topic(topic) | Scope::Records { topic, .. })) => Some(topic.clone()),
+            _ => None,
+        }
+    }
 }
 
 impl Scope {

@@ -300,7 +300,7 @@ fn every_action_is_a_valid_command() {
         Screen::Topics,
         Screen::Groups,
     ] {
-        for choice in page(Scenario::Rebalance, screen).all_actions() {
+        for choice in crate::tui::action::all_actions(&page(Scenario::Rebalance, screen)) {
             let Choice::Act(action @ Action::Command { .. }) = choice else {
                 continue;
             };

@@ -11,6 +11,7 @@ use crate::tui::action::{Action, Choice};
 use crate::tui::form::Form;
 use crate::tui::keys::{KEYS, SYMBOLS};
 use crate::tui::overlay::{Overlay, Reading};
+use crate::tui::prompt;
 use crate::tui::state::{Click, State};
 
 /// The content of a box.
@@ -48,7 +49,9 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         None | Some(Overlay::Filter) => return,
         Some(Overlay::Reading(reading, from)) => read(state, reading, from, space),
         Some(Overlay::Prompt { typed, at }) => {
-            let titles = state.entries(typed).into_iter().map(|entry| entry.title);
+            let titles = prompt::entries(state, typed)
+                .into_iter()
+                .map(|entry| entry.title);
             let mut dialog = menu(
                 format!(":{typed}_"),
                 titles,
