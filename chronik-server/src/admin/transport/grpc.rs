@@ -1,5 +1,6 @@
 //! The admin API over gRPC: each method unwraps the request, calls the admin service, and wraps the response.
 
+use chronik_admin::for_each_method;
 use chronik_admin::v1::backup_server::{Backup, BackupServer};
 use chronik_admin::v1::cluster_server::{Cluster, ClusterServer};
 use chronik_admin::v1::configs_server::{Configs, ConfigsServer};
@@ -22,7 +23,7 @@ use tonic::body::Body;
 use tonic::{Response as Reply, Status};
 use tower_service::Service;
 
-use super::methods::{dispatch, for_each_method};
+use super::dispatch::dispatch;
 use crate::admin::call::Call;
 use crate::admin::service::Api;
 use crate::limits;

@@ -1,7 +1,7 @@
 //! The admin port without gRPC: probes and metrics, and the admin API as JSON.
 
 use bytes::Bytes;
-use chronik_admin::{AdminError, Code, Form, METHODS, Method, Verb, openapi};
+use chronik_admin::{AdminError, Code, Form, METHODS, Method, Verb, for_each_method, openapi};
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -13,7 +13,7 @@ use serde_json::json;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::methods::{dispatch, for_each_method};
+use super::dispatch::dispatch;
 use super::{Response, State};
 use crate::admin::call::Call;
 use crate::admin::service::Api;

@@ -3,9 +3,9 @@
 
 mod authorization;
 mod cross_site;
+mod dispatch;
 mod grpc;
 mod http;
-mod methods;
 #[cfg(test)]
 mod tests;
 mod traces;
