@@ -1,7 +1,20 @@
-//! Schedules the work of partitions on the bucket, and trims from this disk what the bucket holds.
+//! Schedules the work of a shard's partitions on the bucket, and trims from this disk what the bucket holds.
 //!
-//! Each check queues the partitions that use the bucket. While a thread is free, the next one's [`Uploader`] decides on
-//! a job or a proposal, after which the partition goes to the end of the queue again.
+//! Three parts share the work. Each partition's [`Uploader`] decides what to do, the threads of `crate::tier` perform the
+//! I/O, and this module connects them on the shard's thread, which never waits for the bucket.
+//!
+//! Every `tier.check_interval`, a *check* visits the partitions that use the bucket, a few per tick. It trims their local
+//! logs and puts them into a queue. While fewer than `tier.threads` jobs are running, the next partition leaves the queue
+//! and takes one step:
+//!
+//! ```text
+//! queued --> job on a tier thread --> proposal of a control entry --> queued again
+//!    |                                   ^
+//!    +-----------------------------------+  (retention needs no job)
+//! ```
+//!
+//! A partition that has nothing to do stays out of the queue until the next check. One that has more work goes to the
+//! end of the queue, so that partitions take turns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,42 +44,77 @@ use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Tiering {
     options: TierOptions,
-    deadline: Instant,
+    next_check_at: Instant,
+    /// The progress of the running check.
     check: TopicPass,
     /// The local replicas that upload, have a manifest, or were asked for a backup.
-    partitions: FxHashMap<GroupUid, TieredLog>,
-    /// Holds each partition at most once.
+    partitions: FxHashMap<GroupUid, TieredPartition>,
+    /// The partitions that may have a next step. It holds each at most once.
     queue: VecDeque<GroupUid>,
     jobs: mpsc::Sender<TierJob>,
-    running: usize,
+    running_jobs: usize,
+    /// When the node's newest snapshot in the bucket was taken.
     snapshot_ms: i64,
+    /// Whether the deletions of some partition wait for a newer snapshot than that.
     wants_snapshot: bool,
+    /// The partitions that were asked for a backup and have not uploaded all of it.
     pending_backups: BTreeSet<GroupUid>,
+    /// Notified when no backup is pending.
     backup_waiters: Vec<oneshot::Sender<()>>,
-    /// When jobs began to fail, and the backlog of all local replicas at that time.
-    outage: Option<(Instant, u64)>,
-    lost: BTreeMap<(GroupUid, ObjectName), LostObject>,
+    outage: Option<Outage>,
+    lost_objects: BTreeMap<(GroupUid, ObjectName), LostObject>,
     status: TierStatus,
     metrics: Arc<Metrics>,
 }
 
+/// The state of one local replica.
 #[derive(Default)]
-struct TieredLog {
+struct TieredPartition {
     uploader: Uploader,
     is_queued: bool,
     /// A job or a proposal is under way.
     is_busy: bool,
     /// The term in which a backup was last requested.
     backup_term: Option<u64>,
-    failure: Option<(String, Instant)>,
+    /// Set while its last job has failed.
+    failure: Option<JobFailure>,
     /// Missing or damaged objects that can be uploaded again.
-    damaged: Vec<ObjectName>,
+    damaged_objects: Vec<ObjectName>,
 }
 
+struct JobFailure {
+    reason: String,
+    failed_at: Instant,
+}
+
+/// A period in which jobs fail. It tells the operator how fast the disk fills up.
+#[derive(Clone, Copy)]
+struct Outage {
+    since: Instant,
+    /// The backlog of all local replicas when it began.
+    backlog_bytes: u64,
+}
+
+/// A missing or damaged object whose records are no longer on this node.
 struct LostObject {
     description: String,
     next_offset: i64,
     reported_at: Instant,
+}
+
+/// Sums over the partitions of a shard.
+#[derive(Default)]
+struct Totals {
+    /// Includes followers, whose disks also keep the records that wait for an upload.
+    all_backlog_bytes: u64,
+    // The other fields count only partitions that are led here, so that each is counted once in the cluster.
+    backlog_bytes: u64,
+    remote_bytes: u64,
+    objects: u64,
+    pending_deletions: usize,
+    longest_wait_ms: i64,
+    /// Why the last job of one of the partitions failed.
+    error: Option<String>,
 }
 
 /// A failure or a lost object that is not seen again within this time is forgotten.
@@ -81,28 +129,29 @@ impl Tiering {
     ) -> Tiering {
         Tiering {
             options,
-            deadline: Instant::now(),
+            next_check_at: Instant::now(),
             check: TopicPass::default(),
             partitions: FxHashMap::default(),
             queue: VecDeque::new(),
             jobs,
-            running: 0,
+            running_jobs: 0,
             snapshot_ms: 0,
             wants_snapshot: false,
             pending_backups: BTreeSet::new(),
             backup_waiters: Vec::new(),
             outage: None,
-            lost: BTreeMap::new(),
+            lost_objects: BTreeMap::new(),
             status: TierStatus::default(),
             metrics,
         }
     }
 
-    /// As of the last check.
+    /// Returns the status as of the last check.
     pub(crate) fn status(&self) -> TierStatus {
         self.status.clone()
     }
 
+    /// Begins or continues a check, and starts the steps of queued partitions.
     pub(crate) fn tick(
         &mut self,
         now: Instant,
@@ -110,16 +159,22 @@ impl Tiering {
         log: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
-        if (now >= self.deadline || self.check.is_running()) && replicas.is_catalog_current() {
+        // An outdated catalog may show configs that allow trimming or deleting more than the current ones do.
+        let is_check_due = now >= self.next_check_at || self.check.is_running();
+        if is_check_due && replicas.is_catalog_current() {
             if !self.check.is_running() {
-                self.deadline = now + self.options.check_interval;
+                self.next_check_at = now + self.options.check_interval;
                 self.begin_check(replicas);
             }
-            self.check_partitions(replicas, log, damaged);
-            if !self.check.is_running() {
+
+            self.continue_check(replicas, log, damaged);
+
+            let has_check_ended = !self.check.is_running();
+            if has_check_ended {
                 self.publish_status(replicas, log.index());
             }
         }
+
         self.start_steps(replicas, log.index());
     }
 
@@ -131,7 +186,7 @@ impl Tiering {
     ) {
         match event {
             TierEvent::Finished { replica, result } => {
-                self.running -= 1;
+                self.running_jobs -= 1;
                 self.on_job_finished(replica, *result, replicas, index);
             }
             TierEvent::DamagedObject { group, object } => {
@@ -140,7 +195,10 @@ impl Tiering {
                 }
             }
             TierEvent::SnapshotStored { taken_at_ms, reply } => {
-                self.wants_snapshot &= self.snapshot_ms == taken_at_ms;
+                // A new snapshot satisfies the partitions that were waiting for one.
+                if taken_at_ms != self.snapshot_ms {
+                    self.wants_snapshot = false;
+                }
                 self.snapshot_ms = taken_at_ms;
                 _ = reply.send(std::mem::take(&mut self.wants_snapshot));
             }
@@ -155,14 +213,16 @@ impl Tiering {
                 self.backup_waiters.push(reply);
             }
             TierEvent::Uploads(reply) => {
-                let states = replicas.iter().filter_map(|it| self.describe(it, index));
+                let states = replicas
+                    .iter()
+                    .filter_map(|replica| self.describe_uploads(replica, index));
                 _ = reply.send(states.collect());
             }
         }
         self.start_steps(replicas, index);
     }
 
-    /// A proposal of this part was committed, or its leadership has ended.
+    /// The partition's control entry was committed, or the leadership that proposed it has ended.
     pub(crate) fn on_proposal_ended(
         &mut self,
         group: GroupUid,
@@ -194,18 +254,22 @@ impl Tiering {
         self.pending_backups.remove(&group);
     }
 
+    /// Begins a check of the partitions of topics that upload, and of all that are known here already.
     fn begin_check(&mut self, replicas: &ReplicaTable) {
-        if replicas
-            .catalog()
-            .is_some_and(|catalog| catalog.bucket.is_used())
-        {
-            let uploads = |topic: &Topic| TierConfig::of(topic).uploads;
-            self.check
-                .begin(replicas, uploads, self.partitions.keys().copied());
+        let Some(catalog) = replicas.catalog() else {
+            return;
+        };
+        if !catalog.bucket.is_used() {
+            return;
         }
+
+        let uploads = |topic: &Topic| TierConfig::of(topic).uploads;
+        self.check
+            .begin(replicas, uploads, self.partitions.keys().copied());
     }
 
-    fn check_partitions(
+    /// Visits this tick's share of the partitions: queues each, and trims its local log.
+    fn continue_check(
         &mut self,
         replicas: &mut ReplicaTable,
         log: &mut LogIo,
@@ -213,28 +277,34 @@ impl Tiering {
     ) {
         let now_ms = clock::wall_ms();
         for group in self.check.step(replicas) {
-            let replica = replicas.visit(group, Visit::Maintenance);
-            let topic = replica.and_then(|replica| replicas.topic_of(replica));
-            let Some(((topic, _), catalog)) = topic.zip(replicas.catalog()) else {
+            let Some(replica) = replicas.visit(group, Visit::Maintenance) else {
                 continue;
             };
-
+            let Some((topic, _)) = replicas.topic_of(replica) else {
+                continue;
+            };
+            let Some(catalog) = replicas.catalog() else {
+                continue;
+            };
             let config = TierConfig::of(topic);
-            let trims_locally = config.trims_locally() && self.is_readable_by_all(catalog);
+            let trims_locally = config.trims_locally() && self.can_all_nodes_read_bucket(catalog);
+
+            // A new replica of a tiered partition copies only the records after the manifest's end.
             if let Some(partition) = replicas.partition_mut(group) {
                 partition.core_mut().set_tiered(trims_locally);
             }
+
             if config.uploads {
                 self.partitions.entry(group).or_default();
             }
-
             self.enqueue(group);
-            if let Some(replica) = replicas.get(group).filter(|_| trims_locally)
+
+            if trims_locally
+                && let Some(replica) = replicas.get(group)
                 && !self.must_upload_again(replica)
-                && let Some((trim, offset)) =
-                    plan_trim(replica, &config, log.index(), damaged, now_ms)
+                && let Some(local) = plan_local_trim(replica, &config, log.index(), damaged, now_ms)
             {
-                log.write_trim(replica, trim, offset);
+                log.write_trim(replica, local.trim, local.next_offset);
             }
         }
     }
@@ -242,24 +312,29 @@ impl Tiering {
     /// Whether this leader's disk may have the last copy of the records of a missing or damaged object.
     fn must_upload_again(&self, replica: &Replica) -> bool {
         let tiered = self.partitions.get(&replica.uid());
-        replica.group().is_leader() && tiered.is_some_and(|it| !it.damaged.is_empty())
+        replica.group().is_leader()
+            && tiered.is_some_and(|tiered| !tiered.damaged_objects.is_empty())
     }
 
-    fn is_readable_by_all(&self, catalog: &Catalog) -> bool {
+    /// A private bucket is a directory of this node. Records that are only there would be lost to the other replicas.
+    fn can_all_nodes_read_bucket(&self, catalog: &Catalog) -> bool {
         !self.options.is_private || catalog.nodes.len() <= 1
     }
 
+    /// Queues a partition for its next step. A busy one is queued when its job or proposal ends.
     fn enqueue(&mut self, group: GroupUid) {
-        if let Some(tiered) = self.partitions.get_mut(&group)
-            && !tiered.is_busy
-            && !std::mem::replace(&mut tiered.is_queued, true)
-        {
+        let Some(tiered) = self.partitions.get_mut(&group) else {
+            return;
+        };
+        if !tiered.is_busy && !tiered.is_queued {
+            tiered.is_queued = true;
             self.queue.push_back(group);
         }
     }
 
+    /// Lets queued partitions take their next step while a tier thread is free.
     fn start_steps(&mut self, replicas: &mut ReplicaTable, index: &Index) {
-        while self.running < self.options.threads
+        while self.running_jobs < self.options.threads
             && replicas.is_catalog_current()
             && let Some(group) = self.queue.pop_front()
         {
@@ -267,6 +342,7 @@ impl Tiering {
                 propose(group, proposal, replicas);
             }
         }
+
         if self.pending_backups.is_empty() {
             for waiter in self.backup_waiters.drain(..) {
                 _ = waiter.send(());
@@ -283,13 +359,20 @@ impl Tiering {
     ) -> Option<Proposal> {
         let tiered = self.partitions.get_mut(&group)?;
         tiered.is_queued = false;
-        let replica = replicas.get(group).filter(|_| !tiered.is_busy)?;
+        if tiered.is_busy {
+            return None;
+        }
+
+        let replica = replicas.get(group)?;
         let location = Location::of(replica, replicas)?;
-        let inputs = Inputs::of(replica, replicas, self.options, self.snapshot_ms)?;
-        let view = inputs.view(index);
-        let step = tiered.next_step(&view);
-        self.wants_snapshot |= tiered.uploader.wants_snapshot(&view);
-        if tiered.uploader.is_backed_up(view.log) {
+        let inputs = UploadInputs::of(replica, replicas, self.options, self.snapshot_ms)?;
+        let context = inputs.context(index);
+        let step = tiered.next_step(&context);
+
+        if tiered.uploader.wants_snapshot(&context) {
+            self.wants_snapshot = true;
+        }
+        if tiered.uploader.is_backed_up(context.log) {
             self.pending_backups.remove(&group);
         }
 
@@ -297,13 +380,13 @@ impl Tiering {
         match step? {
             Step::Propose(proposal) => Some(proposal),
             Step::Run(job) => {
-                self.running += 1;
+                self.running_jobs += 1;
                 // The channel has room for all running jobs, and closes only when the node stops.
                 _ = self.jobs.try_send(TierJob {
                     replica: replica.key(),
                     name: replica.name(),
                     location,
-                    entries: view.log.manifest().entries().to_vec(),
+                    entries: context.log.manifest().entries().to_vec(),
                     job,
                 });
                 None
@@ -311,6 +394,7 @@ impl Tiering {
         }
     }
 
+    /// Passes the result of a job to the partition's uploader, and proposes the control entry that records it.
     fn on_job_finished(
         &mut self,
         key: ReplicaKey,
@@ -318,8 +402,14 @@ impl Tiering {
         replicas: &mut ReplicaTable,
         index: &Index,
     ) {
-        let replica = replicas.get(key.group).filter(|it| it.key() == key);
-        let Some((replica, tiered)) = replica.zip(self.partitions.get_mut(&key.group)) else {
+        // The replica may have been removed during the job, or replaced by another one of the same partition.
+        let Some(replica) = replicas.get(key.group) else {
+            return;
+        };
+        if replica.key() != key {
+            return;
+        }
+        let Some(tiered) = self.partitions.get_mut(&key.group) else {
             return;
         };
 
@@ -328,22 +418,30 @@ impl Tiering {
                 tiered.failure = None;
                 done
             }
+            // A change of leadership interrupts jobs, which says nothing about the bucket.
             Err(_) if !replica.group().is_serving() => Done::Failed,
             Err(reason) => {
                 self.metrics.tier.failures.increment();
-                if self.outage.is_none() && tiered.failure.is_none() {
+                let is_first_failure = self.outage.is_none() && tiered.failure.is_none();
+                if is_first_failure {
                     warn!(partition = %replica.name(), reason, "work on the bucket failed; it is retried, and records stay on disk until they are uploaded");
                 }
-                tiered.failure = Some((reason, Instant::now()));
+                tiered.failure = Some(JobFailure {
+                    reason,
+                    failed_at: Instant::now(),
+                });
                 Done::Failed
             }
         };
 
-        let Some(inputs) = Inputs::of(replica, replicas, self.options, self.snapshot_ms) else {
-            return self.remove_group(key.group);
+        let Some(inputs) = UploadInputs::of(replica, replicas, self.options, self.snapshot_ms)
+        else {
+            // The topic was deleted during the job.
+            self.remove_group(key.group);
+            return;
         };
 
-        let proposal = tiered.uploader.on_job_done(&inputs.view(index), done);
+        let proposal = tiered.uploader.on_job_done(&inputs.context(index), done);
         tiered.is_busy = proposal.is_some();
         match proposal {
             Some(proposal) => propose(key.group, proposal, replicas),
@@ -351,13 +449,14 @@ impl Tiering {
         }
     }
 
-    /// Has the object uploaded again if its entries are still here, and otherwise reports it as lost.
+    /// Has a missing or damaged object uploaded again if its records are still here, and otherwise reports it as lost.
     fn on_damaged_object(&mut self, replica: &Replica, object: &Object) {
-        let (group, Some(log)) = (replica.uid(), log_of(replica)) else {
+        let Some(log) = log_of(replica) else {
             return;
         };
 
-        // The reader's entries may be outdated, and the object deleted for a good reason.
+        // The reader may have used an older manifest, and the object been merged or expired since. If a page covers its
+        // offsets, the object is assumed to be in that page.
         let entry = log.manifest().entries_from(object.first_offset()).first();
         let is_named = entry.is_some_and(|entry| entry.name == object.name || entry.is_page());
         if !is_named || object.next_offset <= log.start_offset() {
@@ -366,17 +465,26 @@ impl Tiering {
 
         let first_offset = object.first_offset().max(log.start_offset());
         if first_offset >= log.first_entry_offset() {
-            if let Some(tiered) = self.partitions.get_mut(&group)
-                && !tiered.damaged.contains(&object.name)
-            {
-                warn!(partition = %replica.name(), object = %object.name, "an object is missing or damaged; this node still has its records");
-                tiered.damaged.push(object.name);
-            }
-            return self.enqueue(group);
+            self.schedule_reupload(replica, object.name);
+        } else {
+            self.report_lost_object(replica, object, first_offset);
         }
+    }
 
-        let key = (group, object.name);
-        if self.lost.len() >= MAX_LOST_OBJECTS && !self.lost.contains_key(&key) {
+    fn schedule_reupload(&mut self, replica: &Replica, name: ObjectName) {
+        if let Some(tiered) = self.partitions.get_mut(&replica.uid())
+            && !tiered.damaged_objects.contains(&name)
+        {
+            warn!(partition = %replica.name(), object = %name, "an object is missing or damaged; this node still has its records");
+            tiered.damaged_objects.push(name);
+        }
+        self.enqueue(replica.uid());
+    }
+
+    /// Keeps a lost object for the health report. Only its first report is logged.
+    fn report_lost_object(&mut self, replica: &Replica, object: &Object, first_offset: i64) {
+        let key = (replica.uid(), object.name);
+        if self.lost_objects.len() >= MAX_LOST_OBJECTS && !self.lost_objects.contains_key(&key) {
             return;
         }
 
@@ -388,17 +496,23 @@ impl Tiering {
             next_offset: object.next_offset,
             reported_at: Instant::now(),
         };
-        if self.lost.insert(key, lost).is_none() {
+        if self.lost_objects.insert(key, lost).is_none() {
             error!(%partition, object = %name, first_offset, last_offset, "an object is missing or damaged, and this node no longer has its records; restore it in the bucket");
         }
     }
 
-    /// Returns whether this node serves as the partition's leader.
+    /// Has everything uploaded that the partition has committed. Returns `false` unless this node serves as its leader.
     fn request_backup(&mut self, group: GroupUid, replicas: &ReplicaTable) -> bool {
-        let replica = replicas.get(group).filter(|it| it.group().is_serving());
-        let Some((replica, log)) = replica.and_then(|it| Some((it, log_of(it)?))) else {
+        let Some(replica) = replicas.get(group) else {
             return false;
         };
+        let Some(log) = log_of(replica) else {
+            return false;
+        };
+        if !replica.group().is_serving() {
+            return false;
+        }
+
         let tiered = self.partitions.entry(group).or_default();
         tiered.uploader.request_backup(log);
         tiered.backup_term = Some(replica.group().term());
@@ -407,117 +521,169 @@ impl Tiering {
         true
     }
 
-    /// Returns `None` unless this node serves as the partition's leader.
-    fn describe(&self, replica: &Replica, index: &Index) -> Option<UploadState> {
-        let log = log_of(replica).filter(|_| replica.group().is_serving())?;
-        let tiered = self.partitions.get(&replica.uid());
-        let requested = tiered.filter(|it| it.backup_term == Some(replica.group().term()));
-        Some(UploadState {
+    /// Returns how far a partition is uploaded, or `None` unless this node serves as its leader.
+    fn describe_uploads(&self, replica: &Replica, index: &Index) -> Option<UploadState> {
+        if !replica.group().is_serving() {
+            return None;
+        }
+        let log = log_of(replica)?;
+
+        let mut state = UploadState {
             group: replica.uid(),
             backlog: log.backlog(),
             backlog_bytes: backlog_bytes(replica.uid(), log, index),
-            waiting_since_ms: tiered.and_then(|it| it.uploader.waiting_since_ms()),
+            waiting_since_ms: None,
             remote_bytes: log.manifest().bytes(),
             objects: log.manifest().objects(),
-            backup: match requested.map(|it| it.uploader.is_backed_up(log)) {
-                None => Backup::NotRequested,
-                Some(false) => Backup::Pending,
-                Some(true) => Backup::Done,
-            },
-            error: tiered.and_then(TieredLog::error).cloned(),
-        })
+            backup: Backup::NotRequested,
+            error: None,
+        };
+        if let Some(tiered) = self.partitions.get(&replica.uid()) {
+            state.waiting_since_ms = tiered.uploader.waiting_since_ms();
+            state.backup = tiered.backup_state(replica.group().term(), log);
+            state.error = tiered.recent_error().cloned();
+        }
+        Some(state)
     }
 
+    /// Updates the status and the metrics at the end of a check.
     fn publish_status(&mut self, replicas: &ReplicaTable, index: &Index) {
-        let mut status = TierStatus::default();
+        let totals = self.survey_partitions(replicas, index);
+        self.forget_outdated_lost_objects(replicas);
+
+        let lost_objects = self.lost_objects.values();
+        let mut status = TierStatus {
+            remote_bytes: totals.remote_bytes,
+            objects: totals.objects,
+            backlog_bytes: totals.backlog_bytes,
+            lost_objects: lost_objects.map(|lost| lost.description.clone()).collect(),
+            ..TierStatus::default()
+        };
+
+        if let Some(error) = totals.error {
+            let outage = self.outage.get_or_insert(Outage {
+                since: Instant::now(),
+                backlog_bytes: totals.all_backlog_bytes,
+            });
+            let duration = outage.since.elapsed();
+            let growth_bytes = totals
+                .all_backlog_bytes
+                .saturating_sub(outage.backlog_bytes);
+            status.failure = Some((error, duration));
+            status.growth_bytes_per_second = growth_bytes / duration.as_secs().max(1);
+        } else {
+            self.outage = None;
+        }
+
+        let metrics = &self.metrics.tier;
+        metrics.remote_size.set_unsigned(status.remote_bytes);
+        metrics.objects.set_unsigned(status.objects);
+        metrics.obsolete_objects.set_len(totals.pending_deletions);
+        metrics.backlog.set_unsigned(status.backlog_bytes);
+        metrics.backlog_age.set(totals.longest_wait_ms / 1000);
+        metrics.failing.set(status.failure.is_some().into());
+        metrics.lost_objects.set_len(status.lost_objects.len());
+        self.status = status;
+    }
+
+    /// Adds up the partitions, and sets the remote size in the status of each replica.
+    fn survey_partitions(&self, replicas: &ReplicaTable, index: &Index) -> Totals {
         let now_ms = clock::wall_ms();
-        let mut all_backlog = 0;
-        let mut obsolete = 0;
-        let mut oldest_ms = now_ms;
-        let mut error = None;
+        let mut totals = Totals::default();
         for (group, tiered) in &self.partitions {
-            let replica = replicas.visit(*group, Visit::Maintenance);
-            let inputs = replica.and_then(|it| Inputs::of(it, replicas, self.options, 0));
-            let Some(inputs) = inputs else {
+            let Some(replica) = replicas.visit(*group, Visit::Maintenance) else {
+                continue;
+            };
+            let Some(inputs) = UploadInputs::of(replica, replicas, self.options, self.snapshot_ms)
+            else {
                 continue;
             };
 
-            let replica = inputs.replica;
-            let manifest = inputs.log.manifest();
             let backlog = if inputs.config.uploads {
                 backlog_bytes(*group, inputs.log, index)
             } else {
                 0
             };
-            all_backlog += backlog;
+            totals.all_backlog_bytes += backlog;
             if !replica.group().is_leader() {
                 replica.status().set_remote_bytes(0);
                 continue;
             }
 
+            let manifest = inputs.log.manifest();
             replica.status().set_remote_bytes(manifest.bytes());
-            status.remote_bytes += manifest.bytes();
-            status.objects += manifest.objects();
-            status.backlog_bytes += backlog;
-            obsolete += manifest.pending_deletion().len();
+            totals.backlog_bytes += backlog;
+            totals.remote_bytes += manifest.bytes();
+            totals.objects += manifest.objects();
+            totals.pending_deletions += manifest.pending_deletion().len();
 
-            let since_ms = tiered.uploader.waiting_since_ms().filter(|_| backlog > 0);
-            oldest_ms = oldest_ms.min(since_ms.unwrap_or(now_ms));
-            error = error.or(tiered.error());
+            if backlog > 0
+                && let Some(since_ms) = tiered.uploader.waiting_since_ms()
+            {
+                totals.longest_wait_ms = totals.longest_wait_ms.max(now_ms - since_ms);
+            }
+            if totals.error.is_none() {
+                totals.error = tiered.recent_error().cloned();
+            }
         }
+        totals
+    }
 
-        let outage = self.outage.unwrap_or((Instant::now(), all_backlog));
-        self.outage = error.map(|_| outage);
-        let lasted = outage.0.elapsed();
-        let grown = all_backlog.saturating_sub(outage.1);
-        if let Some(error) = error {
-            status.failure = Some((error.clone(), lasted));
-            status.growth_bytes_per_second = grown / lasted.as_secs().max(1);
-        }
-
-        self.lost.retain(|(group, _), lost| {
+    /// Forgets the lost objects whose records have expired, and those that nothing has reported for a while.
+    fn forget_outdated_lost_objects(&mut self, replicas: &ReplicaTable) {
+        self.lost_objects.retain(|(group, _), lost| {
             let log = replicas.get(*group).and_then(log_of);
-            log.is_some_and(|log| log.start_offset() < lost.next_offset)
-                && lost.reported_at.elapsed() < REPORT_LIFETIME
+            let has_live_records = log.is_some_and(|log| log.start_offset() < lost.next_offset);
+            has_live_records && lost.reported_at.elapsed() < REPORT_LIFETIME
         });
-
-        let lost = self.lost.values().map(|lost| lost.description.clone());
-        status.lost_objects = lost.collect();
-        let metrics = &self.metrics.tier;
-        metrics.remote_size.set_unsigned(status.remote_bytes);
-        metrics.objects.set_unsigned(status.objects);
-        metrics.obsolete_objects.set_len(obsolete);
-        metrics.backlog.set_unsigned(status.backlog_bytes);
-        metrics.backlog_age.set((now_ms - oldest_ms) / 1000);
-        metrics.failing.set(status.failure.is_some().into());
-        metrics.lost_objects.set_len(status.lost_objects.len());
-        self.status = status;
     }
 }
 
-impl TieredLog {
-    /// The uploader takes one damaged object at a time. One that it cannot upload again must not stop local trimming.
-    fn next_step(&mut self, view: &UploadContext<'_>) -> Option<Step> {
-        let entries = view.log.manifest().entries();
-        let log = view.log;
-        self.damaged.retain(|name| {
+impl TieredPartition {
+    /// Tells the uploader about a damaged object, of which it takes one at a time, and returns its next step.
+    fn next_step(&mut self, context: &UploadContext<'_>) -> Option<Step> {
+        // Local trimming pauses while this list is not empty. So drop the objects that have been replaced, and those that
+        // the uploader cannot write again: pages, objects inside pages, and objects whose records have left the disk.
+        let log = context.log;
+        let entries = log.manifest().entries();
+        self.damaged_objects.retain(|name| {
             let is_local = log.first_entry_offset() <= name.first_offset.max(log.start_offset());
-            is_local && !name.is_page && entries.iter().any(|entry| entry.name == *name)
+            let is_entry = entries.iter().any(|entry| entry.name == *name);
+            is_local && is_entry && !name.is_page
         });
-        if let Some(name) = self.damaged.iter().max_by_key(|name| name.first_offset) {
+
+        let newest = self
+            .damaged_objects
+            .iter()
+            .max_by_key(|name| name.first_offset);
+        if let Some(name) = newest {
             self.uploader.on_damaged_object(*name);
         }
-        self.uploader.next_step(view)
+        self.uploader.next_step(context)
     }
 
-    fn error(&self) -> Option<&String> {
-        let (reason, at) = self.failure.as_ref()?;
-        (at.elapsed() < REPORT_LIFETIME).then_some(reason)
+    /// A request from an earlier leadership does not count, because other leaders may have appended records since.
+    fn backup_state(&self, term: u64, log: &Log) -> Backup {
+        if self.backup_term != Some(term) {
+            Backup::NotRequested
+        } else if self.uploader.is_backed_up(log) {
+            Backup::Done
+        } else {
+            Backup::Pending
+        }
+    }
+
+    fn recent_error(&self) -> Option<&String> {
+        let failure = self.failure.as_ref()?;
+        if failure.failed_at.elapsed() >= REPORT_LIFETIME {
+            return None;
+        }
+        Some(&failure.reason)
     }
 }
 
-/// What the [`UploadContext`] of an uploader borrows.
-struct Inputs<'a> {
+/// Owns the values that an [`UploadContext`] only borrows.
+struct UploadInputs<'a> {
     replica: &'a Replica,
     log: &'a Log,
     catalog: &'a Catalog,
@@ -526,16 +692,17 @@ struct Inputs<'a> {
     snapshot_ms: i64,
 }
 
-impl<'a> Inputs<'a> {
+impl<'a> UploadInputs<'a> {
+    /// Returns `None` unless the replica belongs to a partition of a topic in this node's catalog.
     fn of(
         replica: &'a Replica,
         replicas: &'a ReplicaTable,
         options: TierOptions,
         snapshot_ms: i64,
-    ) -> Option<Inputs<'a>> {
+    ) -> Option<UploadInputs<'a>> {
         let catalog = replicas.catalog()?;
         let (topic, _) = replicas.topic_of(replica)?;
-        Some(Inputs {
+        Some(UploadInputs {
             replica,
             log: log_of(replica)?,
             catalog,
@@ -545,9 +712,9 @@ impl<'a> Inputs<'a> {
         })
     }
 
-    fn view(&self, index: &Index) -> UploadContext<'_> {
+    fn context(&self, index: &Index) -> UploadContext<'_> {
         let group = self.replica.uid();
-        let last_file = index.cold_files(group.0).last();
+        let last_cold_file = index.cold_files(group.0).last();
         UploadContext {
             group: self.replica.group(),
             log: self.log,
@@ -556,7 +723,7 @@ impl<'a> Inputs<'a> {
             settings: &self.options.settings,
             backlog_bytes: backlog_bytes(group, self.log, index),
             clean_offset: index.clean_offset(group.0) as i64,
-            cold_end: last_file.map_or(0, |file| file.next_offset as i64),
+            cold_end: last_cold_file.map_or(0, |file| file.next_offset as i64),
             snapshot_ms: self.snapshot_ms,
             now_ms: clock::wall_ms(),
         }
@@ -567,6 +734,7 @@ fn log_of(replica: &Replica) -> Option<&Log> {
     Some(replica.partition()?.log())
 }
 
+/// Returns the local bytes that wait for an upload. Control entries after the last uploaded record do not count.
 fn backlog_bytes(group: GroupUid, log: &Log, index: &Index) -> u64 {
     if log.backlog().is_empty() {
         0
@@ -580,30 +748,41 @@ fn propose(group: GroupUid, proposal: Proposal, replicas: &mut ReplicaTable) {
     replicas.propose_control(group, Ticket::Manifest, proposal.control, epoch);
 }
 
-/// Returns the last entry that may leave this disk, and the offset after it.
-fn plan_trim(
+/// A new start of a replica's local log.
+struct LocalTrim {
+    /// The last Raft entry that leaves the disk.
+    trim: Trim,
+    /// The offset after that entry.
+    next_offset: i64,
+}
+
+/// Returns how much of a replica's log may leave this disk because the bucket has it.
+fn plan_local_trim(
     replica: &Replica,
     config: &TierConfig,
     index: &Index,
     damaged: &DamagedReplicas,
     now_ms: i64,
-) -> Option<(Trim, i64)> {
+) -> Option<LocalTrim> {
     let raft = replica.group();
     let log = log_of(replica)?;
-    // Damaged entries that the bucket holds need no repair, and the other replicas may have trimmed them.
-    let end = log.manifest().end();
-    if damaged
+
+    // Damaged entries are normally repaired from another replica, which may have trimmed them if they are uploaded. They
+    // need no repair then: trimming everything that the bucket has gets rid of the damage.
+    let uploaded = log.manifest().end();
+    let has_uploaded_damage = damaged
         .files(replica.uid())
-        .any(|file| file.damage.index <= end.index)
-        && (raft.trim().index + 1..=raft.trimmable()).contains(&end.index)
-    {
-        return Some((
-            Trim {
-                index: end.index,
-                term: end.term,
+        .any(|file| file.damage.index <= uploaded.index);
+    let can_trim_all_uploaded =
+        raft.trim().index < uploaded.index && uploaded.index <= raft.trimmable();
+    if has_uploaded_damage && can_trim_all_uploaded {
+        return Some(LocalTrim {
+            trim: Trim {
+                index: uploaded.index,
+                term: uploaded.term,
             },
-            end.offset,
-        ));
+            next_offset: uploaded.offset,
+        });
     }
 
     let local = local_retention(raft, log, config, now_ms)?;
@@ -615,11 +794,11 @@ fn plan_trim(
     };
     let start = index.offset_to_keep(replica.uid().0, limits)?;
 
-    Some((
-        Trim {
+    Some(LocalTrim {
+        trim: Trim {
             index: start.index,
             term: start.term,
         },
-        start.offset as i64,
-    ))
+        next_offset: start.offset as i64,
+    })
 }

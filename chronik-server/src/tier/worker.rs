@@ -1,4 +1,7 @@
 //! Runs one job of a partition with blocking calls: an upload, a merge, a manifest page, deletions or a sweep.
+//!
+//! A worker changes only the bucket. Its result goes back to the shard, where the partition's uploader records it in the
+//! manifest. A job may therefore fail or be abandoned at any point: what it has written is an orphan for a later sweep.
 
 use std::collections::HashSet;
 
@@ -9,7 +12,7 @@ use chronik_core::tier::{Done, Job, PageEdit, Span, Sweep, Work};
 use chronik_fault::Fault;
 use chronik_records::BatchHeader;
 use chronik_records::batch::Compression;
-use chronik_wal::{ObjectBuilder, ObjectError, Row};
+use chronik_wal::{Footer, ObjectBuilder, ObjectError, Row};
 use tokio::runtime::Handle;
 use tracing::debug;
 
@@ -18,11 +21,11 @@ use crate::bucket::BucketError;
 use crate::remote::{RemoteError, download_object};
 use crate::shard::event::ControlEvent;
 use crate::shard::{Location, TierEvent, TierJob, describe_object};
-use crate::telemetry::metrics::Counter;
 
-/// A plan keeps the files that it covers from being deleted, so an object is read in several.
+/// The shard describes where entries are on disk in a *read plan*, which keeps those files from being deleted. To hold
+/// few files at a time, an object is read in plans of this size.
 const PLAN_BYTES: usize = 16 << 20;
-/// Missing objects that one sweep reports.
+/// The most missing objects that one sweep reports.
 const MAX_MISSING: usize = 64;
 
 pub(super) struct Worker<'a> {
@@ -61,7 +64,6 @@ impl Worker<'_> {
             return Err(JobError::PrivateBucket);
         }
 
-        runtime.block_on(service.check_bucket())?;
         let worker = Worker {
             service,
             runtime,
@@ -69,53 +71,66 @@ impl Worker<'_> {
             location: &job.location,
             job: &job.job,
         };
+        runtime.block_on(service.check_bucket())?;
+        let done = worker.perform_work(&job)?;
 
-        let metrics = &service.broker.metrics().tier;
-        let written = |objects: Vec<Object>, count: &Counter, bytes: &Counter| {
-            count.add(objects.len() as u64);
-            bytes.add(objects.iter().map(|object| object.len).sum());
-            Done::Written(objects)
-        };
-        let uploaded = |objects| written(objects, &metrics.uploads, &metrics.uploaded);
-        let done = match &job.job.work {
-            Work::Upload(span) => uploaded(vec![worker.upload(*span)?]),
-            Work::Rewrite(span) => {
-                let objects = worker.rewrite(*span)?;
-                debug!(partition = %job.name, first_offset = span.first_offset, objects = objects.len(), "uploaded a part of the log again");
-                metrics.reuploads.increment();
-                uploaded(objects)
-            }
-            Work::Merge(small) => written(worker.merge(small)?, &metrics.merges, &metrics.merged),
-            Work::Page(edit) => Done::Written(worker.edit_page(edit)?),
-            Work::Delete(pending) => {
-                worker.delete(pending)?;
-                Done::Deleted
-            }
-            Work::Sweep(sweep) => {
-                let sweep = worker.sweep(sweep.clone(), job.entries.clone())?;
-                metrics.sweeps.increment();
-                Done::Swept(sweep)
-            }
-        };
-
-        // A directory may have been unmounted during the job.
+        // A bucket that is a directory may have been unmounted during the job.
         runtime.block_on(service.check_bucket())?;
         Ok(done)
     }
 
-    /// Uploads the start of a span as one object.
-    fn upload(&self, span: Span) -> Result<Object, JobError> {
-        let mut builder = self.builder(span.first_index, span.first_offset)?;
+    fn perform_work(&self, job: &TierJob) -> Result<Done, JobError> {
+        let metrics = &self.service.broker.metrics().tier;
+        match &job.job.work {
+            Work::Upload(span) => {
+                let object = self.upload_object(*span)?;
+                metrics.uploads.increment();
+                metrics.uploaded.add(object.len);
+                Ok(Done::Written(vec![object]))
+            }
+            Work::Rewrite(span) => {
+                let objects = self.upload_whole_span(*span)?;
+                debug!(partition = %job.name, first_offset = span.first_offset, objects = objects.len(), "uploaded a part of the log again");
+                metrics.reuploads.increment();
+                metrics.uploads.add(objects.len() as u64);
+                metrics.uploaded.add(total_len(&objects));
+                Ok(Done::Written(objects))
+            }
+            Work::Merge(sources) => {
+                let objects = self.merge_objects(sources)?;
+                metrics.merges.add(objects.len() as u64);
+                metrics.merged.add(total_len(&objects));
+                Ok(Done::Written(objects))
+            }
+            Work::Page(edit) => Ok(Done::Written(self.edit_page(edit)?)),
+            Work::Delete(deletions) => {
+                self.delete_pending(deletions)?;
+                Ok(Done::Deleted)
+            }
+            Work::Sweep(sweep) => {
+                let sweep = self.sweep_prefixes(sweep.clone(), &job.entries)?;
+                metrics.sweeps.increment();
+                Ok(Done::Swept(sweep))
+            }
+        }
+    }
+
+    /// Uploads as much of a span from the local log as fits into one object.
+    fn upload_object(&self, span: Span) -> Result<Object, JobError> {
+        let mut builder = self.begin_object(span.first_index, span.first_offset)?;
         while !builder.is_full() && builder.next_index() <= span.last_index {
             let index = builder.next_index();
-            let shard = &self.service.shard;
-            let log = self
-                .runtime
-                .block_on(shard.stored_log(self.group, index, PLAN_BYTES));
-            let log = log.flatten().filter(|log| log.is_leader);
-            let plan = log.ok_or(JobError::Interrupted)?.plan;
-            builder.add_plan(&self.service.reader, &plan, span.last_index)?;
-            // The newest committed entries may not be on this disk yet.
+            let request = self.service.shard.stored_log(self.group, index, PLAN_BYTES);
+            let Some(log) = self.runtime.block_on(request).flatten() else {
+                return Err(JobError::Interrupted);
+            };
+            if !log.is_leader {
+                return Err(JobError::Interrupted);
+            }
+
+            builder.add_plan(&self.service.reader, &log.plan, span.last_index)?;
+
+            // A majority without the leader can commit an entry, so the newest ones may not be on this disk yet.
             if builder.next_index() == index {
                 break;
             }
@@ -124,39 +139,32 @@ impl Worker<'_> {
         self.put_object(builder)
     }
 
-    fn rewrite(&self, mut span: Span) -> Result<Vec<Object>, JobError> {
+    fn upload_whole_span(&self, mut span: Span) -> Result<Vec<Object>, JobError> {
         let mut objects = Vec::new();
         while span.first_index <= span.last_index {
-            let object = self.upload(span)?;
-            (span.first_index, span.first_offset) = (object.last_index + 1, object.next_offset);
+            let object = self.upload_object(span)?;
+            span.first_index = object.last_index + 1;
+            span.first_offset = object.next_offset;
             objects.push(object);
         }
         Ok(objects)
     }
 
-    fn merge(&self, small: &[Object]) -> Result<Vec<Object>, JobError> {
-        let first = small.first().ok_or(JobError::Interrupted)?;
-        let mut builder = self.builder(first.first_index, first.first_offset())?;
+    /// Downloads neighboring objects, and uploads their entries again in as few objects as possible.
+    fn merge_objects(&self, sources: &[Object]) -> Result<Vec<Object>, JobError> {
+        let first = sources.first().ok_or(JobError::Interrupted)?;
+        let mut builder = self.begin_object(first.first_index, first.first_offset())?;
         let mut merged = Vec::new();
-        for object in small {
-            let key = self.location.key(object.name);
-            let downloaded = download_object(&self.service.bucket, &key, object.len);
-            let downloaded = downloaded.and_then(|(footer, bytes)| {
-                if footer.summary().footer_checksum == object.checksum {
-                    Ok((footer, bytes))
-                } else {
-                    Err(RemoteError::Damaged {
-                        key: key.into(),
-                        reason: "it is not the object that the manifest names",
-                    })
-                }
-            });
-            let (footer, bytes) = downloaded.inspect_err(|error| self.report(object, error))?;
+        for source in sources {
+            let (footer, bytes) = self
+                .download_verified(source)
+                .inspect_err(|error| self.report_if_damaged(source, error))?;
             builder.add_object(&footer, &bytes)?;
 
-            while builder.next_index() <= object.last_index {
+            // The builder stops when it is full. The next one skips the entries of the source that are written already.
+            while builder.next_index() <= source.last_index {
                 let full = self.put_object(builder)?;
-                builder = self.builder(full.last_index + 1, full.next_offset)?;
+                builder = self.begin_object(full.last_index + 1, full.next_offset)?;
                 builder.add_object(&footer, &bytes)?;
                 merged.push(full);
             }
@@ -166,34 +174,61 @@ impl Worker<'_> {
         Ok(merged)
     }
 
+    fn download_verified(&self, object: &Object) -> Result<(Footer, Bytes), RemoteError> {
+        let key = self.location.key(object.name);
+        let (footer, bytes) = download_object(&self.service.bucket, &key, object.len)?;
+        if footer.summary().footer_checksum != object.checksum {
+            return Err(RemoteError::Damaged {
+                key: key.into(),
+                reason: "it is not the object that the manifest names",
+            });
+        }
+        Ok((footer, bytes))
+    }
+
+    /// Stores the new page, and returns the entries that replace the old ones in the manifest.
     fn edit_page(&self, edit: &PageEdit) -> Result<Vec<Object>, JobError> {
-        let source = edit.source().map(|page| self.get_page(page)).transpose()?;
-        let paged = edit.apply(self.job, &source.unwrap_or_default(), random())?;
+        let old_page = match edit.source() {
+            Some(page) => self.get_page(page)?,
+            None => Bytes::new(),
+        };
+
+        let paged = edit.apply(self.job, &old_page, random())?;
         if let Some((name, bytes)) = paged.put {
-            self.put(name, bytes)?;
+            self.put_bytes(name, bytes)?;
         }
         Ok(paged.entries)
     }
 
-    fn delete(&self, pending: &[PendingDeletion]) -> Result<(), JobError> {
-        for page in pending.iter().filter(|it| it.with_contents) {
-            // The objects of a page that cannot be read are left to the next sweep.
+    fn delete_pending(&self, deletions: &[PendingDeletion]) -> Result<(), JobError> {
+        // The contents go first: if the job fails in between, the next attempt can still read the page.
+        for page in deletions.iter().filter(|pending| pending.with_contents) {
+            // The objects of a page that is missing or damaged are left to the next sweep.
             match self.get_page(&page.object) {
                 Ok(bytes) => {
                     let objects = page.object.read_page(&bytes).unwrap_or_default();
-                    self.delete_all(objects.iter().map(|object| object.name).collect())?;
+                    self.delete_objects(objects.iter().map(|object| object.name).collect())?;
                 }
                 Err(BucketError::NotFound(_) | BucketError::OutOfRange(_)) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        self.delete_all(pending.iter().map(|it| it.object.name).collect())
+
+        self.delete_objects(
+            deletions
+                .iter()
+                .map(|pending| pending.object.name)
+                .collect(),
+        )
     }
 
-    fn delete_all(&self, names: Vec<ObjectName>) -> Result<(), JobError> {
-        let delete = |name: &ObjectName| self.service.bucket.delete(&self.location.key(*name));
-        for names in names.chunks(CONCURRENT_DELETIONS) {
-            let requests: Vec<_> = names.iter().map(delete).collect();
+    fn delete_objects(&self, names: Vec<ObjectName>) -> Result<(), JobError> {
+        for chunk in names.chunks(CONCURRENT_DELETIONS) {
+            // A request starts when it is created, so those of a chunk run concurrently.
+            let requests: Vec<_> = chunk
+                .iter()
+                .map(|name| self.service.bucket.delete(&self.location.key(*name)))
+                .collect();
             for request in requests {
                 request.wait()?;
                 self.service.broker.metrics().tier.deleted.increment();
@@ -202,43 +237,49 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Also reports the objects among `named`, and in its pages, that the bucket lacks.
-    fn sweep(&self, mut sweep: Sweep, mut named: Vec<Object>) -> Result<Sweep, JobError> {
-        let bucket = &self.service.bucket;
-        let origins = sweep.origins();
+    /// Compares the manifest with the bucket's listing in both directions. The returned sweep has the objects that only
+    /// the bucket knows, and those that only the manifest knows are reported as damaged.
+    fn sweep_prefixes(&self, mut sweep: Sweep, entries: &[Object]) -> Result<Sweep, JobError> {
+        let mut named = entries.to_vec();
         for page in sweep.pages() {
             let bytes = self.get_page(&page)?;
             sweep.add_page(&page, &bytes)?;
             named.extend(page.read_page(&bytes)?);
         }
 
-        let mut listed = HashSet::new();
+        let origins = sweep.origins();
+        let mut listed_lens = HashSet::new();
         for origin in &origins {
             let prefix = self.location.prefix(*origin);
-            for object in bucket.list(prefix).wait()? {
-                let name = object.key.strip_prefix(prefix).unwrap_or_default();
+            for listed in self.service.bucket.list(prefix).wait()? {
+                let name = listed.key.strip_prefix(prefix).unwrap_or_default();
                 if let Some(name) = ObjectName::parse(*origin, name.trim_start_matches('/')) {
                     sweep.add_listed(name);
-                    listed.insert((name, object.size));
+                    listed_lens.insert((name, listed.size));
                 }
             }
         }
 
-        named
-            .retain(|it| origins.contains(&it.name.origin) && !listed.contains(&(it.name, it.len)));
-        for object in named.iter().take(MAX_MISSING) {
-            // A listing may be stale.
-            let key = self.location.key(object.name);
-            let len = object.len;
-            if let Err(error) = bucket.get(&key, len.saturating_sub(1)..len).wait() {
-                self.report(object, &error.into());
-            }
+        let unlisted = named
+            .iter()
+            .filter(|object| origins.contains(&object.name.origin))
+            .filter(|object| !listed_lens.contains(&(object.name, object.len)));
+        for object in unlisted.take(MAX_MISSING) {
+            self.probe_object(object);
         }
-
         Ok(sweep)
     }
 
-    fn builder(&self, first_index: u64, first_offset: i64) -> std::io::Result<ObjectBuilder> {
+    /// Reports an object unless its last byte can be read. A listing alone is no proof, because it may be stale.
+    fn probe_object(&self, object: &Object) {
+        let key = self.location.key(object.name);
+        let last_byte = object.len.saturating_sub(1)..object.len;
+        if let Err(error) = self.service.bucket.get(&key, last_byte).wait() {
+            self.report_if_damaged(object, &error.into());
+        }
+    }
+
+    fn begin_object(&self, first_index: u64, first_offset: i64) -> std::io::Result<ObjectBuilder> {
         let group = self.group.0;
         let max_bytes = self.service.options.settings.object_bytes;
         let first_offset = first_offset as u64;
@@ -248,22 +289,23 @@ impl Worker<'_> {
     fn put_object(&self, builder: ObjectBuilder) -> Result<Object, JobError> {
         let (bytes, summary) = builder.finish().ok_or(JobError::Interrupted)?;
         let name = self.job.name(summary.first_offset as i64, random());
-        self.put(name, bytes)?;
+        self.put_bytes(name, bytes)?;
         Ok(describe_object(name, &summary))
     }
 
-    fn put(&self, name: ObjectName, bytes: Bytes) -> Result<(), JobError> {
+    fn put_bytes(&self, name: ObjectName, bytes: Bytes) -> Result<(), JobError> {
         let TierService { bucket, broker, .. } = self.service;
         let key = self.location.key(name);
         let stored = bucket.put(&key, bytes).wait();
 
-        // The prefix of a topic that was deleted meanwhile may have been emptied already, and no sweep will come.
-        if broker
+        // If the topic was deleted during the job, its prefix may have been emptied already, and no sweep will ever find
+        // this object. A PUT that reports an error may have succeeded too.
+        let topic_exists = broker
             .view()
             .catalog
             .topic_by_id(self.location.topic)
-            .is_none()
-        {
+            .is_some();
+        if !topic_exists {
             bucket.delete(&key).wait()?;
             return Err(JobError::Interrupted);
         }
@@ -280,7 +322,7 @@ impl Worker<'_> {
         self.service.bucket.get(&key, 0..page.len).wait()
     }
 
-    fn report(&self, object: &Object, error: &RemoteError) {
+    fn report_if_damaged(&self, object: &Object, error: &RemoteError) {
         if error.is_damage() {
             let group = self.group;
             let object = Box::new(*object);
@@ -292,6 +334,11 @@ impl Worker<'_> {
     }
 }
 
+fn total_len(objects: &[Object]) -> u64 {
+    objects.iter().map(|object| object.len).sum()
+}
+
+/// Whether an entry is a batch that the producer did not compress. Only such entries are worth compressing in an object.
 fn is_uncompressed(row: &Row, stored: &[u8]) -> bool {
     let codec = BatchHeader::read(stored).map(|header| header.compression());
     row.record_count > 0 && matches!(codec, Ok(Ok(Compression::None)))

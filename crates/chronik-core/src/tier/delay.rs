@@ -1,18 +1,30 @@
-//! The wait between dooming something in the bucket and deleting it.
+//! The wait between queueing something in the bucket for deletion and deleting it.
 
-/// Times the items of a replicated list, which are numbered from 0, by this node's clock alone.
+/// Decides when the items of a replicated queue may be deleted. Items are numbered from 0 in the order of their arrival.
 ///
-/// An item is ripe once the delay has passed, for readers, and this node has stored a snapshot that no longer names it,
-/// for a restore. Items wait in batches, so one may wait twice; a restart begins the wait again.
+/// An item becomes deletable when two things have happened since this node first saw it. The configured delay has passed,
+/// so that fetches which still use it have ended. And this node has stored a newer snapshot, so that a restore does not
+/// start from one that names it.
+///
+/// Only this node's clock is used, so clocks need not agree, and a restart begins the wait again. To need no time per
+/// item, items wait in batches. One that arrives while a batch waits joins the next batch, and may wait twice as long.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeletionDelay {
     deletable_below: u64,
-    /// The number of items that existed at a time.
-    waiting: Option<(u64, i64)>,
+    waiting: Option<Batch>,
+}
+
+/// The items with numbers below `below`, all of which were in the queue at `since_ms`.
+#[derive(Clone, Copy, Debug)]
+struct Batch {
+    below: u64,
+    since_ms: i64,
 }
 
 impl DeletionDelay {
-    /// Returns how many of `total` items may be deleted. `snapshot_ms` is when the newest stored snapshot began.
+    /// Advances the wait, and returns how many of the `total` items that ever arrived may be deleted.
+    ///
+    /// `snapshot_ms` is when the capture of the newest stored snapshot began.
     pub fn deletable_below(
         &mut self,
         total: u64,
@@ -20,25 +32,31 @@ impl DeletionDelay {
         snapshot_ms: i64,
         now_ms: i64,
     ) -> u64 {
-        if let Some((count, since_ms)) = self.elapsed(delay_ms, now_ms)
-            && snapshot_ms > since_ms
+        if let Some(batch) = self.batch_past_delay(delay_ms, now_ms)
+            && snapshot_ms > batch.since_ms
         {
-            (self.deletable_below, self.waiting) = (count, None);
+            debug_assert!(batch.below > self.deletable_below, "a batch has items");
+            self.deletable_below = batch.below;
+            self.waiting = None;
         }
-        if total > self.deletable_below {
-            self.waiting.get_or_insert((total, now_ms));
+
+        if self.waiting.is_none() && total > self.deletable_below {
+            self.waiting = Some(Batch {
+                below: total,
+                since_ms: now_ms,
+            });
         }
         self.deletable_below
     }
 
     /// Whether items wait only for a newer snapshot.
     pub fn wants_snapshot(&self, delay_ms: i64, snapshot_ms: i64, now_ms: i64) -> bool {
-        let elapsed = self.elapsed(delay_ms, now_ms);
-        elapsed.is_some_and(|(_, since_ms)| snapshot_ms <= since_ms)
+        self.batch_past_delay(delay_ms, now_ms)
+            .is_some_and(|batch| snapshot_ms <= batch.since_ms)
     }
 
-    fn elapsed(&self, delay_ms: i64, now_ms: i64) -> Option<(u64, i64)> {
+    fn batch_past_delay(&self, delay_ms: i64, now_ms: i64) -> Option<Batch> {
         self.waiting
-            .filter(|(_, since_ms)| now_ms.saturating_sub(*since_ms) >= delay_ms)
+            .filter(|batch| now_ms.saturating_sub(batch.since_ms) >= delay_ms)
     }
 }

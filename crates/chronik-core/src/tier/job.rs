@@ -1,4 +1,4 @@
-//! The work that a leader gives to the owner of the I/O, and the pure steps within it.
+//! The jobs that the uploader gives to its caller, which performs their I/O, and the steps within them that need none.
 
 use std::collections::BTreeSet;
 
@@ -6,9 +6,12 @@ use bytes::Bytes;
 
 use crate::partition::manifest::{DamagedPage, Manifest, Object, ObjectName, PendingDeletion};
 
+/// One piece of work on the bucket for one partition.
 #[derive(Clone, Debug)]
 pub struct Job {
+    /// This cluster, under whose prefix new objects are written.
     pub origin: u32,
+    /// The term of the leader, which becomes part of the names of new objects.
     pub term: u64,
     pub work: Work,
 }
@@ -21,8 +24,10 @@ pub enum Work {
     Rewrite(Span),
     /// Download these objects and write their entries again, together.
     Merge(Vec<Object>),
+    /// Write a page of the manifest anew.
     Page(PageEdit),
-    /// Delete these objects; of a page with contents, first those that it lists. What is missing counts as deleted.
+    /// Delete these objects. For a page with contents, first delete the objects that it lists. An object that is
+    /// already missing counts as deleted.
     Delete(Vec<PendingDeletion>),
     /// Read the pages, and then list the partition's prefix of each origin.
     Sweep(Sweep),
@@ -46,40 +51,47 @@ pub enum Done {
     Failed,
 }
 
-/// Makes a page anew: takes its oldest objects out, or adds the entries that follow it.
+/// Replaces a page with a new one that lacks its oldest objects, or that also lists the entries after it.
 #[derive(Clone, Debug)]
 pub struct PageEdit {
+    /// The old page; `None` if a new one is begun.
     pub(super) source: Option<Object>,
+    /// How many of its oldest objects become entries of the manifest again.
     pub(super) taken_out: usize,
+    /// The entries of the manifest that move to the end of the page.
     pub(super) added: Vec<Object>,
 }
 
 /// The result of a [`PageEdit`].
 #[derive(Clone, Debug)]
 pub struct Paged {
+    /// The new page, which the caller stores; `None` if no object is left for it to list.
     pub put: Option<(ObjectName, Bytes)>,
-    /// For [`Done::Written`].
+    /// The entries that replace the old ones in the manifest, for [`Done::Written`].
     pub entries: Vec<Object>,
 }
 
-/// A search for objects that the manifest does not name.
+/// A search for orphans: objects in the bucket that the manifest does not name.
 ///
-/// The leader has committed in its term and runs nothing else for the partition, so no entry will ever name one of them.
+/// An orphan is safe to delete only if no control entry will ever name it. The leader has committed in its own term, so
+/// the changes of earlier leaders are either applied or lost for good. It runs no other job for the partition during the
+/// sweep. And the objects of later leaders are recognized by the term in their names.
 #[derive(Clone, Debug)]
 pub struct Sweep {
-    /// The last one is this cluster's.
+    /// The clusters whose prefixes are listed. The last one is this cluster.
     origins: Vec<u32>,
     term: u64,
     unread_pages: Vec<Object>,
+    /// The objects that the manifest, its deletion queue and the pages read so far name.
     named: BTreeSet<ObjectName>,
     orphans: BTreeSet<ObjectName>,
 }
 
-/// Bounds the entry that dooms them.
+/// The most orphans that one sweep reports, which bounds the size of its control entry.
 pub(super) const MAX_ORPHANS: usize = 1024;
 
 impl Job {
-    /// Returns the name for one PUT; `random` is new each time.
+    /// Returns the name for one PUT. The caller draws `random` anew each time, so that no key is written twice.
     pub fn name(&self, first_offset: i64, random: u64) -> ObjectName {
         ObjectName {
             origin: self.origin,
@@ -97,6 +109,7 @@ impl PageEdit {
         self.source.as_ref()
     }
 
+    /// Builds the new page from the downloaded bytes of the old one.
     pub fn apply(&self, job: &Job, source: &[u8], random: u64) -> Result<Paged, DamagedPage> {
         let mut entries = match &self.source {
             Some(page) => page.read_page(source)?,
@@ -105,31 +118,33 @@ impl PageEdit {
         let mut listed = entries.split_off(self.taken_out.min(entries.len()));
         listed.extend(&self.added);
 
-        let put = Object::write_page(job.name(0, random), &listed).map(|(page, bytes)| {
+        let mut put = None;
+        if let Some((page, bytes)) = Object::write_page(job.name(0, random), &listed) {
             entries.push(page);
-            (page.name, bytes)
-        });
+            put = Some((page.name, bytes));
+        }
         Ok(Paged { put, entries })
     }
 }
 
 impl Sweep {
     pub(super) fn new(manifest: &Manifest, origins: Vec<u32>, term: u64) -> Sweep {
-        let entries = manifest.entries().iter();
-        let pending = manifest
-            .pending_deletion()
-            .iter()
-            .map(|pending| &pending.object);
+        let entries = manifest.entries();
+        let mut named: BTreeSet<ObjectName> = entries.iter().map(|entry| entry.name).collect();
+        for pending in manifest.pending_deletion() {
+            named.insert(pending.object.name);
+        }
+
         Sweep {
             origins,
             term,
-            unread_pages: entries.clone().copied().filter(Object::is_page).collect(),
-            named: entries.chain(pending).map(|object| object.name).collect(),
+            unread_pages: entries.iter().copied().filter(Object::is_page).collect(),
+            named,
             orphans: BTreeSet::new(),
         }
     }
 
-    /// The pages that have yet to be added.
+    /// The pages that the caller has yet to download and pass to [`Sweep::add_page`].
     pub fn pages(&self) -> Vec<Object> {
         self.unread_pages.clone()
     }
@@ -145,14 +160,16 @@ impl Sweep {
         Ok(())
     }
 
-    /// Has no effect until all pages are added.
+    /// Takes an object from the bucket's listing, and notes it if it is an orphan.
     pub fn add_listed(&mut self, name: ObjectName) {
+        // An unread page might name the object.
+        if !self.unread_pages.is_empty() || self.named.contains(&name) {
+            return;
+        }
+
+        // This leader may be deposed without knowing it yet. Terms of other clusters cannot be compared with its own.
         let is_of_later_leader = self.origins.last() == Some(&name.origin) && name.term > self.term;
-        if self.unread_pages.is_empty()
-            && !is_of_later_leader
-            && !self.named.contains(&name)
-            && self.orphans.len() < MAX_ORPHANS
-        {
+        if !is_of_later_leader && self.orphans.len() < MAX_ORPHANS {
             self.orphans.insert(name);
         }
     }

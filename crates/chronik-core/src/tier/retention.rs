@@ -1,4 +1,8 @@
-//! Retention over two tiers: what a replica may remove from its disk, and how far the log's start moves in the bucket.
+//! Retention of a tiered partition, which has two starts.
+//!
+//! The *log start offset* is the first offset that consumers can read. It follows `retention.*`, and the leader moves it
+//! with a control entry. The *local start* is the first offset on a replica's disk. It follows `local.retention.*`, and
+//! each replica moves its own. The records between the two are only in the bucket.
 
 use chronik_fault::Fault;
 
@@ -7,74 +11,96 @@ use super::uploader::UploadContext;
 use crate::partition::Log;
 use crate::raft::RaftGroup;
 
-/// The limits by which a replica trims its own disk. The log start offset stays.
+/// The limits by which a replica trims its own disk. The log start offset does not move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalRetention {
     pub bytes: Option<u64>,
     pub oldest_ts: Option<i64>,
-    /// No entry above this one is trimmed.
+    /// No Raft entry above this one is trimmed.
     pub limit_index: u64,
 }
 
-/// Returns none if the replica keeps everything that it has.
+/// Returns the limits for trimming the local log, or `None` if the replica keeps everything that it has.
 pub fn local_retention(
     group: &RaftGroup,
     log: &Log,
     config: &TierConfig,
     now_ms: i64,
 ) -> Option<LocalRetention> {
-    let limits = config.local_retention;
+    // A Raft entry may leave the disk only after the committed manifest says that the bucket has it.
     let limit_index = if group.planted().is(Fault::TrimBeforeManifest) {
         group.trimmable()
     } else {
         group.trimmable().min(log.manifest().end().index)
     };
+    if !config.trims_locally() || limit_index <= group.trim().index {
+        return None;
+    }
 
-    (config.trims_locally() && limit_index > group.trim().index).then(|| LocalRetention {
+    let limits = config.local_retention;
+    Some(LocalRetention {
         bytes: limits.bytes,
         oldest_ts: limits.ms.map(|ms| now_ms.saturating_sub_unsigned(ms)),
         limit_index,
     })
 }
 
-/// Returns the offset of a trim entry that the bucket calls for. The retention of local records begins once no record
-/// is only in the bucket.
-pub(super) fn trim_offset(view: &UploadContext<'_>) -> Option<i64> {
-    let log = view.log;
-    let manifest = view.log.manifest();
-    let start = log.start_offset();
+/// Returns the offset to which the leader should move the log start, if records in the bucket have expired.
+///
+/// This covers the records that are only in the bucket. Once there are none, the ordinary retention of the local log
+/// takes over.
+pub(super) fn plan_trim_offset(context: &UploadContext<'_>) -> Option<i64> {
+    let log = context.log;
+    let log_start = log.start_offset();
     let local_start = log.first_entry_offset();
-    let expired_below = match view.config.drops_remote {
-        _ if local_start <= start => start,
-        true => local_start,
-        false => expired_below(view),
-    };
-    let offset = expired_below.min(log.high_watermark()).max(start);
 
-    // On a full disk a replica moves its start without an entry, and its manifest does not follow.
-    let dooms = manifest.entries_from(offset).len() < manifest.entries().len();
-    (offset > start || dooms).then_some(offset)
+    let expired_below = if local_start <= log_start {
+        log_start
+    } else if context.config.drops_remote {
+        local_start
+    } else {
+        find_end_of_expired_objects(context)
+    };
+    let offset = expired_below.min(log.high_watermark()).max(log_start);
+
+    // On a full disk a replica moves its log start without a control entry. The manifest changes only with control
+    // entries, so it then still names expired objects, and needs a trim although the offset stays the same.
+    let manifest = log.manifest();
+    let has_expired_entries = manifest.entries_from(offset).len() < manifest.entries().len();
+    if offset > log_start || has_expired_entries {
+        Some(offset)
+    } else {
+        None
+    }
 }
 
-fn expired_below(view: &UploadContext<'_>) -> i64 {
-    let manifest = view.log.manifest();
-    let limits = view.config.retention;
-    let local_start = view.log.first_entry_offset();
-    let oldest_ts = limits.ms.map(|ms| view.now_ms.saturating_sub_unsigned(ms));
-    let mut left = manifest.bytes().saturating_add(view.backlog_bytes);
-    let mut offset = 0;
+/// Applies the topic's retention to the manifest entries that begin before the local start, oldest first. Returns the
+/// offset after the last expired one. Like a segment in Kafka, an entry expires as a whole.
+fn find_end_of_expired_objects(context: &UploadContext<'_>) -> i64 {
+    let manifest = context.log.manifest();
+    let limits = context.config.retention;
+    let local_start = context.log.first_entry_offset();
+    let oldest_ts = limits
+        .ms
+        .map(|ms| context.now_ms.saturating_sub_unsigned(ms));
+
+    let mut remaining_bytes = manifest.bytes().saturating_add(context.backlog_bytes);
+    let mut expired_below = 0;
     for entry in manifest.entries() {
         if entry.first_offset() >= local_start {
             break;
         }
-        left = left.saturating_sub(entry.bytes);
-        let is_expired = limits.bytes.is_some_and(|bytes| left >= bytes)
-            || oldest_ts.is_some_and(|oldest| entry.max_ts < oldest);
-        if !is_expired {
-            return offset;
+
+        // An entry expires by size only if the log reaches the limit without it.
+        remaining_bytes = remaining_bytes.saturating_sub(entry.bytes);
+        let exceeds_size = limits.bytes.is_some_and(|limit| remaining_bytes >= limit);
+        let is_too_old = oldest_ts.is_some_and(|oldest_ts| entry.max_ts < oldest_ts);
+        if !exceeds_size && !is_too_old {
+            return expired_below;
         }
-        offset = entry.next_offset;
+        expired_below = entry.next_offset;
     }
 
-    offset.max(local_start)
+    // No record before the local start is left.
+    expired_below.max(local_start)
 }

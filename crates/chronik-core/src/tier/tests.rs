@@ -294,7 +294,7 @@ fn plan(entries: &[Object], listed: &[Object]) -> RestorePlan {
     let names = listed.iter().map(|object| object.name).collect();
     let planner = RestorePlanner::new(&log_with(entries, 100), 0, names, Planted::NOTHING);
     let needed = planner.footers_needed();
-    let found = listed.iter().filter(|one| needed.contains(&one.name));
+    let found = listed.iter().filter(|object| needed.contains(&object.name));
     planner.finish(found.map(|object| (*object, Vec::new())).collect())
 }
 

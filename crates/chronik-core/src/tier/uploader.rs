@@ -1,12 +1,31 @@
-//! The decisions of a partition's leader about the bucket: one job or proposal at a time.
+//! Decides what the leader of a partition does next in the bucket.
+//!
+//! A partition does one thing at a time, in a cycle of three calls:
+//!
+//! 1. [`Uploader::next_step`] returns a [`Job`], which the caller runs against the bucket.
+//! 2. [`Uploader::on_job_done`] turns the job's result into a [`Proposal`]: the control entry that changes the manifest.
+//! 3. [`Uploader::on_proposal_ended`] reports that the entry is applied, or that the leadership has ended.
+//!
+//! Some steps, such as retention, need no job and begin with the proposal. A job is planned only while nothing else is in
+//! flight, so it always sees the results of all earlier jobs in the manifest. [`JobKind`] lists the kinds of jobs.
+//!
+//! # Compacted topics
+//!
+//! The bucket holds only a backup of a compacted topic; the whole log stays on the local disks. Compaction changes the
+//! local log and not the objects, which would keep superseded records for ever. So the leader runs *refreshes*: a refresh
+//! picks the local log's clean offset as its target, and rewrites every *stale* object, one whose own clean offset is
+//! below that target, from the local log.
 
 use chronik_fault::Fault;
 
 use super::config::{Settings, TierConfig};
 use super::delay::DeletionDelay;
 use super::job::{Done, Job, MAX_ORPHANS, PageEdit, Span, Sweep, Work};
-use super::retention::trim_offset;
-use super::upkeep::{MAX_INLINE, count_inline, fill_page, find_mergeable, find_stale, open_page};
+use super::retention::plan_trim_offset;
+use super::upkeep::{
+    MAX_INLINE_OBJECTS, count_inline_objects, fill_page, find_mergeable_run, find_stale_run,
+    has_stale_object, open_page,
+};
 use crate::catalog::BucketState;
 use crate::partition::manifest::{
     Change, MAX_PENDING_DELETIONS, Object, ObjectName, PendingDeletion,
@@ -14,7 +33,7 @@ use crate::partition::manifest::{
 use crate::partition::{Control, Log};
 use crate::raft::RaftGroup;
 
-/// A replica and its surroundings at the time of a decision.
+/// What an [`Uploader`] needs to know about its replica and the node at the time of a decision.
 #[derive(Clone, Copy)]
 pub struct UploadContext<'a> {
     pub group: &'a RaftGroup,
@@ -22,17 +41,19 @@ pub struct UploadContext<'a> {
     pub config: &'a TierConfig,
     pub bucket: &'a BucketState,
     pub settings: &'a Settings,
-    /// Local bytes after the manifest's end.
+    /// The local bytes after the manifest's end, which wait for an upload.
     pub backlog_bytes: u64,
-    /// The clean offset of the local log.
+    /// The local log holds no record that is superseded by a newer one below this offset.
     pub clean_offset: i64,
-    /// The offset after the cold files. No record was compacted away because of a later one than these.
+    /// The offset after the replica's last cold file. Compaction reads only cold files, so every record that has caused
+    /// the removal of an older one is below this offset.
     pub cold_end: i64,
     /// When the capture of this node's newest snapshot in the bucket began.
     pub snapshot_ms: i64,
     pub now_ms: i64,
 }
 
+/// What the caller does next for a partition.
 #[derive(Clone, Debug)]
 pub enum Step {
     Run(Job),
@@ -46,60 +67,90 @@ pub struct Proposal {
     pub epoch: i32,
 }
 
-/// What a replica remembers between decisions. It is not stored: a restart only begins the waits again.
+/// What a replica remembers between decisions. None of it is stored: after a restart, the waits only begin again.
 #[derive(Debug, Default)]
 pub struct Uploader {
-    running: Option<Box<Running>>,
+    running: Option<Box<RunningJob>>,
     is_proposing: bool,
-    /// No record of the backlog was seen before this time.
+    /// When the oldest record that is not in the bucket was first seen; `None` if the bucket has all records.
     waiting_since_ms: Option<i64>,
-    /// Records below this offset are uploaded at once.
-    backup_to: i64,
-    /// The clean offset to which the objects are being rewritten; 0 between two such rounds.
-    refresh_to: i64,
-    refresh_at_ms: i64,
-    /// A replacement and its term. It lacks superseded records, so it waits until the bucket has their successors.
-    held: Option<Box<(Change, u64)>>,
+    /// Records below this offset are uploaded at once, whatever the topic's config says.
+    backup_target: i64,
+    /// The clean offset that the running refresh brings all objects to; 0 between two refreshes.
+    refresh_target: i64,
+    /// The earliest time for the next refresh.
+    next_refresh_ms: i64,
+    pending_rewrite: Option<Box<PendingRewrite>>,
+    /// A missing or damaged object, which is to be uploaded again.
     damaged: Option<ObjectName>,
-    delay: DeletionDelay,
-    sweep_at_ms: Option<i64>,
-    /// One for each [`Kind`], so that work which cannot succeed does not stop the rest.
-    backoffs: [Backoff; KINDS.len()],
-    /// The kinds take turns, because on a busy partition an upload is always due.
+    deletion_delay: DeletionDelay,
+    /// `None` until the first decision.
+    next_sweep_ms: Option<i64>,
+    /// One for each [`JobKind`], so that work which cannot succeed does not stop the rest.
+    backoffs: [Backoff; JOB_KINDS.len()],
+    /// The position in [`JOB_KINDS`] at which the next search for work begins. The kinds take turns, because on a busy
+    /// partition an upload is always due and would starve the others.
     next_turn: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum JobKind {
+    /// Moves manifest entries into a page, to keep the manifest small.
     FillPage,
+    /// Takes the oldest objects out of a page, so that they can expire or be rewritten one by one.
     OpenPage,
+    /// Deletes objects from the front of the manifest's deletion queue.
     Delete,
+    /// Lists the partition's objects in the bucket, to find those that the manifest does not name.
     Sweep,
+    /// Uploads the records after the manifest's end.
     Upload,
+    /// Writes stale or damaged objects again from the local log.
     Rewrite,
+    /// Joins small neighboring objects.
     Merge,
 }
 
-const KINDS: [Kind; 7] = [
-    Kind::FillPage,
-    Kind::OpenPage,
-    Kind::Delete,
-    Kind::Sweep,
-    Kind::Upload,
-    Kind::Rewrite,
-    Kind::Merge,
+/// In the order of their declaration, so that a kind's number is its position.
+const JOB_KINDS: [JobKind; 7] = [
+    JobKind::FillPage,
+    JobKind::OpenPage,
+    JobKind::Delete,
+    JobKind::Sweep,
+    JobKind::Upload,
+    JobKind::Rewrite,
+    JobKind::Merge,
 ];
 
+/// A job that is about to start.
+struct PlannedJob {
+    work: Work,
+    /// The manifest entries that the job's result replaces.
+    replaced: Vec<Object>,
+    /// For a deletion, the argument of the [`Change::Forgotten`] that records it.
+    forgotten_below: u64,
+}
+
+/// What is needed to turn the result of a job into a change of the manifest.
 #[derive(Debug)]
-struct Running {
-    kind: Kind,
+struct RunningJob {
+    kind: JobKind,
     term: u64,
     started_ms: i64,
-    /// The entries that its result replaces.
-    old: Vec<Object>,
+    replaced: Vec<Object>,
+    /// How clean the records were that the job copies, when it started.
     clean_offset: i64,
-    /// Of an upload the last index, of a deletion the number of objects that are forgotten after it.
-    end: u64,
+    /// For an upload, the last Raft entry that could be uploaded when it started.
+    backlog_last_index: Option<u64>,
+    forgotten_below: u64,
+}
+
+/// A rewrite whose objects are in the bucket, but which must not enter the manifest yet: see
+/// [`Uploader::back_up_superseding_records`].
+#[derive(Debug)]
+struct PendingRewrite {
+    change: Change,
+    term: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,75 +159,92 @@ struct Backoff {
     until_ms: i64,
 }
 
-/// The work of a job, and its [`Running::old`].
-type Planned = Option<(Work, Vec<Object>)>;
-
-const MAX_DELETED: u64 = 256;
+const MAX_DELETIONS_PER_JOB: u64 = 256;
 const FIRST_BACKOFF_MS: i64 = 1000;
 const MAX_BACKOFF_MS: i64 = 60_000;
+/// After this many failures in a row, a new page is begun instead of extending the last one.
+const MAX_PAGE_EXTENSION_FAILURES: u32 = 3;
 
 impl Uploader {
-    /// Returns what the replica does next. A follower only notes how long things have waited.
-    pub fn next_step(&mut self, view: &UploadContext<'_>) -> Option<Step> {
-        self.observe(view);
+    /// Returns what the replica does next. A follower does nothing, but its timers run, so that it does not begin every
+    /// wait anew when it becomes the leader.
+    pub fn next_step(&mut self, context: &UploadContext<'_>) -> Option<Step> {
+        self.update_timers(context);
         if self.running.is_some() || self.is_proposing {
             return None;
         }
-        let group = view.group;
 
-        // Before that, the log may hold entries of earlier leaders that the manifest does not show yet.
+        // A leader serves once it has committed an entry of its own term. Until then its log may hold changes of earlier
+        // leaders that the manifest does not show yet, and a sweep would take their objects for orphans.
+        let group = context.group;
         if !group.is_serving() {
-            let sweeps = group.is_leader() && group.planted().is(Fault::SweepBeforeOwnCommit);
-            return sweeps.then(|| self.start(Kind::Sweep, view)).flatten();
-        }
-        if let Some(offset) = trim_offset(view) {
-            return Some(Step::Propose(self.propose(Control::Trim { offset }, view)));
+            if group.is_leader() && group.planted().is(Fault::SweepBeforeOwnCommit) {
+                return self.start_job(JobKind::Sweep, context);
+            }
+            return None;
         }
 
-        self.held.take_if(|held| held.1 != group.term());
-        if self.is_backed_up(view.log)
-            && let Some(held) = self.held.take()
-            && let Some(proposal) = self.propose_change(Kind::Rewrite, held.0, view)
-        {
+        if let Some(offset) = plan_trim_offset(context) {
+            let proposal = self.begin_proposal(Control::Trim { offset }, context);
+            return Some(Step::Propose(proposal));
+        }
+        if let Some(proposal) = self.propose_pending_rewrite(context) {
             return Some(Step::Propose(proposal));
         }
 
-        self.schedule_refresh(view);
-        let turns = KINDS.into_iter().cycle().skip(self.next_turn);
-        turns
-            .take(KINDS.len())
-            .find_map(|kind| self.start(kind, view))
+        self.schedule_refresh(context);
+        let first_turn = self.next_turn;
+        for turn in first_turn..first_turn + JOB_KINDS.len() {
+            let kind = JOB_KINDS[turn % JOB_KINDS.len()];
+            if let Some(step) = self.start_job(kind, context) {
+                return Some(step);
+            }
+        }
+        None
     }
 
-    /// Takes the result of the job; returns the entry that records it.
-    pub fn on_job_done(&mut self, view: &UploadContext<'_>, done: Done) -> Option<Proposal> {
+    /// Takes the result of the running job, and returns the control entry that records it, if one is needed now.
+    pub fn on_job_done(&mut self, context: &UploadContext<'_>, done: Done) -> Option<Proposal> {
         let job = *self.running.take()?;
-        if !view.group.is_leader() || view.group.term() != job.term {
+
+        // Another leader may have changed the manifest since. What the job wrote is left to a sweep.
+        if !context.group.is_leader() || context.group.term() != job.term {
             return None;
         }
 
         let change = match (job.kind, done) {
-            (Kind::Delete, Done::Deleted) => Some(Change::Forgotten { below: job.end }),
-            (Kind::Sweep, Done::Swept(sweep)) => Some(self.on_swept(sweep, view)?),
-            (Kind::Delete | Kind::Sweep, _) => None,
-            (_, Done::Written(objects)) => self.on_written(&job, objects, view),
+            (JobKind::Delete, Done::Deleted) => Some(Change::Forgotten {
+                below: job.forgotten_below,
+            }),
+            (JobKind::Sweep, Done::Swept(sweep)) => {
+                let orphans = self.finish_sweep(sweep, context);
+                if orphans.is_empty() {
+                    return None;
+                }
+                Some(Change::Orphaned(orphans))
+            }
+            (JobKind::Delete | JobKind::Sweep, _) => None,
+            (_, Done::Written(objects)) => self.finish_write(&job, objects, context),
             _ => None,
         };
-
         let Some(change) = change else {
-            self.on_failure(job.kind, view);
+            self.back_off(job.kind, context);
             return None;
         };
 
-        if matches!(job.kind, Kind::Upload | Kind::Rewrite) && view.config.is_compacted {
-            self.back_up_cold_files(view);
-            if job.kind == Kind::Rewrite && !self.is_backed_up(view.log) {
-                self.held = Some(Box::new((change, job.term)));
+        // Compaction may have run while the job read the local log.
+        let has_read_local_log = matches!(job.kind, JobKind::Upload | JobKind::Rewrite);
+        if has_read_local_log && context.config.is_compacted {
+            self.back_up_superseding_records(context);
+            if job.kind == JobKind::Rewrite && !self.is_backed_up(context.log) {
+                debug_assert!(self.pending_rewrite.is_none(), "one rewrite at a time");
+                let term = job.term;
+                self.pending_rewrite = Some(Box::new(PendingRewrite { change, term }));
                 return None;
             }
         }
 
-        self.propose_change(job.kind, change, view)
+        self.propose_change(job.kind, change, context)
     }
 
     /// The proposal is applied, or this replica is no longer the leader of its epoch.
@@ -184,28 +252,30 @@ impl Uploader {
         self.is_proposing = false;
     }
 
-    /// Has everything below the last stable offset uploaded, whatever the topic's config.
+    /// Requests the upload of everything below the last stable offset, whatever the topic's config says.
     pub fn request_backup(&mut self, log: &Log) {
-        self.backup_to = self.backup_to.max(log.last_stable_offset());
+        self.backup_target = self.backup_target.max(log.last_stable_offset());
     }
 
+    /// Whether the bucket has all records that a backup was requested for.
     pub fn is_backed_up(&self, log: &Log) -> bool {
-        log.backlog().start >= self.backup_to
+        log.backlog().start >= self.backup_target
     }
 
-    /// An object is missing or damaged. It is written again if it is outside the pages and its entries are still local.
+    /// An object is missing or damaged. It is written again if no page lists it and its records are still local.
     pub fn on_damaged_object(&mut self, name: ObjectName) {
         self.damaged = Some(name);
     }
 
     /// Whether deletions wait only for a newer snapshot of this node in the bucket.
-    pub fn wants_snapshot(&self, view: &UploadContext<'_>) -> bool {
-        let delay_ms = view.settings.delete_after_ms;
-        view.group.is_serving()
-            && !view.log.manifest().pending_deletion().is_empty()
-            && self
-                .delay
-                .wants_snapshot(delay_ms, view.snapshot_ms, view.now_ms)
+    pub fn wants_snapshot(&self, context: &UploadContext<'_>) -> bool {
+        if !context.group.is_serving() || context.log.manifest().pending_deletion().is_empty() {
+            return false;
+        }
+
+        let delay_ms = context.settings.delete_after_ms;
+        self.deletion_delay
+            .wants_snapshot(delay_ms, context.snapshot_ms, context.now_ms)
     }
 
     /// Since when committed records have been missing from the bucket.
@@ -215,267 +285,396 @@ impl Uploader {
 
     /// The number of uploads that have failed since the last good one.
     pub fn upload_failures(&self) -> u32 {
-        self.backoffs[Kind::Upload as usize].failures
+        self.backoffs[JobKind::Upload as usize].failures
     }
 
-    fn observe(&mut self, view: &UploadContext<'_>) {
-        // Offsets decide, not entries: an idle partition would upload the entries of its own uploads for ever.
-        self.waiting_since_ms = if view.log.backlog().is_empty() {
-            None
-        } else {
-            self.waiting_since_ms.or(Some(view.now_ms))
-        };
-        self.count_ripe(view);
+    /// Starts the waits for the next upload, deletion and sweep, unless they are running.
+    fn update_timers(&mut self, context: &UploadContext<'_>) {
+        // The backlog counts offsets and not Raft entries. Each upload adds a control entry to the log, so an idle
+        // partition would otherwise upload the entries of its own uploads for ever.
+        if context.log.backlog().is_empty() {
+            self.waiting_since_ms = None;
+        } else if self.waiting_since_ms.is_none() {
+            self.waiting_since_ms = Some(context.now_ms);
+        }
 
-        // Not after a whole interval, or a node that restarts daily would never sweep.
-        let first_ms = view
-            .settings
-            .delete_after_ms
-            .min(view.settings.sweep_every_ms);
-        self.sweep_at_ms
-            .get_or_insert(view.now_ms.saturating_add(first_ms));
+        self.advance_deletion_delay(context);
+
+        // The first sweep does not wait a whole interval, or a node that restarts daily would never sweep.
+        if self.next_sweep_ms.is_none() {
+            let settings = context.settings;
+            let wait_ms = settings.delete_after_ms.min(settings.sweep_every_ms);
+            self.next_sweep_ms = Some(context.now_ms.saturating_add(wait_ms));
+        }
     }
 
-    /// Returns how many of the pending objects may be deleted.
-    fn count_ripe(&mut self, view: &UploadContext<'_>) -> u64 {
-        let manifest = view.log.manifest();
-        let delay_ms = view.settings.delete_after_ms;
-        let snapshot_ms = if view.group.planted().is(Fault::DeletedBeforeSnapshot) {
+    /// Returns how many objects at the front of the deletion queue have waited long enough to be deleted.
+    fn advance_deletion_delay(&mut self, context: &UploadContext<'_>) -> u64 {
+        let manifest = context.log.manifest();
+        let total = manifest.total_deletions();
+        let delay_ms = context.settings.delete_after_ms;
+        let snapshot_ms = if context.group.planted().is(Fault::DeletedBeforeSnapshot) {
             i64::MAX
         } else {
-            view.snapshot_ms
+            context.snapshot_ms
         };
-        let total = manifest.total_deletions();
-        let ripe = self
-            .delay
-            .deletable_below(total, delay_ms, snapshot_ms, view.now_ms);
-        ripe.min(total).saturating_sub(manifest.forgotten())
+
+        let delay = &mut self.deletion_delay;
+        let deletable_below = delay.deletable_below(total, delay_ms, snapshot_ms, context.now_ms);
+        deletable_below
+            .min(total)
+            .saturating_sub(manifest.forgotten())
     }
 
-    /// Begins and ends the rounds in which the objects of a compacted log are replaced with what its passes have left.
-    fn schedule_refresh(&mut self, view: &UploadContext<'_>) {
-        let is_whole = view.log.first_entry_offset() <= view.log.start_offset();
-        let local = if view.config.is_compacted && is_whole {
-            view.clean_offset
+    /// Proposes the rewrite that was waiting, once the bucket has the records that it waited for.
+    fn propose_pending_rewrite(&mut self, context: &UploadContext<'_>) -> Option<Proposal> {
+        // Another leader may have swept the new objects in the meantime.
+        if self.pending_rewrite.as_ref()?.term != context.group.term() {
+            self.pending_rewrite = None;
+            return None;
+        }
+        if !self.is_backed_up(context.log) {
+            return None;
+        }
+
+        let rewrite = self.pending_rewrite.take()?;
+        self.propose_change(JobKind::Rewrite, rewrite.change, context)
+    }
+
+    /// Ends the running refresh when no object is stale, and begins the next one when the local log has become cleaner.
+    fn schedule_refresh(&mut self, context: &UploadContext<'_>) {
+        // Objects can be rewritten only from a replica that has all records on its disk.
+        let has_whole_log = context.log.first_entry_offset() <= context.log.start_offset();
+        let local_clean_offset = if context.config.is_compacted && has_whole_log {
+            context.clean_offset
         } else {
             0
         };
-        let remote = view.log.manifest().clean_offset_of_entries();
-        self.refresh_to = self.refresh_to.min(local);
-        if (1..=remote).contains(&self.refresh_to) {
-            self.refresh_to = 0;
-            self.refresh_at_ms = view.now_ms.saturating_add(view.settings.upload_after_ms);
+        let remote_clean_offset = context.log.manifest().clean_offset_of_entries();
+
+        // A rewrite cannot make an object cleaner than the local log is.
+        self.refresh_target = self.refresh_target.min(local_clean_offset);
+        if self.refresh_target > 0 && self.refresh_target <= remote_clean_offset {
+            let pause_ms = context.settings.upload_after_ms;
+            self.refresh_target = 0;
+            self.next_refresh_ms = context.now_ms.saturating_add(pause_ms);
         }
 
-        if self.refresh_to == 0 && remote < local && view.now_ms >= self.refresh_at_ms {
-            self.refresh_to = local;
-            self.back_up_cold_files(view);
+        let is_due = self.refresh_target == 0 && context.now_ms >= self.next_refresh_ms;
+        if is_due && remote_clean_offset < local_clean_offset {
+            self.refresh_target = local_clean_offset;
+            self.back_up_superseding_records(context);
         }
     }
 
-    /// The bucket must have every record that has superseded one of those that it lacks.
-    fn back_up_cold_files(&mut self, view: &UploadContext<'_>) {
-        let end = view.cold_end.max(view.clean_offset);
-        self.backup_to = self.backup_to.max(end.min(view.log.last_stable_offset()));
+    /// Requests the upload of every record that compaction may have used to drop an older one.
+    ///
+    /// Compaction drops a record when a later one has the same key. The later records must be uploaded before an object
+    /// is replaced with its compacted form; otherwise a restore would have no value for that key.
+    fn back_up_superseding_records(&mut self, context: &UploadContext<'_>) {
+        let compacted_end = context.cold_end.max(context.clean_offset);
+        let target = compacted_end.min(context.log.last_stable_offset());
+        self.backup_target = self.backup_target.max(target);
     }
 
-    fn start(&mut self, kind: Kind, view: &UploadContext<'_>) -> Option<Step> {
-        if view.now_ms < self.backoffs[kind as usize].until_ms {
+    /// Starts a job of this kind, unless there is no such work or the kind is backing off after a failure.
+    fn start_job(&mut self, kind: JobKind, context: &UploadContext<'_>) -> Option<Step> {
+        debug_assert!(
+            self.running.is_none() && !self.is_proposing,
+            "a partition has one job or proposal at a time"
+        );
+        if context.now_ms < self.backoffs[kind as usize].until_ms {
             return None;
         }
 
-        let mut end = 0;
-        let (work, old) = match kind {
-            Kind::FillPage => self.plan_fill_page(view)?,
-            Kind::OpenPage => self.plan_open_page(view)?,
-            Kind::Delete => {
-                let count = self.count_ripe(view).min(MAX_DELETED);
-                end = view.log.manifest().forgotten() + count;
-                (Work::Delete(plan_deletion(view, count)?), Vec::new())
-            }
-            Kind::Sweep => (Work::Sweep(self.plan_sweep(view)?), Vec::new()),
-            Kind::Upload => {
-                let span = self.plan_upload(view)?;
-                end = span.last_index;
-                (Work::Upload(span), Vec::new())
-            }
-            Kind::Rewrite => self.plan_rewrite(view)?,
-            Kind::Merge => self.plan_merge(view)?,
+        let planned = match kind {
+            JobKind::FillPage => self.plan_fill_page(context)?,
+            JobKind::OpenPage => self.plan_open_page(context)?,
+            JobKind::Delete => self.plan_deletion(context)?,
+            JobKind::Sweep => self.plan_sweep(context)?,
+            JobKind::Upload => self.plan_upload(context)?,
+            JobKind::Rewrite => self.plan_rewrite(context)?,
+            JobKind::Merge => self.plan_merge(context)?,
         };
 
+        // A merge copies objects, so its result is as clean as the least clean of them. Other jobs copy the local log.
+        let clean_offset = match &planned.work {
+            Work::Merge(objects) => {
+                let lowest = objects.iter().map(|object| object.clean_offset).min();
+                lowest.unwrap_or(context.clean_offset)
+            }
+            _ => context.clean_offset,
+        };
+        let backlog_last_index = match &planned.work {
+            Work::Upload(span) => Some(span.last_index),
+            _ => None,
+        };
+
+        let term = context.group.term();
         self.next_turn = kind as usize + 1;
-        let origin = view.bucket.origin();
-        let term = view.group.term();
-        let merged = old.iter().map(|object| object.clean_offset).min();
-        self.running = Some(Box::new(Running {
+        self.running = Some(Box::new(RunningJob {
             kind,
             term,
-            started_ms: view.now_ms,
-            old,
-            clean_offset: merged
-                .filter(|_| kind == Kind::Merge)
-                .unwrap_or(view.clean_offset),
-            end,
+            started_ms: context.now_ms,
+            replaced: planned.replaced,
+            clean_offset,
+            backlog_last_index,
+            forgotten_below: planned.forgotten_below,
         }));
-        Some(Step::Run(Job { origin, term, work }))
+        Some(Step::Run(Job {
+            origin: context.bucket.origin(),
+            term,
+            work: planned.work,
+        }))
     }
 
-    fn plan_fill_page(&self, view: &UploadContext<'_>) -> Planned {
-        let entries = view.log.manifest().entries();
-        // Objects that were taken out of a page to be rewritten must not go straight back.
-        if find_stale(entries, self.refresh_to, 0).is_some()
-            && count_inline(entries) <= 4 * MAX_INLINE
+    fn plan_fill_page(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
+        let entries = context.log.manifest().entries();
+
+        // Stale objects were taken out of a page to be rewritten, and must not go straight back. If the rewrites keep
+        // failing, the size of the manifest matters more.
+        if has_stale_object(entries, self.refresh_target)
+            && count_inline_objects(entries) <= 4 * MAX_INLINE_OBJECTS
         {
             return None;
         }
-        // The page to extend may be the cause of the failures.
-        let may_extend = self.backoffs[Kind::FillPage as usize].failures < 3;
-        fill_page(entries, may_extend).map(page_work)
+
+        // Extending a page downloads it first, so a damaged page would make every attempt fail.
+        let failures = self.backoffs[JobKind::FillPage as usize].failures;
+        let may_extend = failures < MAX_PAGE_EXTENSION_FAILURES;
+        fill_page(entries, may_extend).map(PlannedJob::edit_page)
     }
 
-    /// Retention needs the oldest objects, and a refresh the stale ones.
-    fn plan_open_page(&self, view: &UploadContext<'_>) -> Planned {
-        let entries = view.log.manifest().entries();
-        let is_stale = |entry: &&Object| entry.clean_offset < self.refresh_to;
-        let page = match entries.first()? {
-            first if first.is_page() => first,
-            _ if find_stale(entries, self.refresh_to, 0).is_some() => return None,
-            _ => entries.iter().find(is_stale)?,
-        };
-        Some(page_work(open_page(*page)))
+    fn plan_open_page(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
+        let entries = context.log.manifest().entries();
+
+        // Retention removes whole entries, so the oldest objects must not be inside a page.
+        let oldest = entries.first()?;
+        if oldest.is_page() {
+            return Some(PlannedJob::edit_page(open_page(*oldest)));
+        }
+
+        // A refresh first rewrites the stale objects outside the pages, and then opens the next stale page.
+        if has_stale_object(entries, self.refresh_target) {
+            return None;
+        }
+        let stale_page = entries
+            .iter()
+            .find(|entry| entry.clean_offset < self.refresh_target)?;
+        debug_assert!(stale_page.is_page(), "no other entry is stale");
+        Some(PlannedJob::edit_page(open_page(*stale_page)))
     }
 
-    fn plan_sweep(&self, view: &UploadContext<'_>) -> Option<Sweep> {
-        let manifest = view.log.manifest();
-        let is_due = self.sweep_at_ms.is_some_and(|at_ms| at_ms <= view.now_ms)
-            && (view.config.uploads || !manifest.is_unused())
-            && self.held.is_none()
-            && view.bucket.hold().is_none()
-            && manifest.pending_deletion().len() + MAX_ORPHANS <= MAX_PENDING_DELETIONS;
-        let origins = (0..=view.bucket.origin()).filter(|origin| owns(view, *origin));
-        is_due.then(|| Sweep::new(manifest, origins.collect(), view.group.term()))
-    }
-
-    fn plan_upload(&self, view: &UploadContext<'_>) -> Option<Span> {
-        let group = view.group;
-        let end = view.log.manifest().end();
-        let waited_ms = view.now_ms.saturating_sub(self.waiting_since_ms?);
-        let is_due = view.backlog_bytes >= view.settings.object_bytes
-            || waited_ms >= view.settings.upload_after_ms;
-        let is_wanted = (view.config.uploads && is_due) || !self.is_backed_up(view.log);
-        let span = Span {
-            first_index: end.index.max(group.trim().index) + 1,
-            last_index: if group.planted().is(Fault::UploadAboveCommit) {
-                group.last_index()
-            } else {
-                group.trimmable().min(view.log.last_stable_index())
-            },
-            first_offset: end.offset.max(view.log.first_entry_offset()),
-        };
-        (is_wanted && span.first_index <= span.last_index).then_some(span)
-    }
-
-    fn plan_rewrite(&self, view: &UploadContext<'_>) -> Planned {
-        if self.held.is_some() {
+    /// Plans the deletion of the objects at the front of the deletion queue that have waited long enough.
+    ///
+    /// A restored cluster inherits objects from the cluster that wrote the backup, which may still be using them. Those
+    /// leave the queue without being deleted. If the operator later adopts them, sweeps find them again.
+    fn plan_deletion(&mut self, context: &UploadContext<'_>) -> Option<PlannedJob> {
+        let deletable = self.advance_deletion_delay(context);
+        let count = deletable.min(MAX_DELETIONS_PER_JOB);
+        if count == 0 || context.bucket.hold().is_some() {
             return None;
         }
 
-        let entries = view.log.manifest().entries();
-        let local_start = view.log.first_entry_offset();
-        let is_damaged = |entry: &&Object| {
-            let is_local = local_start <= entry.first_offset().max(view.log.start_offset());
-            Some(entry.name) == self.damaged && !entry.is_page() && is_local
+        let manifest = context.log.manifest();
+        debug_assert!(count as usize <= manifest.pending_deletion().len());
+
+        // A page that this cluster wrote may list inherited objects.
+        let owns_all_origins =
+            (0..context.bucket.origin()).all(|origin| may_delete_from(context, origin));
+        let mut deletions = Vec::new();
+        for pending in manifest.pending_deletion().iter().take(count as usize) {
+            if may_delete_from(context, pending.object.name.origin) {
+                deletions.push(PendingDeletion {
+                    object: pending.object,
+                    with_contents: pending.with_contents && owns_all_origins,
+                });
+            }
+        }
+
+        Some(PlannedJob {
+            work: Work::Delete(deletions),
+            replaced: Vec::new(),
+            forgotten_below: manifest.forgotten() + count,
+        })
+    }
+
+    fn plan_sweep(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
+        let manifest = context.log.manifest();
+        let is_due = self.next_sweep_ms? <= context.now_ms;
+        let uses_bucket = context.config.uploads || !manifest.is_unused();
+        if !is_due || !uses_bucket || context.bucket.hold().is_some() {
+            return None;
+        }
+
+        // The objects of a pending rewrite are not in the manifest yet, and would be taken for orphans.
+        if self.pending_rewrite.is_some() {
+            return None;
+        }
+        if manifest.pending_deletion().len() + MAX_ORPHANS > MAX_PENDING_DELETIONS {
+            return None;
+        }
+
+        let origins = (0..=context.bucket.origin())
+            .filter(|origin| may_delete_from(context, *origin))
+            .collect();
+        let sweep = Sweep::new(manifest, origins, context.group.term());
+        Some(PlannedJob::new(Work::Sweep(sweep), Vec::new()))
+    }
+
+    fn plan_upload(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
+        let waited_ms = context.now_ms.saturating_sub(self.waiting_since_ms?);
+        let is_due = context.backlog_bytes >= context.settings.object_bytes
+            || waited_ms >= context.settings.upload_after_ms;
+        let is_wanted = (context.config.uploads && is_due) || !self.is_backed_up(context.log);
+        if !is_wanted {
+            return None;
+        }
+
+        // An object never changes, so it holds only committed entries, and none of a transaction that is still open.
+        let group = context.group;
+        let last_index = if group.planted().is(Fault::UploadAboveCommit) {
+            group.last_index()
+        } else {
+            group.trimmable().min(context.log.last_stable_index())
         };
-        let old = match entries.iter().find(is_damaged) {
-            Some(entry) => std::slice::from_ref(entry),
-            None => find_stale(entries, self.refresh_to, view.settings.object_bytes)?,
-        };
-        let first = old.first()?;
-        let last = old.last()?;
+
+        // Retention may have trimmed the local log beyond the manifest's end.
+        let uploaded = context.log.manifest().end();
         let span = Span {
-            first_index: first.first_index.max(view.group.trim().index + 1),
-            last_index: last.last_index,
+            first_index: uploaded.index.max(group.trim().index) + 1,
+            last_index,
+            first_offset: uploaded.offset.max(context.log.first_entry_offset()),
+        };
+        if span.first_index > span.last_index {
+            return None;
+        }
+        Some(PlannedJob::new(Work::Upload(span), Vec::new()))
+    }
+
+    /// Plans to write the damaged object again or, if there is none, the next stale ones.
+    fn plan_rewrite(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
+        if self.pending_rewrite.is_some() {
+            return None;
+        }
+
+        let log = context.log;
+        let entries = log.manifest().entries();
+        let local_start = log.first_entry_offset();
+        let damaged = entries.iter().find(|entry| {
+            let is_local = local_start <= entry.first_offset().max(log.start_offset());
+            Some(entry.name) == self.damaged && !entry.is_page() && is_local
+        });
+        let replaced = match damaged {
+            Some(entry) => std::slice::from_ref(entry),
+            None => find_stale_run(entries, self.refresh_target, context.settings.object_bytes)?,
+        };
+
+        // The first object may begin with records that retention has deleted since.
+        let first = replaced.first()?;
+        let span = Span {
+            first_index: first.first_index.max(context.group.trim().index + 1),
+            last_index: replaced.last()?.last_index,
             first_offset: first.first_offset().max(local_start),
         };
-        Some((Work::Rewrite(span), old.to_vec()))
+        Some(PlannedJob::new(Work::Rewrite(span), replaced.to_vec()))
     }
 
-    fn plan_merge(&self, view: &UploadContext<'_>) -> Planned {
-        let manifest = view.log.manifest();
-        if self.held.is_some() || manifest.pending_deletion().len() > MAX_PENDING_DELETIONS / 2 {
+    fn plan_merge(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
+        // A merge might replace the objects that the pending rewrite is going to replace.
+        if self.pending_rewrite.is_some() {
             return None;
         }
-        let old = find_mergeable(manifest.entries(), view.settings, view.config.retention)?;
-        Some((Work::Merge(old.to_vec()), old.to_vec()))
-    }
 
-    /// Returns none if there is no orphan.
-    fn on_swept(&mut self, sweep: Sweep, view: &UploadContext<'_>) -> Option<Change> {
-        let orphans = sweep.into_orphans();
-        self.backoffs[Kind::Sweep as usize] = Backoff::default();
-        if orphans.len() < MAX_ORPHANS {
-            self.sweep_at_ms = Some(view.now_ms.saturating_add(view.settings.sweep_every_ms));
+        // Merging is optional, so it leaves half of the deletion queue to retention and rewrites.
+        let manifest = context.log.manifest();
+        if manifest.pending_deletion().len() > MAX_PENDING_DELETIONS / 2 {
+            return None;
         }
-        (!orphans.is_empty()).then_some(Change::Orphaned(orphans))
+
+        let retention = context.config.retention;
+        let run = find_mergeable_run(manifest.entries(), context.settings, retention)?;
+        Some(PlannedJob::new(Work::Merge(run.to_vec()), run.to_vec()))
     }
 
-    fn on_written(
+    /// Schedules the next sweep, and returns the orphans that this one found.
+    fn finish_sweep(&mut self, sweep: Sweep, context: &UploadContext<'_>) -> Vec<ObjectName> {
+        let orphans = sweep.into_orphans();
+        self.backoffs[JobKind::Sweep as usize] = Backoff::default();
+
+        // A sweep that reached its limit has left orphans behind, so the next one stays due.
+        if orphans.len() < MAX_ORPHANS {
+            let interval_ms = context.settings.sweep_every_ms;
+            self.next_sweep_ms = Some(context.now_ms.saturating_add(interval_ms));
+        }
+        orphans
+    }
+
+    /// Returns the change that adds the objects which a job has written, or `None` if they must not be used.
+    fn finish_write(
         &mut self,
-        job: &Running,
+        job: &RunningJob,
         mut new: Vec<Object>,
-        view: &UploadContext<'_>,
+        context: &UploadContext<'_>,
     ) -> Option<Change> {
-        let old = job.old.iter().map(|object| object.name).collect();
-        if matches!(job.kind, Kind::FillPage | Kind::OpenPage) {
+        let old = job.replaced.iter().map(|object| object.name).collect();
+        if matches!(job.kind, JobKind::FillPage | JobKind::OpenPage) {
             return Some(Change::Paged { old, new });
         }
 
-        // An object of control entries alone is left to the sweep.
+        // An object that holds only control entries has no offsets. It cannot be an entry, and is left to a sweep.
         new.retain(|object| object.first_offset() < object.next_offset);
         for object in &mut new {
             object.clean_offset = job.clean_offset.max(object.first_offset());
         }
-
-        if job.kind != Kind::Upload {
+        if job.kind != JobKind::Upload {
             return Some(Change::Replaced { old, new });
         }
 
-        // An empty manifest holds back no tombstone, so one that this object needs may have been removed meanwhile.
-        if view.log.manifest().entries().is_empty() && view.clean_offset != job.clean_offset {
+        // Tombstones are kept for as long as the manifest has objects with records that they supersede. An empty manifest
+        // keeps none, so a compaction during the first upload may have removed a tombstone that this object needs.
+        let was_compacted_meanwhile = context.clean_offset != job.clean_offset;
+        if context.log.manifest().entries().is_empty() && was_compacted_meanwhile {
             return None;
         }
 
+        // If the object holds the whole backlog of the job's start, the records that still wait have arrived since.
         let object = *new.first()?;
-        if object.last_index == job.end {
+        if job.backlog_last_index == Some(object.last_index) {
             self.waiting_since_ms = Some(job.started_ms);
         }
         Some(Change::Uploaded(object))
     }
 
-    fn on_failure(&mut self, kind: Kind, view: &UploadContext<'_>) {
+    /// Pauses a kind of job after a failure. The pause doubles with every failure in a row.
+    fn back_off(&mut self, kind: JobKind, context: &UploadContext<'_>) {
         let backoff = &mut self.backoffs[kind as usize];
         let pause_ms = (FIRST_BACKOFF_MS << backoff.failures.min(6)).min(MAX_BACKOFF_MS);
         backoff.failures = backoff.failures.saturating_add(1);
-        backoff.until_ms = view.now_ms.saturating_add(pause_ms);
+        backoff.until_ms = context.now_ms.saturating_add(pause_ms);
     }
 
-    /// A change that does not fit, usually because retention has overtaken it, counts as a failure.
+    /// Proposes a change. One that no longer fits the manifest, usually because retention has removed its offsets during
+    /// the job, counts as a failure of the job.
     fn propose_change(
         &mut self,
-        kind: Kind,
+        kind: JobKind,
         change: Change,
-        view: &UploadContext<'_>,
+        context: &UploadContext<'_>,
     ) -> Option<Proposal> {
-        let log = view.log;
-        let manifest = view.log.manifest();
-        // A full disk has applied the topic's retention beyond an upload that was then never committed.
+        let log = context.log;
+        let manifest = log.manifest();
+
+        // The local log normally begins at or before the manifest's end. On a full disk, however, a replica applies the
+        // topic's retention by itself, and may count on an upload that then never commits. The records between the two
+        // are gone, so the log has to start after them.
         let start_offset = if log.first_entry_offset() > manifest.end().offset {
             log.start_offset().max(log.first_entry_offset())
         } else {
             log.start_offset()
         };
         if !manifest.accepts(start_offset, &change) {
-            self.on_failure(kind, view);
+            self.back_off(kind, context);
             return None;
         }
 
@@ -484,46 +683,38 @@ impl Uploader {
             start_offset: start_offset.min(log.high_watermark()),
             change: Box::new(change),
         };
-        Some(self.propose(control, view))
+        Some(self.begin_proposal(control, context))
     }
 
-    fn propose(&mut self, control: Control, view: &UploadContext<'_>) -> Proposal {
+    fn begin_proposal(&mut self, control: Control, context: &UploadContext<'_>) -> Proposal {
+        debug_assert!(context.group.is_leader(), "only a leader proposes");
+        debug_assert!(
+            self.running.is_none() && !self.is_proposing,
+            "a partition has one job or proposal at a time"
+        );
+
         self.is_proposing = true;
-        let epoch = i32::try_from(view.group.term()).expect("a term fits the epochs of Kafka");
+        let epoch = i32::try_from(context.group.term()).expect("a term fits the epochs of Kafka");
         Proposal { control, epoch }
     }
 }
 
-fn page_work(edit: PageEdit) -> (Work, Vec<Object>) {
-    let old = edit.source.iter().chain(&edit.added).copied().collect();
-    (Work::Page(edit), old)
-}
-
-/// Objects of another cluster are only forgotten; after an adoption, sweeps find them again.
-fn plan_deletion(view: &UploadContext<'_>, count: u64) -> Option<Vec<PendingDeletion>> {
-    if count == 0 || view.bucket.hold().is_some() {
-        return None;
+impl PlannedJob {
+    fn new(work: Work, replaced: Vec<Object>) -> PlannedJob {
+        PlannedJob {
+            work,
+            replaced,
+            forgotten_below: 0,
+        }
     }
 
-    // A page of ours may list inherited objects.
-    let owns_all = (0..view.bucket.origin()).all(|origin| owns(view, origin));
-    let pending = view
-        .log
-        .manifest()
-        .pending_deletion()
-        .iter()
-        .take(count as usize);
-    let owned = pending.filter(|pending| owns(view, pending.object.name.origin));
-    Some(
-        owned
-            .map(|pending| PendingDeletion {
-                with_contents: pending.with_contents && owns_all,
-                ..*pending
-            })
-            .collect(),
-    )
+    fn edit_page(edit: PageEdit) -> PlannedJob {
+        let replaced = edit.source.iter().chain(&edit.added).copied().collect();
+        PlannedJob::new(Work::Page(edit), replaced)
+    }
 }
 
-fn owns(view: &UploadContext<'_>, origin: u32) -> bool {
-    view.bucket.owns(origin) || view.group.planted().is(Fault::RestoreDeletesInOldPrefix)
+/// Whether this cluster owns the objects below the prefix of `origin`: it wrote them, or has adopted them.
+fn may_delete_from(context: &UploadContext<'_>, origin: u32) -> bool {
+    context.bucket.owns(origin) || context.group.planted().is(Fault::RestoreDeletesInOldPrefix)
 }
