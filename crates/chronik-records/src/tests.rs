@@ -91,6 +91,7 @@ fn lz4(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
+/// A frame with a window descriptor and a checksum, as streaming encoders write it.
 fn zstd(bytes: &[u8]) -> Vec<u8> {
     ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest)
 }
@@ -242,6 +243,20 @@ fn the_size_limit_has_its_own_error_in_every_codec() {
             Err(InvalidBatch::Records(RecordsError::TooLarge(_)))
         );
         assert!(is_over_limit, "codec {codec}: {rejected:?}");
+    }
+}
+
+#[test]
+fn zstd_frames_of_any_size_are_read_back_by_the_other_implementation() {
+    // From an empty frame to one that is larger than the encoder's window.
+    for len in [0, 1, 255, 256, 65_792, 131_073, 3 << 20] {
+        let data: Vec<u8> = (0..len).map(|at: u64| (at * at / 1021) as u8).collect();
+        let frame = compress(Compression::Zstd, &data);
+
+        let mut decoder = decompress(Compression::Zstd, &frame, LARGE_BATCH_BYTES).unwrap();
+        let mut decoded = Vec::new();
+        std::io::Read::read_to_end(&mut decoder, &mut decoded).unwrap();
+        assert!(decoded == data, "{len} bytes");
     }
 }
 

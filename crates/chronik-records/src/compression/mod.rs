@@ -1,10 +1,10 @@
 //! Compression, and decompression in bounded memory.
+//!
+//! Zstd is encoded with libzstd and decoded with `ruzstd`, so that no C code parses the bytes that clients send.
 
 mod frames;
 
 use std::io::{self, BufReader, Read, Write};
-
-use ruzstd::encoding::CompressionLevel;
 
 use crate::batch::{BatchHeader, Compression, HEADER_LEN};
 use crate::record::{RecordReader, RecordsError};
@@ -56,8 +56,20 @@ pub fn compress(compression: Compression, data: &[u8]) -> Vec<u8> {
             encoder.write_all(data).expect(infallible);
             encoder.finish().expect(infallible)
         }
-        Compression::Zstd => ruzstd::encoding::compress_to_vec(data, CompressionLevel::Fastest),
+        Compression::Zstd => compress_zstd(data),
     }
+}
+
+/// Returns one frame that declares its content size.
+fn compress_zstd(data: &[u8]) -> Vec<u8> {
+    /// The default of Kafka's `compression.zstd.level`.
+    const LEVEL: i32 = 3;
+
+    let mut frame = vec![0; zstd_safe::compress_bound(data.len())];
+    let len = zstd_safe::compress(&mut frame[..], data, LEVEL)
+        .expect("the buffer holds the largest possible frame");
+    frame.truncate(len);
+    frame
 }
 
 /// Blocks with their lengths in front, as the Java library writes them.

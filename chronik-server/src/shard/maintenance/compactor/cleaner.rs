@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use chronik_core::compaction::{Outcome, Pass, Retained, without_records};
 use chronik_core::partition::Control;
-use chronik_records::{BatchHeader, Compression, batch, compress, decompress_records};
+use chronik_records::{BatchHeader, batch, compress, decompress_records};
 use chronik_wal::{Rewritten, Row};
 
 use crate::limits::LARGE_BATCH_BYTES;
@@ -121,11 +121,9 @@ impl Cleaner {
             Retained::Nothing if header.record_count == 0 => Rewritten::Unchanged,
             Retained::Nothing => replacement(&without_records(&header), &[]),
             Retained::Records(header, records) => match header.compression() {
-                Ok(codec @ (Compression::Gzip | Compression::Snappy | Compression::Lz4)) => {
-                    replacement(&header, &compress(codec, &records))
-                }
-                // The zstd encoder is young, and a rewritten batch may become the only copy of its records.
-                _ => replacement(&header.uncompressed(), &records),
+                Ok(codec) => replacement(&header, &compress(codec, &records)),
+                // The batch was decompressed above, so its codec is known.
+                Err(_) => Rewritten::Unchanged,
             },
         }
     }
@@ -140,5 +138,50 @@ fn replacement(header: &BatchHeader, records: &[u8]) -> Rewritten {
     Rewritten::Replaced {
         bytes: Bytes::from(batch::assemble(header, records)),
         max_ts: header.max_timestamp,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::compaction::OffsetMap;
+    use chronik_records::{BatchBuilder, Compression};
+
+    use super::*;
+
+    #[test]
+    fn the_remainder_of_a_batch_keeps_its_codec() {
+        for codec in [
+            Compression::None,
+            Compression::Gzip,
+            Compression::Snappy,
+            Compression::Lz4,
+            Compression::Zstd,
+        ] {
+            let mut builder = BatchBuilder::default();
+            builder.push(1, Some(b"key"), Some(b"old"), &[]);
+            builder.push(2, Some(b"key"), Some(b"new"), &[]);
+            let stored = builder.build_compressed(codec);
+            let header = BatchHeader::read(&stored).unwrap();
+
+            let mut keys = OffsetMap::new((0, 0), 10, 1 << 10);
+            keys.put(b"key", header.base_offset + 1).unwrap();
+            let pass = Pass {
+                keys,
+                now_ms: 0,
+                delete_retention_ms: 0,
+                tombstones_below: 0,
+                transactions: Default::default(),
+            };
+            let mut cleaner = Cleaner::new(pass, header.next_offset(), HashSet::new());
+            let Rewritten::Replaced { bytes, .. } = cleaner.rewrite_batch(header, &stored) else {
+                panic!("the {codec:?} batch was not rewritten");
+            };
+
+            let header = BatchHeader::read(&bytes).unwrap();
+            assert_eq!(header.compression(), Ok(codec));
+            assert_eq!(header.record_count, 1);
+            let records = decompress_records(&bytes, LARGE_BATCH_BYTES).unwrap();
+            assert!(records.windows(3).any(|value| value == b"new"));
+        }
     }
 }
