@@ -8,6 +8,7 @@ use std::{fs, io};
 use chronik_local::{ChronikOptions, Security, SecurityLevel, wait};
 use serde_json::Value;
 
+use crate::support::disks::can_inject_disk_faults;
 use crate::support::{chaos, chaos_server, server, test_dir};
 
 const NETWORK: &str = r#"
@@ -433,9 +434,4 @@ fn printed(output: &Output) -> String {
 /// Separate simulated hosts need the TUN device for their network links.
 fn has_hosts() -> bool {
     Path::new("/dev/net/tun").exists()
-}
-
-/// Loop devices and disk limits require root.
-pub(crate) fn can_inject_disk_faults() -> bool {
-    rustix::process::getuid().is_root() && Path::new("/dev/loop-control").exists()
 }

@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use chronik_local::foreign::require;
 
+use crate::support::kcat::{kcat_consume, kcat_produce};
 use crate::support::{Broker, JAVA_CLIENTS, drive, java, python};
 
 const RECORDS: &str = "3000";
@@ -86,36 +87,4 @@ fn python_is_served(script: &str) {
     let mut driver = python(script);
     drive(script, driver.args([&broker.bootstrap(), RECORDS]));
     broker.finish();
-}
-
-pub(crate) fn kcat_produce(bootstrap: &str, topic: &str, codec: &str, input: &str) {
-    let mut kcat = Command::new("kcat")
-        .args([
-            "-b", bootstrap, "-P", "-t", topic, "-p", "0", "-K:", "-z", codec,
-        ])
-        .stdin(Stdio::piped())
-        .spawn()
-        .expect("kcat starts");
-    let mut stdin = kcat.stdin.take().expect("a pipe to kcat");
-    stdin.write_all(input.as_bytes()).expect("kcat reads");
-    drop(stdin);
-    assert!(kcat.wait().expect("kcat ends").success(), "produce {codec}");
-}
-
-pub(crate) fn kcat_consume(bootstrap: &str, topic: &str) -> String {
-    let mut kcat = Command::new("kcat");
-    kcat.args([
-        "-b",
-        bootstrap,
-        "-C",
-        "-t",
-        topic,
-        "-p",
-        "0",
-        "-K:",
-        "-o",
-        "beginning",
-    ])
-    .args(["-e", "-q", "-X", "check.crcs=true"]);
-    chronik_local::foreign::run("kcat -C", &mut kcat).unwrap_or_else(|failed| panic!("{failed}"))
 }

@@ -6,20 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_client::requests;
 use chronik_local::probe::{self, Metadata};
 use chronik_local::{ChronikOptions, Cluster, KafkaOptions, wait};
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use kafka_protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use kafka_protocol::messages::{BrokerId, MetadataRequest, TopicName};
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::messages::MetadataRequest;
 use serde_json::Value;
 
-use crate::pipelining::{batch, batch_of};
+use crate::support::batches::{batch_of, values};
+use crate::support::partitions::try_append;
+use crate::support::topics::try_create;
+use crate::support::wire::Wire;
 use crate::support::{TestDir, counter, is_kafka_the_target, server, test_dir};
-use crate::wire::Wire;
 
 const TOPIC: &str = "three";
 const PARTITIONS: usize = 3;
@@ -611,93 +608,13 @@ impl std::ops::DerefMut for ThreeNodes {
     }
 }
 
-fn name(topic: &str) -> TopicName {
-    TopicName(StrBytes::from_string(topic.to_owned()))
-}
-
-/// Returns the Kafka error code; 0 is success.
-pub(crate) fn try_create(wire: &mut Wire, topic: &str, replicas: usize) -> i16 {
-    let topic = CreatableTopic::default()
-        .with_name(name(topic))
-        .with_num_partitions(i32::try_from(PARTITIONS).unwrap())
-        .with_replication_factor(i16::try_from(replicas).unwrap());
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
-    wire.call(5, &request).topics[0].error_code
-}
-
-/// Returns the Kafka error code; 0 is success.
-pub(crate) fn try_produce(wire: &mut Wire, topic: &str, partition: usize, value: &str) -> i16 {
-    try_append(wire, topic, partition, batch(value.as_bytes()).into())
-}
-
-/// The same for a whole batch.
-pub(crate) fn try_append(wire: &mut Wire, topic: &str, partition: usize, batch: Bytes) -> i16 {
-    const ALL_REPLICAS: i16 = -1;
-    append(wire, topic, partition, batch, ALL_REPLICAS).0
-}
-
-/// Returns the Kafka error code and the batch's base offset.
-pub(crate) fn append(
-    wire: &mut Wire,
-    topic: &str,
-    partition: usize,
-    batch: Bytes,
-    acks: i16,
-) -> (i16, i64) {
-    let data = PartitionProduceData::default()
-        .with_index(i32::try_from(partition).unwrap())
-        .with_records(Some(batch));
-    let topic = TopicProduceData::default()
-        .with_name(name(topic))
-        .with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_acks(acks)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![topic]);
-    let answer = wire.call(9, &request);
-    let placed = &answer.responses[0].partition_responses[0];
-    (placed.error_code, placed.base_offset)
-}
-
 /// Returns the values of one partition, or the Kafka error code.
 fn try_read(wire: &mut Wire, partition: usize) -> Result<Vec<String>, i16> {
-    let wanted = FetchPartition::default()
-        .with_partition(i32::try_from(partition).unwrap())
-        .with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(name(TOPIC))
-        .with_partitions(vec![wanted]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_max_bytes(1 << 20)
-        .with_min_bytes(0)
-        .with_topics(vec![topic]);
-    let answer = wire.call(4, &request);
-    let found = &answer.responses[0].partitions[0];
+    let request = requests::fetch(TOPIC, [(i32::try_from(partition).unwrap(), 0)], 1 << 20)
+        .with_max_bytes(1 << 20);
+    let found = wire.fetch(4, &request);
     match found.error_code {
         0 => Ok(values(found.records.as_deref().unwrap_or_default())),
         error => Err(error),
     }
-}
-
-/// The values of batches with one small record each.
-pub(crate) fn values(mut records: &[u8]) -> Vec<String> {
-    /// Length, attributes, two deltas, and the length of a null key.
-    const RECORD_HEAD_LEN: usize = 5;
-    const BATCH_HEAD_LEN: usize = 61;
-
-    let mut values = Vec::new();
-    while records.len() > BATCH_HEAD_LEN {
-        let len = u32::from_be_bytes(records[8..12].try_into().unwrap());
-        let (batch, rest) = records.split_at(12 + usize::try_from(len).unwrap());
-        let record = &batch[BATCH_HEAD_LEN..];
-        let value_len = usize::from(record[RECORD_HEAD_LEN]) / 2;
-        let value = &record[RECORD_HEAD_LEN + 1..][..value_len];
-        values.push(String::from_utf8(value.to_vec()).unwrap());
-        records = rest;
-    }
-
-    values
 }

@@ -6,22 +6,23 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
+use chronik_client::requests;
 use chronik_local::{ChronikOptions, Cluster, Node, probe, wait};
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::{BrokerId, DeleteRecordsRequest, FetchRequest, TopicName};
+use kafka_protocol::messages::{DeleteRecordsRequest, TopicName};
 use kafka_protocol::records::{
     Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
 
-use crate::cluster::try_append;
-use crate::reassignment::{await_settled, finish, reassign_of};
+use crate::support::cluster::finish;
+use crate::support::partitions::try_append;
+use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::wire::Wire;
 use crate::support::{
     Broker, counter, drive, is_kafka_the_target, python, server, test_dir, tolerant_options,
 };
-use crate::wire::Wire;
 
 const TOPIC: &str = "compacted";
 const ALL: [usize; 3] = [1, 2, 3];
@@ -312,16 +313,12 @@ fn await_in_sync(cluster: &Cluster) {
 
 /// Starts one node with these settings, and creates the topic with these JSON members as its configs.
 fn start(settings: &[(&str, &str)], configs: &str) -> Broker {
-    let dir = test_dir();
-    let mut options = ChronikOptions::new(server(), dir.path())
-        .with("wal.segment_size", "8MiB")
-        .with("wal.preallocated_segments", "1")
-        .with("compaction.check_interval", "200ms");
-    for (key, value) in settings {
-        options = options.with(key, value);
-    }
-
-    let broker = Broker::of(options.start().unwrap(), dir);
+    let defaults = [
+        ("wal.segment_size", "8MiB"),
+        ("wal.preallocated_segments", "1"),
+        ("compaction.check_interval", "200ms"),
+    ];
+    let broker = Broker::start_with(&[&defaults, settings].concat());
     create(&broker, configs);
     broker
 }
@@ -367,18 +364,8 @@ fn write(wire: &mut Wire, keys: Range<u32>, value: Option<&str>, timestamp: i64)
 
 /// Returns the records from an offset on and the high watermark; nothing while the node does not lead.
 fn fetch(wire: &mut Wire, offset: i64) -> Option<(Vec<Record>, i64)> {
-    let partition = FetchPartition::default()
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(TopicName(TOPIC.into()))
-        .with_partitions(vec![partition]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_max_bytes(1 << 20)
-        .with_session_epoch(-1)
-        .with_topics(vec![topic]);
-    let fetched = wire.call(11, &request).responses[0].partitions[0].clone();
+    let request = requests::fetch(TOPIC, [(0, offset)], 1 << 20).with_max_bytes(1 << 20);
+    let fetched = wire.fetch(11, &request);
     let batches = RecordBatchDecoder::decode_all(&mut fetched.records.unwrap_or_default());
     let records = batches.unwrap().into_iter().flat_map(|batch| batch.records);
     let records = records.filter(|record| record.offset >= offset);

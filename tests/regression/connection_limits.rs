@@ -7,14 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use chronik_client::requests;
 use chronik_local::{ChronikOptions, Listeners, probe, wait};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::{ApiVersionsRequest, BrokerId, FetchRequest, TopicName};
+use kafka_protocol::messages::ApiVersionsRequest;
 
-use crate::cluster::{try_create, try_produce};
-use crate::hostile_clients::{allow_files, framed, request};
+use crate::support::frames::{allow_files, framed, request};
+use crate::support::partitions::try_produce;
+use crate::support::topics::try_create;
+use crate::support::wire::Wire;
 use crate::support::{Broker, counter, server, test_dir};
-use crate::wire::Wire;
 
 const TOPIC: &str = "t";
 const MIB: usize = 1 << 20;
@@ -94,13 +95,7 @@ fn clients_that_do_not_read_responses_hold_up_no_other_client() {
         (counter(&broker, "chronik_kafka_requests_total{api=\"Fetch\"}") >= 8).then_some(())
     })
     .unwrap();
-    let partition = FetchPartition::default().with_partition_max_bytes(1_000_000);
-    let topic = FetchTopic::default()
-        .with_topic(TopicName(TOPIC.into()))
-        .with_partitions(vec![partition]);
-    let fetch = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_topics(vec![topic]);
+    let fetch = requests::fetch(TOPIC, [(0, 0)], 1_000_000);
     let response = wire.call(4, &fetch);
     let records = response.responses[0].partitions[0]
         .records
@@ -205,12 +200,7 @@ fn at_the_cap_clients_in_use_stay_and_a_new_one_is_closed() {
 
 /// A node with [`TOPIC`].
 fn start(settings: &[(&str, &str)]) -> Broker {
-    let dir = test_dir();
-    let options = ChronikOptions::new(server(), dir.path());
-    let options = settings
-        .iter()
-        .fold(options, |options, (key, value)| options.with(key, value));
-    let broker = Broker::of(options.start().unwrap(), dir);
+    let broker = Broker::start_with(settings);
     assert_eq!(try_create(&mut Wire::connect(&broker), TOPIC, 1), 0);
     broker
 }

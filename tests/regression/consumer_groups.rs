@@ -3,19 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_client::{requests, text};
 use chronik_local::wait;
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::StrBytes;
 
+use crate::support::wire::Wire;
 use crate::support::{Broker, drive, python};
-use crate::wire::Wire;
 
 const TOPIC: &str = "work";
 const GROUP: &str = "workers";
@@ -98,20 +96,14 @@ fn monitor(broker: &Broker) -> String {
 
 fn prepared(broker: &Broker) -> Wire {
     let mut wire = Wire::connect(broker);
-    let topic = CreatableTopic::default()
-        .with_name(TopicName(text(TOPIC)))
-        .with_num_partitions(PARTITIONS)
-        .with_replication_factor(-1);
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(10_000);
-    assert_eq!(wire.call(5, &request).topics[0].error_code, NO_ERROR);
+    let topic = requests::new_topic(TOPIC, PARTITIONS, -1, &[]);
+    wire.create_topic(topic, Duration::from_secs(10));
     assert_eq!(find_coordinator(&mut wire), NO_ERROR);
     wire
 }
 
 fn find_coordinator(wire: &mut Wire) -> i16 {
-    wire.call(3, &FindCoordinatorRequest::default().with_key(text(GROUP)))
+    wire.call(3, &requests::find_group_coordinator(GROUP))
         .error_code
 }
 
@@ -217,22 +209,10 @@ fn offsets_partitions(wire: &mut Wire) -> i32 {
 }
 
 fn start_of(wire: &mut Wire, partition: i32) -> i64 {
-    let partition = ListOffsetsPartition::default()
-        .with_partition_index(partition)
-        .with_timestamp(EARLIEST);
-    let topic = ListOffsetsTopic::default()
-        .with_name(TopicName(text("__consumer_offsets")))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_topics(vec![topic]);
+    let request = requests::list_offsets("__consumer_offsets", [partition], EARLIEST);
     wire.call(4, &request).topics[0].partitions[0].offset
 }
 
 fn group() -> GroupId {
     GroupId(text(GROUP))
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }

@@ -1,16 +1,16 @@
 //! Groups with the consumer protocol of KIP-848: librdkafka's consumers, a crash of the coordinator, errors and configs.
 
-use chronik_client::{text, topic_name};
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use std::time::Duration;
+
+use chronik_client::{requests, text, topic_name};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use kafka_protocol::messages::*;
 
-use crate::ctl;
-use crate::support::{Broker, drive, python, test_dir};
-use crate::wire::Wire;
+use crate::support::wire::Wire;
+use crate::support::{Broker, ctl, drive, python, test_dir};
 
 const GROUP: &str = "workers";
 const GROUP_RESOURCE: i8 = 32;
@@ -107,20 +107,14 @@ fn wrong_requests_get_the_errors_of_kafka() {
 
 fn prepared(broker: &Broker) -> Wire {
     let mut wire = connect(broker);
-    let topic = CreatableTopic::default()
-        .with_name(topic_name("work"))
-        .with_num_partitions(2)
-        .with_replication_factor(-1);
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(10_000);
-    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+    let topic = requests::new_topic("work", 2, -1, &[]);
+    wire.create_topic(topic, Duration::from_secs(10));
     wire
 }
 
 fn connect(broker: &Broker) -> Wire {
     let mut wire = Wire::connect(broker);
-    let found = wire.call(3, &FindCoordinatorRequest::default().with_key(text(GROUP)));
+    let found = wire.call(3, &requests::find_group_coordinator(GROUP));
     assert_eq!(found.error_code, 0);
     wire
 }

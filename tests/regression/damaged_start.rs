@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use chronik_client::requests;
 use chronik_local::{ChronikOptions, Cluster, Node, wait};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::records::RecordBatchDecoder;
 
-use crate::ctl::{self, Ended};
+use crate::support::ctl::{self, Ended};
+use crate::support::wire::Wire;
 use crate::support::{TestDir, chaos_server, counter, drive, server, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(60);
 const BLOCK: usize = 4096;
@@ -236,15 +235,7 @@ fn produce(node: &Node, records: std::ops::Range<usize>) {
 
 /// Waits until this node's own replica serves all records.
 fn await_records(node: &Node, count: usize) {
-    let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(TopicName("orders".into()))
-        .with_partitions(vec![partition]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_max_bytes(1 << 20)
-        .with_session_epoch(-1)
-        .with_topics(vec![topic]);
+    let request = requests::fetch("orders", [(0, 0)], 1 << 20).with_max_bytes(1 << 20);
     let expected: Vec<String> = (0..count).map(value).collect();
 
     wait::until("all records", BOUND, || {

@@ -9,30 +9,21 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_client::{requests, topic_name};
 use chronik_local::{ChronikOptions, Cluster, Node, wait};
-use kafka_protocol::messages::create_topics_request::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::messages::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use kafka_protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, GroupId, TopicName};
+use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, GroupId};
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::RecordBatchDecoder;
 
-use crate::ctl::{self, Ended};
-use crate::pipelining::batch;
+use crate::support::batches::batch;
+use crate::support::ctl::{self, Ended};
+use crate::support::wire::Wire;
 use crate::support::{TestDir, chaos_server, counter, drive, server, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const TOPIC: &str = "stored";
 const FILLER: &str = "filler";
@@ -395,7 +386,9 @@ fn transfer(node: &Node, dir: &TestDir, to: usize) -> Ended {
 fn leader_epoch(cluster: &Cluster, asked: usize) -> i32 {
     let request = kafka_protocol::messages::MetadataRequest::default().with_topics(None);
     let topics = connect(cluster.node(asked)).call(9, &request).topics;
-    let topic = topics.iter().find(|topic| topic.name == Some(name(TOPIC)));
+    let topic = topics
+        .iter()
+        .find(|topic| topic.name == Some(topic_name(TOPIC)));
     topic.expect("the topic").partitions[0].leader_epoch
 }
 
@@ -526,55 +519,29 @@ fn connect(node: &Node) -> Wire {
     Wire::connect_to(node.kafka_address())
 }
 
-fn name(topic: &'static str) -> TopicName {
-    TopicName(StrBytes::from_static_str(topic))
-}
-
 fn create_topic(node: &Node, topic: &'static str, partitions: i32, replicas: i16) {
     const ALREADY_EXISTS: i16 = 36;
 
-    let keep_forever = CreatableTopicConfig::default()
-        .with_name("retention.ms".into())
-        .with_value(Some("-1".into()));
-    let topic = CreatableTopic::default()
-        .with_configs(vec![keep_forever])
-        .with_name(name(topic))
-        .with_num_partitions(partitions)
-        .with_replication_factor(replicas);
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
+    let topic = requests::new_topic(topic, partitions, replicas, &[("retention.ms", "-1")]);
+    let request = requests::create_topics([topic], Duration::from_secs(30));
     let error = connect(node).call(5, &request).topics[0].error_code;
     assert!([0, ALREADY_EXISTS].contains(&error), "error {error}");
 }
 
 fn produce(node: &Node, topic: &'static str, batch: Vec<u8>) {
-    let data = PartitionProduceData::default().with_records(Some(Bytes::from(batch)));
-    let topic = TopicProduceData::default()
-        .with_name(name(topic))
-        .with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![topic]);
-    let answer = connect(node).call(9, &request);
-    assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+    assert_eq!(
+        connect(node)
+            .produce(topic, 0, Bytes::from(batch), -1)
+            .error_code,
+        0
+    );
 }
 
 fn fetch_from_rack(node: &Node, offset: i64, rack: &str) -> PartitionData {
-    let partition = FetchPartition::default()
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(name(TOPIC))
-        .with_partitions(vec![partition]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
+    let request = requests::fetch(TOPIC, [(0, offset)], 1 << 20)
         .with_max_bytes(1 << 20)
-        .with_session_epoch(-1)
-        .with_rack_id(StrBytes::from_string(rack.to_owned()))
-        .with_topics(vec![topic]);
-    connect(node).call(11, &request).responses[0].partitions[0].clone()
+        .with_rack_id(StrBytes::from_string(rack.to_owned()));
+    connect(node).fetch(11, &request)
 }
 
 /// The values from an offset on, or Kafka's error code.
@@ -594,13 +561,7 @@ fn fetch(node: &Node, offset: i64) -> Result<Vec<String>, i16> {
 }
 
 fn offset_at(node: &Node, timestamp: i64) -> Result<i64, i16> {
-    let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
-    let topic = ListOffsetsTopic::default()
-        .with_name(name(TOPIC))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_topics(vec![topic]);
+    let request = requests::list_offsets(TOPIC, [0], timestamp);
     let answer = &connect(node).call(6, &request).topics[0].partitions[0];
     match answer.error_code {
         0 => Ok(answer.offset),
@@ -618,7 +579,7 @@ fn commit(node: &Node, offset: i64) -> i16 {
     wire.call(3, &FindCoordinatorRequest::default().with_key(group_id().0));
     let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
     let topic = OffsetCommitRequestTopic::default()
-        .with_name(name(TOPIC))
+        .with_name(topic_name(TOPIC))
         .with_partitions(vec![partition]);
     let request = OffsetCommitRequest::default()
         .with_group_id(group_id())
@@ -628,7 +589,7 @@ fn commit(node: &Node, offset: i64) -> i16 {
 
 fn committed_offset(node: &Node) -> Result<i64, i16> {
     let topic = OffsetFetchRequestTopic::default()
-        .with_name(name(TOPIC))
+        .with_name(topic_name(TOPIC))
         .with_partition_indexes(vec![0]);
     let request = OffsetFetchRequest::default()
         .with_group_id(group_id())

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use chronik_local::{ChronikOptions, wait};
 
-use crate::support::{server, test_dir};
-use crate::upgrade::modification_times;
+use crate::support::{modification_times, server, test_dir};
 
 /// The file `meta.toml` as a build with format 3 wrote it, without its last line.
 const OLDER_IDENTITY: &str = "\

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use chronik_local::{Cluster, Launch, Listeners, Process, free_port, probe, wait};
 
-use crate::ctl::{self, Ended};
-use crate::idempotent_producers::{AckLog, Load};
-use crate::reassignment::finish;
+use crate::support::cluster::finish;
+use crate::support::ctl::{self, Ended};
+use crate::support::idempotent_load::{AckLog, Load};
 use crate::support::{TestDir, counter, test_dir, tolerant_options};
 
 const SERVICE: &str = "_peer._tcp.chronik.test";

@@ -6,8 +6,8 @@ use std::process::Command;
 use chronik_local::foreign::run;
 use xtask::workspace_dir;
 
+use crate::support::checkout::files_below;
 use crate::support::{bench, chaos, chronikctl, server};
-use crate::tidy::sources_below;
 
 #[test]
 fn the_configuration_reference_is_fresh() {
@@ -49,7 +49,7 @@ fn the_troubleshooting_page_quotes_messages_that_exist() {
     let root = workspace_dir();
     let sources: Vec<String> = ["chronik-server/src", "crates"]
         .iter()
-        .flat_map(|dir| sources_below(&root.join(dir)))
+        .flat_map(|dir| files_below(&root.join(dir), ".rs"))
         .filter(|path| {
             let relative = path.strip_prefix(&root).expect("a file below the root");
             !relative.to_string_lossy().contains("tests")

@@ -1,13 +1,13 @@
 //! A cluster's feature level is visible to Kafka clients and in the metrics.
 
+use std::time::Duration;
+
 use chronik_local::{kafka, wait};
 use kafka_protocol::messages::ApiVersionsRequest;
 use kafka_protocol::protocol::StrBytes;
-use std::time::Duration;
 
-use crate::ctl;
-use crate::support::{Broker, counter, test_dir};
-use crate::wire::Wire;
+use crate::support::wire::Wire;
+use crate::support::{Broker, counter, ctl, test_dir};
 
 #[test]
 fn a_new_cluster_is_at_the_newest_level_also_after_a_restart() {

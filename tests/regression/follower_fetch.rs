@@ -1,30 +1,27 @@
 //! Fetching from followers: in the client's rack, and never behind what was acknowledged.
 
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_client::requests;
 use chronik_local::foreign::require;
 use chronik_local::{Cluster, wait};
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use kafka_protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
 use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::fetch_sessions::{Session, with_records};
-use crate::pipelining::batch;
-use crate::reassignment::{await_settled, reassign_of};
+use crate::support::batches::batch;
+use crate::support::fetch_session::{Session, with_records};
+use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::wire::Wire;
 use crate::support::{TestDir, counter, drive, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const TOPIC: &str = "near";
 const ALL: [usize; 3] = [1, 2, 3];
@@ -272,15 +269,9 @@ fn three_racks() -> (Cluster, TestDir) {
         .unwrap_or_else(|refused| panic!("{refused}"));
     cluster.start().unwrap();
 
-    let topic = CreatableTopic::default()
-        .with_name(name())
-        .with_num_partitions(1)
-        .with_replication_factor(3);
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
+    let topic = requests::new_topic(TOPIC, 1, 3, &[]);
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
-    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+    wire.create_topic(topic, Duration::from_secs(30));
     (cluster, dir)
 }
 
@@ -302,17 +293,11 @@ fn name() -> TopicName {
 }
 
 fn produce(wire: &mut Wire, value: &str) {
-    let data =
-        PartitionProduceData::default().with_records(Some(Bytes::from(batch(value.as_bytes()))));
-    let topic = TopicProduceData::default()
-        .with_name(name())
-        .with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![topic]);
-    let answer = wire.call(9, &request);
-    assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+    assert_eq!(
+        wire.produce(TOPIC, 0, Bytes::from(batch(value.as_bytes())), -1)
+            .error_code,
+        0
+    );
 }
 
 /// Returns the first successful response: a follower that cannot reach its leader immediately rejects fetches.
@@ -331,17 +316,7 @@ fn fetch(wire: &mut Wire, offset: i64) -> (i16, Bytes) {
 }
 
 fn fetch_partition(wire: &mut Wire, offset: i64) -> PartitionData {
-    let wanted = FetchPartition::default()
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(name())
-        .with_partitions(vec![wanted]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_max_bytes(1 << 20)
-        .with_session_epoch(-1)
-        .with_topics(vec![topic]);
+    let request = requests::fetch(TOPIC, [(0, offset)], 1 << 20).with_max_bytes(1 << 20);
     let answer = wire.call(FETCH_VERSION, &request);
     answer.responses[0].partitions[0].clone()
 }

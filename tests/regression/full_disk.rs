@@ -1,16 +1,13 @@
 //! Disks that fill under replication: deleting a topic or shortening its retention frees them again.
 
-use std::fs;
-use std::io::{BufRead, BufReader};
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use chronik_local::{Cluster, probe, wait};
 
-use crate::ctl::{command, run};
-use crate::storage::load_into;
+use crate::support::ctl::{command, run};
+use crate::support::disks::{DISK_MIB, SmallDisk};
+use crate::support::kcat::load_into;
 use crate::support::{TestDir, counter, drive, test_dir, tolerant_options};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -20,7 +17,6 @@ const BOUND: Duration = Duration::from_secs(120);
 const REJECTION_MS: u32 = 3_000;
 /// Number of 1 KiB records per MiB.
 const MIB: usize = 1024;
-const DISK_MIB: u64 = 60;
 
 #[test]
 fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
@@ -207,51 +203,5 @@ impl Nodes {
         self.cluster.stop().unwrap();
         let errors = self.cluster.unexpected_errors(&[]).unwrap();
         assert!(errors.is_empty(), "{}", errors.join("\n"));
-    }
-}
-
-/// A small file system that outlives restarts of a node. A child process keeps it mounted in a namespace of its own
-/// until its standard input is closed.
-pub(crate) struct SmallDisk {
-    holder: Child,
-    root: PathBuf,
-}
-
-impl SmallDisk {
-    /// Makes `data_dir` a link to a directory on the new file system.
-    pub(crate) fn mount(data_dir: &Path, mib: u64) -> SmallDisk {
-        let mount_point = data_dir.with_file_name("disk");
-        fs::create_dir_all(&mount_point).unwrap();
-        let script =
-            format!("mount -t tmpfs -o size={mib}m none \"$0\" && echo mounted && exec cat");
-        let mut holder = Command::new("unshare")
-            .args(["--user", "--map-root-user", "--mount", "sh", "-c", &script])
-            .arg(&mount_point)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut printed = BufReader::new(holder.stdout.take().unwrap()).lines();
-        assert_eq!(printed.next().unwrap().unwrap(), "mounted");
-
-        let root = format!("/proc/{}/root{}", holder.id(), mount_point.display());
-        let root = PathBuf::from(root);
-        fs::create_dir(root.join("data")).unwrap();
-        symlink(root.join("data"), data_dir).unwrap();
-        SmallDisk { holder, root }
-    }
-
-    /// Fills the remaining space, which is too small for a segment.
-    fn use_up(&self) {
-        let refused =
-            fs::write(self.root.join("other"), vec![0; (DISK_MIB << 20) as usize]).unwrap_err();
-        assert_eq!(refused.kind(), std::io::ErrorKind::StorageFull);
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // Waiting closes its standard input.
-        let _ = self.holder.wait();
     }
 }

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use chronik_local::foreign::{require, run};
 use chronik_local::wait;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::Broker;
+use crate::support::frames::{allow_files, framed, request};
 
 const TOPIC: &str = "witness";
 /// How long the node may take to close a connection that it should not serve.
@@ -237,22 +237,6 @@ fn response_or_close(broker: &Broker, bytes: &[u8]) {
     );
 }
 
-pub(crate) fn request(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
-    let mut frame = Vec::new();
-    frame.extend(key.to_be_bytes());
-    frame.extend(version.to_be_bytes());
-    frame.extend(7i32.to_be_bytes());
-    frame.extend((-1i16).to_be_bytes());
-    frame.extend(body);
-    frame
-}
-
-pub(crate) fn framed(frame: &[u8]) -> Vec<u8> {
-    let mut bytes = (frame.len() as u32).to_be_bytes().to_vec();
-    bytes.extend(frame);
-    bytes
-}
-
 /// Fetch version 4 of everything in partition 0, at most 50 MB at a time.
 fn fetch_body(topic: &str) -> Vec<u8> {
     let most = (50i32 << 20).to_be_bytes();
@@ -277,18 +261,4 @@ fn resident_peak(broker: &Broker) -> u64 {
     let peak = sample.expect("the node runs").resident_peak_bytes;
     println!("the node held at most {} MiB", peak >> 20);
     peak
-}
-
-/// Raises the open file limit, because this process holds all the client sockets.
-pub(crate) fn allow_files(files: u64) {
-    let limit = getrlimit(Resource::Nofile);
-    if limit.current.is_none_or(|current| current >= files) {
-        return;
-    }
-    let raised = Rlimit {
-        current: Some(files),
-        maximum: limit.maximum,
-    };
-    setrlimit(Resource::Nofile, raised)
-        .expect("a hard limit that allows enough sockets (ulimit -Hn)");
 }

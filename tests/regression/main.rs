@@ -11,7 +11,6 @@
 )]
 
 mod support;
-mod wire;
 
 mod tidy;
 
@@ -67,7 +66,6 @@ mod tiered_storage;
 mod topic_configs;
 mod traces;
 mod transactional_offsets;
-mod transactional_producer;
 mod transactions;
 mod upgrade;
 mod validation;

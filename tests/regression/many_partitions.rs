@@ -7,19 +7,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use chronik_client::topic_name;
+use chronik_client::{requests, topic_name};
 use chronik_local::{ChronikOptions, Cluster, Node, probe, wait};
 use kafka_protocol::messages::BrokerId;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
 
-use crate::cluster::values;
-use crate::pipelining::batch;
+use crate::support::batches::{batch, values};
+use crate::support::wire::Wire;
 use crate::support::{choice, server, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const ALL: [usize; 3] = [1, 2, 3];
 const DEFAULT_PARTITIONS: usize = 300;
@@ -110,14 +108,9 @@ impl Run {
     fn create_topics(&mut self) {
         let mut wire = Wire::connect_to(self.cluster.node(1).kafka_address());
         for topic in 0..TOPICS {
-            let topic = CreatableTopic::default()
-                .with_name(topic_name(&name_of(topic)))
-                .with_num_partitions((self.partitions / TOPICS) as i32)
-                .with_replication_factor(3);
-            let request = CreateTopicsRequest::default()
-                .with_topics(vec![topic])
-                .with_timeout_ms(50_000);
-            assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+            let topic =
+                requests::new_topic(&name_of(topic), (self.partitions / TOPICS) as i32, 3, &[]);
+            wire.create_topic(topic, Duration::from_secs(50));
         }
 
         self.await_leaders();

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
+use chronik_client::requests::new_topic;
 use chronik_local::{Cluster, KafkaOptions, wait};
 
-use crate::cluster::try_append;
-use crate::connect::Worker;
-use crate::ctl;
-use crate::support::{is_kafka_the_target, test_dir, tolerant_options};
-use crate::topic_configs::{alter, create, describe, fetch_records, new_topic};
-use crate::validation::{batch, now_ms, record};
-use crate::wire::Wire;
+use crate::support::batches::{batch_around, now_ms, record};
+use crate::support::connect::Worker;
+use crate::support::partitions::{fetch_records, try_append};
+use crate::support::topics::{alter_configs, create, describe_configs};
+use crate::support::wire::Wire;
+use crate::support::{ctl, is_kafka_the_target, test_dir, tolerant_options};
 
 const SOURCE: &str = "accounts";
 const COPY: &str = "kafka.accounts";
@@ -61,20 +61,20 @@ fn mirror_maker_copies_a_compacted_lz4_topic_with_its_configs_and_the_copy_survi
     fs::write(&properties, settings).unwrap();
     let mirror_maker = Worker::start_mirror_maker(&properties, dir.path());
     await_copy(&chronik, 1, &mirror_maker);
-    let copied = describe(&mut connect(&chronik, 1), COPY);
+    let copied = describe_configs(&mut connect(&chronik, 1), COPY);
     for (key, value) in CONFIGS {
         assert_eq!(copied[key], value, "{key}");
     }
-    let original = describe(&mut connect(&kafka, 1), SOURCE);
+    let original = describe_configs(&mut connect(&kafka, 1), SOURCE);
     assert!(copied.keys().eq(original.keys()), "{original:?}");
 
     let changes = [
         ("min.compaction.lag.ms", Some("60000")),
         ("compression.lz4.level", None),
     ];
-    assert_eq!(alter(&mut connect(&kafka, 1), SOURCE, &changes), 0);
+    assert_eq!(alter_configs(&mut connect(&kafka, 1), SOURCE, &changes), 0);
     wait::until("the config change to arrive", BOUND, || {
-        let configs = describe(&mut connect(&chronik, 1), COPY);
+        let configs = describe_configs(&mut connect(&chronik, 1), COPY);
         (configs["min.compaction.lag.ms"] == "60000" && configs["compression.lz4.level"] == "9")
             .then_some(())
     })
@@ -112,8 +112,8 @@ fn produce_round(kafka: &Cluster, round: usize) {
         let records: Vec<u8> = records
             .flat_map(|(offset, key)| record(offset, 0, Some(&key)))
             .collect();
-        let now = now_ms();
-        let batch = batch(0, RECORDS_PER_ROUND as i32, (now, now), &records);
+        let now = now_ms().cast_signed();
+        let batch = batch_around(0, RECORDS_PER_ROUND as i32, (now, now), &records);
 
         wait::until("Kafka to accept a batch", BOUND, || {
             let leader = kafka.await_leader(1, SOURCE, partition, &[1, 2, 3]).ok()?;

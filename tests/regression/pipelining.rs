@@ -8,6 +8,7 @@ use chronik_local::foreign::{require, run};
 use chronik_local::wait;
 
 use crate::support::Broker;
+use crate::support::batches::{batch, seal};
 
 const PRODUCE: i16 = 0;
 const FETCH: i16 = 1;
@@ -245,47 +246,4 @@ fn produced(answer: &[u8]) -> Result<i64, i16> {
         )),
         error => Err(error),
     }
-}
-
-/// A batch of one record without key and headers.
-pub(crate) fn batch(value: &[u8]) -> Vec<u8> {
-    let mut record = vec![0, 0, 0, 1];
-    varint(&mut record, value.len() as i64);
-    record.extend(value);
-    record.push(0);
-
-    let mut batch = vec![0; 61];
-    batch[16] = 2;
-    batch[43..57].fill(0xff);
-    batch[60] = 1;
-    varint(&mut batch, record.len() as i64);
-    batch.extend(record);
-
-    let len = batch.len() as u32 - 12;
-    batch[8..12].copy_from_slice(&len.to_be_bytes());
-    seal(&mut batch);
-    batch
-}
-
-/// An idempotent batch, appended once however often it is sent: `producer` has sent nothing else.
-pub(crate) fn batch_of(producer: u64, value: &[u8]) -> Vec<u8> {
-    let mut batch = batch(value);
-    batch[43..51].copy_from_slice(&producer.to_be_bytes());
-    batch[51..57].fill(0);
-    seal(&mut batch);
-    batch
-}
-
-pub(crate) fn seal(batch: &mut [u8]) {
-    let checksum = crc32c::crc32c(&batch[21..]);
-    batch[17..21].copy_from_slice(&checksum.to_be_bytes());
-}
-
-pub(crate) fn varint(out: &mut Vec<u8>, value: i64) {
-    let mut value = ((value << 1) ^ (value >> 63)) as u64;
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use chronik_client::requests::{self, new_topic};
+use chronik_client::topic_name;
 use chronik_local::wait;
 use kafka_protocol::indexmap::IndexMap;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
@@ -13,17 +14,15 @@ use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::{
-    BrokerId, CreateTopicsRequest, DeleteRecordsRequest, DescribeTopicPartitionsRequest,
-    ElectLeadersRequest, FetchRequest, FindCoordinatorRequest, GroupId,
-    IncrementalAlterConfigsRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest,
-    OffsetFetchRequest, TopicName,
+    BrokerId, DeleteRecordsRequest, DescribeTopicPartitionsRequest, ElectLeadersRequest,
+    FetchRequest, FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest, MetadataRequest,
+    OffsetCommitRequest, OffsetFetchRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::{
@@ -31,10 +30,10 @@ use kafka_protocol::records::{
     RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
 
-use crate::cluster::try_append;
 use crate::support::Broker;
-use crate::topic_configs;
-use crate::wire::Wire;
+use crate::support::partitions::try_append;
+use crate::support::topics;
+use crate::support::wire::Wire;
 
 const POLICY_VIOLATION: i16 = 44;
 const TOPIC_RESOURCE: i8 = 2;
@@ -98,7 +97,7 @@ fn delete_records_has_a_result_for_each_partition() {
                 .with_partition_index(index)
                 .with_offset(offset)
         });
-        let topic = DeleteRecordsTopic::default().with_name(name(topic));
+        let topic = DeleteRecordsTopic::default().with_name(topic_name(topic));
         request
             .topics
             .push(topic.with_partitions(partitions.to_vec()));
@@ -130,13 +129,10 @@ fn describe_topic_partitions_returns_every_partition_once_whatever_the_page_size
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     for (topic, partitions) in [("b", 3), ("a", 2), ("c", 1)] {
-        topic_configs::create(
-            &mut wire,
-            topic_configs::new_topic(topic, partitions, 1, &[]),
-        );
+        topics::create(&mut wire, new_topic(topic, partitions, 1, &[]));
     }
 
-    topic_configs::create_topic(&mut wire, "d", &[]);
+    topics::create_topic(&mut wire, "d", &[]);
     for limit in 1..=8 {
         let mut request =
             DescribeTopicPartitionsRequest::default().with_response_partition_limit(limit);
@@ -167,7 +163,7 @@ fn topics_with_internal_looking_names_are_auto_created() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     let asked = ["__debezium-heartbeat.orders", "__transaction_state"];
-    let topic = |topic: &str| MetadataRequestTopic::default().with_name(Some(name(topic)));
+    let topic = |topic: &str| MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
 
     // Each topic is requested many times and appears once in the response.
     let topics = asked.iter().cycle().take(1_000).map(|name| topic(name));
@@ -253,14 +249,14 @@ fn offset_fetch_sees_a_preceding_commit() {
             .with_committed_offset(offset)
             .with_committed_metadata(Some(StrBytes::new()));
         let topic = OffsetCommitRequestTopic::default()
-            .with_name(name("read"))
+            .with_name(topic_name("read"))
             .with_partitions(vec![partition]);
         let commit = OffsetCommitRequest::default()
             .with_group_id(group.clone())
             .with_generation_id_or_member_epoch(-1)
             .with_topics(vec![topic]);
         let topic = OffsetFetchRequestTopic::default()
-            .with_name(name("read"))
+            .with_name(topic_name("read"))
             .with_partition_indexes(vec![0]);
         let fetch = OffsetFetchRequest::default()
             .with_group_id(group.clone())
@@ -276,23 +272,9 @@ fn offset_fetch_sees_a_preceding_commit() {
     broker.finish();
 }
 
-fn name(topic: &str) -> TopicName {
-    TopicName(StrBytes::from_string(topic.to_owned()))
-}
-
 fn create(wire: &mut Wire, topic: &str, policy: &'static str) {
-    let policy = CreatableTopicConfig::default()
-        .with_name(StrBytes::from_static_str("cleanup.policy"))
-        .with_value(Some(StrBytes::from_static_str(policy)));
-    let topic = CreatableTopic::default()
-        .with_name(name(topic))
-        .with_num_partitions(1)
-        .with_replication_factor(1)
-        .with_configs(vec![policy]);
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
-    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+    let topic = requests::new_topic(topic, 1, 1, &[("cleanup.policy", policy)]);
+    wire.create_topic(topic, Duration::from_secs(30));
 }
 
 /// Produces one batch in which each record's timestamp is a second after the previous one.
@@ -325,7 +307,7 @@ fn produce(wire: &mut Wire, topic: &str, offsets: std::ops::Range<i64>) {
 fn delete_below(wire: &mut Wire, topic: &str, offset: i64) -> i16 {
     let partition = DeleteRecordsPartition::default().with_offset(offset);
     let topic = DeleteRecordsTopic::default()
-        .with_name(name(topic))
+        .with_name(topic_name(topic))
         .with_partitions(vec![partition]);
     let request = DeleteRecordsRequest::default()
         .with_topics(vec![topic])
@@ -334,15 +316,7 @@ fn delete_below(wire: &mut Wire, topic: &str, offset: i64) -> i16 {
 }
 
 fn offset_at(wire: &mut Wire, topic: &str, timestamp: i64) -> i64 {
-    let partition = ListOffsetsPartition::default()
-        .with_current_leader_epoch(-1)
-        .with_timestamp(timestamp);
-    let topic = ListOffsetsTopic::default()
-        .with_name(name(topic))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_topics(vec![topic]);
+    let request = requests::list_offsets(topic, [0], timestamp);
     let answer = wire.call(7, &request);
     let found = &answer.topics[0].partitions[0];
     assert_eq!(found.error_code, 0);

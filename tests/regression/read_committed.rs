@@ -5,17 +5,21 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use chronik_client::topic_name;
+use chronik_client::{requests, topic_name};
 use chronik_local::{ChronikOptions, Node, probe, wait};
 use kafka_protocol::messages::*;
 use kafka_protocol::records::{Record, RecordBatchDecoder};
 
-use crate::cold_files::{create_topic, delete_records, delete_topic, kcat, run_ctl, small_window};
-use crate::ctl;
-use crate::reassignment::{await_settled, finish, reassign_of};
+use crate::support::cluster::finish;
+use crate::support::cold_files::{create_unreplicated_topic, small_window};
+use crate::support::ctl::{self, run_ctl};
+use crate::support::kcat::kcat;
+use crate::support::partitions::delete_records;
+use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::topics::delete_topic;
+use crate::support::transactional_producer::{Producer, call_any};
+use crate::support::wire::Wire;
 use crate::support::{Broker, TestDir, chaos_server, counter, server, test_dir, tolerant_options};
-use crate::transactional_producer::{Producer, call_any};
-use crate::wire::Wire;
 
 const TOPIC: &str = "orders";
 const ALL: [usize; 3] = [1, 2, 3];
@@ -30,7 +34,7 @@ const LATEST_TIERED: i64 = -5;
 fn an_open_transaction_holds_consumers_back_until_its_marker() {
     let dir = test_dir();
     let mut broker = Broker::of(tolerant_options(&dir).start().unwrap(), dir);
-    create_topic(&broker, TOPIC, 1);
+    create_unreplicated_topic(&broker, TOPIC, 1);
     let [mut a, mut b] = ["a", "b"].map(|id| start_producer(&[&broker], id));
     assert_eq!([a.send("aborted"), b.send("first")], [0, 1]);
     b.commit();
@@ -125,7 +129,7 @@ fn compaction_stops_at_an_open_transaction_and_removes_aborted_records_and_marke
     let dir = test_dir();
     let options = small_window(&dir).with("compaction.check_interval", "100ms");
     let mut broker = Broker::of(options.start().unwrap(), dir);
-    create_topic(&broker, TOPIC, 1);
+    create_unreplicated_topic(&broker, TOPIC, 1);
     set_config(&broker, "cleanup.policy=compact");
     set_config(&broker, "max.compaction.lag.ms=100");
     set_config(&broker, "delete.retention.ms=100");
@@ -218,15 +222,7 @@ fn start_producer(nodes: &[&Node], name: &str) -> Producer {
 }
 
 fn fetch_request(offset: i64, isolation_level: i8) -> FetchRequest {
-    let partition = fetch_request::FetchPartition::default()
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(1 << 20);
-    let topic = fetch_request::FetchTopic::default()
-        .with_topic(topic_name(TOPIC))
-        .with_partitions(vec![partition]);
-    FetchRequest::default()
-        .with_isolation_level(isolation_level)
-        .with_topics(vec![topic])
+    requests::fetch(TOPIC, [(0, offset)], 1 << 20).with_isolation_level(isolation_level)
 }
 
 fn fetch(node: &Node, offset: i64, isolation_level: i8) -> fetch_response::PartitionData {
@@ -268,14 +264,8 @@ fn consume(node: &Node) -> Vec<String> {
 }
 
 fn list_offset(node: &Node, timestamp: i64, isolation_level: i8) -> i64 {
-    let partition = list_offsets_request::ListOffsetsPartition::default().with_timestamp(timestamp);
-    let topic = list_offsets_request::ListOffsetsTopic::default()
-        .with_name(topic_name(TOPIC))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_isolation_level(isolation_level)
-        .with_topics(vec![topic]);
+    let request =
+        requests::list_offsets(TOPIC, [0], timestamp).with_isolation_level(isolation_level);
     let error = |it: &ListOffsetsResponse| it.topics[0].partitions[0].error_code;
 
     call_any(&[node.kafka_address()], 9, &request, error)
@@ -338,7 +328,7 @@ fn set_config(node: &Node, setting: &str) {
 }
 
 fn create_tiered_topic(node: &Node) {
-    create_topic(node, TOPIC, 1);
+    create_unreplicated_topic(node, TOPIC, 1);
     set_config(node, "remote.storage.enable=true");
     set_config(node, "local.retention.ms=1");
 }

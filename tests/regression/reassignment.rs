@@ -1,31 +1,23 @@
 //! Replica reassignment, leader changes and node replacement while clients run.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, Stdio};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chronik_client::{requests, topic_name};
 use chronik_local::{ChronikOptions, Cluster, wait};
-use kafka_protocol::messages::alter_partition_reassignments_request::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use kafka_protocol::messages::describe_quorum_request::{
     DescribeQuorumRequest, PartitionData, TopicData,
 };
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
-use kafka_protocol::messages::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
 use kafka_protocol::messages::{
-    BrokerId, ElectLeadersRequest, ListPartitionReassignmentsRequest, MetadataRequest, TopicName,
-    UnregisterBrokerRequest,
+    BrokerId, ElectLeadersRequest, MetadataRequest, UnregisterBrokerRequest,
 };
-use kafka_protocol::protocol::StrBytes;
 
-use crate::cluster::{try_create, try_produce};
-use crate::support::{python, server, test_dir};
-use crate::wire::Wire;
+use crate::support::cluster::finish;
+use crate::support::partitions::try_produce;
+use crate::support::reassignment::{Load, await_settled, reassign_of};
+use crate::support::topics::try_create;
+use crate::support::wire::Wire;
+use crate::support::{server, test_dir};
 
 const TOPIC: &str = "moving";
 const PARTITIONS: i32 = 3;
@@ -51,7 +43,7 @@ fn elect_leaders_moves_leadership() {
 
     let mut wire = Wire::connect_to(cluster.node(other).kafka_address());
     let topic = TopicPartitions::default()
-        .with_topic(name(TOPIC))
+        .with_topic(topic_name(TOPIC))
         .with_partitions(vec![0]);
     let request = ElectLeadersRequest::default()
         .with_topic_partitions(Some(vec![topic]))
@@ -136,7 +128,7 @@ fn a_departing_replica_that_lags_is_not_in_the_isr() {
             let response = wire.call(9, &MetadataRequest::default().with_topics(None));
             let mut topics = response.topics.iter();
             let partition = topics
-                .find(|it| it.name == Some(name(TOPIC)))?
+                .find(|it| it.name == Some(topic_name(TOPIC)))?
                 .partitions
                 .first()?;
             let isr: Vec<i32> = partition.isr_nodes.iter().map(|node| node.0).collect();
@@ -207,132 +199,18 @@ fn a_reassigned_replica_is_not_recreated_after_all_nodes_crash() {
     finish(cluster, &[]);
 }
 
-/// A default librdkafka producer that writes to every partition all the time.
-pub(crate) struct Load {
-    child: Child,
-    input: ChildStdin,
-    lines: Arc<Mutex<Vec<String>>>,
-}
-
-impl Load {
-    pub(crate) fn start(cluster: &Cluster, topic: &str, partitions: i32) -> Load {
-        const RATE: &str = "200";
-
-        let mut child = python("failover_confluent.py")
-            .args([&cluster.bootstrap(), topic, &partitions.to_string(), RATE])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("python starts");
-        let input = child.stdin.take().expect("a pipe");
-        let output = child.stdout.take().expect("a pipe");
-        let lines = Arc::new(Mutex::new(Vec::new()));
-        let seen = lines.clone();
-        std::thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                seen.lock().unwrap().push(line);
-            }
-        });
-
-        Load {
-            child,
-            input,
-            lines,
-        }
-    }
-
-    pub(crate) fn send_command(&mut self, word: &str) {
-        writeln!(self.input, "{word}").expect("the producer reads its input");
-    }
-
-    /// Waits for the first line with this prefix.
-    pub(crate) fn await_line(&self, beginning: &'static str) -> String {
-        wait::until(beginning, BOUND, || {
-            let lines = self.lines.lock().unwrap();
-            lines
-                .iter()
-                .find(|line| line.starts_with(beginning))
-                .cloned()
-        })
-        .unwrap_or_else(|late| panic!("{late}; it printed {:?}", self.lines.lock().unwrap()))
-    }
-
-    /// Ends the load and reads everything back: nothing may have failed, and nothing be missing. Returns how many records
-    /// were sent.
-    pub(crate) fn stop(mut self) -> i64 {
-        self.send_command("read");
-        let kept = self.await_line("kept");
-        assert!(kept.ends_with(" missing 0"), "{kept}");
-        let summary = self.await_line("sent");
-        for gap in self.lines.lock().unwrap().iter() {
-            println!("{gap}");
-        }
-
-        let _ = self.child.wait();
-        let words: Vec<&str> = summary.split_whitespace().collect();
-        assert_eq!(words[3], "0", "{summary}");
-        words[1].parse().expect("a number")
-    }
-}
-
 fn create_topic(cluster: &Cluster) {
     create_topic_with(cluster, 3);
 }
 
 fn create_topic_with(cluster: &Cluster, replicas: i16) {
-    let topic = CreatableTopic::default()
-        .with_name(name(TOPIC))
-        .with_num_partitions(PARTITIONS)
-        .with_replication_factor(replicas);
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
+    let topic = requests::new_topic(TOPIC, PARTITIONS, replicas, &[]);
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
-    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+    wire.create_topic(topic, Duration::from_secs(30));
 }
 
 fn reassign(cluster: &Cluster, asked: usize, partitions: &[i32], replicas: &[usize]) {
     reassign_of(cluster, TOPIC, asked, partitions, replicas);
-}
-
-pub(crate) fn reassign_of(
-    cluster: &Cluster,
-    topic: &str,
-    asked: usize,
-    partitions: &[i32],
-    replicas: &[usize],
-) {
-    let replicas: Vec<BrokerId> = replicas
-        .iter()
-        .map(|id| BrokerId(i32::try_from(*id).unwrap()))
-        .collect();
-    let partitions = partitions.iter().map(|index| {
-        ReassignablePartition::default()
-            .with_partition_index(*index)
-            .with_replicas(Some(replicas.clone()))
-    });
-    let topic = ReassignableTopic::default()
-        .with_name(name(topic))
-        .with_partitions(partitions.collect());
-    let request = AlterPartitionReassignmentsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
-    let answer = Wire::connect_to(cluster.node(asked).kafka_address()).call(0, &request);
-    assert_eq!(answer.error_code, 0);
-
-    for row in &answer.responses[0].partitions {
-        assert_eq!(row.error_code, 0, "{:?}", row.error_message);
-    }
-}
-
-pub(crate) fn await_settled(cluster: &Cluster, asked: usize) {
-    let mut wire = Wire::connect_to(cluster.node(asked).kafka_address());
-    wait::until("the end of all moves", BOUND, || {
-        let request = ListPartitionReassignmentsRequest::default().with_topics(None);
-        let answer = wire.call(0, &request);
-        answer.topics.is_empty().then_some(())
-    })
-    .unwrap();
 }
 
 fn unregister(cluster: &Cluster, node: i32) -> i16 {
@@ -345,7 +223,7 @@ fn unregister(cluster: &Cluster, node: i32) -> i16 {
 /// Returns the voters and the learners of the metadata group.
 fn quorum(cluster: &Cluster, asked: usize) -> (Vec<i32>, Vec<i32>) {
     let topic = TopicData::default()
-        .with_topic_name(name("__cluster_metadata"))
+        .with_topic_name(topic_name("__cluster_metadata"))
         .with_partitions(vec![PartitionData::default()]);
     let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
     let answer = Wire::connect_to(cluster.node(asked).kafka_address()).call(2, &request);
@@ -361,15 +239,7 @@ fn quorum(cluster: &Cluster, asked: usize) -> (Vec<i32>, Vec<i32>) {
 fn end_offset(cluster: &Cluster, partition: i32) -> i64 {
     let at = usize::try_from(partition).unwrap();
     let leader = cluster.await_leader(2, TOPIC, at, &cluster.ids()).unwrap();
-    let partition = ListOffsetsPartition::default()
-        .with_partition_index(partition)
-        .with_timestamp(LATEST);
-    let topic = ListOffsetsTopic::default()
-        .with_name(name(TOPIC))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_topics(vec![topic]);
+    let request = requests::list_offsets(TOPIC, [partition], LATEST);
     let answer = Wire::connect_to(cluster.node(leader).kafka_address()).call(1, &request);
     answer.topics[0].partitions[0].offset
 }
@@ -396,14 +266,4 @@ fn holds(bytes: &[u8], text: &str) -> bool {
     bytes
         .windows(text.len())
         .any(|part| part == text.as_bytes())
-}
-
-pub(crate) fn finish(mut cluster: Cluster, announced: &[&str]) {
-    cluster.stop().unwrap_or_else(|refused| panic!("{refused}"));
-    let offences = cluster.unexpected_errors(announced).unwrap();
-    assert!(offences.is_empty(), "{}", offences.join("\n"));
-}
-
-fn name(topic: &str) -> TopicName {
-    TopicName(StrBytes::from_string(topic.to_owned()))
 }

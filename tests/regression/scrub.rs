@@ -7,8 +7,7 @@ use std::time::Duration;
 use chronik_local::{ChronikOptions, Node, wait};
 use serde_json::Value;
 
-use crate::ctl;
-use crate::support::{TestDir, counter, test_dir, tolerant_options};
+use crate::support::{TestDir, counter, ctl, test_dir, tolerant_options};
 
 const BOUND: Duration = Duration::from_secs(60);
 const VICTIM: &str = "record 4 ";

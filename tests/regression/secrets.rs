@@ -6,8 +6,8 @@ use std::process::Command;
 
 use chronik_local::{Security, wait};
 
-use crate::bench::Load;
-use crate::security::{TIMEOUT, secured_options};
+use crate::support::bench_load::Load;
+use crate::support::security::{TIMEOUT, secured_options};
 use crate::support::{Broker, bench, test_dir};
 
 const SECRET: &str = "hunter2";

@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use chronik_client::topic_name;
+use chronik_client::{requests, topic_name};
 use chronik_local::{ChronikOptions, Cluster, Node, wait};
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{CreateTopicsRequest, FetchRequest, FetchResponse, ProduceRequest};
+use kafka_protocol::messages::{FetchRequest, FetchResponse, ProduceRequest};
 
-use crate::cluster::{try_produce, values};
-use crate::cold_files::delete_topic;
-use crate::pipelining::batch;
+use crate::support::batches::{batch, values};
+use crate::support::partitions::try_produce;
+use crate::support::topics::delete_topic;
+use crate::support::wire::Wire;
 use crate::support::{Broker, counter, server, test_dir};
-use crate::wire::Wire;
 
 const TOPIC: &str = "wide";
 const PARTITIONS: i32 = 24;
@@ -166,21 +165,12 @@ fn with_8_shards_none_handles_more_than_1_3_eighths_of_the_batches() {
 }
 
 fn start(shards: u32) -> Broker {
-    let dir = test_dir();
-    let options = ChronikOptions::new(server(), dir.path());
-    let node = options.with("node.shards", &shards.to_string()).start();
-    Broker::of(node.unwrap(), dir)
+    Broker::start_with(&[("node.shards", &shards.to_string())])
 }
 
 fn create(wire: &mut Wire, topic: &str, partitions: i32, replicas: i16) {
-    let topic = CreatableTopic::default()
-        .with_name(topic_name(topic))
-        .with_num_partitions(partitions)
-        .with_replication_factor(replicas);
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(50_000);
-    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+    let topic = requests::new_topic(topic, partitions, replicas, &[]);
+    wire.create_topic(topic, Duration::from_secs(50));
 }
 
 /// Writes a batch to each partition, in one request.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chronik_local::{Launch, wait};
 use serde_json::Value;
 
-use crate::chaos::can_inject_disk_faults;
+use crate::support::disks::can_inject_disk_faults;
 use crate::support::{chaos, server, test_dir};
 
 const SCENARIO: &str = r#"

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use chronik_client::requests;
 use chronik_local::{ChronikOptions, probe, wait};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{CreatePartitionsRequest, MetadataRequest, TopicName};
 use kafka_protocol::records::{
     Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
 
-use crate::cluster::{append, try_append};
-use crate::pipelining::batch_of;
-use crate::reassignment::finish;
+use crate::support::batches::batch_of;
+use crate::support::cluster::finish;
+use crate::support::partitions::{append, try_append};
+use crate::support::wire::Wire;
 use crate::support::{Broker, counter, server, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(45);
 const POLICY_VIOLATION: i16 = 44;
@@ -142,10 +142,7 @@ fn the_partition_cap_holds_for_every_way_to_create_partitions() {
 
     // Node 1 applies what node 3 allowed, and still creates the offsets topic.
     assert_eq!(create(3, "d", 3), 0);
-    wire.call(
-        1,
-        &FindCoordinatorRequest::default().with_key("billing".into()),
-    );
+    wire.call(1, &requests::find_group_coordinator("billing"));
     cluster
         .await_metadata(1, "both topics", |metadata| {
             metadata.partitions("d").len() == 3

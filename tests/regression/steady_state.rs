@@ -4,18 +4,20 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use chronik_local::probe::Partition;
-use chronik_local::{ChronikOptions, Cluster, Listeners, Process, free_port, probe, wait};
+use chronik_local::probe::{self, Partition};
+use chronik_local::{ChronikOptions, Cluster, Listeners, Process, free_port, wait};
 
-use crate::cluster::{append, try_create};
-use crate::idempotent_producers::Load;
-use crate::pipelining::batch;
+use crate::support::batches::batch;
+use crate::support::idempotent_load::Load;
+use crate::support::partitions::append;
+use crate::support::topics::try_create;
+use crate::support::wire::Wire;
 use crate::support::{counter, server, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const TOPIC: &str = "steady";
 const ALL: [usize; 3] = [1, 2, 3];

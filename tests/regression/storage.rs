@@ -1,15 +1,15 @@
 //! Storage failures: a node that cannot write stops and logs why; a full disk rejects writes and nothing else.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use chronik_local::{ChronikOptions, wait};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
-use crate::support::{Broker, drive, python, server, test_dir};
+use crate::support::disks::small_disk;
+use crate::support::kcat::load_into;
+use crate::support::{Broker, drive, python, test_dir};
 
 const TOPIC: &str = "kept";
 const STOP_BOUND: Duration = Duration::from_secs(20);
@@ -101,21 +101,6 @@ fn a_full_disk_rejects_writes_serves_reads_and_recovers() {
     broker.stop().expect("a graceful shutdown");
 }
 
-/// Returns a script that runs the server with `data` on its own file system, in a namespace that ends with the server.
-pub(crate) fn small_disk(data: &Path) -> PathBuf {
-    fs::create_dir_all(data).expect("a mount point");
-    let program = data.with_file_name("server-on-a-small-disk");
-    let script = format!(
-        "#!/bin/sh\nexec unshare --user --map-root-user --mount sh -c \
-         'mount -t tmpfs -o size=64m none \"$0\" && exec \"$@\"' '{}' '{}' \"$@\"\n",
-        data.display(),
-        server().display(),
-    );
-    fs::write(&program, script).expect("a script");
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("an executable script");
-    program
-}
-
 fn load(broker: &Broker, records: usize) -> Result<usize, String> {
     load_within(broker, TOPIC, records, DEFAULT_MS)
 }
@@ -133,36 +118,6 @@ fn load_within(
         records,
         timeout_ms,
     )
-}
-
-/// Produces records of 1 KiB with kcat; all are acknowledged, or it is an error.
-pub(crate) fn load_into(
-    bootstrap: &str,
-    dir: &Path,
-    topic: &str,
-    records: usize,
-    timeout_ms: u32,
-) -> Result<usize, String> {
-    let input = dir.join(format!("{topic}.txt"));
-    fs::write(&input, format!("{}\n", "x".repeat(1023)).repeat(records)).expect("an input file");
-    let output = Command::new("kcat")
-        .args(["-b", bootstrap, "-P", "-t", topic, "-l"])
-        .arg(&input)
-        .args([
-            "-X",
-            &format!("message.timeout.ms={timeout_ms}"),
-            "-X",
-            "acks=all",
-            "-X",
-            "enable.idempotence=true",
-        ])
-        .output()
-        .expect("kcat runs");
-
-    if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
-    }
-    Ok(records)
 }
 
 fn count(broker: &Broker) -> usize {

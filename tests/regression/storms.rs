@@ -10,9 +10,10 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopi
 use kafka_protocol::messages::{MetadataRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::cluster::{try_create, try_produce};
+use crate::support::partitions::try_produce;
+use crate::support::topics::try_create;
+use crate::support::wire::Wire;
 use crate::support::{server, test_dir};
-use crate::wire::Wire;
 
 const ALL: [usize; 3] = [1, 2, 3];
 const TOPIC_PARTITIONS: usize = 1000;

@@ -1,12 +1,12 @@
 //! The programs as systemd, a container runtime and a package use them: notifications, signals, probes and help files.
 
+use std::os::linux::net::SocketAddrExt;
+use std::fs;
 use std::io::Read;
 use std::net::TcpStream;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::process::Command;
+use std::process::{self, Command};
 use std::time::Duration;
-use std::{fs, process};
 
 use chronik_local::foreign::run;
 use chronik_local::{ChronikOptions, Launch, Listeners, Node, Security, SecurityLevel, wait};
@@ -14,8 +14,8 @@ use kafka_protocol::messages::ApiVersionsRequest;
 use rustix::process::{Pid, Signal, kill_process};
 use xtask::workspace_dir;
 
+use crate::support::wire::Wire;
 use crate::support::{bench, chaos, chronikctl, server, test_dir};
-use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(60);
 

@@ -1,6 +1,5 @@
 //! The rules of this repository that a machine can check, each with a small test of the check itself.
 
-mod checkout;
 mod layers;
 mod source;
 
@@ -9,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use xtask::workspace_dir;
 
-use checkout::files_below;
+use crate::support::checkout::files_below;
 use layers::Layers;
 use source::{Source, impl_files, is_identifier_char};
 
@@ -158,6 +157,8 @@ const CORE_LAYERS: Layers = Layers {
     ],
     same_layer_imports: &[],
 };
+/// Helpers of one directory of tests whose only tests check the helper itself.
+const HELPERS_WITH_TESTS: [&str; 2] = ["ctl/contract/text.rs", "monitoring/stack.rs"];
 const MAX_IMPL_FILES: usize = 2;
 const PROGRAMS: [&str; 5] = [
     "chronik-bench",
@@ -328,6 +329,35 @@ fn rule_10_an_installed_program_looks_for_nothing_in_the_checkout() {
 }
 
 #[test]
+fn rule_11_a_test_file_imports_no_other_test_file() {
+    let sources = read_crate(&workspace_dir().join("tests/regression"));
+    let found = imports_between_tests(&sources);
+    assert!(
+        found.is_empty(),
+        "move what they share to support/: {found:#?}"
+    );
+}
+
+#[test]
+fn a_test_may_import_support_and_the_helpers_of_its_own_directory() {
+    let sources = [
+        Source::new("support/mod.rs", ""),
+        Source::new(
+            "a.rs",
+            "use crate::support::start; use crate::b::helper::f;",
+        ),
+        Source::new("b/mod.rs", "mod helper; #[test] fn t() {}"),
+        Source::new("b/helper.rs", ""),
+        Source::new("b/first.rs", "use super::{f, helper::g}; #[test] fn t() {}"),
+        Source::new("b/second.rs", "use super::first::f;"),
+    ];
+    assert_eq!(
+        imports_between_tests(&sources),
+        ["a.rs imports b/helper.rs", "b/second.rs imports b/first.rs"]
+    );
+}
+
+#[test]
 fn only_tests_and_build_tools_may_know_the_checkout() {
     assert!(is_installed(Path::new(
         "chronik-chaos/src/commands/launch.rs"
@@ -472,6 +502,27 @@ fn a_sentence_has_words_and_an_end() {
     assert!(!opens_with_a_sentence("//! frame\n"));
 }
 
+/// A file may import from `support`, from the modules that contain it, and from the files without tests in its own
+/// top-level directory.
+fn imports_between_tests(sources: &[Source]) -> Vec<String> {
+    let mut found = Vec::new();
+    for source in sources {
+        for imported in source.imported_files(sources) {
+            let directory = imported.child_of(&[]);
+            let is_helper = !imported.has_tests() || HELPERS_WITH_TESTS.contains(&imported.name());
+            let is_allowed = directory == Some("support")
+                || source.is_inside(imported)
+                || (is_helper && directory == source.child_of(&[]));
+            if !is_allowed {
+                found.push(format!("{} imports {}", source.name(), imported.name()));
+            }
+        }
+    }
+
+    found.dedup();
+    found
+}
+
 fn assert_layered(layers: &Layers) {
     let sources = read_crate(&workspace_dir().join(layers.crate_src));
     assert!(!sources.is_empty(), "{} is empty", layers.crate_src);
@@ -613,7 +664,7 @@ fn all_sources() -> Vec<PathBuf> {
     sources_below(&workspace_dir())
 }
 
-pub(crate) fn sources_below(dir: &Path) -> Vec<PathBuf> {
+fn sources_below(dir: &Path) -> Vec<PathBuf> {
     files_below(dir, ".rs")
 }
 

@@ -4,26 +4,26 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chronik_client::topic_name;
 use chronik_local::{ChronikOptions, Node, wait};
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{BrokerId, ListOffsetsRequest};
 
-use crate::cold_files::{
-    RECORDS, assert_has_numbers, create_topic, delete_records, delete_topic, kcat, now_ms, run_ctl,
-    small_window, write_numbered,
+use crate::support::batches::now_ms;
+use crate::support::cluster::finish;
+use crate::support::cold_files::{
+    RECORDS, assert_has_numbers, create_unreplicated_topic, small_window, write_numbered,
 };
-use crate::fetch_sessions::{Session, with_records};
-use crate::reassignment::{await_settled, finish, reassign_of};
+use crate::support::ctl::run_ctl;
+use crate::support::fetch_session::{Session, with_records};
+use crate::support::kcat::kcat;
+use crate::support::partitions::delete_records;
+use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC, try_list_offset};
+use crate::support::topics::delete_topic;
+use crate::support::wire::Wire;
 use crate::support::{Broker, TestDir, counter, test_dir};
-use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(120);
-pub(crate) const TOPIC: &str = "orders";
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
-pub(crate) const EARLIEST_LOCAL: i64 = -4;
-pub(crate) const LATEST_TIERED: i64 = -5;
 const LAST_OFFSET: i64 = RECORDS as i64 - 1;
 
 #[test]
@@ -33,7 +33,7 @@ fn records_in_the_bucket_are_read_searched_and_deleted() {
     let options = tiering(&dir).with("tier.object_size", "64KiB");
     let mut broker = Broker::of(options.start().unwrap(), dir);
     let bucket = broker.data_dir().join("bucket");
-    create_topic(&broker, TOPIC, 1);
+    create_unreplicated_topic(&broker, TOPIC, 1);
     let first_ms = fill_bucket(&broker);
 
     // An object that is lost while its records are still local is uploaded again.
@@ -80,7 +80,7 @@ fn a_new_replica_copies_only_the_tail_and_a_deleted_topic_leaves_no_object() {
     let options = tiering(&dir).with("object_store.url", &url);
     let mut cluster = options.cluster(3).unwrap();
     cluster.start().unwrap();
-    create_topic(cluster.node(1), TOPIC, 1);
+    create_unreplicated_topic(cluster.node(1), TOPIC, 1);
     let old = cluster.await_leader(1, TOPIC, 0, &[1, 2, 3]).unwrap();
     cluster.await_leader(old, TOPIC, 0, &[old]).unwrap();
     fill_bucket(cluster.node(old));
@@ -138,25 +138,6 @@ fn set_config(setting: &str) -> [&str; 5] {
 
 fn list_offset(node: &Node, timestamp: i64) -> i64 {
     try_list_offset(node, timestamp).unwrap()
-}
-
-/// Returns the offset, or the Kafka error code.
-pub(crate) fn try_list_offset(node: &Node, timestamp: i64) -> Result<i64, i16> {
-    let partition = ListOffsetsPartition::default()
-        .with_current_leader_epoch(-1)
-        .with_timestamp(timestamp);
-    let topic = ListOffsetsTopic::default()
-        .with_name(topic_name(TOPIC))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_topics(vec![topic]);
-    let response = Wire::connect_to(node.kafka_address()).call(9, &request);
-    let found = &response.topics[0].partitions[0];
-    match found.error_code {
-        0 => Ok(found.offset),
-        error => Err(error),
-    }
 }
 
 /// The files below a directory, except snapshots and markers.

@@ -1,38 +1,22 @@
 //! Topics are created and altered with the configs and replication factors that Kafka users have.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::io::Read;
 use std::process::Command;
-use std::time::Duration;
 
-use bytes::Bytes;
-use chronik_local::{Cluster, probe, wait};
-use kafka_protocol::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
-};
-use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
+use chronik_client::requests::new_topic;
+use chronik_client::topic_name;
+use chronik_local::{Cluster, probe};
+use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{
-    BrokerId, CreateTopicsRequest, DescribeConfigsRequest, FetchRequest,
-    IncrementalAlterConfigsRequest, MetadataRequest, TopicName,
-};
-use kafka_protocol::protocol::StrBytes;
-use kafka_protocol::records::{Compression, Record, RecordBatchDecoder};
+use kafka_protocol::messages::{BrokerId, MetadataRequest};
 
-use crate::cluster::try_append;
-use crate::pipelining::batch;
+use crate::support::batches::batch;
+use crate::support::partitions::try_append;
+use crate::support::topics::{alter_configs, create, create_topic, describe_configs};
+use crate::support::wire::Wire;
 use crate::support::{Broker, chronikctl, is_kafka_the_target, test_dir, tolerant_options};
-use crate::wire::Wire;
 
-const TOPIC_RESOURCE: i8 = 2;
 const MESSAGE_TOO_LARGE: i16 = 10;
-const BOUND: Duration = Duration::from_secs(60);
 
 /// Every topic config of Kafka 4.3.
 const CONFIGS: [(&str, &str); 33] = [
@@ -77,7 +61,7 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
     let mut wire = Wire::connect(&broker);
     create_topic(&mut wire, "real", &CONFIGS);
     let expected = CONFIGS.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    assert_eq!(describe(&mut wire, "real"), expected.into());
+    assert_eq!(describe_configs(&mut wire, "real"), expected.into());
 
     for (key, value) in [
         ("cleanup.policy", ""),
@@ -87,7 +71,7 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
         ("remote.storage.enable", "False"),
     ] {
         assert_eq!(
-            alter(&mut wire, "real", &[(key, Some(value))]),
+            alter_configs(&mut wire, "real", &[(key, Some(value))]),
             0,
             "{key}={value}"
         );
@@ -98,23 +82,29 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
             ("remote.log.copy.disable", Some("false")),
             ("remote.storage.enable", Some("true")),
         ];
-        assert_eq!(alter(&mut wire, "real", &tiered), 0);
+        assert_eq!(alter_configs(&mut wire, "real", &tiered), 0);
         let unconfirmed = [
             ("remote.log.delete.on.disable", None),
             ("remote.storage.enable", None),
         ];
         const INVALID_CONFIG: i16 = 40;
-        assert_eq!(alter(&mut wire, "real", &unconfirmed), INVALID_CONFIG);
-        assert_eq!(alter(&mut wire, "real", &unconfirmed[1..]), 0);
+        assert_eq!(
+            alter_configs(&mut wire, "real", &unconfirmed),
+            INVALID_CONFIG
+        );
+        assert_eq!(alter_configs(&mut wire, "real", &unconfirmed[1..]), 0);
     }
 
     let mut deletions = CONFIGS.map(|(key, _)| (key, None)).to_vec();
     // MirrorMaker sends this one for a source of Kafka 3.
     deletions.push(("message.format.version", None));
-    assert_eq!(alter(&mut wire, "real", &deletions), 0);
+    assert_eq!(alter_configs(&mut wire, "real", &deletions), 0);
 
     create_topic(&mut wire, "plain", &[]);
-    assert_eq!(describe(&mut wire, "real"), describe(&mut wire, "plain"));
+    assert_eq!(
+        describe_configs(&mut wire, "real"),
+        describe_configs(&mut wire, "plain")
+    );
     if !is_kafka_the_target() {
         let log = fs::read_to_string(broker.log()).unwrap();
         assert!(log.contains("unclean.leader.election.enable=true has no effect"));
@@ -255,7 +245,10 @@ fn a_default_of_the_cluster_applies_to_topics_that_do_not_set_the_key() {
     cluster.start().unwrap();
     let mut wire = connect(&cluster);
     create_topic(&mut wire, "later", &[]);
-    assert_eq!(describe(&mut wire, "later")["max.message.bytes"], "1024");
+    assert_eq!(
+        describe_configs(&mut wire, "later")["max.message.bytes"],
+        "1024"
+    );
     set(&cluster, &["--reset", "message.max.bytes"]);
     assert_eq!(append(&mut wire, "later"), 0);
     cluster.stop().unwrap();
@@ -274,130 +267,4 @@ fn run_chronikctl(cluster: &Cluster, home: &std::path::Path, arguments: &[&str])
         .output()
         .unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-}
-
-pub(crate) fn topic_name(name: &str) -> TopicName {
-    TopicName(text(name))
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
-
-pub(crate) fn new_topic(
-    name: &str,
-    partitions: i32,
-    replicas: i16,
-    configs: &[(&str, &str)],
-) -> CreatableTopic {
-    let config = |(key, value): &(&str, &str)| {
-        CreatableTopicConfig::default()
-            .with_name(text(key))
-            .with_value(Some(text(value)))
-    };
-    CreatableTopic::default()
-        .with_name(topic_name(name))
-        .with_num_partitions(partitions)
-        .with_replication_factor(replicas)
-        .with_configs(configs.iter().map(config).collect())
-}
-
-pub(crate) fn create(wire: &mut Wire, topic: CreatableTopic) -> CreatableTopicResult {
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
-    let result = wire.call(5, &request).topics.remove(0);
-    assert_eq!(result.error_code, 0, "{:?}", result.error_message);
-    result
-}
-
-/// One partition with one replica. Kafka responds before its broker hosts the partition, so this waits for that.
-pub(crate) fn create_topic(wire: &mut Wire, name: &str, configs: &[(&str, &str)]) {
-    create(wire, new_topic(name, 1, 1, configs));
-    wait::until("the new partition", BOUND, || {
-        fetch_records(wire, name, 0, 0)
-    })
-    .unwrap();
-}
-
-/// Sets keys, or deletes those without a value; returns the error code.
-pub(crate) fn alter(wire: &mut Wire, topic: &str, changes: &[(&str, Option<&str>)]) -> i16 {
-    let config = |(key, value): &(&str, Option<&str>)| {
-        AlterableConfig::default()
-            .with_name(text(key))
-            .with_config_operation(value.is_none().into())
-            .with_value(value.map(text))
-    };
-
-    let resource = AlterConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(topic))
-        .with_configs(changes.iter().map(config).collect());
-    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-    wire.call(1, &request).responses[0].error_code
-}
-
-/// Empty if the topic does not exist.
-pub(crate) fn describe(wire: &mut Wire, topic: &str) -> BTreeMap<String, String> {
-    let resource = DescribeConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(topic))
-        .with_configuration_keys(None);
-    let answer = wire.call(
-        4,
-        &DescribeConfigsRequest::default().with_resources(vec![resource]),
-    );
-    let configs = answer.results[0].configs.iter();
-
-    configs
-        .map(|config| {
-            (
-                config.name.to_string(),
-                config.value.as_deref().unwrap_or_default().to_owned(),
-            )
-        })
-        .collect()
-}
-
-/// The uncompressed or gzip records of one fetch; `None` if the node answers with an error.
-pub(crate) fn fetch_records(
-    wire: &mut Wire,
-    topic: &str,
-    partition: usize,
-    offset: i64,
-) -> Option<Vec<Record>> {
-    let partition = FetchPartition::default()
-        .with_partition(partition as i32)
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(topic_name(topic))
-        .with_partitions(vec![partition]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_max_bytes(1 << 20)
-        .with_topics(vec![topic]);
-    let fetched = wire
-        .call(4, &request)
-        .responses
-        .remove(0)
-        .partitions
-        .remove(0);
-    let mut batches = fetched.records.unwrap_or_default();
-    let decompress = |bytes: &mut Bytes, compression| {
-        if compression == Compression::None {
-            return Ok(bytes.clone());
-        }
-        let mut plain = Vec::new();
-        flate2::read::GzDecoder::new(&bytes[..]).read_to_end(&mut plain)?;
-        Ok(Bytes::from(plain))
-    };
-
-    let mut records = Vec::new();
-    while !batches.is_empty() {
-        let batch =
-            RecordBatchDecoder::decode_with_custom_compression(&mut batches, Some(decompress));
-        records.extend(batch.unwrap().records);
-    }
-    (fetched.error_code == 0).then_some(records)
 }

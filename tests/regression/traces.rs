@@ -17,8 +17,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use xtask::workspace_dir;
 
+use crate::support::wire::Wire;
 use crate::support::{TestDir, counter, drive, python, server, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const REQUIREMENTS: &str = "opentelemetry-proto==1.46.2\nprotobuf==7.37.1\n";
 const BOUND: Duration = Duration::from_secs(120);

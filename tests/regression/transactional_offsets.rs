@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use chronik_client::{text, topic_name};
+use chronik_client::{requests, text, topic_name};
 use chronik_local::wait;
-use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::*;
 
-use crate::cluster::try_create;
 use crate::support::Broker;
-use crate::transactional_producer::{GROUP_KEY, Producer};
-use crate::wire::Wire;
+use crate::support::topics::try_create;
+use crate::support::transactional_producer::{GROUP_KEY, Producer};
+use crate::support::wire::Wire;
 
 const GROUP: &str = "billing";
 const TOPIC: &str = "orders";
@@ -95,13 +94,7 @@ fn commit_offset(producer: &Producer, version: i16, generation: i32, offset: i64
 }
 
 fn fetch(client: &Producer, require_stable: bool) -> Result<i64, i16> {
-    let topic = OffsetFetchRequestTopic::default()
-        .with_name(topic_name(TOPIC))
-        .with_partition_indexes(vec![0]);
-    let request = OffsetFetchRequest::default()
-        .with_group_id(GroupId(text(GROUP)))
-        .with_topics(Some(vec![topic]))
-        .with_require_stable(require_stable);
+    let request = requests::offset_fetch(GROUP, TOPIC, &[0]).with_require_stable(require_stable);
     let response = client.call(7, &request, |it| it.error_code).unwrap();
     match &response.topics[0].partitions[0] {
         partition if partition.error_code == 0 => Ok(partition.committed_offset),

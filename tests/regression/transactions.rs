@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use chronik_client::{text, topic_name};
-use chronik_local::{ChronikOptions, wait};
+use chronik_client::{requests, text, topic_name};
+use chronik_local::wait;
 use kafka_protocol::messages::*;
 
-use crate::cluster::try_create;
-use crate::support::{Broker, counter, drive, python, server, test_dir, tolerant_options};
-use crate::transactional_producer::{LONG_MS, Producer, TRANSACTION_KEY};
-use crate::wire::Wire;
+use crate::support::topics::try_create;
+use crate::support::transactional_producer::{LONG_MS, Producer, TRANSACTION_KEY};
+use crate::support::wire::Wire;
+use crate::support::{Broker, counter, drive, python, test_dir, tolerant_options};
 
 const TOPIC: &str = "orders";
 const ID: &str = "billing";
@@ -204,12 +204,7 @@ fn librdkafka_commits_across_the_loss_of_its_coordinator() {
 
 /// Starts a node with the topic and with the coordinator's own topic.
 fn start(settings: &[(&str, &str)]) -> (Broker, Producer) {
-    let dir = test_dir();
-    let options = ChronikOptions::new(server(), dir.path());
-    let options = settings
-        .iter()
-        .fold(options, |options, (key, value)| options.with(key, value));
-    let broker = Broker::of(options.start().unwrap(), dir);
+    let broker = Broker::start_with(settings);
     let mut wire = Wire::connect(&broker);
     assert_eq!(try_create(&mut wire, TOPIC, 1), 0);
 
@@ -233,14 +228,7 @@ fn await_stable(client: &Producer, offset: i64) {
 }
 
 fn stable_offset(client: &Producer) -> i64 {
-    let latest = list_offsets_request::ListOffsetsPartition::default().with_timestamp(-1);
-    let topic = list_offsets_request::ListOffsetsTopic::default()
-        .with_name(topic_name(TOPIC))
-        .with_partitions(vec![latest]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_isolation_level(1)
-        .with_topics(vec![topic]);
+    let request = requests::list_offsets(TOPIC, [0], -1).with_isolation_level(1);
     let response = client.call(5, &request, |it| it.topics[0].partitions[0].error_code);
     response.unwrap().topics[0].partitions[0].offset
 }

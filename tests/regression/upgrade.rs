@@ -10,8 +10,8 @@ use chronik_local::probe::{self, Metadata};
 use chronik_local::{ChronikOptions, Cluster, Node, wait};
 use serde_json::{Value, json};
 
-use crate::ctl::{self, Ended};
-use crate::random_kills::assert_nothing_is_lost_with;
+use crate::support::ctl::{run_upgrade, upgrade_status};
+use crate::support::kills::assert_nothing_is_lost_with;
 use crate::support::{TestDir, chaos_server, server, test_dir};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -269,33 +269,4 @@ fn assert_older_program_is_refused(cluster: &mut Cluster) {
     assert_refused(node, Shutdown::Wipe, "cannot join the cluster");
     replace(node, Program::Newer, Shutdown::Kill);
     node.await_ready().unwrap();
-}
-
-/// Of all files below a directory, except the lock file.
-pub(crate) fn modification_times(directory: &Path) -> BTreeMap<PathBuf, SystemTime> {
-    let mut times = BTreeMap::new();
-    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
-        let metadata = entry.metadata().unwrap();
-        if metadata.is_dir() {
-            times.extend(modification_times(&entry.path()));
-        } else if entry.file_name() != "lock" {
-            times.insert(entry.path(), metadata.modified().unwrap());
-        }
-    }
-    times
-}
-
-/// Runs a verb of `chronikctl upgrade` against a node, with JSON output.
-fn run_upgrade(node: &Node, arguments: &[&str]) -> Ended {
-    let home = test_dir();
-    let mut command = ctl::command(&home);
-    command.args(["--admin", &node.admin_address().unwrap().to_string()]);
-    command.args(["-o", "json", "upgrade"]).args(arguments);
-    ctl::run(&mut command, &home)
-}
-
-fn upgrade_status(node: &Node) -> Value {
-    let status = run_upgrade(node, &["status"]);
-    assert_eq!(status.code, 0, "{status:?}");
-    serde_json::from_str::<Value>(&status.stdout).unwrap()["data"].take()
 }

@@ -3,16 +3,16 @@
 use std::io::Write;
 use std::time::Duration;
 
+use chronik_client::{requests, topic_name};
 use chronik_local::{ChronikOptions, wait};
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, ProduceRequest};
 
-use crate::cluster::append;
-use crate::pipelining::{seal, varint};
+use crate::support::batches::{batch_around, now_ms, record, varint, with_varint_length};
+use crate::support::partitions::{append, fetch_records};
+use crate::support::topics::{alter_configs, create_topic};
+use crate::support::wire::Wire;
 use crate::support::{Broker, counter, is_kafka_the_target, server, test_dir};
-use crate::topic_configs::{alter, create_topic, fetch_records, topic_name};
-use crate::wire::Wire;
 
 const MESSAGE_TOO_LARGE: i16 = 10;
 const INVALID_TIMESTAMP: i16 = 32;
@@ -32,26 +32,26 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
         ChronikOptions::new(server(), dir.path()).with("retention.check_interval", "100ms");
     let mut broker = Broker::of(options.start().unwrap(), dir);
     let mut wire = Wire::connect(&broker);
-    let now = now_ms();
+    let now = now_ms().cast_signed();
     let records = [record(0, 0, None), record(1, 10, None)].concat();
     let untimed = [record(0, 0, None), record(1, 0, None)].concat();
     let recent = [
-        ("unset", batch(0, 2, (now, NO_TIMESTAMP), &records)),
+        ("unset", batch_around(0, 2, (now, NO_TIMESTAMP), &records)),
         (
             "unset-gzip",
-            batch(GZIP, 2, (now, NO_TIMESTAMP), &gzip(&records)),
+            batch_around(GZIP, 2, (now, NO_TIMESTAMP), &gzip(&records)),
         ),
-        ("too-low", batch(0, 2, (now, 1_000), &records)),
+        ("too-low", batch_around(0, 2, (now, 1_000), &records)),
         (
             "untimed",
-            batch(0, 2, (NO_TIMESTAMP, NO_TIMESTAMP), &untimed),
+            batch_around(0, 2, (NO_TIMESTAMP, NO_TIMESTAMP), &untimed),
         ),
     ];
 
     for (topic, recent_batch) in &recent {
         // An expired batch comes first: its deletion proves that retention ran. One claims never to expire.
         let claimed = if *topic == "too-low" { i64::MAX } else { 1_010 };
-        let expired = batch(0, 2, (1_000, claimed), &records);
+        let expired = batch_around(0, 2, (1_000, claimed), &records);
         create_topic(&mut wire, topic, &[("retention.ms", "-1")]);
         assert_eq!(produce(&mut wire, topic, &expired), 0);
         assert_eq!(produce(&mut wire, topic, recent_batch), 0);
@@ -61,7 +61,7 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
     let mut wire = Wire::connect(&broker);
     for (topic, _) in &recent {
         assert_eq!(
-            alter(&mut wire, topic, &[("retention.ms", Some("86400000"))]),
+            alter_configs(&mut wire, topic, &[("retention.ms", Some("86400000"))]),
             0
         );
 
@@ -102,19 +102,27 @@ fn malformed_records_with_a_valid_checksum_are_rejected() {
         (
             "a value longer than its record",
             1,
-            framed(&[0, 0, 0, 1, 100, 0]),
+            with_varint_length(&[0, 0, 0, 1, 100, 0]),
         ),
         (
             "a record longer than its fields",
             1,
-            framed(&[0, 0, 0, 1, 1, 0, 0]),
+            with_varint_length(&[0, 0, 0, 1, 1, 0, 0]),
         ),
-        ("a negative header count", 1, framed(&[0, 0, 0, 1, 1, 1])),
-        ("a null header key", 1, framed(&[0, 0, 0, 1, 1, 2, 1, 1])),
+        (
+            "a negative header count",
+            1,
+            with_varint_length(&[0, 0, 0, 1, 1, 1]),
+        ),
+        (
+            "a null header key",
+            1,
+            with_varint_length(&[0, 0, 0, 1, 1, 2, 1, 1]),
+        ),
     ];
 
     for (what, count, records) in malformed {
-        let plain = batch(0, count, (0, 0), &records);
+        let plain = batch_around(0, count, (0, 0), &records);
         assert_eq!(
             produce(&mut wire, "strict", &plain),
             INVALID_RECORD,
@@ -122,7 +130,7 @@ fn malformed_records_with_a_valid_checksum_are_rejected() {
         );
         // Kafka answers some of these with UNKNOWN_SERVER_ERROR and overlooks others.
         if !is_kafka_the_target() {
-            let compressed = batch(GZIP, count, (0, 0), &gzip(&records));
+            let compressed = batch_around(GZIP, count, (0, 0), &gzip(&records));
             assert_eq!(
                 produce(&mut wire, "strict", &compressed),
                 INVALID_RECORD,
@@ -134,12 +142,12 @@ fn malformed_records_with_a_valid_checksum_are_rejected() {
     // Kafka stores or renumbers wrong offset deltas, and has no error code for an endless varint or a broken
     // compressed stream.
     if !is_kafka_the_target() {
-        let garbage = batch(0, 1, (0, 0), &[0xff; 20]);
+        let garbage = batch_around(0, 1, (0, 0), &[0xff; 20]);
         assert_eq!(produce(&mut wire, "strict", &garbage), INVALID_RECORD);
-        let repeated = batch(0, 2, (0, 0), &one.repeat(2));
+        let repeated = batch_around(0, 2, (0, 0), &one.repeat(2));
         assert_eq!(produce(&mut wire, "strict", &repeated), INVALID_RECORD);
         for codec in 1..=4 {
-            let uncompressed = batch(codec, 2, (0, 0), &two);
+            let uncompressed = batch_around(codec, 2, (0, 0), &two);
             assert_eq!(
                 produce(&mut wire, "strict", &uncompressed),
                 INVALID_RECORD,
@@ -148,7 +156,7 @@ fn malformed_records_with_a_valid_checksum_are_rejected() {
         }
     }
 
-    let valid = batch(0, 2, (0, 0), &two);
+    let valid = batch_around(0, 2, (0, 0), &two);
     assert_eq!(append(&mut wire, "strict", 0, valid.into(), -1), (0, 0));
     broker.finish();
 }
@@ -169,7 +177,7 @@ fn records_with_a_missing_key_or_a_timestamp_out_of_range_are_named() {
         &[("message.timestamp.type", "LogAppendTime"), before],
     );
 
-    let now = now_ms();
+    let now = now_ms().cast_signed();
     let key = Some(&b"key"[..]);
     let cases = [
         ("bounded", -HOUR_MS, key, 0),
@@ -184,7 +192,10 @@ fn records_with_a_missing_key_or_a_timestamp_out_of_range_are_named() {
     for (topic, delta, second_key, error) in cases {
         let records = [record(0, 0, key), record(1, delta, second_key)].concat();
         for (codec, bytes) in [(0, records.clone()), (GZIP, gzip(&records))] {
-            let answer = wire.call(9, &request(topic, &[batch(codec, 2, (now, now), &bytes)]));
+            let answer = wire.call(
+                9,
+                &request(topic, &[batch_around(codec, 2, (now, now), &bytes)]),
+            );
             let answer = &answer.responses[0].partition_responses[0];
             let named: Vec<i32> = answer
                 .record_errors
@@ -200,7 +211,7 @@ fn records_with_a_missing_key_or_a_timestamp_out_of_range_are_named() {
         }
     }
 
-    let prestamped = batch(LOG_APPEND_TIME, 1, (now, now), &record(0, 0, key));
+    let prestamped = batch_around(LOG_APPEND_TIME, 1, (now, now), &record(0, 0, key));
     assert_eq!(
         produce(&mut wire, "stamped", &prestamped),
         INVALID_TIMESTAMP
@@ -216,8 +227,8 @@ fn pipelined_requests_keep_their_order_however_long_they_take_to_validate() {
     let small = record(0, 0, None);
     let batches = [
         gzip_of_zeros(8),
-        batch(0, 1, (0, 0), &small),
-        batch(GZIP, 1, (0, 0), &gzip(&small)),
+        batch_around(0, 1, (0, 0), &small),
+        batch_around(GZIP, 1, (0, 0), &gzip(&small)),
     ];
     let in_flight: Vec<_> = batches
         .iter()
@@ -255,7 +266,7 @@ fn expensive_gzip_requests_do_not_delay_other_connections() {
     })
     .unwrap();
 
-    let small = batch(GZIP, 1, (0, 0), &gzip(&record(0, 0, Some(b"key"))));
+    let small = batch_around(GZIP, 1, (0, 0), &gzip(&record(0, 0, Some(b"key"))));
     // Offset 0: it overtook all of them.
     assert_eq!(append(&mut wire, "shared", 0, small.into(), -1), (0, 0));
 }
@@ -281,7 +292,7 @@ fn decompression_bombs_are_rejected() {
     frame.extend(&((block.len() as u32) << 3 | 0b101).to_le_bytes()[..3]);
     frame.extend(block);
     assert_eq!(
-        produce(&mut wire, "bombs", &batch(ZSTD, 1, (0, 0), &frame)),
+        produce(&mut wire, "bombs", &batch_around(ZSTD, 1, (0, 0), &frame)),
         INVALID_RECORD
     );
 
@@ -294,49 +305,6 @@ fn decompression_bombs_are_rejected() {
     let peak_kib: u64 = peak.trim_end_matches("kB").trim().parse().unwrap();
     assert!(peak_kib < 512 << 10, "{peak_kib} KiB");
     broker.finish();
-}
-
-/// A batch with a valid checksum around `records`; `timestamps` are the header's base and maximum.
-pub(crate) fn batch(attributes: u8, count: i32, timestamps: (i64, i64), records: &[u8]) -> Vec<u8> {
-    let mut batch = vec![0; 61];
-    batch[8..12].copy_from_slice(&(49 + records.len() as i32).to_be_bytes());
-    batch[16] = 2;
-    batch[22] = attributes;
-    batch[23..27].copy_from_slice(&(count - 1).to_be_bytes());
-    batch[27..35].copy_from_slice(&timestamps.0.to_be_bytes());
-    batch[35..43].copy_from_slice(&timestamps.1.to_be_bytes());
-    batch[43..57].fill(0xff);
-    batch[57..61].copy_from_slice(&count.to_be_bytes());
-    batch.extend(records);
-    seal(&mut batch);
-    batch
-}
-
-/// A record with a value and one header.
-pub(crate) fn record(offset_delta: i64, timestamp_delta: i64, key: Option<&[u8]>) -> Vec<u8> {
-    let mut body = vec![0];
-    varint(&mut body, timestamp_delta);
-    varint(&mut body, offset_delta);
-    body.extend(key.map_or(vec![1], framed));
-    body.extend(framed(b"value"));
-    body.extend([2, 2, b'h', 1]);
-    framed(&body)
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "brokers compare record timestamps with the wall clock"
-)]
-pub(crate) fn now_ms() -> i64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    now.unwrap().as_millis() as i64
-}
-
-fn framed(bytes: &[u8]) -> Vec<u8> {
-    let mut framed = Vec::new();
-    varint(&mut framed, bytes.len() as i64);
-    framed.extend(bytes);
-    framed
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -353,7 +321,7 @@ fn gzip_of_zeros(mebibytes: usize) -> Vec<u8> {
     varint(&mut start, (fields.len() + (mebibytes << 20) + 1) as i64);
     start.extend(fields);
     let value = gzip(&vec![0; 1 << 20]).repeat(mebibytes);
-    batch(GZIP, 1, (0, 0), &[gzip(&start), value, gzip(&[0])].concat())
+    batch_around(GZIP, 1, (0, 0), &[gzip(&start), value, gzip(&[0])].concat())
 }
 
 /// All batches go to partition 0.
@@ -379,14 +347,6 @@ fn produce(wire: &mut Wire, topic: &str, batch: &[u8]) -> i16 {
 }
 
 fn list_offset(wire: &mut Wire, topic: &str, timestamp: i64) -> i64 {
-    let partition = ListOffsetsPartition::default()
-        .with_current_leader_epoch(-1)
-        .with_timestamp(timestamp);
-    let topic = ListOffsetsTopic::default()
-        .with_name(topic_name(topic))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_topics(vec![topic]);
+    let request = requests::list_offsets(topic, [0], timestamp);
     wire.call(7, &request).topics[0].partitions[0].offset
 }

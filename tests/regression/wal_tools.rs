@@ -1,23 +1,20 @@
 //! `chronik-server wal verify | dump` on the directories of stopped nodes, judged by what kcat wrote and reads.
 
+use std::os::unix::fs::MetadataExt;
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use chronik_local::{Node, wait};
-use kafka_protocol::messages::TopicName;
-use kafka_protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
 use serde_json::{Value, json};
 
-use crate::ctl::{self, Ended};
-use crate::pipelining::{batch, batch_of};
+use crate::support::batches::{batch, batch_of};
+use crate::support::ctl::{self, Ended};
+use crate::support::wire::Wire;
 use crate::support::{TestDir, chronikctl, server, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(60);
 const ALL: [usize; 3] = [1, 2, 3];
@@ -364,18 +361,9 @@ fn produce(node: &Node, partition: i32, batch: Vec<u8>) {
 
 /// Returns Kafka's error code.
 fn try_produce(node: &Node, partition: i32, acks: i16, batch: Vec<u8>) -> i16 {
-    let data = PartitionProduceData::default()
-        .with_index(partition)
-        .with_records(Some(batch.into()));
-    let topic = TopicProduceData::default()
-        .with_name(TopicName("orders".into()))
-        .with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_acks(acks)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![topic]);
-    let response = Wire::connect_to(node.kafka_address()).call(9, &request);
-    response.responses[0].partition_responses[0].error_code
+    let mut wire = Wire::connect_to(node.kafka_address());
+    wire.produce("orders", partition, batch.into(), acks)
+        .error_code
 }
 
 fn find_in_log(data: &Path, text: &[u8]) -> (PathBuf, usize) {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use chronik_client::requests::new_topic;
 use chronik_client::text;
 use chronik_local::{Cluster, KafkaOptions, wait};
 use kafka_protocol::messages::{
@@ -14,8 +15,8 @@ use kafka_protocol::messages::{
 
 use super::input::{Input, PARTITIONS, connect, find_leader, running_nodes};
 use super::program::Program;
+use crate::support::topics::create;
 use crate::support::{TestDir, is_kafka_the_target, test_dir, tolerant_options};
-use crate::topic_configs::{create, new_topic};
 
 /// A JVM starts, or a session ends, on a busy two-core machine.
 pub(super) const BOUND: Duration = Duration::from_secs(150);

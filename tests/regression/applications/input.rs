@@ -9,8 +9,8 @@ use std::time::Duration;
 use chronik_local::Cluster;
 use chronik_local::foreign::run_within;
 
-use crate::cluster::try_produce;
-use crate::wire::Wire;
+use crate::support::partitions::try_produce;
+use crate::support::wire::Wire;
 
 pub(super) const PARTITIONS: usize = 3;
 pub(super) const IN: &str = "in";

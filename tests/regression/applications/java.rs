@@ -4,21 +4,16 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use chronik_client::{text, topic_name};
+use chronik_client::requests;
 use chronik_local::foreign::maven::{self, Coordinate};
 use chronik_local::{Cluster, KafkaOptions, free_port, kafka};
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest};
 
 use super::harness::{Harness, Kind};
 use super::input::{FileInput, IN, Input, OUT, PARTITIONS, TopicInput, connect, read_committed};
 use super::program::Program;
-use crate::connect::{await_rest, connector, create, worker, worker_command};
+use crate::support::connect::{await_rest, connector, create, worker, worker_command};
+use crate::support::topics::{alter_configs, describe_configs};
 use crate::support::{clients_dir, drive, test_dir};
-use crate::topic_configs::{alter, describe};
 
 const FLINK: &str = "2.2.0";
 const FLINK_CONNECTOR: &str = "5.0.0-2.2";
@@ -217,9 +212,12 @@ fn mirror_maker_copies_to_kafka_and_back() {
     harness.check(Kind::Application, &mut mirror_maker, &mut input);
 
     let retention = [("retention.ms", Some("123456789"))];
-    assert_eq!(alter(&mut connect(harness.cluster(), 1), IN, &retention), 0);
+    assert_eq!(
+        alter_configs(&mut connect(harness.cluster(), 1), IN, &retention),
+        0
+    );
     harness.await_condition("the config to come back", &mut mirror_maker, |cluster| {
-        let configs = describe(&mut connect(cluster, 1), RoundTrip::COPY);
+        let configs = describe_configs(&mut connect(cluster, 1), RoundTrip::COPY);
         let has_arrived = configs["retention.ms"] == "123456789";
         has_arrived.then_some(()).ok_or(format!("{configs:?}"))
     });
@@ -253,25 +251,14 @@ impl Input for RoundTrip {
 
 /// Commits for the group `readers` on partition 0 of [`IN`]. All nodes but the coordinator refuse.
 fn commit_offset(cluster: &Cluster, offset: usize) {
-    let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset as i64);
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(topic_name(IN))
-        .with_partitions(vec![partition]);
-    let request = OffsetCommitRequest::default()
-        .with_group_id(GroupId(text("readers")))
-        .with_topics(vec![topic]);
+    let request = requests::offset_commit("readers", IN, [(0, offset as i64)]);
     for id in cluster.ids() {
         connect(cluster, id).call(7, &request);
     }
 }
 
 fn has_offset(cluster: &Cluster, topic: &str) -> bool {
-    let topic = OffsetFetchRequestTopic::default()
-        .with_name(topic_name(topic))
-        .with_partition_indexes(vec![0]);
-    let request = OffsetFetchRequest::default()
-        .with_group_id(GroupId(text("readers")))
-        .with_topics(Some(vec![topic]));
+    let request = requests::offset_fetch("readers", topic, &[0]);
     let ids = cluster.ids().into_iter();
     ids.flat_map(|id| connect(cluster, id).call(5, &request).topics)
         .flat_map(|topic| topic.partitions)

@@ -5,24 +5,21 @@
 
 mod browser;
 mod cluster;
-mod load;
 mod subcommands;
 mod tampering_proxy;
 
-use std::fs;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use chronik_local::wait;
 use rustix::process::Signal;
 use serde_json::Value;
 use xtask::workspace_dir;
 
+use crate::support::bench_load::{Load, assert_valid, count, number, schema};
 use crate::support::drive;
 use cluster::TestCluster;
-pub(crate) use load::Load;
-use load::{assert_valid, count, number, schema};
 use tampering_proxy::Tampering;
 
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::browser;
 use super::cluster::TestCluster;
-use super::load::{Load, assert_valid, count, folders, number};
+use crate::support::bench_load::{Load, assert_valid, count, folders, number};
 use crate::support::{bench, server, test_dir};
 
 const USAGE: i32 = 2;

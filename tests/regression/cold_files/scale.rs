@@ -10,20 +10,21 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use chronik_client::{topic_name, verified_batches};
+use chronik_client::{requests, topic_name, verified_batches};
 use chronik_local::{ChronikOptions, Node, wait};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{BrokerId, FetchRequest, ProduceRequest};
 use rustix::fs::inotify;
 
-use super::{
-    BOUND, MIB, SEGMENT_BYTES, allocated_bytes, await_leaders, await_window, batch_at,
-    create_topic, delete_topic, now_ms, with_window,
+use super::{BOUND, MIB, allocated_bytes, await_window};
+use crate::support::batches::{batch_at, now_ms};
+use crate::support::cold_files::{
+    SEGMENT_BYTES, await_leaders, create_unreplicated_topic, with_window,
 };
-use crate::full_disk::SmallDisk;
+use crate::support::disks::SmallDisk;
+use crate::support::topics::delete_topic;
+use crate::support::wire::Wire;
 use crate::support::{Broker, choice, counter, server, test_dir};
-use crate::wire::Wire;
 
 const GIB: f64 = (1 << 30) as f64;
 /// The node may keep a quarter of these open for reads, which is far fewer than it has files.
@@ -151,7 +152,7 @@ fn count_full_disk(program: &Path, disk_bytes: u64, figures: &mut Figures) {
     })
     .unwrap();
     kept.replay_all(node);
-    crate::reassignment::finish(cluster, &[]);
+    crate::support::cluster::finish(cluster, &[]);
 }
 
 fn count_deletion(node: &Node, live: u64, window: u64, place: &str, figures: &mut Figures) {
@@ -275,7 +276,7 @@ struct Topic {
 impl Topic {
     fn create(node: &Node, name: &'static str, partitions: usize, batch_bytes: usize) -> Topic {
         const FRAMING_BYTES: usize = 70;
-        create_topic(node, name, partitions as i32);
+        create_unreplicated_topic(node, name, partitions as i32);
         Topic {
             name,
             batch: batch_at(&vec![b'x'; batch_bytes - FRAMING_BYTES], now_ms()),
@@ -331,19 +332,9 @@ impl Topic {
         let mut offset = 0;
         let mut served = 0;
         while offset < self.batches[partition] as i64 {
-            let wanted = FetchPartition::default()
-                .with_partition(partition as i32)
-                .with_fetch_offset(offset)
-                .with_partition_max_bytes(1 << 20);
-            let topic = FetchTopic::default()
-                .with_topic(topic_name(self.name))
-                .with_partitions(vec![wanted]);
-            let request = FetchRequest::default()
-                .with_replica_id(BrokerId(-1))
-                .with_max_bytes(1 << 20)
-                .with_topics(vec![topic]);
-            let response = wire.call(4, &request);
-            let found = &response.responses[0].partitions[0];
+            let request = requests::fetch(self.name, [(partition as i32, offset)], 1 << 20)
+                .with_max_bytes(1 << 20);
+            let found = wire.fetch(4, &request);
             let records = found.records.as_deref().unwrap_or_default();
             assert!(found.error_code == 0 && !records.is_empty(), "{found:?}");
 

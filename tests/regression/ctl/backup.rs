@@ -9,7 +9,7 @@ use chronik_local::wait;
 use serde_json::{Value, json};
 
 use super::{ALL, CHANGE_BOUND, Three, run};
-use crate::s3::Minio;
+use crate::support::minio::Minio;
 use crate::support::{drive, python, server, test_dir, tolerant_options};
 
 #[test]

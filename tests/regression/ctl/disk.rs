@@ -6,7 +6,7 @@ use chronik_local::{ChronikOptions, wait};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use super::{CHANGE_BOUND, command, run};
-use crate::storage::small_disk;
+use crate::support::disks::small_disk;
 use crate::support::{Broker, test_dir};
 
 #[test]

@@ -4,18 +4,17 @@ use std::fs;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_client::{text, topic_name};
+use chronik_client::{requests, text, topic_name};
 use chronik_local::{probe, wait};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatRequest, FindCoordinatorRequest, GroupId, JoinGroupRequest,
-    SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest, GroupId, JoinGroupRequest, SyncGroupRequest,
 };
 
 use super::{command, run};
+use crate::support::wire::Wire;
 use crate::support::{Broker, test_dir};
-use crate::wire::Wire;
 
 /// Version 0 of a consumer's assignment, with partition 0 of `orders` and no user data.
 const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\x01\0\0\0\0\0\0\0\0";
@@ -41,10 +40,7 @@ fn assigned_partitions_without_a_commit_count_as_lag() {
     ctl(&["produce", "orders", "--file", lines.to_str().unwrap()]);
 
     let mut wire = Wire::connect(&broker);
-    let found = wire.call(
-        3,
-        &FindCoordinatorRequest::default().with_key(text("classic")),
-    );
+    let found = wire.call(3, &requests::find_group_coordinator("classic"));
     assert_eq!(found.error_code, 0);
     join_classic(&mut wire, "classic");
     join_with_consumer_protocol(&mut wire, "modern");

@@ -6,18 +6,17 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use chronik_client::requests;
 use chronik_local::probe::Metadata;
 use chronik_local::wait;
-use kafka_protocol::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
-};
-use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, TopicName};
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use kafka_protocol::messages::{BrokerId, TopicName};
 use serde_json::{Value, json};
 
 use super::{ALL, Three};
-use crate::cluster::try_produce;
+use crate::support::partitions::try_produce;
+use crate::support::wire::Wire;
 use crate::support::{counter, python, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const TOPIC: &str = "orders";
 const OFFSETS: &str = "__consumer_offsets";
@@ -136,7 +135,7 @@ fn equal_counts_with_unequal_bytes_are_rebalanced() {
 #[test]
 fn one_replica_of_the_offsets_is_unhealthy_until_it_is_raised() {
     let three = start(3, 0, &[]);
-    let request = FindCoordinatorRequest::default().with_key("billing".into());
+    let request = requests::find_group_coordinator("billing");
     wait::until("a coordinator", BOUND, || {
         let mut wire = Wire::connect_to(three.cluster.node(1).kafka_address());
         (wire.call(2, &request).error_code == 0).then_some(())
@@ -198,11 +197,8 @@ fn create_on(three: &Three, replicas: &[&[i32]]) {
 }
 
 fn send_creation(three: &Three, topic: CreatableTopic) {
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic.with_replication_factor(-1)])
-        .with_timeout_ms(50_000);
     let mut wire = Wire::connect_to(three.cluster.node(running(three)).kafka_address());
-    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
+    wire.create_topic(topic.with_replication_factor(-1), Duration::from_secs(50));
 }
 
 fn running(three: &Three) -> usize {

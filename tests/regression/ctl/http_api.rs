@@ -1,10 +1,9 @@
 //! The HTTP/JSON API: every route against its OpenAPI document, and malformed requests.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use chronik_local::probe;
 use regression::schemathesis;
 use serde_json::Value;
 
@@ -261,20 +260,6 @@ fn malformed_requests(path: &str, parameters: &Value) -> Vec<(String, String)> {
     let long = "x".repeat(70_000);
     requests.push((path.to_owned(), format!(r#"{{"group":"{long}"}}"#)));
     requests
-}
-
-/// Streams cluster events from now on from a node over HTTP: one object per line, until the caller disconnects.
-pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
-    let client = probe::http_client(Duration::from_secs(20)).expect("an HTTP client");
-    // Once the response headers have arrived, all later events are reported.
-    let response = client
-        .get(format!("http://{address}/v1/cluster/events"))
-        .send();
-    let lines = BufReader::new(response.expect("a response")).lines();
-    let objects = lines
-        .map_while(Result::ok)
-        .filter(|line| line.starts_with('{'));
-    objects.map(|line| serde_json::from_str(&line).expect("an event"))
 }
 
 /// One request on a raw socket, so that invalid paths and oversized bodies are sent as they are.

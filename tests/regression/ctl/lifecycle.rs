@@ -5,17 +5,14 @@ use std::path::Path;
 use std::process::Command;
 
 use chronik_local::{ChronikOptions, Listeners, Node, probe, wait};
-use kafka_protocol::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
-};
-use kafka_protocol::messages::{BrokerId, TopicName};
 use serde_json::Value;
 
 use super::{ALL, CHANGE_BOUND, Three};
-use crate::cluster::try_produce;
-use crate::reassignment::reassign_of;
+use crate::support::ctl::create_on;
+use crate::support::partitions::try_produce;
+use crate::support::reassignment::reassign_of;
+use crate::support::wire::Wire;
 use crate::support::{drive, server, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const TOPIC: &str = "orders";
 
@@ -264,22 +261,6 @@ fn kept_directories(node: &Node) -> Vec<std::path::PathBuf> {
             .starts_with("rolled-back-")
     });
     kept.map(|entry| entry.path()).collect()
-}
-
-/// A topic of one partition on exactly these nodes.
-pub(super) fn create_on(three: &Three, name: &'static str, nodes: &[usize]) {
-    let nodes = nodes.iter().map(|id| BrokerId(i32::try_from(*id).unwrap()));
-    let assignment = CreatableReplicaAssignment::default().with_broker_ids(nodes.collect());
-    let topic = CreatableTopic::default()
-        .with_name(TopicName(name.into()))
-        .with_num_partitions(-1)
-        .with_replication_factor(-1)
-        .with_assignments(vec![assignment]);
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
-    let mut wire = Wire::connect_to(three.cluster.node(1).kafka_address());
-    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
 }
 
 /// Produces one acknowledged record, once one of these nodes is the leader.

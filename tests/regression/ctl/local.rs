@@ -3,21 +3,19 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use chronik_local::{process_exists, terminate, wait};
 use serde_json::Value;
 
 use super::{CHANGE_BOUND, Ended, command, run};
+use crate::support::ctl::LOCAL_PORTS;
 use crate::support::{server, test_dir};
-
-/// A local cluster's default ports are machine-wide, so only one test at a time may use them.
-pub(crate) static PORTS: Mutex<()> = Mutex::new(());
 
 #[test]
 fn a_local_cluster_shows_its_logs_and_is_reset() {
-    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
     let up = ctl(&["cluster", "up", "--nodes", "1"]);
@@ -68,7 +66,7 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
 
 #[test]
 fn cluster_up_starts_three_nodes_and_is_idempotent() {
-    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
     let up = ctl(&["cluster", "up", "-o", "json"]);
@@ -105,7 +103,7 @@ fn cluster_up_starts_three_nodes_and_is_idempotent() {
 
 #[test]
 fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
-    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = test_dir();
     symlink(server(), dir.path().join("candidate")).unwrap();
     let typed = |line: &str| {
@@ -146,7 +144,7 @@ fn demo_traffic_is_refused_in_a_restricted_context() {
 #[test]
 #[ignore = "full: waits for two consumer groups to form and for a failover"]
 fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
-    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
     let start = || ctl(&["cluster", "up", "--demo", "-o", "json"]);

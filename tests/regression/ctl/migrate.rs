@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use chronik_client::{text, topic_name};
+use chronik_client::{requests, text, topic_name};
 use chronik_local::{KafkaOptions, Node, wait};
 use kafka_protocol::messages::*;
 
 use super::{CHANGE_BOUND, Ended, command, run};
-use crate::support::{TestDir, is_kafka_the_target, test_dir, tolerant_options};
-use crate::topic_configs::create_topic;
-use crate::transactional_producer::{Producer, call_any};
-use crate::wire::Wire;
+use crate::support::ctl::add_source;
+use crate::support::topics::create_topic;
+use crate::support::transactional_producer::{Producer, call_any};
+use crate::support::wire::Wire;
+use crate::support::{is_kafka_the_target, test_dir, tolerant_options};
 
 #[test]
 fn check_and_verify_follow_a_migration() {
@@ -127,13 +128,6 @@ fn migrate(source: &Node, also_found: &[&str]) {
     assert_verify(10, &["CONFIG_DIFFERS", "RECORDS_DIFFER"]);
 }
 
-/// Saves the context `old`.
-pub(crate) fn add_source(home: &TestDir, bootstrap: &str) {
-    let arguments = ["context", "add", "old", "--kafka", "--server", bootstrap];
-    let added = run(command(home).args(arguments), home);
-    assert_eq!(added.code, 0, "{added:?}");
-}
-
 /// Returns the exit code and the codes of the findings.
 fn codes(ended: &Ended) -> (i32, BTreeSet<String>) {
     let json = ended.json();
@@ -145,7 +139,7 @@ fn codes(ended: &Ended) -> (i32, BTreeSet<String>) {
 
 fn commit_offset(node: &Node, topic: &str, offset: i64) {
     let nodes = [node.kafka_address()];
-    let find = FindCoordinatorRequest::default().with_key(text("billing"));
+    let find = requests::find_group_coordinator("billing");
     call_any(&nodes, 3, &find, |it| it.error_code).unwrap();
     let partition = offset_commit_request::OffsetCommitRequestPartition::default();
     let topic = offset_commit_request::OffsetCommitRequestTopic::default()

@@ -8,8 +8,10 @@ use std::time::Duration;
 use chronik_local::{ChronikOptions, wait};
 use serde_json::{Value, json};
 
-use super::{ALL, CHANGE_BOUND, Three, http_api};
-use crate::storage::{load_into, small_disk};
+use super::{ALL, CHANGE_BOUND, Three};
+use crate::support::admin_events::stream_events;
+use crate::support::disks::small_disk;
+use crate::support::kcat::load_into;
 use crate::support::{drive, server, test_dir};
 
 /// Upper bound for a read-only command, whichever nodes are unreachable.
@@ -27,7 +29,7 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
     })
     .unwrap();
 
-    let mut events = http_api::events(&three.admin(2));
+    let mut events = stream_events(&three.admin(2));
     for group in ["meta", "orders/0"] {
         let before = group_of(&three, group);
         let planned = three.data(&[

@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::{ALL, CHANGE_BOUND, Three};
-use crate::cluster::try_produce;
-use crate::reassignment::Load;
-use crate::wire::Wire;
+use crate::support::partitions::try_produce;
+use crate::support::reassignment::Load;
+use crate::support::wire::Wire;
 
 const TOPIC: &str = "moving";
 const PARTITIONS: i32 = 12;

@@ -2,38 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::Duration;
+use std::{fs, thread};
 
 use chronik_check::history::Value;
 use chronik_check::{RecordVerifier, VerificationReport};
-use chronik_client::{Connection, text, topic_name};
-use chronik_local::wait::TimedOut;
-use chronik_local::{ChronikOptions, probe, wait};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use kafka_protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, GroupId};
+use chronik_client::{Connection, requests, };
+use chronik_local::wait::{self, TimedOut};
+use chronik_local::{ChronikOptions, probe};
 
-use super::lifecycle::create_on;
 use super::{ALL, CHANGE_BOUND, Ended, Three, run};
-use crate::cluster::values;
-use crate::pipelining::batch;
+use crate::support::ctl::create_on;
+use crate::support::recovery::{
+    CALL_TIMEOUT, addresses, apply, assert_continues, await_output, await_refusals, create,
+    produce, read, recover, recover_in, try_produce,
+};
 use crate::support::{counter, server, test_dir, tolerant_options};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const BLOCKED: i32 = 11;
 
 /// The acknowledged values, by partition and offset.
@@ -368,14 +359,8 @@ fn kill_under_load(
 
 /// Commits what a consumer would have that had read records which only the lost nodes held.
 fn commit_beyond_the_end(three: &Three) -> Result<(), TimedOut> {
-    let partition = OffsetCommitRequestPartition::default().with_committed_offset(1_000_000);
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(topic_name(TOPIC))
-        .with_partitions(vec![partition]);
-    let commit = OffsetCommitRequest::default()
-        .with_group_id(GroupId(text(GROUP)))
-        .with_topics(vec![topic]);
-    let find = FindCoordinatorRequest::default().with_key(text(GROUP));
+    let commit = requests::offset_commit(GROUP, TOPIC, [(0, 1_000_000)]);
+    let find = requests::find_group_coordinator(GROUP);
     let try_commit = |node: SocketAddr| {
         let mut connection = Connection::open(node, "recovery", CALL_TIMEOUT).ok()?;
         connection.call(3, &find, CALL_TIMEOUT).ok()?;
@@ -454,17 +439,6 @@ fn dump(three: &Three, id: usize, partition: usize) -> Vec<String> {
     ended.stdout.lines().map(value).collect()
 }
 
-/// Asserts that a partition holds exactly these records, and accepts more.
-pub(super) fn assert_continues(three: &Three, topic: &str, partition: usize, held: &[String]) {
-    produce(three, topic, partition, "next");
-    let mut records = read(three, topic, partition);
-    // The producer is not idempotent, and may have retried.
-    let added = records.split_off(held.len());
-    assert_eq!(records, held);
-    let is_new = |value: &String| value == "next";
-    assert!(!added.is_empty() && added.iter().all(is_new), "{added:?}");
-}
-
 /// Starts these nodes with empty directories: one by one, or they could form a cluster of their own. Once no node is
 /// down, waits until every replica is back.
 fn replace_nodes(three: &mut Three, nodes: &[usize]) {
@@ -484,33 +458,9 @@ fn await_recoveries(three: &Three, id: usize, expected: u64) {
     counted.unwrap();
 }
 
-/// Waits until each of these nodes has exited, refused for the `times`th time.
-pub(super) fn await_refusals(three: &mut Three, nodes: &[usize], times: usize) {
-    for id in nodes {
-        let node = three.cluster.node_mut(*id);
-        let exited = wait::until("an exit", CHANGE_BOUND, || {
-            (!node.is_running()).then_some(())
-        });
-        exited.unwrap();
-        node.kill().unwrap();
-        let log = fs::read_to_string(node.log()).unwrap();
-        let refusals = log.matches("was recovered without it").count();
-        assert!(refusals >= times, "{log}");
-    }
-}
-
 fn await_healthy(three: &Three) {
     let health = three.run(&["health", "--wait=100s"]);
     assert_eq!(health.code, 0, "{health:?}");
-}
-
-pub(super) fn await_output(three: &Three, arguments: &[&str], text: &str) {
-    let mut last = None;
-    let found = wait::until("the diagnosis", CHANGE_BOUND, || {
-        let ended = last.insert(three.run(arguments));
-        ended.stdout.contains(text).then_some(())
-    });
-    assert!(found.is_ok(), "{last:?} lacks {text:?}");
 }
 
 fn assert_refused(ended: &Ended, reason: &str) {
@@ -518,26 +468,6 @@ fn assert_refused(ended: &Ended, reason: &str) {
         ended.code == 1 && ended.stderr.contains(reason),
         "{ended:?}"
     );
-}
-
-pub(super) fn recover(three: &Three, id: usize, verb: &str, plan: &Path) -> Ended {
-    let arguments = [verb, plan.to_str().unwrap()];
-    recover_in(three, three.cluster.node(id).data_dir(), &arguments)
-}
-
-pub(super) fn apply(three: &Three, id: usize, plan: &Path, lost: &str) -> Ended {
-    let plan = plan.to_str().unwrap();
-    let arguments = ["apply", plan, "--accept-data-loss", "--lost-nodes", lost];
-    recover_in(three, three.cluster.node(id).data_dir(), &arguments)
-}
-
-pub(super) fn recover_in(three: &Three, data_dir: &Path, arguments: &[&str]) -> Ended {
-    let mut command = Command::new(server());
-    command
-        .env_clear()
-        .envs(crate::support::coverage_environment());
-    command.arg("--node-data-dir").arg(data_dir);
-    run(command.arg("recover").args(arguments), &three.dir)
 }
 
 /// Repeats the command while it is refused because a node is slow to report, or has only just failed.
@@ -559,87 +489,4 @@ fn read_with_kcat(three: &Three, partition: usize) -> Vec<String> {
     kcat.args(["-t", TOPIC, "-p", &partition.to_string()]);
     let ended = run(&mut kcat, &three.dir);
     ended.stdout.lines().map(str::to_owned).collect()
-}
-
-pub(super) fn create(three: &Three, topic: &str, partitions: usize, replicas: usize) {
-    let partitions = partitions.to_string();
-    let replicas = replicas.to_string();
-    let sizes = [
-        "-p",
-        &partitions,
-        "-r",
-        &replicas,
-        "--yes",
-        "--checks",
-        "warn",
-    ];
-    let created = three.run(&[&["topic", "create", topic][..], &sizes].concat());
-    assert_eq!(created.code, 0, "{created:?}");
-}
-
-/// The Kafka listeners of the running nodes.
-fn addresses(three: &Three) -> Vec<SocketAddr> {
-    let nodes = three
-        .cluster
-        .ids()
-        .into_iter()
-        .map(|id| three.cluster.node(id));
-    let running = nodes.filter(|node| node.pid().is_some());
-    running.map(|node| node.kafka_address()).collect()
-}
-
-fn connect_to_leader(nodes: &[SocketAddr], topic: &str, partition: usize) -> Option<Connection> {
-    let leader = nodes.iter().find_map(|node| {
-        let metadata = probe::metadata(*node, Some(&[topic])).ok()?;
-        metadata.leader(topic, partition as i32)?.address()
-    });
-    Connection::open(leader?, "recovery", CALL_TIMEOUT).ok()
-}
-
-/// Returns the offset, if all replicas acknowledged the record.
-fn try_produce(nodes: &[SocketAddr], topic: &str, partition: usize, value: &str) -> Option<usize> {
-    let data = PartitionProduceData::default()
-        .with_index(partition as i32)
-        .with_records(Some(batch(value.as_bytes()).into()));
-    let data = TopicProduceData::default()
-        .with_name(topic_name(topic))
-        .with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![data]);
-    let mut leader = connect_to_leader(nodes, topic, partition)?;
-    let response = leader.call(9, &request, CHANGE_BOUND).ok()?;
-    let placed = &response.responses[0].partition_responses[0];
-    (placed.error_code == 0).then_some(placed.base_offset as usize)
-}
-
-pub(super) fn produce(three: &Three, topic: &str, partition: usize, value: &str) -> usize {
-    let attempt = || try_produce(&addresses(three), topic, partition, value);
-    wait::until("an acknowledged record", CHANGE_BOUND, attempt).unwrap()
-}
-
-/// Reads a partition from its start to its high watermark.
-pub(super) fn read(three: &Three, topic: &str, partition: usize) -> Vec<String> {
-    let mut read = Vec::new();
-    let attempt = || {
-        let wanted = FetchPartition::default()
-            .with_partition(partition as i32)
-            .with_fetch_offset(read.len() as i64)
-            .with_partition_max_bytes(1 << 20);
-        let wanted = FetchTopic::default()
-            .with_topic(topic_name(topic))
-            .with_partitions(vec![wanted]);
-        let request = FetchRequest::default()
-            .with_replica_id(BrokerId(-1))
-            .with_max_bytes(1 << 20)
-            .with_topics(vec![wanted]);
-        let mut leader = connect_to_leader(&addresses(three), topic, partition)?;
-        let response = leader.call(4, &request, CALL_TIMEOUT).ok()?;
-        let found = &response.responses[0].partitions[0];
-        read.extend(values(found.records.as_deref().unwrap_or_default()));
-        (found.error_code == 0 && found.high_watermark == read.len() as i64).then_some(())
-    };
-    wait::until("the end of the partition", CHANGE_BOUND, attempt).unwrap();
-    read
 }

@@ -6,7 +6,7 @@ use std::{fs, thread};
 use chronik_local::wait;
 
 use super::{ALL, CHANGE_BOUND, Ended, RUN_BOUND, Three, run};
-use crate::idempotent_producers::Load;
+use crate::support::idempotent_load::Load;
 
 #[test]
 fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_refused() {

@@ -3,9 +3,9 @@
 use chronik_local::wait;
 
 use super::{ALL, CHANGE_BOUND, Three};
-use crate::cluster::try_produce;
-use crate::transactional_producer::Producer;
-use crate::wire::Wire;
+use crate::support::partitions::try_produce;
+use crate::support::transactional_producer::Producer;
+use crate::support::wire::Wire;
 
 const ID: &str = "payments-1";
 

@@ -7,21 +7,19 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use chronik_client::{Connection, text, topic_name};
+use chronik_client::{Connection, requests, text};
 use chronik_local::{Listeners, wait};
-use kafka_protocol::messages::BrokerId;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 
-use super::recovery::{
+use super::{ALL, CHANGE_BOUND, Three};
+use crate::support::batches::values;
+use crate::support::recovery::{
     apply, assert_continues, await_output, await_refusals, create, produce, read, recover,
     recover_in,
 };
-use super::{ALL, CHANGE_BOUND, Three};
-use crate::cluster::values;
+use crate::support::topics::describe_configs;
+use crate::support::wire::Wire;
 use crate::support::{counter, test_dir, tolerant_options};
-use crate::topic_configs::describe;
-use crate::wire::Wire;
 
 const TOPIC: &str = "orders";
 const DISTANCE: Duration = Duration::from_millis(70);
@@ -43,7 +41,7 @@ fn commits_need_no_observer_and_an_observer_serves_its_zone_also_when_cut_off() 
     let listed = zones.run(&["config", "get", "--topic", TOPIC, "observer.zones"]);
     assert!(listed.stdout.contains("west:1"), "{listed:?}");
     let mut wire = Wire::connect_to(zones.cluster.node(1).kafka_address());
-    assert!(!describe(&mut wire, TOPIC).contains_key("observer.zones"));
+    assert!(!describe_configs(&mut wire, TOPIC).contains_key("observer.zones"));
 
     // The observer gets no entry, so no response of it can count, not even with a voter down.
     link.set_cut(true);
@@ -247,18 +245,9 @@ fn sum(zones: &Three, nodes: &[usize], series: &str) -> u64 {
 
 /// Fetches as a consumer in zone west.
 fn fetch(zones: &Three, id: usize, partition: i32, offset: i64) -> Option<PartitionData> {
-    let wanted = FetchPartition::default()
-        .with_partition(partition)
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(1 << 20);
-    let wanted = FetchTopic::default()
-        .with_topic(topic_name(TOPIC))
-        .with_partitions(vec![wanted]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
+    let request = requests::fetch(TOPIC, [(partition, offset)], 1 << 20)
         .with_max_bytes(1 << 20)
-        .with_rack_id(text("west"))
-        .with_topics(vec![wanted]);
+        .with_rack_id(text("west"));
     let address = zones.cluster.node(id).kafka_address();
     let mut connection = Connection::open(address, "zones", CHANGE_BOUND).ok()?;
     let mut response = connection.call(11, &request, CHANGE_BOUND).ok()?;

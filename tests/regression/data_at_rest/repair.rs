@@ -1,7 +1,7 @@
 //! Damaged replicas repair each other, and an operator skips what none of them has.
 
 use super::*;
-use crate::reassignment::await_settled;
+use crate::support::reassignment::await_settled;
 
 /// Each record fills a block of a cold file, so that a flipped bit costs one record.
 const RECORD_BYTES: usize = 200_000;

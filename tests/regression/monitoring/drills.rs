@@ -6,9 +6,9 @@ use xtask::workspace_dir;
 
 use super::read;
 use super::stack::{FAST, Login, Stack};
-use crate::chaos::can_inject_disk_faults;
-use crate::ctl::run;
-use crate::runbooks::Drill;
+use crate::support::ctl::run;
+use crate::support::disks::can_inject_disk_faults;
+use crate::support::drill::Drill;
 use crate::support::{TestDir, chaos_server, server, test_dir};
 
 enum Needs {

@@ -14,10 +14,10 @@ use xtask::workspace_dir;
 
 use super::stack::{BOUND, FAST, Stack};
 use super::{ALERTS, RULES, read};
-use crate::cluster::try_create;
+use crate::support::topics::try_create;
+use crate::support::transactional_producer::Producer;
+use crate::support::wire::Wire;
 use crate::support::{TestDir, bench, test_dir, tolerant_options};
-use crate::transactional_producer::Producer;
-use crate::wire::Wire;
 
 const ALL: [usize; 3] = [1, 2, 3];
 const TOPIC: &str = "orders";

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{RECORD_BYTES, Random, Tiered, await_that, fetch};
-use crate::reassignment::{await_settled, reassign_of};
+use super::{RECORD_BYTES, Tiered, await_that, fetch};
+use crate::support::random::Random;
+use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::tiered::{EARLIEST_LOCAL, TOPIC};
+use crate::support::wire::Wire;
 use crate::support::{choice, server};
-use crate::tiered_storage::{EARLIEST_LOCAL, TOPIC};
-use crate::wire::Wire;
 
 const OBJECT_SIZE: (&str, &str) = ("tier.object_size", "1MiB");
 

@@ -5,13 +5,14 @@ use std::{fs, thread};
 
 use chronik_local::wait;
 
-use super::minio::SECRET;
-use super::proxy::Kind;
-use super::{BOUND, Random, Tiered, await_that, fetch};
-use crate::cold_files::now_ms;
+use super::{BOUND, Tiered, await_that, fetch};
+use crate::support::batches::now_ms;
+use crate::support::minio::SECRET;
+use crate::support::random::Random;
+use crate::support::s3_proxy::Kind;
+use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC};
+use crate::support::wire::Wire;
 use crate::support::{chaos_server, choice, server};
-use crate::tiered_storage::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC};
-use crate::wire::Wire;
 
 /// Objects of four batches at most, so that a few MiB make many requests and a manifest with pages.
 const SMALL_OBJECTS: (&str, &str) = ("tier.object_size", "64KiB");

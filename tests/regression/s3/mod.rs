@@ -2,8 +2,6 @@
 
 mod counts;
 mod faults;
-mod minio;
-mod proxy;
 
 use std::fs;
 use std::path::Path;
@@ -11,17 +9,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_client::topic_name;
+use chronik_client::requests;
 use chronik_local::foreign::run_within;
 use chronik_local::{Cluster, Node, wait};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::{BrokerId, FetchRequest};
 
-use crate::ctl::{self, Ended};
+use crate::support::ctl::{self, Ended};
+use crate::support::minio::Minio;
+use crate::support::random::Random;
+use crate::support::tiered::{EARLIEST_LOCAL, TOPIC, try_list_offset};
+use crate::support::wire::Wire;
 use crate::support::{TestDir, counter, test_dir, tolerant_options};
-use crate::tiered_storage::{EARLIEST_LOCAL, TOPIC, try_list_offset};
-use crate::wire::Wire;
-pub(crate) use minio::Minio;
 
 const BOUND: Duration = Duration::from_secs(120);
 /// Sixteen records make a batch of 16 KiB.
@@ -36,9 +33,6 @@ struct Tiered {
     written: Vec<u8>,
     records: i64,
 }
-
-/// SplitMix64.
-struct Random(u64);
 
 impl Tiered {
     fn start(program: &Path, nodes: usize, replicas: i16, settings: &[(&str, &str)]) -> Tiered {
@@ -181,16 +175,7 @@ impl Tiered {
     }
 
     fn finish(self, expected_errors: &[&str]) {
-        crate::reassignment::finish(self.cluster, expected_errors);
-    }
-}
-
-impl Random {
-    fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        crate::support::cluster::finish(self.cluster, expected_errors);
     }
 }
 
@@ -201,20 +186,10 @@ fn await_that(condition: &'static str, mut is_met: impl FnMut() -> bool) {
 
 /// Fetches with the defaults of Kafka's clients. Returns the error code and the batches.
 fn fetch(wire: &mut Wire, offset: i64) -> (i16, Bytes) {
-    let partition = FetchPartition::default()
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(topic_name(TOPIC))
-        .with_partitions(vec![partition]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
+    let request = requests::fetch(TOPIC, [(0, offset)], 1 << 20)
         .with_max_wait_ms(500)
         .with_min_bytes(1)
-        .with_max_bytes(50 << 20)
-        .with_session_epoch(-1)
-        .with_topics(vec![topic]);
-    let response = wire.call(12, &request);
-    let found = &response.responses[0].partitions[0];
+        .with_max_bytes(50 << 20);
+    let found = wire.fetch(12, &request);
     (found.error_code, found.records.clone().unwrap_or_default())
 }

@@ -22,11 +22,11 @@ use kafka_protocol::messages::{
 };
 use serde_json::Value;
 
-use super::{log_in, secured_broker};
-use crate::cluster::try_append;
-use crate::fetch_sessions::Session;
+use crate::support::fetch_session::Session;
+use crate::support::partitions::try_append;
+use crate::support::security::{log_in, secured_broker};
+use crate::support::wire::Wire;
 use crate::support::{Broker, server, test_dir};
-use crate::wire::Wire;
 
 const ANONYMOUS: &str = "User:ANONYMOUS";
 const ANY: i8 = 1;

@@ -1,9 +1,9 @@
 //! `chronikctl` with TLS and a login: secured local clusters, bad credentials, and the search for a leaked password.
 
+use std::os::unix::fs::OpenOptionsExt;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::sync::{MutexGuard, PoisonError};
 
@@ -12,81 +12,19 @@ use chronik_security::certificate::{self, write_private};
 use chronik_security::jwt::TestSigner;
 use rustix::fs::OFlags;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{TIMEOUT, secured_broker, secured_options};
-use crate::ctl::{Ended, LOCAL_PORTS, command, run};
-use crate::support::{TestDir, server, test_dir};
+use crate::support::ctl::LOCAL_PORTS;
+use crate::support::home::{Home, WRONG_PASSWORD, find_files_with};
+use crate::support::security::{TIMEOUT, secured_broker, secured_options};
+use crate::support::{server, test_dir};
 
-const WRONG_PASSWORD: &str = "planted-wrong-password";
 const CERTS: &str = ".local/share/chronik/clusters/local/certs";
-
-/// A home directory in which command lines run.
-pub(super) struct Home {
-    dir: TestDir,
-    /// Everything that the commands printed.
-    transcript: File,
-}
 
 /// Stops the local cluster even if the test fails.
 struct Local {
     home: Home,
     _ports: MutexGuard<'static, ()>,
-}
-
-impl Home {
-    pub(super) fn new() -> Home {
-        let dir = test_dir();
-        let transcript = File::create(dir.path().join("transcript")).expect("a file");
-        fs::write(dir.path().join("input"), "hello\n").expect("a file");
-        Home { dir, transcript }
-    }
-
-    pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    pub(super) fn command(&self, line: &str) -> Command {
-        let mut command = command(&self.dir);
-        command
-            .args(line.split(' '))
-            .args(["--timeout", "30s", "--connect-timeout", "30s"]);
-        command
-            .current_dir(self.dir.path())
-            .env("WRONG", WRONG_PASSWORD);
-        command
-    }
-
-    pub(super) fn finish(&self, command: &mut Command) -> Ended {
-        let ended = run(command, &self.dir);
-        write!(&self.transcript, "{}{}", ended.stdout, ended.stderr).expect("space on the disk");
-        ended
-    }
-
-    pub(super) fn succeed(&self, line: &str) -> String {
-        let ended = self.finish(&mut self.command(line));
-        assert_eq!(ended.code, 0, "{line}: {ended:?}");
-        ended.stdout
-    }
-
-    pub(super) fn data(&self, line: &str) -> Value {
-        let ended = self.finish(&mut self.command(&format!("{line} -o json")));
-        let json: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
-        assert!(json["data"].is_object(), "{line}: {ended:?}");
-        json["data"].clone()
-    }
-
-    pub(super) fn fail(&self, line: &str, code: i32, message: &str) {
-        let ended = self.finish(&mut self.command(line));
-        let says_it = ended.stdout.contains(message) || ended.stderr.contains(message);
-        assert!(ended.code == code && says_it, "{line}: {ended:?}");
-    }
-
-    fn check_round_trip(&self) {
-        self.succeed("topic create greetings -p 1 -r 1 --yes");
-        self.succeed("produce greetings --file input");
-        assert_eq!(self.succeed("consume greetings"), "hello\n");
-    }
 }
 
 impl Local {
@@ -299,21 +237,6 @@ fn check_prompt(home: &Home, security: &Security, admin: &str) {
     (&home.transcript)
         .write_all(&shown)
         .expect("space on the disk");
-}
-
-pub(super) fn find_files_with(secrets: &[&str], dir: &Path) -> Vec<PathBuf> {
-    let mut grep = Command::new("grep");
-    grep.args(["-rlF", "-e", &secrets.join("\n")])
-        .arg(dir)
-        .env("LC_ALL", "C");
-
-    let found = grep.output().expect("grep is installed").stdout;
-    let mut files: Vec<PathBuf> = String::from_utf8_lossy(&found)
-        .lines()
-        .map(PathBuf::from)
-        .collect();
-    files.sort();
-    files
 }
 
 /// The flags for these admin addresses and the administrator's password.

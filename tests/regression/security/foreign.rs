@@ -17,9 +17,9 @@ use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredent
 use kafka_protocol::protocol::StrBytes;
 use regression::acls::{self, DESCRIBE, GROUP, READ, TOPIC, WRITE};
 
-use super::{TIMEOUT, secured_broker};
+use crate::support::security::{TIMEOUT, secured_broker};
+use crate::support::wire::Wire;
 use crate::support::{Broker, JAVA_CLIENTS, clients_dir, drive, go, java, node, python, test_dir};
-use crate::wire::Wire;
 
 const PASSWORD: &str = "alice-secret";
 /// The provider's last version for Python 3.11. It does not work with newer versions of Authlib.

@@ -5,7 +5,7 @@ use std::fs;
 use chronik_client::ClientError;
 use chronik_local::{Security, kafka, probe};
 
-use super::{connector, log_in, secured_broker};
+use crate::support::security::{connector, log_in, secured_broker};
 use crate::support::{Broker, drive};
 
 #[test]

@@ -3,8 +3,9 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
-use chronik_client::{ClientError, Metadata, metadata_request, topic_name};
+use chronik_client::{ClientError, Metadata, metadata_request, requests};
 use chronik_local::probe::{self, Endpoint};
 use chronik_local::{Listeners, Node, wait};
 use chronik_security::certificate::{
@@ -12,20 +13,21 @@ use chronik_security::certificate::{
 };
 use chronik_security::credentials::{Connector, Credentials};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    ApiVersionsRequest, BrokerId, DescribeClusterRequest, DescribeConfigsRequest,
-    DescribeQuorumRequest, FetchRequest, FindCoordinatorRequest, ProduceRequest,
+    DescribeClusterRequest, DescribeConfigsRequest, DescribeQuorumRequest, FindCoordinatorRequest,
+    ProduceRequest,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{TIMEOUT, log_in, secured_broker, secured_options};
-use crate::cluster::{try_create, try_produce};
-use crate::hostile_clients::{framed, request};
-use crate::pipelining::batch;
+use crate::support::batches::batch;
+use crate::support::frames::{framed, request};
+use crate::support::partitions::try_produce;
+use crate::support::security::{
+    TIMEOUT, fetch_request, is_served, log_in, secured_broker, secured_options,
+};
+use crate::support::topics::try_create;
+use crate::support::wire::Wire;
 use crate::support::{Broker, counter, test_dir, tolerant_options};
-use crate::wire::Wire;
 
 const LEADER_NOT_AVAILABLE: i16 = 5;
 const COORDINATOR_NOT_AVAILABLE: i16 = 15;
@@ -253,7 +255,7 @@ fn a_slow_reader_gets_the_end_of_a_large_response_over_tls() {
     assert_eq!(try_create(&mut wire, "t", 1), 0);
     assert_eq!(try_produce(&mut wire, "t", 0, &"x".repeat(900_000)), 0);
 
-    let in_flight = [(); 2].map(|()| wire.send(4, &fetch("t")));
+    let in_flight = [(); 2].map(|()| wire.send(4, &fetch_request("t")));
     wait::until("the first response", TIMEOUT, || {
         (counter(&broker, "chronik_kafka_requests_total{api=\"Fetch\"}") > 0).then_some(())
     })
@@ -338,31 +340,13 @@ fn an_address_at_its_cap_replaces_only_its_connections_that_have_not_logged_in()
     broker.finish();
 }
 
-/// Whether the connection is open.
-pub(super) fn is_served(wire: &mut Wire) -> bool {
-    wire.gets_response(0, &ApiVersionsRequest::default())
-}
-
-/// All of partition 0.
-pub(super) fn fetch(topic: &str) -> FetchRequest {
-    let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(topic_name(topic))
-        .with_partitions(vec![partition]);
-    FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_topics(vec![topic])
-}
-
 fn produce(topic: &str) -> ProduceRequest {
-    let partition = PartitionProduceData::default().with_records(Some(batch(b"value").into()));
-    let topic = TopicProduceData::default()
-        .with_name(topic_name(topic))
-        .with_partition_data(vec![partition]);
-    ProduceRequest::default()
-        .with_acks(1)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![topic])
+    requests::produce(
+        topic,
+        [(0, batch(b"value").into())],
+        Duration::from_secs(30),
+    )
+    .with_acks(1)
 }
 
 fn reload(node: &Node) {

@@ -2,25 +2,24 @@
 
 use std::time::{Duration, Instant};
 
+use chronik_client::requests::{self, new_topic};
 use chronik_client::{Connection, metadata_request, text, topic_name};
 use chronik_local::foreign::require;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
     AlterClientQuotasRequest, ApiVersionsRequest, CreatePartitionsRequest, CreateTopicsRequest,
-    DeleteTopicsRequest, DescribeClientQuotasRequest, FetchRequest, ProduceRequest,
+    DeleteTopicsRequest, DescribeClientQuotasRequest, ProduceRequest,
 };
 
-use super::{TIMEOUT, log_in, secured_broker};
-use crate::clients::{kcat_consume, kcat_produce};
-use crate::fetch_sessions::{Session, with_records};
-use crate::pipelining::batch;
+use crate::support::batches::batch;
+use crate::support::fetch_session::{Session, with_records};
+use crate::support::kcat::{kcat_consume, kcat_produce};
+use crate::support::security::{TIMEOUT, log_in, secured_broker};
+use crate::support::topics::{alter_configs, create_topic};
+use crate::support::wire::Wire;
 use crate::support::{Broker, counter, test_dir, tolerant_options};
-use crate::topic_configs::{alter, create_topic, new_topic};
-use crate::wire::Wire;
 
 const TOPIC: &str = "limited";
 const PRODUCE: &str = "producer_byte_rate";
@@ -130,13 +129,7 @@ fn a_fetch_is_cut_to_the_quota_and_is_empty_while_that_is_overdrawn() {
     }
 
     set_quota(&mut admin, WIRE, FETCH, Some(1000.0));
-    let partition = FetchPartition::default().with_partition_max_bytes(50 << 20);
-    let topic = FetchTopic::default()
-        .with_topic(topic_name(TOPIC))
-        .with_partitions(vec![partition]);
-    let request = FetchRequest::default()
-        .with_max_bytes(50 << 20)
-        .with_topics(vec![topic]);
+    let request = requests::fetch(TOPIC, [(0, 0)], 50 << 20).with_max_bytes(50 << 20);
     let first = Wire::connect(&broker).call(12, &request);
     let records = first.responses[0].partitions[0].records.as_ref().unwrap();
     assert_eq!(records.len(), batch(&vec![0; 200_000]).len());
@@ -231,7 +224,7 @@ fn new_connections_and_metadata_changes_are_delayed_without_an_error() {
     for change in 0..10 {
         let size = (1_000_000 + change).to_string();
         let changes = [("max.message.bytes", Some(&*size))];
-        assert_eq!(alter(&mut admin, TOPIC, &changes), 0);
+        assert_eq!(alter_configs(&mut admin, TOPIC, &changes), 0);
     }
     assert!(started_at.elapsed() >= Duration::from_millis(990));
 
@@ -327,14 +320,7 @@ fn describe(admin: &mut Wire, filter: Entity<'_>, is_strict: bool) -> Result<Vec
 
 fn produce_request(value_bytes: usize) -> ProduceRequest {
     let records = batch(&vec![0; value_bytes]);
-    let partition = PartitionProduceData::default().with_records(Some(records.into()));
-    let topic = TopicProduceData::default()
-        .with_name(topic_name(TOPIC))
-        .with_partition_data(vec![partition]);
-    ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![topic])
+    requests::produce(TOPIC, [(0, records.into())], Duration::from_secs(30))
 }
 
 /// Returns the throttle time.

@@ -10,12 +10,12 @@ use chronik_security::certificate::{Validity, write_private, write_public};
 use chronik_security::credentials::Credentials;
 use serde_json::{Value, json};
 
-use super::peer::{
+use crate::support::idempotent_load::{AckLog, Load};
+use crate::support::kills::{PARTITIONS, TOPIC, assert_logs_match, create_topic};
+use crate::support::peer::{
     ALL, contains, exchange, get, hello, leader_epochs, new_authority, peer_port, reissue,
 };
-use super::{TIMEOUT, connector, secured_options};
-use crate::idempotent_producers::{AckLog, Load};
-use crate::random_kills::{PARTITIONS, TOPIC, assert_logs_match, create_topic};
+use crate::support::security::{TIMEOUT, connector, secured_options};
 use crate::support::{counter, test_dir, tolerant_options};
 
 const PASSWORD: &str = "of the application";

@@ -16,12 +16,13 @@ use kafka_protocol::messages::{
 };
 use serde_json::json;
 
-use super::listeners::{fetch, is_served};
-use super::{TIMEOUT, connector, log_in, secured_broker, secured_options};
-use crate::cluster::try_create;
-use crate::hostile_clients::{framed, request};
+use crate::support::frames::{framed, request};
+use crate::support::security::{
+    TIMEOUT, connector, fetch_request, is_served, log_in, secured_broker, secured_options,
+};
+use crate::support::topics::try_create;
+use crate::support::wire::Wire;
 use crate::support::{Broker, counter, test_dir};
-use crate::wire::Wire;
 
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
@@ -227,9 +228,12 @@ fn a_session_is_renewed_in_order_and_only_by_its_principal_and_mechanism() {
     assert_eq!(try_create(&mut wire, "t", 1), 0);
     let login = SaslAuthenticateRequest::default()
         .with_auth_bytes(plain::encode(Security::ADMIN, password).unwrap().into());
-    let long_poll = wire.send(4, &fetch("t").with_min_bytes(1).with_max_wait_ms(200));
+    let long_poll = wire.send(
+        4,
+        &fetch_request("t").with_min_bytes(1).with_max_wait_ms(200),
+    );
     let renewal = (wire.send(1, &handshake("PLAIN")), wire.send(1, &login));
-    let later = wire.send(4, &fetch("t"));
+    let later = wire.send(4, &fetch_request("t"));
     assert_eq!(
         wire.receive(long_poll).responses[0].partitions[0].error_code,
         0

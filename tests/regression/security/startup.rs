@@ -9,7 +9,7 @@ use chronik_local::foreign::run_within;
 use chronik_local::{ChronikOptions, LocalError};
 use chronik_security::certificate::{Authority, Validity};
 
-use super::TIMEOUT;
+use crate::support::security::TIMEOUT;
 use crate::support::{Broker, coverage_environment, server, test_dir};
 
 const FILES: &str =

@@ -7,9 +7,9 @@ use chronik_local::{KafkaOptions, Node, Security, SecurityLevel, probe};
 use chronik_security::credentials::Credentials;
 use chronik_security::tls::EXPECTS_TLS;
 
-use super::{TIMEOUT, admin_client, log_in, secured_broker};
+use crate::support::security::{TIMEOUT, admin_client, log_in, secured_broker};
 use crate::support::test_dir;
-use crate::wire::Wire;
+use crate::support::wire::Wire;
 
 fn check_kafka_logins(node: &Node, security: &Security) {
     assert_eq!(

@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::json;
 
-use super::ctl::{Home, find_files_with};
-use super::secured_broker;
+use crate::support::home::{Home, find_files_with};
+use crate::support::security::secured_broker;
 
 const PASSWORDS: [&str; 2] = ["planted-first-password", "planted-second-password"];
 const AS_ALICE: &str = "--sasl-user alice --password-from file:first";

@@ -1,13 +1,44 @@
 //! Shared test support: a fresh broker, the drivers of the third-party clients, and a final check of the log.
+//!
+//! Every helper that two test files need lives in this directory; a test file imports no other test file.
 
+pub(crate) mod admin_events;
+pub(crate) mod batches;
+pub(crate) mod bench_load;
+pub(crate) mod checkout;
+pub(crate) mod cluster;
+pub(crate) mod cold_files;
+pub(crate) mod connect;
+pub(crate) mod ctl;
+pub(crate) mod disks;
+pub(crate) mod drill;
+pub(crate) mod fetch_session;
+pub(crate) mod frames;
+pub(crate) mod home;
+pub(crate) mod idempotent_load;
+pub(crate) mod kcat;
+pub(crate) mod kills;
+pub(crate) mod minio;
+pub(crate) mod partitions;
+pub(crate) mod peer;
+pub(crate) mod random;
+pub(crate) mod reassignment;
+pub(crate) mod recovery;
+pub(crate) mod s3_proxy;
+pub(crate) mod security;
+pub(crate) mod tiered;
+pub(crate) mod topics;
+pub(crate) mod transactional_producer;
+pub(crate) mod wire;
+
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
-use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+use std::{fs, thread};
 
 use chronik_local::foreign::{install_once, maven, require, run, run_within, venv};
 use chronik_local::{ChronikOptions, KafkaOptions, LocalError, Node, probe};
@@ -42,6 +73,20 @@ impl Broker {
                 .start()
         };
         let node = node.unwrap_or_else(|refused| panic!("{}", chain(&refused)));
+        Self { node, dir }
+    }
+
+    /// Starts a fresh Chronik node with these settings; a later one overrides an earlier one.
+    pub(crate) fn start_with(settings: &[(&str, &str)]) -> Self {
+        let dir = test_dir();
+        let mut options = ChronikOptions::new(server(), dir.path());
+        for (key, value) in settings {
+            options = options.with(key, value);
+        }
+
+        let node = options
+            .start()
+            .unwrap_or_else(|refused| panic!("{}", chain(&refused)));
         Self { node, dir }
     }
 
@@ -381,4 +426,19 @@ fn chain(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
+}
+
+
+/// The modification times of all files below a directory, except the lock file.
+pub(crate) fn modification_times(directory: &Path) -> BTreeMap<PathBuf, SystemTime> {
+    let mut times = BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let metadata = entry.metadata().unwrap();
+        if metadata.is_dir() {
+            times.extend(modification_times(&entry.path()));
+        } else if entry.file_name() != "lock" {
+            times.insert(entry.path(), metadata.modified().unwrap());
+        }
+    }
+    times
 }

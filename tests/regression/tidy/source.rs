@@ -74,6 +74,38 @@ impl Source {
         children
     }
 
+    /// The other files of the crate that this file names, in a `use` or inline.
+    pub(super) fn imported_files<'a>(&self, sources: &'a [Source]) -> Vec<&'a Source> {
+        let mut files = Vec::new();
+        for path in self
+            .references()
+            .into_iter()
+            .filter_map(|reference| reference.path)
+        {
+            let containing = sources
+                .iter()
+                .filter(|source| path.starts_with(&source.module));
+            if let Some(file) = containing.max_by_key(|source| source.module.len())
+                && file.name != self.name
+            {
+                files.push(file);
+            }
+        }
+
+        files
+    }
+
+    /// Whether this file is a module below the other one.
+    pub(super) fn is_inside(&self, other: &Source) -> bool {
+        self.module.starts_with(&other.module)
+    }
+
+    /// Whether a function has the attribute `#[test]` or `#[tokio::test]`.
+    pub(super) fn has_tests(&self) -> bool {
+        let mut pairs = self.tokens.windows(2);
+        pairs.any(|pair| pair == ["[", "test"] || pair == ["test", "]"])
+    }
+
     fn token(&self, at: usize) -> &str {
         self.tokens.get(at).map_or("", String::as_str)
     }

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use chronik_client::{Connection, text, topic_name};
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
+use message;
 
-use crate::pipelining::batch;
-use crate::security::TIMEOUT;
+use crate::support::batches::batch;
+use crate::support::security::TIMEOUT;
 
 /// Kafka's numbers for a resource type and an operation.
 pub(super) type Right = (i8, i8);
@@ -101,7 +102,6 @@ macro_rules! message {
         message
     }};
 }
-pub(super) use message;
 
 pub(super) fn all() -> Vec<Case> {
     let areas = [

@@ -5,15 +5,15 @@ mod cases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
-use chronik_client::{Connection, text};
+use chronik_client::{Connection, };
 use chronik_local::{KafkaOptions, Node, Security, SecurityLevel, wait};
 use chronik_security::scram::{Hash, SaltedPassword};
 use kafka_protocol::messages::*;
 
 use self::cases::{ALL, Case, LISTING, NEW_TOPIC, Right, Target, message};
-use super::{TIMEOUT, log_in, secured_broker};
+use crate::support::security::{TIMEOUT, log_in, secured_broker};
+use crate::support::wire::Wire;
 use crate::support::{Broker, chaos_server, test_dir};
-use crate::wire::Wire;
 
 const PASSWORD: &str = "matrix-password";
 const AUTHORIZATION_FAILED: [i16; 4] = [29, 30, 31, 53];

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use xtask::workspace_dir;
 
 /// Returns the files below `dir` whose names end with `ending`, in the order of their paths.
-pub(super) fn files_below(dir: &Path, ending: &str) -> Vec<PathBuf> {
+pub(crate) fn files_below(dir: &Path, ending: &str) -> Vec<PathBuf> {
     let root = workspace_dir();
     let gitignore = fs::read_to_string(root.join(".gitignore")).expect("a readable .gitignore");
 

@@ -3,7 +3,13 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use chronik_client::{Connection, InFlight};
+use bytes::Bytes;
+use chronik_client::{Connection, InFlight, requests};
+use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::protocol::Request;
 
 use crate::support::Broker;
@@ -33,6 +39,38 @@ impl Wire {
 
     pub(crate) fn call<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
         self.0.call(version, request, TIMEOUT).expect("a response")
+    }
+
+    /// Creates a topic, and fails if the broker refuses it or needs longer than `timeout`.
+    pub(crate) fn create_topic(
+        &mut self,
+        topic: CreatableTopic,
+        timeout: Duration,
+    ) -> CreatableTopicResult {
+        let request = requests::create_topics([topic], timeout);
+        let result = self.call(5, &request).topics.remove(0);
+        assert_eq!(result.error_code, 0, "{:?}", result.error_message);
+        result
+    }
+
+    /// Sends a batch to one partition, once, and returns that partition's result.
+    pub(crate) fn produce(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        batch: Bytes,
+        acks: i16,
+    ) -> PartitionProduceResponse {
+        let request =
+            requests::produce(topic, [(partition, batch)], Duration::from_secs(30)).with_acks(acks);
+        let mut topic = self.call(9, &request).responses.remove(0);
+        topic.partition_responses.remove(0)
+    }
+
+    /// Sends a fetch of one partition, once, and returns that partition's result.
+    pub(crate) fn fetch(&mut self, version: i16, request: &FetchRequest) -> PartitionData {
+        let mut topic = self.call(version, request).responses.remove(0);
+        topic.partitions.remove(0)
     }
 
     /// Whether a response arrives; false means that the node closed the connection.

@@ -9,31 +9,31 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-use super::Random;
+use crate::support::random::Random;
 
-pub(super) struct Proxy {
+pub(crate) struct Proxy {
     address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
-pub(super) struct State {
+pub(crate) struct State {
     /// Added to every request.
-    pub(super) delay: Duration,
+    pub(crate) delay: Duration,
     /// Connections are closed without a response.
-    pub(super) is_down: bool,
+    pub(crate) is_down: bool,
     /// Chooses one request in four for a fault.
-    pub(super) faults: Option<Random>,
-    pub(super) injected: Vec<(Kind, Fault)>,
+    pub(crate) faults: Option<Random>,
+    pub(crate) injected: Vec<(Kind, Fault)>,
     /// These three leave out snapshots.
-    pub(super) uploaded_bytes: u64,
-    pub(super) downloaded_bytes: u64,
-    pub(super) keys_put_while_down: BTreeSet<String>,
+    pub(crate) uploaded_bytes: u64,
+    pub(crate) downloaded_bytes: u64,
+    pub(crate) keys_put_while_down: BTreeSet<String>,
     is_closed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Put,
     Download,
     /// Listings and deletions.
@@ -41,7 +41,7 @@ pub(super) enum Kind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// A 503, and the server gets nothing.
     Unavailable,
     /// The server gets the request only after the client has given up.
@@ -54,7 +54,7 @@ pub(super) enum Fault {
 }
 
 impl Proxy {
-    pub(super) fn start(server: SocketAddr) -> Proxy {
+    pub(crate) fn start(server: SocketAddr) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let proxy = Proxy {
             address: listener.local_addr().unwrap(),
@@ -72,11 +72,11 @@ impl Proxy {
         proxy
     }
 
-    pub(super) fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 }
@@ -91,7 +91,7 @@ impl Drop for Proxy {
 }
 
 impl Kind {
-    pub(super) fn faults(self) -> &'static [Fault] {
+    pub(crate) fn faults(self) -> &'static [Fault] {
         use Fault::{CutBody, FalseFailure, FlippedBit, Stall, Unavailable};
         match self {
             Kind::Put => &[FalseFailure, Unavailable, CutBody, Stall],

@@ -9,7 +9,7 @@ use chronik_records::BatchBuilder;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
 
-use crate::cold_files::now_ms;
+use crate::support::batches::now_ms;
 
 pub(crate) const GROUP_KEY: i8 = 0;
 pub(crate) const TRANSACTION_KEY: i8 = 1;

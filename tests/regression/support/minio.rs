@@ -4,20 +4,22 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
+use std::time::Duration;
 
 use chronik_local::foreign::run;
 use chronik_local::{Launch, Process, free_port, probe, wait};
 
-use super::BOUND;
-use super::proxy::Proxy;
+use crate::support::s3_proxy::Proxy;
 use crate::support::{TestDir, test_dir, toolchain};
 
+const BOUND: Duration = Duration::from_secs(120);
+
 const USER: &str = "chronik";
-pub(super) const SECRET: &str = "the-secret-key";
+pub(crate) const SECRET: &str = "the-secret-key";
 const BUCKET: &str = "logs";
 
 pub(crate) struct Minio {
-    pub(super) proxy: Proxy,
+    pub(crate) proxy: Proxy,
     address: SocketAddr,
     _process: Process,
     dir: TestDir,
@@ -76,13 +78,13 @@ impl Minio {
     }
 
     /// Replaces the nodes' credentials file.
-    pub(super) fn set_secret(&self, secret: &str) {
+    pub(crate) fn set_secret(&self, secret: &str) {
         let text = format!("aws_access_key_id = {USER}\naws_secret_access_key = {secret}\n");
         fs::write(self.dir.path().join("credentials"), text).unwrap();
     }
 
     /// Returns the key and the size of each object, except snapshots and markers.
-    pub(super) fn list(&self) -> Vec<(String, u64)> {
+    pub(crate) fn list(&self) -> Vec<(String, u64)> {
         let listing = self.request("GET");
         assert_eq!(element(&listing, "IsTruncated"), "false");
         let objects = listing.split("<Contents>").skip(1);

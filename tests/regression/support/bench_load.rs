@@ -33,7 +33,7 @@ pub(crate) struct Load {
 
 impl Load {
     /// `arguments` are as on a command line; results go to a folder below `dir`.
-    pub(super) fn start(dir: &Path, bootstrap: &str, arguments: &str) -> Self {
+    pub(crate) fn start(dir: &Path, bootstrap: &str, arguments: &str) -> Self {
         let out = tempfile::tempdir_in(dir).expect("a folder").keep();
         let line = format!(
             "--bootstrap-servers {bootstrap} --out {} {arguments}",
@@ -62,11 +62,11 @@ impl Load {
     }
 
     /// Waits until one second of the measurement window is on disk.
-    pub(super) fn await_window(&self) {
+    pub(crate) fn await_window(&self) {
         self.await_rows(1);
     }
 
-    pub(super) fn await_rows(&self, count: usize) {
+    pub(crate) fn await_rows(&self, count: usize) {
         wait::until("rows of the window", ROW_TIMEOUT, || {
             let rows = fs::read_to_string(self.dir()?.join("intervals.ndjson")).ok()?;
             let of_window = rows.matches("\"phase\":\"window\"").count();
@@ -76,7 +76,7 @@ impl Load {
     }
 
     /// Waits until the signal handlers are installed; before that, a signal just kills the process.
-    pub(super) fn await_handlers(&self) {
+    pub(crate) fn await_handlers(&self) {
         const SIGINT_BIT: u64 = 1 << 1;
         wait::until("a handler of SIGINT", ROW_TIMEOUT, || {
             let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
@@ -89,19 +89,19 @@ impl Load {
         .unwrap_or_else(|late| panic!("{late}; {}", self.log()));
     }
 
-    pub(super) fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
         kill_process(pid.expect("a pid"), signal).expect("the signal arrives");
     }
 
     /// Sends SIGKILL, so that the tool writes nothing more.
-    pub(super) fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.child.kill().expect("SIGKILL arrives");
         self.child.wait().expect("an end");
     }
 
     /// The exit code.
-    pub(super) fn end(&mut self) -> i32 {
+    pub(crate) fn end(&mut self) -> i32 {
         let ended = wait::until("the end of chronik-bench", EXIT_TIMEOUT, || {
             self.child.try_wait().expect("a child")
         });
@@ -112,7 +112,7 @@ impl Load {
     }
 
     /// Returns the result of a run that exited with this code, or that reports being invalidated by a busy machine.
-    pub(super) fn end_with(&mut self, expected: i32) -> Value {
+    pub(crate) fn end_with(&mut self, expected: i32) -> Value {
         let code = self.end();
         let result = self.result();
         assert_valid(&result);
@@ -128,22 +128,22 @@ impl Load {
         serde_json::from_str(&self.read("result.json")).expect("a JSON document")
     }
 
-    pub(super) fn read(&self, name: &str) -> String {
+    pub(crate) fn read(&self, name: &str) -> String {
         let path = self.dir().expect("a result").join(name);
         fs::read_to_string(&path).unwrap_or_else(|_| panic!("{}; {}", path.display(), self.log()))
     }
 
     /// The directory with all results of the command.
-    pub(super) fn out(&self) -> &Path {
+    pub(crate) fn out(&self) -> &Path {
         &self.out
     }
 
     /// The first result directory.
-    pub(super) fn dir(&self) -> Option<PathBuf> {
+    pub(crate) fn dir(&self) -> Option<PathBuf> {
         self.dirs().into_iter().next()
     }
 
-    pub(super) fn dirs(&self) -> Vec<PathBuf> {
+    pub(crate) fn dirs(&self) -> Vec<PathBuf> {
         folders(&self.out)
     }
 
@@ -162,7 +162,7 @@ impl Drop for Load {
 }
 
 /// Returns the subdirectories, sorted by name.
-pub(super) fn folders(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn folders(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten();
     let paths = entries.filter_map(|entry| Some(entry.ok()?.path()));
     let mut dirs: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
@@ -170,7 +170,7 @@ pub(super) fn folders(dir: &Path) -> Vec<PathBuf> {
     dirs
 }
 
-pub(super) fn schema() -> &'static str {
+pub(crate) fn schema() -> &'static str {
     static SCHEMA: OnceLock<String> = OnceLock::new();
     SCHEMA.get_or_init(|| {
         let mut program = Command::new(bench());
@@ -179,7 +179,7 @@ pub(super) fn schema() -> &'static str {
 }
 
 /// Asserts that the result conforms to the published schema.
-pub(super) fn assert_valid(result: &Value) {
+pub(crate) fn assert_valid(result: &Value) {
     let schema: Value = serde_json::from_str(schema()).expect("a JSON document");
     let validator = jsonschema::validator_for(&schema).expect("a valid schema");
     let faults: Vec<String> = validator
@@ -203,12 +203,12 @@ fn assert_tolerated(result: &Value) {
     }
 }
 
-pub(super) fn number(result: &Value, pointer: &str) -> f64 {
+pub(crate) fn number(result: &Value, pointer: &str) -> f64 {
     let found = result.pointer(pointer).and_then(Value::as_f64);
     found.unwrap_or_else(|| panic!("{pointer} in {result:#}"))
 }
 
-pub(super) fn count(result: &Value, pointer: &str) -> u64 {
+pub(crate) fn count(result: &Value, pointer: &str) -> u64 {
     let found = result.pointer(pointer).and_then(Value::as_u64);
     found.unwrap_or_else(|| panic!("{pointer} in {result:#}"))
 }

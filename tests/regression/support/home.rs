@@ -1,0 +1,90 @@
+//! A home directory for `chronikctl` that holds contexts and credentials.
+
+use std::fs::{self, File};
+use std::io::{Write};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, };
+
+use crate::support::ctl::{Ended, command, run};
+use crate::support::{TestDir, test_dir};
+
+pub(crate) const WRONG_PASSWORD: &str = "planted-wrong-password";
+
+/// A home directory in which command lines run.
+pub(crate) struct Home {
+    pub(crate) dir: TestDir,
+    /// Everything that the commands printed.
+    pub(crate) transcript: File,
+}
+
+impl Home {
+    pub(crate) fn new() -> Home {
+        let dir = test_dir();
+        let transcript = File::create(dir.path().join("transcript")).expect("a file");
+        fs::write(dir.path().join("input"), "hello\n").expect("a file");
+        Home { dir, transcript }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let mut command = command(&self.dir);
+        command
+            .args(line.split(' '))
+            .args(["--timeout", "30s", "--connect-timeout", "30s"]);
+        command
+            .current_dir(self.dir.path())
+            .env("WRONG", WRONG_PASSWORD);
+        command
+    }
+
+    pub(crate) fn finish(&self, command: &mut Command) -> Ended {
+        let ended = run(command, &self.dir);
+        write!(&self.transcript, "{}{}", ended.stdout, ended.stderr).expect("space on the disk");
+        ended
+    }
+
+    pub(crate) fn succeed(&self, line: &str) -> String {
+        let ended = self.finish(&mut self.command(line));
+        assert_eq!(ended.code, 0, "{line}: {ended:?}");
+        ended.stdout
+    }
+
+    pub(crate) fn data(&self, line: &str) -> Value {
+        let ended = self.finish(&mut self.command(&format!("{line} -o json")));
+        let json: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
+        assert!(json["data"].is_object(), "{line}: {ended:?}");
+        json["data"].clone()
+    }
+
+    pub(crate) fn fail(&self, line: &str, code: i32, message: &str) {
+        let ended = self.finish(&mut self.command(line));
+        let says_it = ended.stdout.contains(message) || ended.stderr.contains(message);
+        assert!(ended.code == code && says_it, "{line}: {ended:?}");
+    }
+
+    pub(crate) fn check_round_trip(&self) {
+        self.succeed("topic create greetings -p 1 -r 1 --yes");
+        self.succeed("produce greetings --file input");
+        assert_eq!(self.succeed("consume greetings"), "hello\n");
+    }
+}
+
+pub(crate) fn find_files_with(secrets: &[&str], dir: &Path) -> Vec<PathBuf> {
+    let mut grep = Command::new("grep");
+    grep.args(["-rlF", "-e", &secrets.join("\n")])
+        .arg(dir)
+        .env("LC_ALL", "C");
+
+    let found = grep.output().expect("grep is installed").stdout;
+    let mut files: Vec<PathBuf> = String::from_utf8_lossy(&found)
+        .lines()
+        .map(PathBuf::from)
+        .collect();
+    files.sort();
+    files
+}
