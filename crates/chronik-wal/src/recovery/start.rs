@@ -27,7 +27,7 @@ use crate::read::open_files::OpenFiles;
 use crate::read::reader::Reader;
 use crate::record::GroupUid;
 use crate::stats::Counters;
-use crate::write::appender::{Active, Appender, Command, LoopState, Moves, activate_segment};
+use crate::write::appender::{Active, Appender, Command, LoopState, Moves, NextSegment};
 use crate::write::manifest::LogManifest;
 use crate::write::writer::Writer;
 
@@ -174,20 +174,21 @@ impl Parts {
 
         let number = self.next_number;
         let path = self.layout.segment(number);
-        let (salt, file) = activate_segment(
-            &self.layout,
-            &self.options,
+        let next_segment = NextSegment {
+            layout: &self.layout,
+            options: &self.options,
             direct,
             number,
             first_lsn,
-            self.options.segment_bytes,
-            spare.as_deref(),
-        )
-        .map_err(|source| io_error("create", &path, source))?;
+            segment_bytes: self.options.segment_bytes,
+        };
+        let new_file = next_segment
+            .activate_file(spare.as_deref())
+            .map_err(|source| io_error("create", &path, source))?;
 
         let segment = Arc::new(Segment::new(
             number,
-            salt,
+            new_file.salt,
             path,
             Arc::clone(&self.files),
             self.jobs.clone(),
@@ -202,7 +203,7 @@ impl Parts {
 
         Ok(Active {
             segment,
-            file,
+            file: new_file.file,
             position: BLOCK_BYTES as u64,
             segment_bytes: self.options.segment_bytes,
             first_lsn,

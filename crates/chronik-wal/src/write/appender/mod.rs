@@ -1,13 +1,16 @@
 //! The WAL thread: one loop that turns everything queued into a frame, writes it, fsyncs it and notifies the owner. One
 //! write is in flight at a time, so only the newest frame can be torn.
+//!
+//! This file has the loop and the path of a write. `reclaim` has what the thread does in between to get disk space back.
 
 mod checkpoints;
 mod frames;
-mod moves;
+mod reclaim;
 mod segments;
 
 use std::collections::VecDeque;
 use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -15,17 +18,20 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_fault::Fault;
 use chronik_inbox::Inbox;
 
 use crate::error::WalError;
-use crate::event::WalEvent;
-use crate::format::frame::record_bytes;
+use crate::event::{SegmentChange, WalEvent};
+use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader, record_bytes};
 use crate::format::index_file::SealEvent;
-use crate::format::segment::{Layout, Segment};
-use crate::io::AlignedBuffer;
-use crate::limits::{DISK_FULL_RETRY_MS, LINGER_PAUSE_FRAMES, PENDING_BYTES, TINY_FRAME_BYTES};
+use crate::format::segment::{Layout, Segment, bytes_to_hold};
+use crate::io::{AlignedBuffer, blocks_up, is_disk_full};
+use crate::limits::{
+    BLOCK_BYTES, DISK_FULL_RETRY_MS, LINGER_PAUSE_FRAMES, PENDING_BYTES, TINY_FRAME_BYTES,
+};
 use crate::maintenance::jobs::Jobs;
-use crate::maintenance::{Job, Report};
+use crate::maintenance::{Job, Report, SealJob, failed};
 use crate::options::Options;
 use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, MovePolicy, Record, Row, Task};
@@ -33,8 +39,9 @@ use crate::stats::Counters;
 use crate::write::manifest::LogManifest;
 
 use self::checkpoints::Checkpoints;
-pub(crate) use self::moves::Moves;
-pub(crate) use self::segments::activate_segment;
+use self::frames::{FrameBuilder, WalFrame};
+pub(crate) use self::reclaim::Moves;
+pub(crate) use self::segments::NextSegment;
 
 pub(crate) enum Command<T> {
     Submit(Vec<Task<T>>),
@@ -55,7 +62,14 @@ pub(crate) struct Active {
     /// Length of the file, which may differ from the configured one.
     pub(crate) segment_bytes: u64,
     pub(crate) first_lsn: u64,
+    /// What its index file will be made from.
     pub(crate) events: Vec<(GroupUid, SealEvent)>,
+}
+
+impl Active {
+    fn space_left(&self) -> usize {
+        usize::try_from(self.segment_bytes - self.position).expect("a segment is below 2 GiB")
+    }
 }
 
 /// A task, and how much of it is written.
@@ -96,13 +110,16 @@ pub(crate) struct Appender<T, S> {
 /// State that is private to the loop.
 pub(crate) struct LoopState<T> {
     buffer: AlignedBuffer,
+    /// Accepted commands, in the order in which they take effect.
     work: VecDeque<Work<T>>,
+    /// The bytes that the tasks in `work` will take in frames.
     work_bytes: usize,
     /// Jobs that did not fit into the maintenance thread's queue.
     backlog: VecDeque<Job>,
     closing: bool,
     checkpoints: Checkpoints,
     last_frame_bytes: usize,
+    /// The number of frames to write without lingering, because the last wait brought nothing.
     linger_pause: u32,
 }
 
@@ -158,13 +175,16 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 None if self.state.closing => return Ok(()),
                 None => self.wait_for_command(),
                 Some(Work::Checkpoint(..) | Work::Move(_)) => match self.state.work.pop_front() {
-                    Some(Work::Checkpoint(states, policies)) => self.checkpoint(states, policies),
+                    Some(Work::Checkpoint(states, policies)) => {
+                        self.take_checkpoint(states, policies)
+                    }
                     Some(Work::Move(groups)) => self.move_to_cold(groups)?,
                     _ => unreachable!("it was the first"),
                 },
                 Some(Work::Task(_)) => {
                     self.linger();
-                    if !self.write_frame()? && !self.wait_for_space()? {
+                    let had_space = self.write_frame()?;
+                    if !had_space && !self.wait_for_space()? {
                         return Ok(());
                     }
                 }
@@ -183,7 +203,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let timers = [
             self.moves.retry_at,
             self.moves.idle_at,
-            self.state.checkpoints.request_at,
+            self.state.checkpoints.request_at(),
         ];
         let received = match timers.into_iter().flatten().min() {
             Some(at) => self
@@ -193,19 +213,20 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         };
 
         match received {
-            Ok(command) => self.accept(command),
+            Ok(command) => self.accept_command(command),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => self.state.closing = true,
         }
     }
 
     fn run_timers(&mut self) {
-        let expires =
-            |timer: &mut Option<Instant>| timer.take_if(|at| *at <= Instant::now()).is_some();
-        if expires(&mut self.state.checkpoints.request_at) {
+        if self.state.checkpoints.take_due_request() {
             self.request_checkpoint();
         }
-        if expires(&mut self.moves.retry_at) | expires(&mut self.moves.idle_at) {
+
+        let is_retry_due = take_expired(&mut self.moves.retry_at);
+        let has_become_idle = take_expired(&mut self.moves.idle_at);
+        if is_retry_due || has_become_idle {
             self.start_round();
             self.count_segments();
         }
@@ -216,11 +237,11 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             let Ok(command) = self.commands.try_recv() else {
                 return;
             };
-            self.accept(command);
+            self.accept_command(command);
         }
     }
 
-    fn accept(&mut self, command: Command<T>) {
+    fn accept_command(&mut self, command: Command<T>) {
         match command {
             Command::Submit(tasks) => {
                 self.counters.dequeued();
@@ -274,7 +295,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 .commands
                 .recv_timeout(until.saturating_duration_since(Instant::now()))
             {
-                Ok(command) => self.accept(command),
+                Ok(command) => self.accept_command(command),
                 Err(_) => break,
             }
         }
@@ -327,4 +348,196 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             (self.sink)(WalEvent::Failed(error));
         }
     }
+
+    /// Writes one frame of queued tasks. Returns `false` if it needs a new segment and the disk is full.
+    fn write_frame(&mut self) -> Result<bool, WalError> {
+        let mut frame = self.fill_frame()?;
+        let is_segment_full = frame.records == 0 && frame.done.is_empty();
+        if is_segment_full {
+            if !self.roll_segment()? {
+                return Ok(false);
+            }
+            frame = self.fill_frame()?;
+        }
+
+        // A task without records needs no write: everything before it is durable already.
+        if frame.records > 0 {
+            self.write_and_sync(&frame)?;
+            self.publish_free_space();
+            self.counters
+                .unqueue_bytes(frame.filled - FRAME_HEADER_BYTES);
+        }
+
+        if frame.has_deletion {
+            self.check_reclaimable();
+        }
+        if !frame.done.is_empty() {
+            (self.sink)(WalEvent::Durable(frame.done));
+        }
+        Ok(true)
+    }
+
+    fn fill_frame(&mut self) -> Result<WalFrame<T>, WalError> {
+        let mut builder = FrameBuilder {
+            buffer: &mut self.state.buffer,
+            manifest: &mut self.manifest,
+            active: &mut self.active,
+            lsn: self.next_lsn,
+            frame_max: self.options.frame_max,
+        };
+        let frame = builder.fill_frame(&mut self.state.work)?;
+        self.state.work_bytes -= frame.filled - FRAME_HEADER_BYTES;
+        Ok(frame)
+    }
+
+    fn write_and_sync(&mut self, frame: &WalFrame<T>) -> Result<(), WalError> {
+        let body = frame.filled - FRAME_HEADER_BYTES;
+        let header = FrameHeader {
+            lsn: self.next_lsn,
+            records: frame.records,
+            body_bytes: u32::try_from(body).expect("a frame fits into a segment"),
+        };
+        let total = blocks_up(frame.filled);
+        debug_assert!(
+            self.active.position.is_multiple_of(BLOCK_BYTES as u64),
+            "a frame never shares a block with an earlier one, which a torn write could damage"
+        );
+        debug_assert!(
+            total <= self.active.space_left(),
+            "a frame fits its segment"
+        );
+
+        let bytes = &mut self.state.buffer.bytes_mut()[..total];
+        header.write(self.active.segment.salt(), bytes);
+        bytes[frame.filled..].fill(0);
+
+        let started = Instant::now();
+        let position = self.active.position;
+        let path = self.active.segment.path();
+        let io_failed = |operation, source| WalError::Io {
+            operation,
+            path: path.to_owned(),
+            position,
+            source,
+        };
+
+        let file = &self.active.file;
+        let planted = self.options.planted;
+        let written = file
+            .write_all_at(bytes, position)
+            .map_err(|error| io_failed("write", error));
+
+        // The kernel may report a lost page only once: after an error nothing is retried.
+        let synced = if planted.is(Fault::SyncSkipped) {
+            written
+        } else {
+            written.and_then(|()| file.sync_data().map_err(|error| io_failed("sync", error)))
+        };
+        if !planted.is(Fault::SyncErrorIgnored) {
+            synced?;
+        }
+
+        self.counters.synced(started.elapsed());
+        self.counters
+            .wrote(total as u64, u64::from(frame.records), self.next_lsn);
+        self.active.position += total as u64;
+        self.active.segment.set_written(self.active.position);
+        self.next_lsn += 1;
+        self.state.last_frame_bytes = total;
+        Ok(())
+    }
+
+    /// Seals the active segment and begins the next one. Returns `false` if the disk has no space for it.
+    fn roll_segment(&mut self) -> Result<bool, WalError> {
+        let number = self.active.segment.short_number() + 1;
+        let segment_bytes = self.next_segment_bytes();
+        let path = self.layout.segment(number);
+        let next_segment = NextSegment {
+            layout: &self.layout,
+            options: &self.options,
+            direct: self.direct,
+            number,
+            first_lsn: self.next_lsn,
+            segment_bytes,
+        };
+        let new_file = match next_segment.take_file(&mut self.spares) {
+            Ok(new_file) => new_file,
+            Err(error) if is_disk_full(&error) => return Ok(false),
+            Err(source) => return Err(failed("create", &path, source)),
+        };
+        if new_file.was_spare {
+            self.state.backlog.push_back(Job::SpareTaken);
+        }
+
+        let segment = Arc::new(Segment::new(
+            number,
+            new_file.salt,
+            path,
+            Arc::clone(&self.files),
+            self.jobs.clone(),
+        ));
+        let next = Active {
+            segment: Arc::clone(&segment),
+            file: new_file.file,
+            position: BLOCK_BYTES as u64,
+            segment_bytes,
+            first_lsn: self.next_lsn,
+            events: Vec::new(),
+        };
+        let full = std::mem::replace(&mut self.active, next);
+        self.seal_segment(full);
+        self.manifest
+            .add_segment(Arc::clone(&segment), u64::MAX, false, segment_bytes);
+
+        self.counters.rolled();
+        self.note_roll();
+        self.count_segments();
+        (self.sink)(WalEvent::Segment(SegmentChange::Opened(segment)));
+        Ok(true)
+    }
+
+    /// The configured size, unless the next record needs more: a leader with larger segments may have accepted it.
+    fn next_segment_bytes(&self) -> u64 {
+        let next_record = match self.state.work.front() {
+            Some(Work::Task(pending)) => pending.records.as_slice().first(),
+            _ => None,
+        };
+        let needed = next_record.map_or(0, |record| bytes_to_hold(record.stored_len()));
+        needed.max(self.options.segment_bytes)
+    }
+
+    /// Has the maintenance thread write the index file of a full segment.
+    fn seal_segment(&mut self, full: Active) {
+        debug_assert!(full.first_lsn <= self.next_lsn, "LSNs never fall");
+        let last_lsn = self.next_lsn - 1;
+        full.segment.set_written(u64::MAX);
+        if let Some(used) = self.manifest.segment_mut(full.segment.short_number()) {
+            used.last_lsn = last_lsn;
+        }
+
+        let request = SealJob {
+            segment: full.segment,
+            first_lsn: full.first_lsn,
+            last_lsn,
+            events: full.events,
+        };
+        self.state.backlog.push_back(Job::Seal(request));
+        self.dispatch_jobs();
+    }
+
+    /// Passes jobs to the maintenance thread until its queue is full. This thread never blocks on that queue.
+    fn dispatch_jobs(&mut self) {
+        while let Some(job) = self.state.backlog.pop_front() {
+            // The maintenance thread's next report wakes this thread to retry.
+            if let Some(job) = self.jobs.try_send(job) {
+                self.state.backlog.push_front(job);
+                return;
+            }
+        }
+    }
+}
+
+/// Clears a timer if its time has come, and returns whether it did.
+fn take_expired(timer: &mut Option<Instant>) -> bool {
+    timer.take_if(|at| *at <= Instant::now()).is_some()
 }

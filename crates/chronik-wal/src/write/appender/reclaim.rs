@@ -1,26 +1,42 @@
-//! The WAL thread's side of cold files: it starts rounds, accepts their results and those of replacements, and sizes
-//! the space that is kept for them. It never waits for the mover.
+//! How the WAL thread gets disk space back, without ever waiting for another thread.
+//!
+//! A segment can be reused when none of its entries is live. Retention kills most entries, and the mover copies the rest to
+//! cold files. One *round* of the mover goes through these steps, and the next begins only after the last:
+//!
+//! 1. `start_round` marks old or mostly dead segments, and sends their live entries to the mover.
+//! 2. `on_moved` adds the synced cold files to the manifest, and asks the owner for a checkpoint.
+//! 3. `take_checkpoint` sends the manifest to the maintenance thread, which writes it.
+//! 4. `on_checkpointed` retires the segments. A crash before this step finds the entries in them again.
+//!
+//! Compaction and repair *replace* cold files. They take a lease on the old files, and then follow steps 2 to 4.
+//!
+//! A round needs space before it frees any. For a full disk the log keeps a *ballast* file, which the mover deletes to make
+//! room.
 
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use bytes::Bytes;
 use chronik_fault::Fault;
 
 use super::Appender;
+use super::checkpoints::AcceptedReplacement;
 use crate::error::{ReplaceError, WalError};
-use crate::event::WalEvent;
+use crate::event::{SegmentChange, WalEvent};
+use crate::format::checkpoint::Checkpoint;
 use crate::io::{free_bytes, usize_of};
 use crate::limits::{
     BALLAST_MAX_SEGMENTS, BLOCK_BYTES, IDLE_AFTER, MOVE_BYTES_PER_S, MOVE_RETRY,
     RATE_LIMIT_MIN_BYTES_PER_S,
 };
-use crate::maintenance::Job;
 use crate::maintenance::pool::SURPLUS;
+use crate::maintenance::{Job, Report};
 use crate::mover::store::{LeaseRequest, Request, Wanted};
 use crate::mover::{Moved, Round};
 use crate::options::Stage;
-use crate::record::GroupUid;
+use crate::record::{GroupUid, MovePolicy};
 use crate::stats::Counters;
 use crate::write::manifest::rounds::{self, Space, Window};
 
@@ -30,13 +46,15 @@ pub(crate) struct Moves {
     /// `None` once the log is closing.
     pub(super) rounds: Option<SyncSender<Round>>,
     pub(super) thread: JoinHandle<()>,
+    /// The size of the window: how much of the log stays in segments.
     keep_bytes: u64,
-    /// No file is created before the mover has seen all that exist.
+    /// The mover has removed the cold files that the checkpoint does not list. No file is created before that.
     is_swept: bool,
     /// The space that the running round may take; 0 if there is none.
     pub(super) running_bytes: u64,
     /// The same for the last round, until its segments are released.
     unreleased_bytes: u64,
+    /// The speed of the last large round.
     bytes_per_s: u64,
     /// Whether the WAL has reached its bound, so that it needs the segments of a round again.
     has_filled_window: bool,
@@ -45,6 +63,7 @@ pub(crate) struct Moves {
     pub(super) retry_at: Option<Instant>,
     /// When the log counts as idle, unless it rolls before; `None` if it does.
     pub(super) idle_at: Option<Instant>,
+    /// Replacements that wait for a lease on their cold files.
     waiting: Vec<LeaseRequest>,
 }
 
@@ -80,7 +99,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             return;
         }
 
-        let covered_lsn = self.state.checkpoints.lsn;
+        let covered_lsn = self.state.checkpoints.lsn();
         match rounds::mark_oldest(&mut self.manifest, self.moves.keep_bytes, covered_lsn) {
             Window::WithinBound => {}
             Window::Marked => self.moves.has_filled_window = true,
@@ -103,7 +122,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 usual_bytes: free / 3,
                 // The checkpoint that frees the segments needs space too.
                 reserve_bytes: reserve
-                    .saturating_sub(checkpoint_space(self.state.checkpoints.file_bytes)),
+                    .saturating_sub(checkpoint_space(self.state.checkpoints.file_bytes())),
             }
         });
         Counters::set(&self.counters.pinned_by, plan.pinned_by.unwrap_or(0));
@@ -116,22 +135,29 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
 
         if let (Some(mut round), Some(mover)) = (plan.round, &self.moves.rounds) {
-            round.ballast = (round.disk_bytes > free / 2).then(|| self.layout.ballast());
+            round.ballast = if round.disk_bytes > free / 2 {
+                Some(self.layout.ballast())
+            } else {
+                None
+            };
+
             let bytes = round.disk_bytes;
             if mover.try_send(round).is_ok() {
-                (self.moves.running_bytes, self.moves.unreleased_bytes) = (bytes, bytes);
+                self.moves.running_bytes = bytes;
+                self.moves.unreleased_bytes = bytes;
             }
         }
     }
 
-    pub(super) fn on_swept(&mut self) -> Result<(), WalError> {
+    fn on_swept(&mut self) -> Result<(), WalError> {
         self.moves.is_swept = true;
         self.grant_leases()?;
         self.start_round();
         Ok(())
     }
 
-    pub(super) fn on_moved(&mut self, moved: Moved) -> Result<(), WalError> {
+    /// Adds the files of a finished round to the manifest.
+    fn on_moved(&mut self, moved: Moved) -> Result<(), WalError> {
         let planned_bytes = std::mem::take(&mut self.moves.running_bytes);
         if self.counters.is_closing() {
             return Ok(());
@@ -167,7 +193,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
         if !changed.is_empty() {
             Counters::add(&self.counters.rounds, 1);
-            self.state.checkpoints.unrecorded.has_round = true;
+            self.state.checkpoints.note_round();
             self.on_accepted(changed);
             self.request_checkpoint();
         }
@@ -183,12 +209,14 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         self.announce_cold(groups);
         if self.options.planted.is(Fault::RecycledBeforeRecorded) {
             let dead = self.manifest.dead_segments(u64::MAX);
-            dead.into_iter().for_each(|number| self.retire(number));
+            for segment in dead {
+                self.retire_segment(segment);
+            }
         }
         self.options.on_stage.reach(Stage::Accepted);
     }
 
-    pub(super) fn announce_cold(&mut self, groups: Vec<GroupUid>) {
+    fn announce_cold(&mut self, groups: Vec<GroupUid>) {
         let changes = groups.into_iter();
         let changes = changes.filter_map(|group| self.manifest.cold_change(group));
         let changes = changes.collect();
@@ -202,7 +230,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         for (group, index) in groups {
             needs_roll |= self.manifest.want_moved(group, index) == Some(active);
         }
-        if needs_roll && !self.counters.is_disk_full() && self.roll()? {
+        if needs_roll && !self.counters.is_disk_full() && self.roll_segment()? {
             self.moves.awaited_seal.get_or_insert(active);
         }
 
@@ -211,7 +239,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     }
 
     /// A reply fails only if the caller has stopped waiting.
-    pub(super) fn handle_request(&mut self, request: Request) -> Result<(), WalError> {
+    fn handle_request(&mut self, request: Request) -> Result<(), WalError> {
         match request {
             _ if self.counters.is_closing() => {}
             Request::Lease(request) => {
@@ -229,9 +257,13 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 let install_lsn = lease.install_lsn;
                 drop(lease);
                 if let Some(clean_offset) = accepted {
-                    let replaced = (group, install_lsn, clean_offset);
-                    self.state.checkpoints.unrecorded.replaced.push(replaced);
-                    self.state.checkpoints.request_soon();
+                    self.state
+                        .checkpoints
+                        .note_replacement(AcceptedReplacement {
+                            group,
+                            install_lsn,
+                            clean_offset,
+                        });
                     self.on_accepted(vec![group]);
                     // The group may have been waiting for this repair.
                     self.start_round();
@@ -278,10 +310,10 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     }
 
     /// The ballast must hold a round of one full segment and its checkpoint, so that a full disk can always be emptied.
-    pub(super) fn size_ballast(&self, groups: usize) {
+    fn size_ballast(&self, groups: usize) {
         let segment_bytes = self.options.segment_bytes;
         let padding = segment_bytes.min((groups * 2 * BLOCK_BYTES) as u64);
-        let extra = padding + checkpoint_space(self.state.checkpoints.file_bytes);
+        let extra = padding + checkpoint_space(self.state.checkpoints.file_bytes());
         // Rounded, so that the file is rarely made anew.
         let bytes = segment_bytes + extra.next_power_of_two();
         let bytes = bytes.min(BALLAST_MAX_SEGMENTS * segment_bytes);
@@ -290,7 +322,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
     /// Hurries the mover, and then slows producers, as the WAL outgrows its bound. Pinned segments do not count: slowing
     /// producers would not free them.
-    pub(super) fn publish_backlog(&self) {
+    fn publish_backlog(&self) {
         let keep_bytes = self.moves.keep_bytes;
         let moving_bytes = self.moves.unreleased_bytes;
         let backlog = match moving_bytes {
@@ -304,7 +336,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
     /// A round frees many segments at once. They stay as spares, or their successors would have to be written with zeros
     /// first; but not beyond the bound of an idle log, or if the next round needs their space.
-    pub(super) fn limit_spares(&mut self, wal_bytes: u64) {
+    fn limit_spares(&mut self, wal_bytes: u64) {
         let mut limit = self.options.preallocated_segments + SURPLUS;
         let round_bytes = rounds::round_bytes(self.moves.keep_bytes);
         if free_bytes(&self.layout.log) / 3 >= round_bytes {
@@ -330,6 +362,205 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         if self.moves.has_filled_window {
             self.moves.idle_at = Some(Instant::now() + IDLE_AFTER);
         }
+    }
+
+    /// Takes a checkpoint and passes it to the maintenance thread. Everything before it in the queue is durable now, and
+    /// nothing after it has been touched, so the manifest is exactly the state as of the last frame.
+    pub(super) fn take_checkpoint(
+        &mut self,
+        states: Vec<(GroupUid, Bytes)>,
+        policies: Vec<(GroupUid, MovePolicy)>,
+    ) {
+        for (uid, state) in states {
+            self.manifest.set_state(uid, state);
+        }
+        for (uid, policy) in policies {
+            self.manifest.set_policy(uid, policy);
+        }
+
+        self.counters.set_wants_checkpoint(false);
+        let lsn = self.next_lsn - 1;
+        let states = self.manifest.states();
+        let checkpoint = Checkpoint {
+            lsn,
+            groups: states.map(|(uid, state)| (uid, state.clone())).collect(),
+            cold: self.manifest.cold_lists(),
+        };
+
+        let file_bytes = checkpoint.file_bytes() as u64;
+        let dropped_files = self.manifest.take_dropped();
+        let number = self.state.checkpoints.begin(lsn, file_bytes, dropped_files);
+        self.size_ballast(checkpoint.groups.len());
+
+        self.state.backlog.push_back(Job::Checkpoint {
+            checkpoint,
+            number,
+            dead: self.manifest.dead_segments(lsn),
+        });
+        self.dispatch_jobs();
+        self.start_round();
+    }
+
+    /// The checkpoint `number` is on disk, so a start no longer needs the `dead` segments or the files that it omits.
+    fn on_checkpointed(&mut self, lsn: u64, number: u64, dead: Vec<u32>) {
+        debug_assert!(
+            lsn < self.next_lsn,
+            "a checkpoint covers only written frames"
+        );
+        self.counters.checkpointed(lsn);
+
+        for changes in self.state.checkpoints.finish(number) {
+            if changes.has_round || !changes.replacements.is_empty() {
+                self.options.on_stage.reach(Stage::Checkpointed);
+            }
+            for held in changes.dropped_files {
+                held.set_listed(false);
+            }
+            for replacement in changes.replacements {
+                let AcceptedReplacement {
+                    group,
+                    install_lsn,
+                    clean_offset,
+                } = replacement;
+                self.manifest
+                    .set_recorded_clean_offset(group, install_lsn, clean_offset);
+                self.announce_cold(vec![group]);
+                (self.sink)(WalEvent::Replaced { group });
+            }
+        }
+
+        self.start_round();
+        (self.sink)(WalEvent::Checkpointed { lsn });
+        for segment in dead {
+            self.retire_segment(segment);
+        }
+        self.count_segments();
+    }
+
+    /// Asks for a checkpoint if one would free space. That can wait for the owner's next one, unless the disk is full.
+    pub(super) fn check_reclaimable(&mut self) {
+        let is_disk_full = self.counters.is_disk_full();
+        let has_asked = if is_disk_full {
+            self.state.checkpoints.is_requested()
+        } else {
+            self.counters.wants_checkpoint()
+        };
+
+        if !has_asked && self.manifest.has_reclaimable(is_disk_full) {
+            self.counters.set_wants_checkpoint(true);
+            if is_disk_full {
+                self.request_checkpoint();
+            }
+        }
+    }
+
+    /// Asks the owner for a checkpoint at once. The WAL cannot take one by itself, because it includes the owner's state.
+    pub(super) fn request_checkpoint(&mut self) {
+        self.counters.set_wants_checkpoint(true);
+        if self.state.checkpoints.note_request() {
+            (self.sink)(WalEvent::CheckpointDue);
+        }
+    }
+
+    pub(super) fn handle_reports(&mut self) -> Result<(), WalError> {
+        while let Ok(report) = self.reports.try_recv() {
+            self.handle_report(report)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle_report(&mut self, report: Report) -> Result<(), WalError> {
+        match report {
+            Report::Sealed { segment, ranges } => {
+                self.manifest.set_sealed(segment, &ranges);
+                if self.moves.awaited_seal == Some(segment) {
+                    self.moves.awaited_seal = None;
+                }
+                self.start_round();
+                self.check_reclaimable();
+                self.count_segments();
+                let segment = u64::from(segment);
+                (self.sink)(WalEvent::Segment(SegmentChange::Sealed { segment, ranges }));
+
+                let sealed_bytes = self.options.segment_bytes;
+                if self.state.checkpoints.note_sealed_segment(sealed_bytes) {
+                    self.request_checkpoint();
+                }
+            }
+            Report::Checkpointed { lsn, number, dead } => self.on_checkpointed(lsn, number, dead),
+            Report::SpareReady { path } => {
+                self.spares.push_back(path);
+                self.count_segments();
+            }
+            Report::Healed(path) => (self.sink)(WalEvent::Healed(path)),
+            Report::Recycled => {
+                Counters::add(&self.counters.recycled, 1);
+                self.publish_free_space();
+                if self.counters.rounds.load(Ordering::Relaxed) > 0 {
+                    self.options.on_stage.reach(Stage::Recycled);
+                }
+            }
+            Report::Unlinked => self.publish_free_space(),
+            Report::Swept => self.on_swept()?,
+            Report::Moved(moved) => self.on_moved(moved)?,
+            Report::Request(request) => self.handle_request(request)?,
+            Report::Failed(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Removes a segment from the log. Its file is recycled once no read plan holds it.
+    fn retire_segment(&mut self, number: u32) {
+        if let Some(segment) = self.manifest.remove_segment(number) {
+            segment.retire();
+            (self.sink)(WalEvent::Segment(SegmentChange::Recycled {
+                segment: u64::from(number),
+            }));
+        }
+    }
+
+    /// Updates everything that follows from the set of segments: the number of spares, the rate limit, and the statistics.
+    pub(crate) fn count_segments(&mut self) {
+        let mut unsealed = 0;
+        let mut sealed = 0;
+        let mut bytes = 0;
+        let mut spans = 0;
+        for used in self.manifest.segments() {
+            bytes += used.file_bytes;
+            spans += used.live_spans;
+            if used.sealed {
+                sealed += 1;
+            } else {
+                unsealed += 1;
+            }
+        }
+
+        self.limit_spares(bytes);
+        self.publish_backlog();
+        let (cold_files, cold_bytes) = self.manifest.cold_totals();
+        Counters::set(&self.counters.cold_files, cold_files);
+        Counters::set(&self.counters.cold_bytes, cold_bytes);
+        Counters::set(&self.counters.wal_bytes, bytes);
+        Counters::set(&self.counters.spans, spans);
+        Counters::set(&self.counters.segments_unsealed, unsealed);
+        Counters::set(&self.counters.segments_sealed, sealed);
+        Counters::set(&self.counters.pool, self.spares.len() as u64);
+        self.publish_free_space();
+    }
+
+    /// Publishes how much more the log can write before only half a segment is left, besides the space of
+    /// a running round.
+    pub(super) fn publish_free_space(&self) {
+        let segment_bytes = self.options.segment_bytes;
+        let free = free_bytes(&self.layout.log).saturating_sub(self.moves.running_bytes);
+        let segments = self.spares.len() as u64 + free / segment_bytes;
+        let space = segments
+            .saturating_mul(segment_bytes)
+            .saturating_add(self.active.space_left() as u64);
+        Counters::set(
+            &self.counters.free_space_bytes,
+            space.saturating_sub(segment_bytes / 2),
+        );
     }
 }
 
