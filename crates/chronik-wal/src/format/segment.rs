@@ -23,7 +23,7 @@ use crate::maintenance::jobs::Jobs;
 use crate::maintenance::pool::BALLAST_NAME;
 use crate::read::open_files::{FileKind, OpenFiles};
 use crate::record::{GroupUid, Kind, Row};
-use crate::recovery::index_file_of;
+use crate::recovery::rebuild_index_file;
 
 /// A segment file that rows may point into. Plans and the index hold references to it, and it is reused only after the
 /// last one is dropped.
@@ -125,7 +125,7 @@ impl Segment {
     /// Replaces the index file with one made from the frames, on the caller's thread; `false` if that is impossible.
     pub(crate) fn rebuild_rows(&self) -> Result<bool, ReadError> {
         let is_possible = !self.has_bad_frame.load(Ordering::Acquire);
-        let Some(lsns) = self.sealed_lsns.get().filter(|_| is_possible) else {
+        let Some(&(first_lsn, last_lsn)) = self.sealed_lsns.get().filter(|_| is_possible) else {
             return Ok(false);
         };
 
@@ -142,7 +142,7 @@ impl Segment {
             return Err(failed(io::Error::other("it is being rebuilt")));
         }
 
-        let stored = index_file_of(self, &file, *lsns).map(|rows| {
+        let stored = rebuild_index_file(self, &file, first_lsn, last_lsn).map(|rows| {
             replace_file(&self.rows_path(), &rows).or_else(|_| self.keep_rows_in_memory(&rows))
         });
         self.has_bad_frame

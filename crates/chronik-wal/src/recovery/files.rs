@@ -1,4 +1,6 @@
-//! Lists a log's files and reads their headers.
+//! Lists the segments of a log, and reads their headers and those of their index files.
+//!
+//! A flaw of a file is only noted here. Whether the log can do without it depends on the checkpoint, and `replay` decides.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -19,6 +21,7 @@ use crate::options::Options;
 pub(super) struct SegmentFile {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
+    /// The table of contents of its index file; `None` if that is missing or damaged.
     pub(super) directory: Option<Directory>,
     pub(super) flaw: Option<Flaw>,
 }
@@ -28,6 +31,7 @@ pub(super) struct SegmentFile {
 pub(super) enum Flaw {
     /// The header is taken from the index file. Without one, it still lacks the salt and the first lsn.
     Header(OpenError),
+    /// The file is longer or shorter than its header says.
     Length,
     /// Only its index file is there.
     Missing,
@@ -55,6 +59,7 @@ pub(super) fn list_segments(
         let segment = path.with_extension("seg");
         let is_segment = match path.extension().and_then(|extension| extension.to_str()) {
             Some("seg") => true,
+            // An index file without its segment still tells which entries are lost.
             Some("idx") => !segment.exists(),
             // Unfinished files left by the previous process.
             Some("tmp" | "part") if !salvage.is_read_only() && !path.ends_with(COPY_NAME) => {
@@ -76,60 +81,58 @@ pub(super) fn list_segments(
     Ok(found)
 }
 
-/// `None` if there is neither a segment nor an intact index file.
+/// Returns `None` if there is neither a segment nor an intact index file.
 fn read_segment_file(
     path: PathBuf,
     options: &Options,
     salvage: &mut Salvage,
 ) -> Result<Option<SegmentFile>, OpenError> {
-    let name = path
-        .file_stem()
-        .and_then(|stem| stem.to_str()?.parse::<u32>().ok());
-    let Some(number) = name.filter(|name| (1..u32::MAX).contains(name)) else {
+    let Some(number) = parse_segment_number(&path) else {
         return Err(corrupt(&path, 0, "the file name is not a segment number"));
     };
+    let index_path = rows_path(&path);
+    let directory = read_directory(&index_path)?.filter(|directory| directory.number == number);
 
-    let directory = read_directory(&rows_path(&path))?.filter(|found| found.number == number);
-    let file_bytes = match std::fs::metadata(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        file => Some(
-            file.map_err(|source| io_error("read", &path, source))?
-                .len(),
-        ),
-    };
-    let whole_blocks = file_bytes.map_or(0, |bytes| bytes - bytes % BLOCK_BYTES as u64);
-    let derived = SegmentHeader {
+    // The index file repeats the salt and the first LSN, so it can stand in for a missing or damaged header.
+    let file_bytes = read_file_len(&path)?;
+    let whole_block_bytes = file_bytes.map_or(0, |bytes| bytes - bytes % BLOCK_BYTES as u64);
+    let mut header = SegmentHeader {
         node_uuid: options.node_uuid,
         number,
-        salt: directory.as_ref().map_or(0, |found| found.salt),
-        first_lsn: directory.as_ref().map_or(0, |found| found.first_lsn),
-        segment_bytes: whole_blocks.min(SEGMENT_MAX_BYTES),
+        salt: directory.as_ref().map_or(0, |directory| directory.salt),
+        first_lsn: directory
+            .as_ref()
+            .map_or(0, |directory| directory.first_lsn),
+        segment_bytes: whole_block_bytes.min(SEGMENT_MAX_BYTES),
     };
 
-    let (header, flaw) = match file_bytes.map(|_| read_header(&path, number)) {
-        None if directory.is_none() => return Ok(None),
-        None => (derived, Some(Flaw::Missing)),
-        Some(Err(error)) if error.is_damage() => (derived, Some(Flaw::Header(error))),
-        Some(Err(error)) => return Err(error),
-        Some(Ok(header)) if header.node_uuid != options.node_uuid => {
-            return Err(OpenError::ForeignNode { path });
+    let mut flaw = None;
+    if let Some(file_bytes) = file_bytes {
+        match read_header(&path, number) {
+            Ok(stored) if stored.node_uuid != options.node_uuid => {
+                return Err(OpenError::ForeignNode { path });
+            }
+            Ok(stored) => {
+                header = stored;
+                if file_bytes != stored.segment_bytes {
+                    header.segment_bytes = stored.segment_bytes.min(whole_block_bytes);
+                    flaw = Some(Flaw::Length);
+                }
+            }
+            Err(error) if error.is_damage() => flaw = Some(Flaw::Header(error)),
+            Err(error) => return Err(error),
         }
-        Some(Ok(header)) if file_bytes != Some(header.segment_bytes) => {
-            let segment_bytes = header.segment_bytes.min(whole_blocks);
-            (
-                SegmentHeader {
-                    segment_bytes,
-                    ..header
-                },
-                Some(Flaw::Length),
-            )
-        }
-        Some(Ok(header)) => (header, None),
-    };
-    let directory = directory.filter(|found| found.salt == header.salt);
-    if directory.is_none() && rows_path(&path).exists() {
+    } else if directory.is_some() {
+        flaw = Some(Flaw::Missing);
+    } else {
+        return Ok(None);
+    }
+
+    // An index file with another salt does not describe this segment.
+    let directory = directory.filter(|directory| directory.salt == header.salt);
+    if directory.is_none() && index_path.exists() {
         let reason = "the index header is invalid";
-        salvage.healed.push(corrupt(&rows_path(&path), 0, reason));
+        salvage.healed.push(corrupt(&index_path, 0, reason));
     }
 
     Ok(Some(SegmentFile {
@@ -138,6 +141,22 @@ fn read_segment_file(
         directory,
         flaw,
     }))
+}
+
+fn parse_segment_number(path: &Path) -> Option<u32> {
+    let stem = path.file_stem()?.to_str()?;
+    stem.parse()
+        .ok()
+        .filter(|number| (1..u32::MAX).contains(number))
+}
+
+/// Returns `None` if the file does not exist.
+fn read_file_len(path: &Path) -> Result<Option<u64>, OpenError> {
+    match std::fs::metadata(path) {
+        Ok(metadata) => Ok(Some(metadata.len())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(io_error("read", path, source)),
+    }
 }
 
 fn read_header(path: &Path, number: u32) -> Result<SegmentHeader, OpenError> {

@@ -54,11 +54,11 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
         directory: None,
         flaw: None,
     };
-    replay.new_segment(&found, u64::MAX, false);
+    replay.register_segment(&found, u64::MAX, false);
     if let Ok(end) = replay.replay_frames(&mut scan, header.number, header.first_lsn) {
         // Only checks that it returns.
-        let _ = scan.valid_header_after(end.position, end.next_lsn);
-        let _ = scan.frames_after_covered(&end, end.next_lsn, &mut |_, _| Ok(()));
+        let _ = scan.find_frame_after(end.position, end.next_lsn);
+        let _ = scan.resume_after_covered_damage(&end, end.next_lsn, &mut |_, _| Ok(()));
     }
 
     visitor.0

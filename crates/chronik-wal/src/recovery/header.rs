@@ -1,54 +1,77 @@
 //! Replaces a damaged segment header with what the index file or the frames say.
 
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::files::SegmentFile;
-use crate::format::frame::FrameHeader;
+use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::segment::SegmentHeader;
 use crate::io::{AlignedBuffer, open_read, open_write, random_salt};
 use crate::limits::BLOCK_BYTES;
 
-/// Sets the salt and the first lsn of a segment that has neither a header nor an index file; `false` if its frames do
-/// not tell them.
+/// Sets the salt and the first LSN of a segment that has neither a header nor an index file. Returns `false` if its frames
+/// do not tell them.
 ///
-/// A recycled file may hold frames of its earlier use. They are all below `min_lsn`, which the last frame of this use
-/// has reached. A segment without frames gets `next_lsn`.
-pub(super) fn derive_from_frames(found: &mut SegmentFile, min_lsn: u64, next_lsn: u64) -> bool {
-    let Ok(file) = open_read(&found.path, false) else {
+/// A recycled file may hold frames of its earlier use, with another salt. Their LSNs are all below `min_lsn`, which the
+/// last frame of the current use has reached. A segment without frames of its own begins at `first_lsn_if_empty`.
+pub(super) fn derive_from_frames(
+    segment: &mut SegmentFile,
+    min_lsn: u64,
+    first_lsn_if_empty: u64,
+) -> bool {
+    let Ok(file) = open_read(&segment.path, false) else {
         return false;
     };
 
-    let frame_at = |position: u64| {
-        let mut bytes = [0; 32];
-        file.read_exact_at(&mut bytes, position).ok()?;
-        Some(FrameHeader::parse_with_any_salt(&bytes))
-    };
-    let Some(first) = frame_at(BLOCK_BYTES as u64) else {
+    // The salt is taken only from the first frame. Any later block may be the inside of a record, whose bytes a client
+    // has chosen and which can look like a frame header.
+    let first_position = BLOCK_BYTES as u64;
+    let Some(first_bytes) = read_frame_header(&file, first_position) else {
         return false;
     };
+    let first_frame = FrameHeader::parse_with_any_salt(&first_bytes);
 
-    let positions = (BLOCK_BYTES as u64..found.header.segment_bytes).step_by(BLOCK_BYTES);
-    let mut has_new_frames = false;
-    // Only the first block is sure not to be the inside of a record, so a later one never supplies the salt.
-    for (salt, frame) in positions.filter_map(frame_at).flatten() {
-        if let Some((first_salt, first)) = first
+    let mut has_recent_frame = false;
+    for position in (first_position..segment.header.segment_bytes).step_by(BLOCK_BYTES) {
+        let Some(bytes) = read_frame_header(&file, position) else {
+            continue;
+        };
+        let Some((salt, frame)) = FrameHeader::parse_with_any_salt(&bytes) else {
+            continue;
+        };
+        if frame.lsn < min_lsn {
+            continue;
+        }
+
+        // A recent frame with the same salt proves that the first frame belongs to the current use.
+        if let Some((first_salt, first)) = first_frame
             && salt == first_salt
-            && frame.lsn >= min_lsn
         {
-            (found.header.salt, found.header.first_lsn) = (salt, first.lsn);
+            segment.header.salt = salt;
+            segment.header.first_lsn = first.lsn;
             return true;
         }
-        has_new_frames |= frame.lsn >= min_lsn;
+        has_recent_frame = true;
     }
 
-    found.header.first_lsn = next_lsn;
-    let salt = random_salt().map(|salt| found.header.salt = salt);
-    salt.is_ok() && !has_new_frames
+    // If there are recent frames, the first one is damaged too, and the segment must not be taken for empty.
+    segment.header.first_lsn = first_lsn_if_empty;
+    let Ok(salt) = random_salt() else {
+        return false;
+    };
+    segment.header.salt = salt;
+    !has_recent_frame
 }
 
-/// Writes the header again. If the sector cannot be written, the next start derives the header again.
-pub(super) fn rewrite(path: &Path, header: &SegmentHeader) {
+fn read_frame_header(file: &File, position: u64) -> Option<[u8; FRAME_HEADER_BYTES]> {
+    let mut bytes = [0; FRAME_HEADER_BYTES];
+    file.read_exact_at(&mut bytes, position).ok()?;
+    Some(bytes)
+}
+
+/// Writes the header again. A failure is ignored: the next start then derives the header again.
+pub(super) fn rewrite_header(path: &Path, header: &SegmentHeader) {
     let mut page = AlignedBuffer::new(BLOCK_BYTES);
     header.write(page.bytes_mut());
     let _ = open_write(path, false).and_then(|file| {

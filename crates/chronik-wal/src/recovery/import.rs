@@ -113,12 +113,18 @@ impl Import {
                 WalEvent::Failed(error) => _ = sender.try_send(Err(ImportError::Io(error))),
                 _ => {}
             })?;
-        let requested = writer.checkpoint(Vec::new(), Vec::new()).ok();
-        let written = requested.and_then(|()| outcome.recv_timeout(IMPORT_CHECKPOINT_WAIT).ok());
-        writer.close();
-        written.unwrap_or(Err(ImportError::Invalid(
+
+        let mut result = Err(ImportError::Invalid(
             "the checkpoint was not written; the disk may be full",
-        )))
+        ));
+        if writer.checkpoint(Vec::new(), Vec::new()).is_ok()
+            && let Ok(reported) = outcome.recv_timeout(IMPORT_CHECKPOINT_WAIT)
+        {
+            result = reported;
+        }
+
+        writer.close();
+        result
     }
 }
 
@@ -180,12 +186,15 @@ impl GroupImport {
     }
 
     fn write(&mut self, item: Item) -> Result<(), ImportError> {
+        // The output is put back only after a success, so that nothing is written after a failure.
         let mut output = self.output.take().ok_or(WRITE_FAILED)?;
         match &item {
             Item::Entry(entry) => output.push(&entry.row, &entry.bytes)?,
             Item::Gap(gap) => output.push_gap(*gap)?,
         }
-        (self.output, self.end) = (Some(output), item.end());
+
+        self.output = Some(output);
+        self.end = item.end();
         Ok(())
     }
 }

@@ -1,8 +1,23 @@
 //! Recovers a startable log from the files of a stopped process.
 //!
-//! The checkpoint gives every group's state as of some lsn. Sealed segments up to there are loaded from their index
-//! files, the others are scanned frame by frame; entries newer than the checkpoint are passed to the owner. At the end,
-//! every group must have all its entries, or placeholders for those that are lost.
+//! A segment holds *frames*, each one group commit with a log sequence number (LSN). A frame holds *records* of many Raft
+//! groups: entries, hard states, trims and so on. A full segment is *sealed*: it gets an index file with one *row* for
+//! each entry, which tells its position. The *checkpoint* has the state of every group as of one LSN.
+//!
+//! [`open`] loads the checkpoint, finds the entries that it covers, and replays the records after it, passing their
+//! entries to the owner's [`Visitor`]. At the end every group must have all of its entries, or placeholders for those that
+//! are lost. [`Recovered::start`] then starts the threads.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `files`, `header` | lists the segments, and restores a damaged segment header |
+//! | `replay` | loads one segment after the other, and decides what an invalid frame means |
+//! | `scan` | reads the frames of one segment |
+//! | `lost` | placeholders for entries whose bytes are gone |
+//! | `salvage`, `read_only` | a replay that changes nothing and goes on after damage, for the offline tools |
+//! | `start` | starts the threads |
+//! | `rebuild` | rebuilds an index file that is found to be damaged while the log runs |
+//! | `import` | begins a new log with the entries of a backup |
 
 mod files;
 mod fuzz;
@@ -40,7 +55,7 @@ pub use self::fuzz::{fuzz_script, fuzz_segment};
 pub use self::import::{GroupImport, Import};
 pub use self::lost::LostEntries;
 pub use self::read_only::{ReadOnlyLog, open_read_only};
-pub(crate) use self::rebuild::index_file_of;
+pub(crate) use self::rebuild::rebuild_index_file;
 
 /// Callbacks through which the owner of the records takes part in recovery.
 pub trait Visitor {
@@ -133,24 +148,8 @@ pub struct Recovered {
 pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, OpenError> {
     check_options(&options)?;
     let layout = Layout::of(&options.dir);
-    for directory in [&options.dir, &layout.log, &layout.pool] {
-        std::fs::create_dir_all(directory)
-            .map_err(|source| io_error("create", directory, source))?;
-    }
-
-    for directory in [&options.dir, &layout.log] {
-        sync_directory(directory).map_err(|source| io_error("sync", directory, source))?;
-    }
-    let direct = match options.io {
-        IoMode::Buffered => false,
-        IoMode::Auto => probe_direct(&layout.log),
-        IoMode::Direct if probe_direct(&layout.log) => true,
-        IoMode::Direct => {
-            return Err(OpenError::DirectUnsupported {
-                path: layout.log.clone(),
-            });
-        }
-    };
+    create_directories(&options, &layout)?;
+    let direct = decide_direct_io(&options, &layout)?;
 
     let loaded = checkpoint_copies::load(&layout.checkpoint())?;
     let (pool, spares) = Pool::open(
@@ -164,9 +163,11 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
     replay.salvage.healed.extend(loaded.damage);
     let files = list_segments(&layout, &options, &mut replay.salvage)?;
 
-    // An empty log would discard them as unknown files.
-    let cold = std::fs::read_dir(replay.context.directory.root());
-    if files.is_empty() && cold.is_ok_and(|mut groups| groups.next().is_some()) {
+    // Cold files without a segment mean that the log's directory was lost. Starting with an empty log would delete them,
+    // because its checkpoint would not list them.
+    let cold_groups = std::fs::read_dir(replay.context.directory.root());
+    let has_cold_files = cold_groups.is_ok_and(|mut groups| groups.next().is_some());
+    if files.is_empty() && has_cold_files {
         return Err(corrupt(
             &layout.log,
             0,
@@ -174,8 +175,13 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         ));
     }
 
-    replay.replay(files)?;
-    loaded.outdated.map_or(Ok(()), checkpoint_copies::heal)?;
+    replay.replay_segments(files)?;
+
+    // The checkpoint is stored twice. The replay has confirmed the loaded copy, so it may now overwrite the other.
+    if let Some(outdated) = loaded.outdated {
+        checkpoint_copies::heal(outdated)?;
+    }
+
     let parts = Parts {
         options,
         layout,
@@ -202,6 +208,29 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         index: replay.index,
         parts,
     })
+}
+
+fn create_directories(options: &Options, layout: &Layout) -> Result<(), OpenError> {
+    for directory in [&options.dir, &layout.log, &layout.pool] {
+        std::fs::create_dir_all(directory)
+            .map_err(|source| io_error("create", directory, source))?;
+    }
+    for directory in [&options.dir, &layout.log] {
+        sync_directory(directory).map_err(|source| io_error("sync", directory, source))?;
+    }
+    Ok(())
+}
+
+/// Returns whether frames will bypass the page cache.
+fn decide_direct_io(options: &Options, layout: &Layout) -> Result<bool, OpenError> {
+    match options.io {
+        IoMode::Buffered => Ok(false),
+        IoMode::Auto => Ok(probe_direct(&layout.log)),
+        IoMode::Direct if probe_direct(&layout.log) => Ok(true),
+        IoMode::Direct => Err(OpenError::DirectUnsupported {
+            path: layout.log.clone(),
+        }),
+    }
 }
 
 fn groups_of(manifest: &LogManifest) -> Vec<RecoveredGroup> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::files::list_segments;
@@ -36,12 +36,19 @@ pub struct ReadOnlyLog {
     pub unreplayed: BTreeMap<GroupUid, u64>,
     /// Bytes of a torn last frame, which a start would truncate.
     pub torn_bytes: u64,
-    /// The segments that were not scanned because the checkpoint covers them, each with its last lsn.
-    sealed: Vec<(PathBuf, SegmentHeader, u64)>,
+    unscanned: Vec<UnscannedSegment>,
     cold_directory: Arc<ColdDirectory>,
     cold_files: Vec<(GroupUid, ColdFile)>,
     index: Index,
     reader: Reader,
+}
+
+/// A segment that the replay loaded from its index file, so that damage in its frames went unnoticed.
+#[derive(Debug)]
+struct UnscannedSegment {
+    path: PathBuf,
+    header: SegmentHeader,
+    last_lsn: u64,
 }
 
 /// Replays the log of `options.dir` as [`crate::open`] does. The caller keeps writers out of the directory.
@@ -57,21 +64,35 @@ pub fn open_read_only(
             loaded.checkpoint
         }
         // A log that still has its first segment can be replayed without one.
-        Err(error) => salvage.tolerate(error).map(|()| Checkpoint::default())?,
+        Err(error) => {
+            salvage.tolerate(error)?;
+            Checkpoint::default()
+        }
     };
     salvage.start_after(checkpoint.lsn);
 
     let files = list_segments(&layout, options, &mut salvage)?;
-    let sealed = files.iter().filter_map(|file| {
-        let last_lsn = file.directory.as_ref()?.last_lsn;
-        (last_lsn <= checkpoint.lsn).then(|| (file.path.clone(), file.header, last_lsn))
-    });
-    let sealed = sealed.collect();
+    let mut unscanned = Vec::new();
+    for file in &files {
+        if let Some(directory) = &file.directory
+            && directory.last_lsn <= checkpoint.lsn
+        {
+            unscanned.push(UnscannedSegment {
+                path: file.path.clone(),
+                header: file.header,
+                last_lsn: directory.last_lsn,
+            });
+        }
+    }
+
     let mut replay = Replay::begin(false, options, checkpoint, visitor);
     replay.salvage = salvage;
-    replay.replay(files)?;
+    replay.replay_segments(files)?;
+
+    // Nothing was written, so what a start would heal is still a problem.
     replay.salvage.problems.append(&mut replay.salvage.healed);
 
+    // A problem that no single file is to blame for names the directory.
     for problem in &mut replay.salvage.problems {
         if let OpenError::Corrupt { path, .. } = problem
             && path.as_os_str().is_empty()
@@ -80,11 +101,11 @@ pub fn open_read_only(
         }
     }
 
-    let is_live = |(group, file): &(GroupUid, ColdFile)| {
-        let mut live = replay.index.cold_files(*group);
-        live.any(|piece| piece.last_index == file.last_index)
-    };
-    replay.known_cold.retain(is_live);
+    // Records after the checkpoint may have trimmed cold files that it lists.
+    replay.known_cold.retain(|(group, file)| {
+        let mut live_files = replay.index.cold_files(*group);
+        live_files.any(|live| live.last_index == file.last_index)
+    });
 
     Ok(ReadOnlyLog {
         cold_directory: Arc::clone(&replay.context.directory),
@@ -93,7 +114,7 @@ pub fn open_read_only(
         problems: replay.salvage.problems,
         unreplayed: replay.salvage.unreplayed,
         torn_bytes: replay.torn_bytes,
-        sealed,
+        unscanned,
         index: replay.index,
         reader: Reader::new(false, options),
     })
@@ -138,8 +159,7 @@ impl ReadOnlyLog {
 
     /// Checks the frames of the segments that the replay did not scan, a segment per step.
     pub fn check_sealed(&self) -> impl ExactSizeIterator<Item = Result<(), OpenError>> + '_ {
-        let sealed = self.sealed.iter();
-        sealed.map(|(path, header, last_lsn)| check_frames(path, header, *last_lsn))
+        self.unscanned.iter().map(check_frames)
     }
 
     /// Checks what [`Self::entries`] does not notice of the cold files, a file per step: their footers.
@@ -156,20 +176,25 @@ impl ReadOnlyLog {
                 Err(ColdError::Damaged(range)) => Some(range),
                 Err(ColdError::Io { path, source }) => return Err(io_error("read", &path, source)),
             };
-            damage.map_or(Ok(()), |range| {
-                Err(corrupt(&range.path, range.position, &range.reason))
-            })
+            match damage {
+                Some(range) => Err(corrupt(&range.path, range.position, &range.reason)),
+                None => Ok(()),
+            }
         })
     }
 }
 
-fn check_frames(path: &Path, header: &SegmentHeader, last_lsn: u64) -> Result<(), OpenError> {
+fn check_frames(segment: &UnscannedSegment) -> Result<(), OpenError> {
+    let UnscannedSegment { path, header, .. } = segment;
     let file = open_read(path, false).map_err(|source| io_error("read", path, source))?;
     let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
     let mut scan = Scan::new(&mut read, header.salt, header.segment_bytes);
-    let end = scan.frames(header.first_lsn, &mut |_, _| Ok(()));
-    match end.map_err(|error| scan_error(path, error))? {
-        end if end.next_lsn > last_lsn => Ok(()),
-        end => Err(invalid_frame(path, &end)),
+
+    let end = scan
+        .read_frames(header.first_lsn, &mut |_, _| Ok(()))
+        .map_err(|error| scan_error(path, error))?;
+    if end.next_lsn <= segment.last_lsn {
+        return Err(invalid_frame(path, &end));
     }
+    Ok(())
 }

@@ -10,10 +10,11 @@ use crate::format::segment::Segment;
 use crate::limits::BLOCK_BYTES;
 
 /// Returns the bytes that the index file had when the segment was sealed, if all of its frames are intact.
-pub(crate) fn index_file_of(
+pub(crate) fn rebuild_index_file(
     segment: &Segment,
     file: &File,
-    (first_lsn, last_lsn): (u64, u64),
+    first_lsn: u64,
+    last_lsn: u64,
 ) -> Option<Vec<u8>> {
     let number = segment.short_number();
     let salt = segment.salt();
@@ -24,12 +25,16 @@ pub(crate) fn index_file_of(
         salt,
         file_bytes - file_bytes % BLOCK_BYTES as u64,
     );
+
     let mut events = Vec::new();
-    let end = scan.frames(first_lsn, &mut |position, view| {
+    let end = scan.read_frames(first_lsn, &mut |position, view| {
         events.extend(seal_event(&row_at(&view.header, number, position), view));
         Ok(())
     });
-    (end.ok()?.next_lsn == last_lsn + 1).then(|| {
-        SealedRows::from_events(last_lsn, &mut events).encode(number, salt, first_lsn, last_lsn)
-    })
+    if end.ok()?.next_lsn != last_lsn + 1 {
+        return None;
+    }
+
+    let rows = SealedRows::from_events(last_lsn, &mut events);
+    Some(rows.encode(number, salt, first_lsn, last_lsn))
 }

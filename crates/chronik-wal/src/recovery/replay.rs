@@ -1,4 +1,24 @@
-//! Replays the files of a log in write order.
+//! Rebuilds the manifest and the index from the segment files, oldest segment first.
+//!
+//! The checkpoint has the state of every group as of one LSN, but not the locations of their entries. A frame up to that
+//! LSN is *covered*: only the locations of its entries are needed. A newer frame is replayed in full. So there are three
+//! ways to load a segment:
+//!
+//! | segment | how it is loaded |
+//! |---|---|
+//! | covered, with an index file | from the index file, without reading a frame |
+//! | covered, without one | its frames are scanned to rebuild the index file |
+//! | with newer frames | its frames are scanned, and each record is replayed |
+//!
+//! What an invalid frame means depends on where it is:
+//!
+//! - At the very end of the log it is a torn write. It was never acknowledged, and the next frame overwrites it.
+//! - If it is covered, only the bytes of its entries are lost. They get placeholders (see `lost`).
+//! - Anywhere else the start fails. The frame may have held a vote or an acknowledged entry of any group.
+//!
+//! This file handles whole segments, and `records` what is in them.
+
+mod records;
 
 use std::fs::File;
 use std::io;
@@ -6,13 +26,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use chronik_fault::Fault;
 
 use super::files::{Flaw, SegmentFile};
 use super::header;
-use super::lost::{Gap, Losses, LostEntries, NO_SEGMENT, Next};
-use super::salvage::{MAX_GAP_ENTRIES, Salvage, fill_gap};
+use super::lost::{FilePosition, Losses, LostEntries, NO_SEGMENT};
+use super::salvage::Salvage;
 use super::scan::{Scan, ScanEnd, ScanError};
 use super::start::Unsealed;
 use super::{RecoveredGroup, Visitor, corrupt, io_error};
@@ -20,7 +39,7 @@ use crate::cold::ColdFile;
 use crate::error::{FileId, OpenError};
 use crate::format::checkpoint::Checkpoint;
 use crate::format::frame::{RecordHeader, RecordView};
-use crate::format::index_file::{Directory, RowRange, SealEvent, SealedRows};
+use crate::format::index_file::{Directory, SealEvent, SealedRows};
 use crate::format::segment::{Segment, SegmentHeader};
 use crate::io::{drop_cache, open_read, open_write, replace_file};
 use crate::maintenance::jobs::{JobReceiver, Jobs};
@@ -31,55 +50,84 @@ use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, Kind, Row, Trim};
 use crate::write::manifest::LogManifest;
 
-/// The state of a recovery.
+/// The state of a recovery. The caller reads the results from the fields that it can see.
 pub(super) struct Replay<'a> {
-    pub(super) visitor: &'a mut dyn Visitor,
-    pub(super) direct: bool,
+    visitor: &'a mut dyn Visitor,
+    /// Whether segments are read with direct I/O.
+    direct: bool,
+    /// Decides whether damage ends the replay.
+    pub(super) salvage: Salvage,
+    /// The last frame that the checkpoint covers.
     pub(super) checkpoint_lsn: u64,
+    /// The cold files that the checkpoint lists.
+    pub(super) known_cold: Vec<(GroupUid, ColdFile)>,
+
     pub(super) manifest: LogManifest,
     pub(super) index: Index,
-    /// Trim points of the checkpoint are applied once all older frames are indexed.
-    pub(super) bounds_applied: bool,
+    /// The LSN after the last frame that was loaded.
     pub(super) next_lsn: u64,
+    /// The number after that of the last segment that was loaded.
     pub(super) next_number: u32,
+    /// The length of a torn frame at the end of the log.
     pub(super) torn_bytes: u64,
+    /// The segments that were replayed frame by frame.
     pub(super) unsealed: Vec<Unsealed>,
-    /// Where the newest segment that was read frame by frame ends.
-    end: Option<(PathBuf, u64)>,
-    /// Index files to write once the whole log is known to be good.
+    pub(super) lost: Vec<LostEntries>,
+
+    has_applied_checkpoint_bounds: bool,
+    /// Where the valid frames end in the last segment that was scanned. Errors point there.
+    last_scan_end: Option<FilePosition>,
+    /// The segment whose records are being replayed.
+    scanned_segment: u32,
+    /// What the index file of that segment will be made from.
+    seal_events: Vec<(GroupUid, SealEvent)>,
+    losses: Losses,
+
+    // Repairs are written only when the whole log has proved consistent, so that a failed start leaves the evidence.
     rebuilt_index_files: Vec<(Arc<Segment>, Vec<u8>)>,
     rebuilt_headers: Vec<(PathBuf, SegmentHeader)>,
-    /// The segment that is being scanned, and what its index file will reflect.
-    scanned: u32,
-    events: Vec<(GroupUid, SealEvent)>,
-    losses: Losses,
-    pub(super) lost: Vec<LostEntries>,
+
+    // Segments and cold files keep handles to these, so they are created here and passed on to the running log.
     pub(super) context: Arc<ColdContext>,
-    /// The cold files of the checkpoint.
-    pub(super) known_cold: Vec<(GroupUid, ColdFile)>,
-    pub(super) salvage: Salvage,
     pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
     pub(super) job_receiver: JobReceiver,
 }
 
+/// The segment that was loaded before the current one.
+#[derive(Clone, Copy)]
+struct PreviousSegment {
+    number: u32,
+    first_lsn: u64,
+    /// The LSN after its last valid frame.
+    next_lsn: u64,
+}
+
+/// An index file that was made from the frames of its segment.
+struct RebuiltIndex {
+    directory: Directory,
+    bytes: Vec<u8>,
+    are_all_frames_intact: bool,
+}
+
 impl<'a> Replay<'a> {
+    /// Loads the groups and the cold files of the checkpoint.
     pub(super) fn begin(
         direct: bool,
         options: &Options,
         checkpoint: Checkpoint,
         visitor: &'a mut dyn Visitor,
     ) -> Self {
-        let (jobs, job_receiver) = Jobs::new();
         let mut manifest = LogManifest::new(options.planted);
         let mut index = Index::default();
         for (uid, state) in checkpoint.groups {
             visitor.checkpointed(&RecoveredGroup::of(uid, &state));
-            // Already trimmed entries may be found again; the trim point is applied afterwards.
+            // Segments may still hold entries that are trimmed. `apply_checkpoint_bounds` removes them later.
             index.reset(uid, Trim::default());
             manifest.add_group(uid, state);
         }
 
+        let (jobs, job_receiver) = Jobs::new();
         let files = Arc::new(OpenFiles::new(options.open_files));
         let context = Arc::new(ColdContext::new(
             options,
@@ -97,197 +145,233 @@ impl<'a> Replay<'a> {
         Self {
             visitor,
             direct,
+            salvage: Salvage::default(),
             checkpoint_lsn: checkpoint.lsn,
+            known_cold,
             manifest,
             index,
-            bounds_applied: false,
             next_lsn: 1,
             next_number: 1,
             torn_bytes: 0,
             unsealed: Vec::new(),
-            end: None,
+            lost: Vec::new(),
+            has_applied_checkpoint_bounds: false,
+            last_scan_end: None,
+            scanned_segment: NO_SEGMENT,
+            seal_events: Vec::new(),
+            losses: Losses::default(),
             rebuilt_index_files: Vec::new(),
             rebuilt_headers: Vec::new(),
-            scanned: NO_SEGMENT,
-            events: Vec::new(),
-            losses: Losses::default(),
-            lost: Vec::new(),
             context,
-            known_cold,
-            salvage: Salvage::default(),
             files,
             jobs,
             job_receiver,
         }
     }
 
-    pub(super) fn replay(&mut self, log: Vec<SegmentFile>) -> Result<(), OpenError> {
-        if let Some(first) = log.first() {
-            self.add_no_segment(first.path.with_file_name("0000000000.seg"));
+    /// Loads all segments, which are in the order of their numbers, and checks that the log is complete.
+    pub(super) fn replay_segments(&mut self, files: Vec<SegmentFile>) -> Result<(), OpenError> {
+        if let Some(first) = files.first() {
+            self.register_placeholder_segment(first.path.with_file_name("0000000000.seg"));
         }
 
-        let mut previous_first_lsn = 0;
-        let mut previous: Option<(u32, u64)> = None;
-        let mut log = log.into_iter().peekable();
-        while let Some(mut found) = log.next() {
-            if let Err(error) =
-                self.check_file(&mut found, previous_first_lsn, log.peek().is_none())
-            {
+        let mut previous: Option<PreviousSegment> = None;
+        let mut files = files.into_iter().peekable();
+        while let Some(mut file) = files.next() {
+            let next = files.peek().map(|next| next.header);
+
+            if let Err(error) = self.check_file(&mut file, previous, next.is_none()) {
                 self.salvage.tolerate(error)?;
-                // Without a salt nothing in it can be read.
-                if found.header.first_lsn == 0 {
+
+                // Without its header the salt is unknown, and no frame can be verified.
+                let is_header_lost = file.header.first_lsn == 0;
+                if is_header_lost {
                     continue;
                 }
             }
+            if let Err(error) = self.check_continuity(&file, previous) {
+                self.salvage.tolerate(error)?;
+            }
+            if let Err(error) = self.load_segment(&file, next) {
+                self.salvage.tolerate(error)?;
+            }
 
-            previous_first_lsn = found.header.first_lsn;
-            self.check_chain(&found, previous)
-                .or_else(|error| self.salvage.tolerate(error))?;
-            let number = found.header.number;
-
-            let next_first_lsn = log.peek().map(|next| next.header.first_lsn);
-            let is_covered =
-                next_first_lsn.is_some_and(|lsn| (1..=self.checkpoint_lsn + 1).contains(&lsn));
-            let added = match &found.directory {
-                Some(rows) if rows.last_lsn <= self.checkpoint_lsn => {
-                    let segment = self.new_segment(&found, rows.last_lsn, true);
-                    if !self.salvage.is_read_only() {
-                        segment.set_sealed(rows.first_lsn, rows.last_lsn);
-                    }
-                    self.add_sealed(&found, rows);
-                    Ok(())
-                }
-                _ if is_covered => {
-                    let next = log.peek().filter(|next| next.header.number == number + 1);
-                    self.add_rebuilt(&found, next.map(|next| next.header.first_lsn))
-                }
-                // It has frames that are newer than the checkpoint.
-                _ => self.scan(&found, log.peek().is_none()),
-            };
-            added.or_else(|error| self.salvage.tolerate(error))?;
-            self.next_number = number + 1;
-            previous = Some((number, self.next_lsn));
+            self.next_number = file.header.number + 1;
+            previous = Some(PreviousSegment {
+                number: file.header.number,
+                first_lsn: file.header.first_lsn,
+                next_lsn: self.next_lsn,
+            });
         }
 
         self.apply_checkpoint_bounds();
+        self.check_completeness()?;
+        if !self.salvage.is_read_only() {
+            self.write_repairs()?;
+        }
+        Ok(())
+    }
+
+    /// Repairs a flaw of a whole file, or returns an error if the start cannot do without what is lost.
+    fn check_file(
+        &mut self,
+        file: &mut SegmentFile,
+        previous: Option<PreviousSegment>,
+        is_newest: bool,
+    ) -> Result<(), OpenError> {
+        // A covered segment with an index file is loaded without reading it. If it is cut short or missing, the node can
+        // still start; reads of its entries fail, and they are repaired from other replicas.
+        let directory = file.directory.as_ref();
+        let has_index_file = directory.is_some();
+        let is_covered = directory.is_some_and(|found| found.last_lsn <= self.checkpoint_lsn);
+        let can_repair_later = is_covered && !self.salvage.is_read_only();
+
+        match file.flaw.take() {
+            Some(Flaw::Header(error)) => {
+                if !has_index_file && !self.derive_header(file, previous, is_newest) {
+                    file.header.first_lsn = 0;
+                    return Err(error);
+                }
+                self.salvage.healed.push(error);
+                self.rebuilt_headers.push((file.path.clone(), file.header));
+            }
+            Some(Flaw::Length) if !can_repair_later => {
+                let reason = "the file does not have the length of a segment";
+                return Err(corrupt(&file.path, 0, reason));
+            }
+            Some(Flaw::Missing) if !can_repair_later => {
+                return Err(corrupt(&file.path, 0, "the file is missing"));
+            }
+            flaw => file.flaw = flaw,
+        }
+
+        // A segment gets its index file only after the next segment exists.
+        if is_newest && has_index_file {
+            return Err(corrupt(&file.path, 0, "the segment after it is missing"));
+        }
+        Ok(())
+    }
+
+    /// Derives a damaged header from the segment's frames, and returns whether that was possible.
+    fn derive_header(
+        &self,
+        file: &mut SegmentFile,
+        previous: Option<PreviousSegment>,
+        is_newest: bool,
+    ) -> bool {
+        // The segment's own frames are newer than the start of the previous one. The newest segment also reaches the
+        // checkpoint. Older frames are left over from an earlier use of the file.
+        let mut min_lsn = previous.map_or(0, |previous| previous.first_lsn);
+        if is_newest {
+            min_lsn = min_lsn.max(self.checkpoint_lsn);
+        }
+
+        let first_lsn_if_empty = self.next_lsn.max(self.checkpoint_lsn + 1);
+        header::derive_from_frames(file, min_lsn, first_lsn_if_empty)
+    }
+
+    /// Checks that no frame is missing before a segment. Only covered frames may be, because their segments are recycled.
+    fn check_continuity(
+        &self,
+        file: &SegmentFile,
+        previous: Option<PreviousSegment>,
+    ) -> Result<(), OpenError> {
+        let first_lsn = file.header.first_lsn;
+        let is_adjacent =
+            previous.is_some_and(|previous| previous.number + 1 == file.header.number);
+        let are_earlier_frames_covered = first_lsn <= self.checkpoint_lsn + 1;
+        let is_continuous = match previous {
+            Some(previous) if is_adjacent => first_lsn == previous.next_lsn,
+            Some(previous) => first_lsn >= previous.next_lsn && are_earlier_frames_covered,
+            None => are_earlier_frames_covered,
+        };
+        if is_continuous {
+            return Ok(());
+        }
+
+        let lsn = self.next_lsn;
+        if is_adjacent && let Some(end) = &self.last_scan_end {
+            // The damage is not in this file, but where the previous one ends too early.
+            let reason = format!("the frame of lsn {lsn} is invalid, and newer ones follow");
+            return Err(corrupt(&end.path, end.position, &reason));
+        }
+        let reason = format!("it starts with lsn {first_lsn} where {lsn} should follow");
+        Err(corrupt(&file.path, 0, &reason))
+    }
+
+    /// Loads a segment in one of the three ways. `next` is the header of the next file that exists.
+    fn load_segment(
+        &mut self,
+        file: &SegmentFile,
+        next: Option<SegmentHeader>,
+    ) -> Result<(), OpenError> {
+        if let Some(directory) = &file.directory
+            && directory.last_lsn <= self.checkpoint_lsn
+        {
+            let segment = self.register_segment(file, directory.last_lsn, true);
+            if !self.salvage.is_read_only() {
+                segment.set_sealed(directory.first_lsn, directory.last_lsn);
+            }
+            self.add_indexed_entries(file, directory);
+            return Ok(());
+        }
+
+        // Without an index file, the start of the next segment shows whether this one is covered. A first LSN of 0 stands
+        // for a damaged header, which shows nothing.
+        if let Some(next) = next
+            && (1..=self.checkpoint_lsn + 1).contains(&next.first_lsn)
+        {
+            let known_last_lsn = if next.number == file.header.number + 1 {
+                Some(next.first_lsn - 1)
+            } else {
+                None
+            };
+            return self.load_with_rebuilt_index(file, known_last_lsn);
+        }
+
+        self.replay_segment(file, next.is_none())
+    }
+
+    /// Checks, after all segments, that the log reaches the checkpoint and that every group has all of its entries.
+    fn check_completeness(&mut self) -> Result<(), OpenError> {
         if self.next_lsn <= self.checkpoint_lsn {
-            self.salvage.tolerate(self.lost_frames())?;
+            let end = self.last_scan_end.clone().unwrap_or_default();
+            let reason = format!(
+                "the log ends at lsn {}, but its checkpoint covers {}",
+                self.next_lsn - 1,
+                self.checkpoint_lsn
+            );
+            self.salvage
+                .tolerate(corrupt(&end.path, end.position, &reason))?;
         }
 
         self.lost = self.losses.take_live(&self.index)?;
-        if self
+        let needs_placeholder_segment = self
             .lost
             .iter()
-            .all(|lost| lost.damage.file != FileId::Segment(NO_SEGMENT))
-        {
+            .any(|lost| lost.damage.file == FileId::Segment(NO_SEGMENT));
+        if !needs_placeholder_segment {
             self.manifest.remove_segment(NO_SEGMENT);
         }
 
-        // Damage that is noted already explains missing entries better.
+        // If damage has been noted already, it is the cause of any missing entries, and says more.
         if self.salvage.problems.is_empty()
             && let Some((group, first, last)) = self.manifest.missing_entries()
         {
             let missing = OpenError::MissingEntries { group, first, last };
             self.salvage.tolerate(missing)?;
         }
-
-        if self.salvage.is_read_only() {
-            Ok(())
-        } else {
-            self.write_rebuilt_index_files()
-        }
-    }
-
-    /// Decides what a flaw of a whole file means.
-    fn check_file(
-        &mut self,
-        found: &mut SegmentFile,
-        previous_first_lsn: u64,
-        is_newest: bool,
-    ) -> Result<(), OpenError> {
-        let last_lsn = found.directory.as_ref().map(|rows| rows.last_lsn);
-        let is_covered = last_lsn.is_some_and(|lsn| lsn <= self.checkpoint_lsn);
-        let is_served = is_covered && !self.salvage.is_read_only();
-        match found.flaw.take() {
-            Some(Flaw::Header(error)) => {
-                let min_lsn =
-                    previous_first_lsn.max(if is_newest { self.checkpoint_lsn } else { 0 });
-                let next_lsn = self.next_lsn.max(self.checkpoint_lsn + 1);
-                if last_lsn.is_none() && !header::derive_from_frames(found, min_lsn, next_lsn) {
-                    found.header.first_lsn = 0;
-                    return Err(error);
-                }
-                self.salvage.healed.push(error);
-                self.rebuilt_headers
-                    .push((found.path.clone(), found.header));
-            }
-            Some(Flaw::Length) if !is_served => {
-                return Err(corrupt(
-                    &found.path,
-                    0,
-                    "the file does not have the length of a segment",
-                ));
-            }
-            Some(Flaw::Missing) if !is_served => {
-                return Err(corrupt(&found.path, 0, "the file is missing"));
-            }
-            flaw => found.flaw = flaw,
-        }
-
-        // A segment is sealed only after the next one exists.
-        if is_newest && last_lsn.is_some() {
-            return Err(corrupt(&found.path, 0, "the segment after it is missing"));
-        }
         Ok(())
     }
 
-    fn lost_frames(&self) -> OpenError {
-        let (path, position) = self.end.clone().unwrap_or_default();
-        let reason = format!(
-            "the log ends at lsn {}, but its checkpoint covers {}",
-            self.next_lsn - 1,
-            self.checkpoint_lsn
+    fn write_repairs(&mut self) -> Result<(), OpenError> {
+        debug_assert!(
+            self.salvage.problems.is_empty(),
+            "a start tolerates no damage that it cannot repair"
         );
-        corrupt(&path, position, &reason)
-    }
 
-    /// Every segment continues the one before it, unless what was between them is recycled.
-    fn check_chain(
-        &self,
-        found: &SegmentFile,
-        previous: Option<(u32, u64)>,
-    ) -> Result<(), OpenError> {
-        let number = found.header.number;
-        let first_lsn = found.header.first_lsn;
-        let adjacent = previous.is_some_and(|(before, _)| before + 1 == number);
-        let follows = match previous {
-            Some((_, next_lsn)) if adjacent => first_lsn == next_lsn,
-            Some((_, next_lsn)) => (next_lsn..=self.checkpoint_lsn + 1).contains(&first_lsn),
-            None => first_lsn <= self.checkpoint_lsn + 1,
-        };
-        if follows {
-            return Ok(());
-        }
-
-        let lsn = self.next_lsn;
-        match &self.end {
-            // The damage is where the segment before it ends too early.
-            Some((path, position)) if adjacent => Err(corrupt(
-                path,
-                *position,
-                &format!("the frame of lsn {lsn} is invalid, and newer ones follow"),
-            )),
-            _ => Err(corrupt(
-                &found.path,
-                0,
-                &format!("it starts with lsn {first_lsn} where {lsn} should follow"),
-            )),
-        }
-    }
-
-    fn write_rebuilt_index_files(&mut self) -> Result<(), OpenError> {
         for (path, header) in self.rebuilt_headers.drain(..) {
-            header::rewrite(&path, &header);
+            header::rewrite_header(&path, &header);
         }
         for (segment, rows) in self.rebuilt_index_files.drain(..) {
             // On a full disk the rows stay in memory, and the next start rebuilds them again.
@@ -298,32 +382,32 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    pub(super) fn new_segment(
+    /// Adds a segment, still without entries, to the manifest and the index.
+    pub(super) fn register_segment(
         &mut self,
-        found: &SegmentFile,
+        file: &SegmentFile,
         last_lsn: u64,
         sealed: bool,
     ) -> Arc<Segment> {
-        let SegmentHeader { number, salt, .. } = found.header;
         let segment = Arc::new(Segment::new(
-            number,
-            salt,
-            found.path.clone(),
+            file.header.number,
+            file.header.salt,
+            file.path.clone(),
             Arc::clone(&self.files),
             self.jobs.clone(),
         ));
+        // Nothing in the file will change, unless the start makes it the active segment again.
         segment.set_written(u64::MAX);
-        self.manifest.add_segment(
-            Arc::clone(&segment),
-            last_lsn,
-            sealed,
-            found.header.segment_bytes,
-        );
+
+        let file_bytes = file.header.segment_bytes;
+        self.manifest
+            .add_segment(Arc::clone(&segment), last_lsn, sealed, file_bytes);
         self.index.add_segment(Arc::clone(&segment));
         segment
     }
 
-    fn add_no_segment(&mut self, path: PathBuf) {
+    /// Adds the segment that placeholders belong to. No file exists at `path`, so every read of it fails.
+    fn register_placeholder_segment(&mut self, path: PathBuf) {
         let files = Arc::clone(&self.files);
         let jobs = self.jobs.clone();
         let segment = Arc::new(Segment::new(NO_SEGMENT, 0, path, files, jobs));
@@ -331,270 +415,202 @@ impl<'a> Replay<'a> {
         self.index.add_segment(segment);
     }
 
-    /// Gives placeholders to the entries before `next` that no file has located.
-    fn fill_lost(&mut self, group: GroupUid, next: Next) {
-        let Some(wal_start) = self
-            .manifest
-            .wal_start(group)
-            .filter(|_| !self.salvage.is_read_only())
-        else {
-            return;
-        };
-
-        let has_lost_frames = self.losses.frame.is_some();
-        let state = self.manifest.state(group);
-        let Some(gap) = Gap::before(
-            next,
-            (group, wal_start, state.map_or(0, |state| state.last_index)),
-            &self.index,
-            self.visitor,
-            has_lost_frames,
-        ) else {
-            return;
-        };
-
-        let segment = if has_lost_frames {
-            self.scanned
-        } else {
-            NO_SEGMENT
-        };
-        if gap.starts_log {
-            self.manifest.truncate_from(group, 0, 0);
-            self.index.reset(group, Trim::default());
-            self.events
-                .extend((segment != NO_SEGMENT).then_some((group, SealEvent::Install)));
-        }
-
-        let last_term = self.visitor.term(group, next.index.saturating_sub(1));
-        let Some(range) = gap.range(group, last_term.unwrap_or(0)) else {
-            return;
-        };
-
-        let is_filled = segment == NO_SEGMENT || gap.entries() <= MAX_GAP_ENTRIES;
-        if segment == NO_SEGMENT || !is_filled {
-            self.insert_range(NO_SEGMENT, &range);
-        } else {
-            // As rows of the scanned segment, so that its index file will have them.
-            for index in gap.first_index..next.index {
-                let row = gap.row(segment, index, self.visitor.term(group, index).unwrap_or(0));
-                self.manifest.add_entry(group, segment, &row);
-                self.index.insert(group, row);
-                self.events.push((group, SealEvent::Entry(row)));
-            }
-        }
-
-        let segment = if is_filled { segment } else { NO_SEGMENT };
-        self.note_lost(segment, &range, last_term.is_some() && is_filled);
-    }
-
-    fn note_lost(&mut self, segment: u32, range: &RowRange, has_terms: bool) {
-        if let Some(used) = self.manifest.segment_mut(segment) {
-            let indexes = (range.first_index, range.last_index());
-            self.losses.add(
-                range.group,
-                indexes,
-                (segment, used.segment.path()),
-                has_terms,
-            );
-        }
-    }
-
-    fn add_sealed(&mut self, found: &SegmentFile, directory: &Directory) {
-        let number = found.header.number;
+    /// Adds the entries that the index file of a covered segment lists.
+    fn add_indexed_entries(&mut self, file: &SegmentFile, directory: &Directory) {
+        let number = file.header.number;
         for range in &directory.ranges {
-            self.add_range(number, range);
+            self.add_indexed_range(number, range);
         }
 
-        if matches!(found.flaw, Some(Flaw::Missing)) {
+        if matches!(file.flaw, Some(Flaw::Missing)) {
+            // The index file has the terms of the entries.
+            let has_terms = true;
             for range in &directory.ranges {
-                self.note_lost(number, range, true);
+                self.note_lost_range(number, range, has_terms);
             }
         }
 
         self.next_lsn = directory.last_lsn + 1;
     }
 
-    fn add_rebuilt(
+    /// Loads a covered segment that has lost its index file, or did not get one before the process stopped.
+    fn load_with_rebuilt_index(
         &mut self,
-        found: &SegmentFile,
-        next_first_lsn: Option<u64>,
+        file: &SegmentFile,
+        known_last_lsn: Option<u64>,
     ) -> Result<(), OpenError> {
-        let (directory, rows, is_intact) = self.rebuild_index_file(found, next_first_lsn)?;
-        let segment = self.new_segment(found, directory.last_lsn, true);
-        if is_intact && !self.salvage.is_read_only() {
+        let rebuilt = self.rebuild_index_file(file, known_last_lsn)?;
+        let directory = rebuilt.directory;
+        let segment = self.register_segment(file, directory.last_lsn, true);
+
+        // An index file that omits lost entries would hide the damage from the next start, so it stays in memory.
+        if rebuilt.are_all_frames_intact && !self.salvage.is_read_only() {
             segment.set_sealed(directory.first_lsn, directory.last_lsn);
-            // Written only once the whole log is known to be consistent: damage must not be sealed.
-            self.rebuilt_index_files.push((segment, rows));
+            self.rebuilt_index_files.push((segment, rebuilt.bytes));
         } else {
-            let kept = segment.keep_rows_in_memory(&rows);
-            kept.map_err(|source| io_error("rebuild the index of", &found.path, source))?;
+            segment
+                .keep_rows_in_memory(&rebuilt.bytes)
+                .map_err(|source| io_error("rebuild the index of", &file.path, source))?;
         }
 
-        self.add_sealed(found, &directory);
+        self.add_indexed_entries(file, &directory);
         Ok(())
     }
 
-    fn add_range(&mut self, segment: u32, range: &RowRange) {
-        let alive = self
-            .manifest
-            .state(range.group)
-            .is_some_and(|state| range.last_lsn >= state.install_lsn);
-
-        // Entries after the checkpoint count only if they are replayed; their segment is lost.
-        let is_unreplayed = self.salvage.is_read_only() && range.last_lsn > self.checkpoint_lsn;
-        if alive && !is_unreplayed {
-            let next = Next {
-                index: range.first_index,
-                base_offset: range.first_offset,
-                max_ts: range.max_ts,
-                term: range.last_term,
-            };
-            self.fill_lost(range.group, next);
-            self.insert_range(segment, range);
-        }
-    }
-
-    fn insert_range(&mut self, segment: u32, range: &RowRange) {
-        self.manifest.add_range(segment, range);
-        self.index.insert_range(segment, range);
-    }
-
-    /// Rebuilds the index file of a segment that lost it, or never got one before the process stopped. Also returns
-    /// whether all of its frames are intact.
+    /// Scans a covered segment for the locations of its entries, and goes on after invalid frames. Its last LSN is known
+    /// if the segment after it still exists.
     fn rebuild_index_file(
         &mut self,
-        found: &SegmentFile,
-        next_first_lsn: Option<u64>,
-    ) -> Result<(Directory, Vec<u8>, bool), OpenError> {
+        file: &SegmentFile,
+        known_last_lsn: Option<u64>,
+    ) -> Result<RebuiltIndex, OpenError> {
         let SegmentHeader {
             number,
             salt,
             first_lsn,
             segment_bytes,
             ..
-        } = found.header;
-
-        let failed = |error| scan_error(&found.path, error);
-        let file = self.open_for_scan(&found.path)?;
-        let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
+        } = file.header;
+        let opened = self.open_for_scan(&file.path)?;
+        let mut read = |position: u64, out: &mut [u8]| opened.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
+
         let mut events = Vec::new();
-        let mut each = |position: u64, view: &RecordView<'_>| {
+        let mut collect_event = |position: u64, view: &RecordView<'_>| {
             events.extend(seal_event(&row_at(&view.header, number, position), view));
             Ok(())
         };
-        let first_end = scan.frames(first_lsn, &mut each).map_err(failed)?;
-        let covered_lsn = next_first_lsn.map_or(self.checkpoint_lsn, |lsn| lsn - 1);
+        let first_end = scan
+            .read_frames(first_lsn, &mut collect_event)
+            .map_err(|error| scan_error(&file.path, error))?;
+
+        let covered_lsn = known_last_lsn.unwrap_or(self.checkpoint_lsn);
         let mut end = first_end;
-
-        while let Some(next) = scan
-            .frames_after_covered(&end, covered_lsn, &mut each)
-            .map_err(failed)?
+        while let Some(next_end) = scan
+            .resume_after_covered_damage(&end, covered_lsn, &mut collect_event)
+            .map_err(|error| scan_error(&file.path, error))?
         {
-            end = next;
+            end = next_end;
         }
 
-        let last_lsn = next_first_lsn.unwrap_or(0).max(end.next_lsn) - 1;
-        let is_intact = first_end.next_lsn > last_lsn && first_end.torn_bytes == 0;
-        if !is_intact && self.salvage.is_read_only() {
-            self.salvage
-                .tolerate(invalid_frame(&found.path, &first_end))?;
-        } else if !is_intact {
-            self.losses.frame = Some((found.path.clone(), first_end.position));
-            // An entry of another term was replaced, perhaps in a lost frame.
-            events.retain(|(group, event)| match event {
-                SealEvent::Entry(row) => self.visitor.term(*group, row.index) == Some(row.term),
-                SealEvent::Install => true,
-            });
-        }
+        let last_lsn = known_last_lsn.unwrap_or(0).max(end.next_lsn - 1);
+        let are_all_frames_intact = first_end.next_lsn > last_lsn && first_end.torn_bytes == 0;
+        if !are_all_frames_intact {
+            if self.salvage.is_read_only() {
+                self.salvage
+                    .tolerate(invalid_frame(&file.path, &first_end))?;
+            } else {
+                self.losses.invalid_frame = Some(FilePosition::new(&file.path, first_end.position));
 
-        self.end = Some((found.path.clone(), end.position));
+                // A lost frame may have replaced entries that were found. The checkpoint knows the terms of the live ones.
+                events.retain(|(group, event)| match event {
+                    SealEvent::Entry(row) => self.visitor.term(*group, row.index) == Some(row.term),
+                    SealEvent::Install => true,
+                });
+            }
+        }
+        self.last_scan_end = Some(FilePosition::new(&file.path, end.position));
+
         let sealed = SealedRows::from_events(last_lsn, &mut events);
-        let rows = sealed.encode(number, salt, first_lsn, last_lsn);
-        let directory = Directory {
-            number,
-            salt,
-            first_lsn,
-            last_lsn,
-            ranges: sealed.ranges,
-        };
-        Ok((directory, rows, is_intact))
+        Ok(RebuiltIndex {
+            bytes: sealed.encode(number, salt, first_lsn, last_lsn),
+            directory: Directory {
+                number,
+                salt,
+                first_lsn,
+                last_lsn,
+                ranges: sealed.ranges,
+            },
+            are_all_frames_intact,
+        })
     }
 
-    /// Reads a segment frame by frame, from the disk and not from memory that the stopped
-    /// process may have left unsynced.
-    fn scan(&mut self, found: &SegmentFile, newest: bool) -> Result<(), OpenError> {
+    /// Replays a segment that may have frames after the checkpoint, record by record.
+    fn replay_segment(&mut self, file: &SegmentFile, is_newest: bool) -> Result<(), OpenError> {
         let SegmentHeader {
             number,
             salt,
             first_lsn,
             segment_bytes,
             ..
-        } = found.header;
-
-        let segment = self.new_segment(found, u64::MAX, false);
-        let file = self.open_for_scan(&found.path)?;
-        let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
+        } = file.header;
+        let segment = self.register_segment(file, u64::MAX, false);
+        let opened = self.open_for_scan(&file.path)?;
+        let mut read = |position: u64, out: &mut [u8]| opened.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
         self.next_lsn = first_lsn;
-        self.scanned = number;
+        self.scanned_segment = number;
 
-        let scanned = self.replay_frames(&mut scan, number, first_lsn);
-        let mut end: ScanEnd = scanned.map_err(|error| scan_error(&found.path, error))?;
-        if self.salvage.is_read_only() {
-            end = self.skip_invalid_frames(&mut scan, found, end)?;
+        let first_end = self
+            .replay_frames(&mut scan, number, first_lsn)
+            .map_err(|error| scan_error(&file.path, error))?;
+        let end = if self.salvage.is_read_only() {
+            self.replay_past_any_damage(&mut scan, file, first_end)?
         } else {
-            end = self.skip_covered_frames(&mut scan, found, end)?;
-        }
+            self.replay_past_covered_damage(&mut scan, file, first_end)?
+        };
 
         if end.next_lsn > self.checkpoint_lsn {
             self.apply_checkpoint_bounds();
         }
         self.next_lsn = end.next_lsn;
-        self.end = Some((found.path.clone(), end.position));
+        self.last_scan_end = Some(FilePosition::new(&file.path, end.position));
 
-        if newest {
+        // If an older segment ends too early, `check_continuity` notices it at the next one.
+        if is_newest {
             if !self.context.planted.is(Fault::DamagedTailTruncated) {
-                check_nothing_follows(&mut scan, &end, &found.path)?;
+                check_is_end_of_log(&mut scan, &end, &file.path)?;
             }
             self.torn_bytes = end.torn_bytes;
         }
-
         if self.salvage.is_read_only() {
             return Ok(());
         }
 
+        // The start seals these segments, except the newest, which it goes on writing.
         let last_lsn = end.next_lsn - 1;
-        if !newest && let Some(used) = self.manifest.segment_mut(number) {
+        if !is_newest && let Some(used) = self.manifest.segment_mut(number) {
             used.last_lsn = last_lsn;
         }
-
         self.unsealed.push(Unsealed {
             segment,
             first_lsn,
             last_lsn,
             position: end.position,
             segment_bytes,
-            events: std::mem::take(&mut self.events),
+            events: std::mem::take(&mut self.seal_events),
         });
         Ok(())
     }
 
-    /// Goes on after invalid frames that the checkpoint covers: it has all of their effects but the entries' bytes.
-    fn skip_covered_frames(
+    /// Replays the frames of a segment up to the first invalid one.
+    pub(super) fn replay_frames(
         &mut self,
         scan: &mut Scan<'_>,
-        found: &SegmentFile,
+        number: u32,
+        first_lsn: u64,
+    ) -> Result<ScanEnd, ScanError> {
+        scan.read_frames(first_lsn, &mut |position, view| {
+            self.replay_and_note_record(number, position, view)
+        })
+    }
+
+    /// Goes on after invalid frames that are covered: the checkpoint has all of their effects but the bytes of entries.
+    fn replay_past_covered_damage(
+        &mut self,
+        scan: &mut Scan<'_>,
+        file: &SegmentFile,
         mut end: ScanEnd,
     ) -> Result<ScanEnd, OpenError> {
-        let number = found.header.number;
+        let number = file.header.number;
         let covered_lsn = self.checkpoint_lsn;
         while end.next_lsn <= covered_lsn {
-            self.losses.frame = Some((found.path.clone(), end.position));
-            let resumed = scan.frames_after_covered(&end, covered_lsn, &mut |position, view| {
-                self.scan_record(number, position, view)
-            });
-            match resumed.map_err(|error| scan_error(&found.path, error))? {
+            self.losses.invalid_frame = Some(FilePosition::new(&file.path, end.position));
+            let resumed =
+                scan.resume_after_covered_damage(&end, covered_lsn, &mut |position, view| {
+                    self.replay_and_note_record(number, position, view)
+                });
+            match resumed.map_err(|error| scan_error(&file.path, error))? {
                 Some(next_end) => end = next_end,
                 None => break,
             }
@@ -603,22 +619,23 @@ impl<'a> Replay<'a> {
         Ok(end)
     }
 
-    /// Replays the valid frames after the invalid one at `end`.
-    fn skip_invalid_frames(
+    /// Goes on after every invalid frame that has a valid one after it, and notes the damage. Only for a read-only replay.
+    fn replay_past_any_damage(
         &mut self,
         scan: &mut Scan<'_>,
-        found: &SegmentFile,
+        file: &SegmentFile,
         mut end: ScanEnd,
     ) -> Result<ScanEnd, OpenError> {
-        let number = found.header.number;
+        let number = file.header.number;
         loop {
-            let resumed = scan.frames_after(&end, &mut |position, view| {
+            let resumed = scan.resume_after_damage(&end, &mut |position, view| {
                 self.replay_record(number, &row_at(&view.header, number, position), view)
             });
-            let Some(next_end) = resumed.map_err(|error| scan_error(&found.path, error))? else {
+            let Some(next_end) = resumed.map_err(|error| scan_error(&file.path, error))? else {
                 return Ok(end);
             };
-            self.salvage.tolerate(invalid_frame(&found.path, &end))?;
+
+            self.salvage.tolerate(invalid_frame(&file.path, &end))?;
             end = next_end;
         }
     }
@@ -631,187 +648,55 @@ impl<'a> Replay<'a> {
         };
         opened.map_err(|source| io_error("read", path, source))
     }
-
-    pub(super) fn replay_frames(
-        &mut self,
-        scan: &mut Scan<'_>,
-        number: u32,
-        first_lsn: u64,
-    ) -> Result<ScanEnd, ScanError> {
-        scan.frames(first_lsn, &mut |position, view| {
-            self.scan_record(number, position, view)
-        })
-    }
-
-    fn scan_record(
-        &mut self,
-        number: u32,
-        position: u64,
-        view: &RecordView<'_>,
-    ) -> Result<(), String> {
-        let row = row_at(&view.header, number, position);
-        self.replay_record(number, &row, view)?;
-        self.events.extend(seal_event(&row, view));
-        Ok(())
-    }
-
-    fn replay_record(
-        &mut self,
-        segment: u32,
-        row: &Row,
-        view: &RecordView<'_>,
-    ) -> Result<(), String> {
-        if view.header.lsn <= self.checkpoint_lsn {
-            self.add_covered(segment, row, view);
-            return Ok(());
-        }
-
-        self.apply_checkpoint_bounds();
-        if self.salvage.skips_record(&view.header) {
-            return Ok(());
-        }
-
-        let group = view.header.group;
-        let stored = || Bytes::copy_from_slice(view.stored);
-        let known = self.manifest.contains(group);
-        self.manifest
-            .apply(&view.header, segment, &stored)
-            .map_err(|error| {
-                format!("the record is out of sequence in its Raft group: {error:?}")
-            })?;
-
-        let trim = Trim {
-            index: view.header.index,
-            term: view.header.term,
-            offset: view.header.base_offset,
-        };
-        match view.header.kind {
-            Kind::Entry => {
-                self.insert_row(group, row);
-                self.visitor.entry(group, row, view.stored)?;
-            }
-            Kind::GroupCreate if !known => self.index.reset(group, trim),
-            Kind::SnapshotInstall => {
-                self.index.reset(group, trim);
-                self.visitor.installed(group, trim, view.stored);
-            }
-            Kind::TrimPrefix => self.index.trim(group, trim),
-            Kind::GroupDestroy => {
-                self.index.remove(group);
-                self.visitor.destroyed(group);
-            }
-            Kind::GroupCreate | Kind::HardState | Kind::ConfState => {}
-        }
-
-        Ok(())
-    }
-
-    fn insert_row(&mut self, group: GroupUid, row: &Row) {
-        if self.salvage.is_read_only() {
-            fill_gap(&mut self.index, group, row);
-        }
-        self.index.insert(group, *row);
-    }
-
-    /// For a frame that the checkpoint covers, only the entries' locations are needed.
-    fn add_covered(&mut self, segment: u32, row: &Row, view: &RecordView<'_>) {
-        let group = view.header.group;
-        if !self.manifest.contains(group) {
-            return;
-        }
-
-        match view.header.kind {
-            Kind::Entry => {
-                let next = Next {
-                    index: row.index,
-                    base_offset: row.base_offset,
-                    max_ts: row.max_ts,
-                    term: row.term,
-                };
-                self.fill_lost(group, next);
-                self.manifest.add_entry(group, segment, row);
-                self.insert_row(group, row);
-            }
-            Kind::SnapshotInstall | Kind::GroupCreate => {
-                self.manifest.truncate_from(group, 0, 0);
-                self.index.reset(group, Trim::default());
-            }
-            _ => {}
-        }
-    }
-
-    /// Once all frames up to the checkpoint are indexed, applies the checkpoint's start and end of each log. An entry
-    /// may still be found although the entry that replaced it is already trimmed and gone.
-    fn apply_checkpoint_bounds(&mut self) {
-        if std::mem::replace(&mut self.bounds_applied, true) {
-            return;
-        }
-
-        let ends: Vec<_> = self
-            .manifest
-            .states()
-            .map(|(uid, state)| {
-                (
-                    uid,
-                    state.trim,
-                    state.last_index,
-                    state.last_term,
-                    state.next_offset,
-                )
-            })
-            .collect();
-
-        for (uid, trim, last_index, term, next_offset) in ends {
-            // Nothing tells the age of lost entries at the end, so retention by time must keep them.
-            let end = Next {
-                index: last_index + 1,
-                base_offset: next_offset,
-                max_ts: i64::MAX,
-                term,
-            };
-            self.fill_lost(uid, end);
-            self.manifest
-                .truncate_from(uid, last_index + 1, next_offset);
-
-            // Segments that other groups keep alive still hold entries that were moved.
-            let wal_start = self.manifest.wal_start(uid).unwrap_or(trim);
-            self.manifest.trim_through(uid, wal_start.index);
-            if let Some(cold) = self.manifest.cold_change(uid) {
-                self.index
-                    .apply_checkpoint_bounds(cold, trim, last_index, next_offset);
-            }
-        }
-    }
 }
 
-/// An invalid frame that is followed by a valid one is damage, not a torn write.
-fn check_nothing_follows(scan: &mut Scan<'_>, end: &ScanEnd, path: &Path) -> Result<(), OpenError> {
-    if scan.is_unreadable(end) {
-        let reason = format!("the frame of lsn {} cannot be read", end.next_lsn);
+/// Checks that the newest segment really ends at `end`, so that what is there may be treated as a torn write.
+///
+/// A frame is written only after the previous one is durable. So an invalid frame with a newer one after it was once
+/// complete and acknowledged, and so may be a frame that the disk cannot read.
+fn check_is_end_of_log(scan: &mut Scan<'_>, end: &ScanEnd, path: &Path) -> Result<(), OpenError> {
+    let lsn = end.next_lsn;
+    if scan.has_unreadable_block(end) {
+        let reason = format!("the frame of lsn {lsn} cannot be read");
         return Err(corrupt(path, end.position, &reason));
     }
-    let valid = scan.valid_header_after(end.position, end.next_lsn);
-    let Some(valid) = valid.map_err(|error| scan_error(path, error))? else {
-        return Ok(());
-    };
 
-    let reason = format!(
-        "the frame of lsn {} is invalid, and a newer one follows at byte {valid}",
-        end.next_lsn
-    );
-    Err(corrupt(path, end.position, &reason))
+    let newer_frame = scan
+        .find_frame_after(end.position, lsn)
+        .map_err(|error| scan_error(path, error))?;
+    if let Some(position) = newer_frame {
+        let reason = format!(
+            "the frame of lsn {lsn} is invalid, and a newer one follows at byte {position}"
+        );
+        return Err(corrupt(path, end.position, &reason));
+    }
+    Ok(())
 }
 
-pub(super) fn invalid_frame(path: &Path, end: &ScanEnd) -> OpenError {
-    let reason = format!("the frame of lsn {} is invalid", end.next_lsn);
-    corrupt(path, end.position, &reason)
+/// Opens a segment so that reads return what is on the disk.
+///
+/// A process that was killed between its write and its fsync leaves a frame in the page cache only. The replay would take
+/// that frame for durable, and the node would acknowledge its entries. So the file is synced first, and dropped from the
+/// cache, which may also hold pages whose write has failed.
+fn open_synced(path: &Path, direct: bool) -> io::Result<File> {
+    let cached = open_write(path, false)?;
+    cached.sync_data()?;
+    drop_cache(&cached)?;
+
+    if direct {
+        open_read(path, true)
+    } else {
+        Ok(cached)
+    }
 }
 
+/// Returns the row of the record at `position` of segment `number`.
 pub(super) fn row_at(header: &RecordHeader, number: u32, position: u64) -> Row {
     let position = u32::try_from(position).expect("a segment is below 2 GiB");
     header.row(number, position)
 }
 
+/// Returns what the index file of a segment needs to know about a record, if anything.
 pub(super) fn seal_event(row: &Row, view: &RecordView<'_>) -> Option<(GroupUid, SealEvent)> {
     match view.header.kind {
         Kind::Entry => Some((view.header.group, SealEvent::Entry(*row))),
@@ -820,17 +705,9 @@ pub(super) fn seal_event(row: &Row, view: &RecordView<'_>) -> Option<(GroupUid, 
     }
 }
 
-fn open_synced(path: &Path, direct: bool) -> io::Result<File> {
-    let cached = open_write(path, false)?;
-    // A process that was killed between write and fsync leaves frames in a volatile cache: whatever is read now must
-    // survive a power failure after it is acknowledged.
-    cached.sync_data()?;
-    drop_cache(&cached)?;
-    if direct {
-        open_read(path, true)
-    } else {
-        Ok(cached)
-    }
+pub(super) fn invalid_frame(path: &Path, end: &ScanEnd) -> OpenError {
+    let reason = format!("the frame of lsn {} is invalid", end.next_lsn);
+    corrupt(path, end.position, &reason)
 }
 
 pub(super) fn scan_error(path: &Path, error: ScanError) -> OpenError {

@@ -1,5 +1,7 @@
-//! What a replay does about damage: a node's start fails unless another file makes up for it, and a read-only replay
-//! notes it and goes on.
+//! What a replay does about damage that it cannot repair.
+//!
+//! The start of a node fails, because Raft is not safe on a log that has lost acknowledged records. A read-only replay, which
+//! an operator runs to inspect or rescue such a log, notes the damage and goes on.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use crate::format::frame::RecordHeader;
 use crate::read::index::Index;
 use crate::record::{GroupUid, Kind, Row, Trim};
 
-/// The longest gap that is filled with placeholder rows; as many records fit into the largest frame.
+/// The longest gap that is filled with one row per entry. The largest frame holds this many records.
 pub(super) const MAX_GAP_ENTRIES: u64 = 1 << 20;
 
 /// The damage that a replay has passed over. The default tolerates none.
@@ -19,6 +21,7 @@ pub(super) struct Salvage {
     is_read_only: bool,
     /// The newest frame that was replayed, or that the checkpoint covers.
     replayed_lsn: u64,
+    /// Damage that a read-only replay went past.
     pub(super) problems: Vec<OpenError>,
     /// Damage that cost no entry.
     pub(super) healed: Vec<OpenError>,
@@ -48,6 +51,7 @@ impl Salvage {
             OpenError::Corrupt { .. }
             | OpenError::ForeignNode { .. }
             | OpenError::MissingEntries { .. } => true,
+            // Missing permissions or resources say nothing about the files.
             OpenError::Io { source, .. } => !matches!(
                 Errno::from_io_error(source),
                 Some(Errno::ACCESS | Errno::PERM | Errno::MFILE | Errno::NFILE | Errno::NOMEM)
@@ -65,7 +69,8 @@ impl Salvage {
     /// Whether a record after the checkpoint follows a lost frame. That frame may have truncated any group's log, so
     /// nothing after it can be replayed.
     pub(super) fn skips_record(&mut self, record: &RecordHeader) -> bool {
-        if !self.is_read_only || (self.replayed_lsn..=self.replayed_lsn + 1).contains(&record.lsn) {
+        let is_in_sequence = record.lsn == self.replayed_lsn || record.lsn == self.replayed_lsn + 1;
+        if !self.is_read_only || is_in_sequence {
             self.replayed_lsn = record.lsn;
             return false;
         }
@@ -80,14 +85,18 @@ impl Salvage {
     }
 }
 
-/// The index has no gaps among unsealed rows, so the entries lost before `next` get erased rows of term 0.
-pub(super) fn fill_gap(index: &mut Index, group: GroupUid, next: &Row) {
-    let last = index.extent(group).map(|extent| extent.last_index);
-    let Some(last) = last.filter(|last| index.row(group, *last).is_some()) else {
+/// Prepares the index of a read-only replay for the row `next`. The index allows no gap between the rows of unsealed
+/// segments, so lost entries before it get erased rows of term 0.
+pub(super) fn fill_gap_with_erased_rows(index: &mut Index, group: GroupUid, next: &Row) {
+    let Some(last) = index.extent(group).map(|extent| extent.last_index) else {
         return;
     };
+    if index.row(group, last).is_none() {
+        return;
+    }
     if next.index.saturating_sub(last) > MAX_GAP_ENTRIES {
-        return index.reset(group, Trim::default());
+        index.reset(group, Trim::default());
+        return;
     }
 
     for lost in last + 1..next.index {

@@ -1,4 +1,5 @@
-//! Starts the threads of a recovered log.
+//! Starts the three threads of a recovered log: the WAL thread, which appends, and the maintenance thread and the mover,
+//! which take jobs from it and report back.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -51,21 +52,25 @@ impl Recovered {
             ..
         } = self;
 
+        // Writing continues in the newest segment, after its last valid frame. A new log has none yet.
         let next_lsn = durable_lsn + 1;
-        let number = parts.next_number - 1;
+        let newest_number = parts.next_number - 1;
         let newest = parts
             .unsealed
-            .pop_if(|newest| newest.segment.short_number() == number);
+            .pop_if(|newest| newest.segment.short_number() == newest_number);
         let active = match newest {
-            Some(newest) => reopen(newest, direct_io)?,
+            Some(newest) => reopen_as_active(newest, direct_io)?,
             None => parts.create_active(&mut index, next_lsn, direct_io)?,
         };
+
         let (commands, command_receiver) = inbox(QUEUE_COMMANDS);
         let (reports, report_receiver) = sync_channel::<Report>(QUEUE_REPORTS);
         let counters = Arc::clone(&parts.context.counters);
 
         // The previous process may have stopped before it had freed everything.
         counters.set_wants_checkpoint(true);
+
+        // The window takes at most a quarter of the disk, and holds at least one segment.
         let keep_bytes = parts
             .options
             .keep_bytes
@@ -90,10 +95,10 @@ impl Recovered {
             reporter.clone(),
         )
         .with_cache(reader.cache());
-
         let maintenance = spawn("wal-maintenance", &parts.layout.log, move || {
             maintenance.run()
         })?;
+
         let cold_store = ColdStore {
             context: parts.context,
             reporter,
@@ -104,10 +109,12 @@ impl Recovered {
         let mover = spawn("wal-mover", &parts.layout.log, move || {
             mover::run(&store.context, known, &round_receiver, &store.reporter)
         })?;
+
+        // The other replayed segments are full, and get their index files in the background.
         let backlog: VecDeque<Job> = parts
             .unsealed
             .into_iter()
-            .map(|full| Job::Seal(full.into_job()))
+            .map(|full| Job::Seal(full.into_seal_job()))
             .collect();
         let log = parts.layout.log.clone();
         let mut appender = Appender {
@@ -218,13 +225,14 @@ pub(super) struct Unsealed {
     pub(super) segment: Arc<Segment>,
     pub(super) first_lsn: u64,
     pub(super) last_lsn: u64,
+    /// Where its valid frames end.
     pub(super) position: u64,
     pub(super) segment_bytes: u64,
     pub(super) events: Vec<(GroupUid, SealEvent)>,
 }
 
 impl Unsealed {
-    fn into_job(self) -> SealJob {
+    fn into_seal_job(self) -> SealJob {
         let Self {
             segment,
             first_lsn,
@@ -241,7 +249,7 @@ impl Unsealed {
     }
 }
 
-fn reopen(newest: Unsealed, direct: bool) -> Result<Active, OpenError> {
+fn reopen_as_active(newest: Unsealed, direct: bool) -> Result<Active, OpenError> {
     let Unsealed {
         segment,
         first_lsn,

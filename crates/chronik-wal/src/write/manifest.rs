@@ -22,6 +22,7 @@ use self::cold::GroupCold;
 /// A group as of the newest record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct GroupState {
+    /// The body of its `GroupCreate` record.
     pub(crate) create: Bytes,
     pub(crate) hard_state: Option<Bytes>,
     pub(crate) conf_state: Option<(u64, Bytes)>,
@@ -32,6 +33,7 @@ pub(crate) struct GroupState {
     pub(crate) last_index: u64,
     pub(crate) last_term: u64,
     pub(crate) next_offset: u64,
+    /// The owner's state as of the last checkpoint.
     pub(crate) state: Option<Bytes>,
 }
 
@@ -63,6 +65,13 @@ impl Span {
     }
 
     fn cut_to(&mut self, first_index: u64, last_index: u64) {
+        debug_assert!(
+            self.first_index <= first_index
+                && first_index <= last_index
+                && last_index <= self.last_index,
+            "a span is cut to a part of itself"
+        );
+
         let before = self.entries();
         self.first_row += rows_between(self.first_index, first_index);
         self.first_index = first_index;
@@ -115,7 +124,7 @@ pub(crate) enum SequenceError {
 /// Indexes and offsets stay below this, so that sums of them cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// See the module documentation.
+/// The state of every group, and the live entries of every segment. It is unrelated to the manifest of a tiered partition.
 #[derive(Debug, Default)]
 pub(crate) struct LogManifest {
     groups: FxHashMap<GroupUid, LogState>,
@@ -465,6 +474,7 @@ impl LogManifest {
     }
 }
 
+/// Updates the counts of a span's segment after the span was cut, or removed if `after` is `None`.
 fn release(segments: &mut BTreeMap<u32, SegmentUse>, before: Span, after: Option<Span>) {
     let Some(segment) = segments.get_mut(&before.segment) else {
         return;
@@ -474,4 +484,9 @@ fn release(segments: &mut BTreeMap<u32, SegmentUse>, before: Span, after: Option
     if after.is_none() {
         segment.live_spans -= 1;
     }
+
+    debug_assert!(
+        segment.live_spans > 0 || (segment.live_entries == 0 && segment.live_bytes == 0),
+        "a segment without spans, which may be recycled, has no live entries"
+    );
 }

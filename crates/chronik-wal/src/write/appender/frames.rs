@@ -10,7 +10,7 @@ use crate::format::frame::{FRAME_HEADER_BYTES, RecordHeader, record_bytes, write
 use crate::format::index_file::SealEvent;
 use crate::io::{AlignedBuffer, blocks_up};
 use crate::record::{Durable, Kind, Record};
-use crate::write::manifest::{Manifest, SequenceError};
+use crate::write::manifest::{LogManifest, SequenceError};
 
 /// Describes a frame whose records are in the buffer.
 pub(super) struct WalFrame<T> {
@@ -29,7 +29,7 @@ pub(super) struct WalFrame<T> {
 /// WAL, and a checkpoint is only taken between two frames.
 pub(super) struct FrameBuilder<'a> {
     pub(super) buffer: &'a mut AlignedBuffer,
-    pub(super) manifest: &'a mut Manifest,
+    pub(super) manifest: &'a mut LogManifest,
     pub(super) active: &'a mut Active,
     pub(super) lsn: u64,
     pub(super) frame_max: usize,
