@@ -3,8 +3,8 @@
 //!
 //! A sample of half a minute; `CHRONIK_KILL_MINUTES=10 cargo test -p regression kills -- --nocapture` is the long run.
 
-use std::hash::BuildHasher;
 use std::collections::HashMap;
+use std::hash::BuildHasher;
 use std::hash::RandomState;
 use std::time::{Duration, Instant};
 

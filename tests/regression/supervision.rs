@@ -1,9 +1,9 @@
 //! The programs as systemd, a container runtime and a package use them: notifications, signals, probes and help files.
 
-use std::os::linux::net::SocketAddrExt;
 use std::fs;
 use std::io::Read;
 use std::net::TcpStream;
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::{self, Command};
 use std::time::Duration;

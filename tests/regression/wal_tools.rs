@@ -1,9 +1,9 @@
 //! `chronik-server wal verify | dump` on the directories of stopped nodes, judged by what kcat wrote and reads.
 
-use std::os::unix::fs::MetadataExt;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;

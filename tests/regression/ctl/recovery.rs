@@ -11,7 +11,7 @@ use std::{fs, thread};
 
 use chronik_check::history::Value;
 use chronik_check::{RecordVerifier, VerificationReport};
-use chronik_client::{Connection, requests, };
+use chronik_client::{Connection, requests};
 use chronik_local::wait::{self, TimedOut};
 use chronik_local::{ChronikOptions, probe};
 

@@ -20,9 +20,9 @@ use prost_types::FileDescriptorSet;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
-use tonic::codegen::Service;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codegen::Service;
 
 use crate::support::security::{TIMEOUT, admin_client, secured_options};
 use crate::support::{Broker, counter, test_dir};

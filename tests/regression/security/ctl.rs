@@ -1,8 +1,8 @@
 //! `chronikctl` with TLS and a login: secured local clusters, bad credentials, and the search for a leaked password.
 
-use std::os::unix::fs::OpenOptionsExt;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::sync::{MutexGuard, PoisonError};

@@ -1,11 +1,11 @@
 //! A home directory for `chronikctl` that holds contexts and credentials.
 
 use std::fs::{self, File};
-use std::io::{Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::{Value, };
+use serde_json::Value;
 
 use crate::support::ctl::{Ended, command, run};
 use crate::support::{TestDir, test_dir};

@@ -1,7 +1,7 @@
 //! Produces and consumes with kcat.
 
-use std::io::Write;
 use std::fs;
+use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 

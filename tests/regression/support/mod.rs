@@ -428,7 +428,6 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-
 /// The modification times of all files below a directory, except the lock file.
 pub(crate) fn modification_times(directory: &Path) -> BTreeMap<PathBuf, SystemTime> {
     let mut times = BTreeMap::new();

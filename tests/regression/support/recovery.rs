@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use chronik_client::{Connection, requests, };
+use chronik_client::{Connection, requests};
 use chronik_local::{probe, wait};
 
 use crate::support::batches::{batch, values};

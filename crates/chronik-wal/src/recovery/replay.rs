@@ -493,7 +493,9 @@ impl<'a> Replay<'a> {
             end = next_end;
         }
 
-        let last_lsn = known_last_lsn.unwrap_or(0).max(end.next_lsn.saturating_sub(1));
+        let last_lsn = known_last_lsn
+            .unwrap_or(0)
+            .max(end.next_lsn.saturating_sub(1));
         let are_all_frames_intact = first_end.next_lsn > last_lsn && first_end.torn_bytes == 0;
         if !are_all_frames_intact {
             if self.salvage.is_read_only() {
