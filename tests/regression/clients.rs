@@ -1,7 +1,6 @@
 //! Unmodified third-party clients: each one produces with every codec, consumes, and makes admin requests.
 
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::process::Command;
 
 use chronik_local::foreign::require;

@@ -5,17 +5,15 @@ mod scale;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use chronik_local::foreign::run;
-use chronik_local::{Node, probe, wait};
+use chronik_local::{Node, wait};
 
 use crate::support::batches::now_ms;
 use crate::support::cluster::finish;
 use crate::support::cold_files::{
-    RECORD_BYTES, RECORDS, assert_has_numbers, create_unreplicated_topic, read_numbers,
-    small_window, write_numbered,
+    RECORD_BYTES, RECORDS, assert_has_numbers, create_unreplicated_topic, small_window,
+    write_numbered,
 };
 use crate::support::ctl::run_ctl;
 use crate::support::kcat::kcat;

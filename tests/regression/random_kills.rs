@@ -4,8 +4,7 @@
 //! A sample of half a minute; `CHRONIK_KILL_MINUTES=10 cargo test -p regression kills -- --nocapture` is the long run.
 
 use std::collections::HashMap;
-use std::hash::BuildHasher;
-use std::hash::RandomState;
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 
 use chronik_local::probe::{self, Metadata};

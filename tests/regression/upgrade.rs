@@ -1,10 +1,8 @@
 //! Rolling upgrades between two programs. The older one is the ordinary build, and the newer one a `chaos` build that
 //! also supports feature level 2.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use chronik_local::probe::{self, Metadata};
 use chronik_local::{ChronikOptions, Cluster, Node, wait};
@@ -12,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::ctl::{run_upgrade, upgrade_status};
 use crate::support::kills::assert_nothing_is_lost_with;
-use crate::support::{TestDir, chaos_server, server, test_dir};
+use crate::support::{TestDir, chaos_server, modification_times, server, test_dir};
 
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);

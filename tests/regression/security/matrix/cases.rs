@@ -4,7 +4,6 @@ use bytes::Bytes;
 use chronik_client::{Connection, text, topic_name};
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
-use message;
 
 use crate::support::batches::batch;
 use crate::support::security::TIMEOUT;
@@ -102,6 +101,7 @@ macro_rules! message {
         message
     }};
 }
+pub(super) use message;
 
 pub(super) fn all() -> Vec<Case> {
     let areas = [
