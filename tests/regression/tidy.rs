@@ -330,7 +330,10 @@ fn rule_10_an_installed_program_looks_for_nothing_in_the_checkout() {
 
 #[test]
 fn rule_11_a_test_file_imports_no_other_test_file() {
-    let sources = read_crate(&workspace_dir().join("tests/regression"));
+    let mut sources = read_crate(&workspace_dir().join("tests/regression"));
+    // This is a program of its own, which runs the test suites of other projects.
+    sources.retain(|source| source.child_of(&[]) != Some("compat"));
+
     let found = imports_between_tests(&sources);
     assert!(
         found.is_empty(),
@@ -648,7 +651,7 @@ fn is_installed(path: &Path) -> bool {
     let is_in_src = path.iter().any(|part| part == "src");
     let is_test = path
         .iter()
-        .any(|part| part == "tests" || part == "tests.rs");
+        .any(|part| part == "tests" || part.to_string_lossy().ends_with("tests.rs"));
     is_in_src && !is_test && !path.starts_with("xtask")
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the catalog's rules and of its encoding round trips.
 
 mod formats;
+mod levels;
 
 use proptest::prelude::*;
 

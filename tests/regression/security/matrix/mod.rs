@@ -5,7 +5,7 @@ mod cases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
-use chronik_client::Connection;
+use chronik_client::{Connection, text};
 use chronik_local::{KafkaOptions, Node, Security, SecurityLevel, wait};
 use chronik_security::scram::{Hash, SaltedPassword};
 use kafka_protocol::messages::*;

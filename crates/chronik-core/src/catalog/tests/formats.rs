@@ -186,6 +186,9 @@ fn commands() -> Vec<Command> {
 fn full_catalog() -> Catalog {
     let mut catalog = Catalog::default();
     for command in commands() {
+        if command.unsupported_level().is_some() {
+            continue;
+        }
         let outcome = format!("{:?}", catalog.apply(command));
         assert!(!outcome.contains("Rejected"), "{outcome}");
     }
