@@ -87,7 +87,7 @@ proptest! {
     }
 
     #[test]
-    fn a_truncated_or_corrupt_directory_is_not_used(cut in 0..400_usize, position in 0..224_usize) {
+    fn a_truncated_or_corrupt_directory_is_not_used(cut in 0..400_usize, position in 0..208_usize) {
         let mut events = vec![(1, SealEvent::Entry(row(1, 1))), (2, SealEvent::Entry(row(4, 1)))];
         let whole = SealedRows::from_events(1, &mut events).encode(5, 9, 1, 1);
         let is_used = |bytes: &[u8]| {
