@@ -154,7 +154,6 @@ impl Node {
             failure_timeout: Duration::from_secs(1),
             limits: Limits::default(),
             security: peer::Security::default(),
-            planted: chronik_fault::Planted::NOTHING,
             metrics: Arc::<Metrics>::default(),
         });
 

@@ -30,7 +30,7 @@ mod hooks {
     use std::sync::OnceLock;
     use std::time::Duration;
 
-    use chronik_fault::{Fault, Planted, UnknownFault};
+    use chronik_fault::{Fault, UnknownFault};
     use chronik_wal::{Stage, StageHook};
     use tracing::warn;
 
@@ -41,8 +41,11 @@ mod hooks {
     static DELAYS_REPAIRS: OnceLock<bool> = OnceLock::new();
 
     /// Warns that this is a fault-injection build, and injects the requested faults.
-    pub fn install(settings: &FaultSettings) -> Result<Planted, UnknownFault> {
+    pub fn install(settings: &FaultSettings) -> Result<(), UnknownFault> {
         let fault: Option<Fault> = settings.mutant.as_deref().map(str::parse).transpose()?;
+        if let Some(fault) = fault {
+            chronik_fault::inject_in_process(fault);
+        }
         if let Some(file) = &settings.clock_offset_file {
             CLOCK_OFFSET_FILE.get_or_init(|| file.clone());
         }
@@ -56,7 +59,7 @@ mod hooks {
             planted = fault.map_or("nothing", Fault::name),
             "this build has fault injection enabled; do not use it in production"
         );
-        Ok(fault.map_or(Planted::NOTHING, Planted::new))
+        Ok(())
     }
 
     pub(crate) fn are_repairs_delayed() -> bool {
@@ -91,13 +94,13 @@ mod hooks {
 
 #[cfg(not(feature = "chaos"))]
 mod hooks {
-    use chronik_fault::{Planted, UnknownFault};
+    use chronik_fault::UnknownFault;
 
     use super::FaultSettings;
 
     /// This build does not support fault injection.
-    pub fn install(_: &FaultSettings) -> Result<Planted, UnknownFault> {
-        Ok(Planted::NOTHING)
+    pub fn install(_: &FaultSettings) -> Result<(), UnknownFault> {
+        Ok(())
     }
 
     /// This build always repairs.

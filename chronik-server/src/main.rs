@@ -93,13 +93,10 @@ fn serve(
     let commit = chronik_cli::COMMIT;
     info!(version, commit, "starting chronik-server");
 
-    let planted = match chaos::install(chaos) {
-        Ok(planted) => planted,
-        Err(error) => {
-            error!("{error}");
-            return ExitCode::from(USAGE_ERROR);
-        }
-    };
+    if let Err(error) = chaos::install(chaos) {
+        error!("{error}");
+        return ExitCode::from(USAGE_ERROR);
+    }
 
     for warning in &loaded.warnings {
         warn!("{warning}");
@@ -113,7 +110,7 @@ fn serve(
     };
 
     let metrics = Arc::new(Metrics::default());
-    let outcome = runtime.block_on(server::run(loaded, planted, metrics, log, notify_socket));
+    let outcome = runtime.block_on(server::run(loaded, metrics, log, notify_socket));
 
     // Tasks that still run did not stop in time, so do not wait for them.
     runtime.shutdown_background();

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use chronik_core::catalog::{Catalog, Node, Partition};
 use chronik_core::hibernation::{Claim, Digest, Digests};
 use chronik_core::ids::{GroupUid, NodeId};
-use chronik_fault::Planted;
 use imbl::OrdMap;
 
 use crate::telemetry::metrics::Counter;
@@ -163,13 +162,6 @@ impl View {
 }
 
 impl StatusTracker {
-    pub(crate) fn new(planted: Planted) -> StatusTracker {
-        StatusTracker {
-            digests: Mutex::new(Digests::new(planted)),
-            changed: Mutex::default(),
-        }
-    }
-
     /// The digest of the partitions that this node believes `leader` to lead.
     pub(crate) fn digest(&self, leader: NodeId) -> Digest {
         lock(&self.digests).led_by(leader)

@@ -217,7 +217,6 @@ async fn connect(
             ..peer::Limits::default()
         },
         security: peer::Security::default(),
-        planted: chronik_fault::Planted::NOTHING,
         metrics: Arc::default(),
     });
 

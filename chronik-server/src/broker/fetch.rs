@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::partition::{Aborted, AbortedList};
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use chronik_records::batch;
 use chronik_wal::{Plan, StoredEntry};
 
@@ -64,7 +64,6 @@ pub struct Fetcher {
     shard: ShardRouter,
     reader: chronik_wal::Reader,
     remote: RemoteReads,
-    planted: Planted,
     metrics: Arc<Metrics>,
 }
 
@@ -73,14 +72,12 @@ impl Fetcher {
         shard: ShardRouter,
         reader: chronik_wal::Reader,
         remote: RemoteReads,
-        planted: Planted,
         metrics: Arc<Metrics>,
     ) -> Self {
         Fetcher {
             shard,
             reader,
             remote,
-            planted,
             metrics,
         }
     }
@@ -209,7 +206,7 @@ impl Fetcher {
                     }
                     Err(error) => {
                         attempt.has_failed = true;
-                        *result = Err(if self.planted.is(Fault::OutageIsOutOfRange) {
+                        *result = Err(if injected!(OutageIsOutOfRange) {
                             ReadError::OutOfRange(found.bounds)
                         } else {
                             error

@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use chronik_core::catalog::Topic;
 use chronik_core::ids::NodeId;
-use chronik_fault::Planted;
 use tokio::sync::watch;
 
 pub use crate::metadata::{Leader, View};
@@ -80,7 +79,6 @@ pub struct Settings {
     pub max_partitions: u32,
     /// The bucket is in this node's data directory.
     pub has_private_bucket: bool,
-    pub planted: Planted,
 }
 
 #[derive(Clone)]
@@ -116,13 +114,7 @@ impl Broker {
         let settings = Arc::new(settings);
         let metadata = MetadataWatch::new(view, leader_changes);
         let repair_source = RepairSource::new(shard.clone(), reader.clone());
-        let fetcher = Fetcher::new(
-            shard.clone(),
-            reader,
-            remote.clone(),
-            settings.planted,
-            metrics.clone(),
-        );
+        let fetcher = Fetcher::new(shard.clone(), reader, remote.clone(), metrics.clone());
 
         let proposals = Proposals::new(
             settings.clone(),

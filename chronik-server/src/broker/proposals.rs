@@ -10,7 +10,7 @@ use std::time::Duration;
 use chronik_core::catalog::{CatalogError, Command, Origin, Outcome, Proposal, TopicOutcome};
 use chronik_core::feature::LevelRange;
 use chronik_core::ids::NodeId;
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -186,7 +186,7 @@ impl Proposals {
             span.start_phase("propose.send");
             let (pause, is_sent) = match self.send(proposal).await {
                 Ok(()) | Err(ProposeError::TimedOut)
-                    if self.settings.planted.is(Fault::CreationNotResent)
+                    if injected!(CreationNotResent)
                         && matches!(proposal.command, Command::CreateTopics { .. }) =>
                 {
                     return outcome.await.map_err(|_| ProposeError::Stopping);

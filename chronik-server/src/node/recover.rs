@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::recovery::{ClusterPlan, PlanError, Survey, Survivor};
-use chronik_fault::Planted;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::server::log_options;
@@ -167,7 +166,7 @@ pub(super) fn request(matches: &ArgMatches) -> RecoverRequest {
 /// Returns the text for the operator.
 pub fn run(config: &Config, request: &RecoverRequest) -> Result<String, RecoverError> {
     let (data_dir, identity) = DataDir::open_existing(config).map_err(Cause::from)?;
-    let options = || log_options(config, Planted::NOTHING, &identity);
+    let options = || log_options(config, &identity);
     let log = StoppedLog::open(options()).map_err(Cause::from)?;
     Ok(match request {
         RecoverRequest::Plan {

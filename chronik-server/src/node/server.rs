@@ -19,7 +19,7 @@ use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::security::Founding;
 use chronik_core::transaction_coordinator;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -148,7 +148,6 @@ struct Process {
 /// A node whose listeners are bound, with everything that its recovery and its services need.
 struct BoundNode {
     config: Config,
-    planted: Planted,
     metrics: Arc<Metrics>,
     caps: ConnectionCaps,
     auth: Auth,
@@ -183,12 +182,11 @@ struct Services {
 /// Serves until a signal requests shutdown, or the node has to stop.
 pub async fn run(
     loaded: Loaded,
-    planted: Planted,
     metrics: Arc<Metrics>,
     log: LogControl,
     notify_socket: Option<&OsStr>,
 ) -> Result<Exit, ServerError> {
-    let (mut process, mut node) = bind_node(loaded, planted, metrics, log).await?;
+    let (mut process, mut node) = bind_node(loaded, metrics, log).await?;
 
     // Not later: recovery may take long, and a quorum needs nodes that systemd may start only after this one.
     systemd::notify(notify_socket, "READY=1");
@@ -230,7 +228,6 @@ pub async fn run(
 /// and other nodes.
 async fn bind_node(
     loaded: Loaded,
-    planted: Planted,
     metrics: Arc<Metrics>,
     log: LogControl,
 ) -> Result<(Process, BoundNode), ServerError> {
@@ -265,7 +262,8 @@ async fn bind_node(
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
     let node_settings = kafka::NodeSettings::new(&config, log.clone());
     let admin = Admin::new(info, local_security, metrics.clone(), ready.clone(), log);
-    background.spawn(serve_on(listeners.admin, planted, ready.clone(), {
+    let listens_late = injected!(ListenAfterElection);
+    background.spawn(serve_on(listeners.admin, listens_late, ready.clone(), {
         let admin = admin.clone();
         move |listener| admin.serve(listener, caps.admin, std::future::pending())
     }));
@@ -280,7 +278,6 @@ async fn bind_node(
         &listeners.addresses,
         caps,
         security,
-        planted,
         &metrics,
     );
     let cluster = peer_context.cluster_identity.subscribe();
@@ -298,12 +295,9 @@ async fn bind_node(
     )?;
 
     let (close_peers, closed) = watch::channel(false);
-    // The planted bug spares the peer listener of an empty node, or no cluster would exist to test.
-    let of_member = match identity.incarnation {
-        0 => Planted::NOTHING,
-        _ => planted,
-    };
-    peer_runtime.spawn(serve_on(listeners.peer, of_member, ready.clone(), {
+    // The injected bug spares the peer listener of an empty node, or no cluster would exist to test.
+    let listens_late = injected!(ListenAfterElection) && identity.incarnation > 0;
+    peer_runtime.spawn(serve_on(listeners.peer, listens_late, ready.clone(), {
         let handler = peer_context.request_handler.clone();
         move |listener| transport.run(listener, handler, closed)
     }));
@@ -320,7 +314,6 @@ async fn bind_node(
     };
     let node = BoundNode {
         config,
-        planted,
         metrics,
         caps,
         auth,
@@ -343,15 +336,7 @@ async fn bind_node(
 /// must then restart, and rejoins the cluster with an empty data directory.
 async fn recover_or_give_up(node: &mut BoundNode) -> Result<Option<shard::Started>, ServerError> {
     let metrics = node.metrics.clone();
-    match recover(
-        &node.config,
-        node.planted,
-        &node.identity,
-        &node.peer_context,
-        metrics,
-    )
-    .await
-    {
+    match recover(&node.config, &node.identity, &node.peer_context, metrics).await {
         Ok(started) => Ok(Some(started)),
         Err(error) if error.is_damage() => {
             give_up_damaged(node, &error).await?;
@@ -369,7 +354,6 @@ async fn start_services(
 ) -> Result<Services, ServerError> {
     let BoundNode {
         config,
-        planted,
         metrics,
         caps,
         auth,
@@ -393,7 +377,7 @@ async fn start_services(
     let remote = RemoteReader::new(bucket.clone(), &config, metrics.clone());
     let remote = RemoteReads::new(bucket.clone(), remote, shard.clone());
     let (broker, transaction_queue) = Broker::new(
-        broker_settings(&config, peer_context.boot, planted),
+        broker_settings(&config, peer_context.boot),
         started.shard,
         peer_context.peers.clone(),
         started.view,
@@ -419,11 +403,10 @@ async fn start_services(
     let founding = auth::founding(&config, may_found(&identity, &broker.view(), &config))?;
     background.spawn(auth.follow(broker.view_changes()));
 
-    let (groups, coordinators) =
-        coordinator::new(broker.clone(), coordinator_options(&config, planted));
+    let (groups, coordinators) = coordinator::new(broker.clone(), coordinator_options(&config));
     let (transactions, transaction_coordinators) = coordinator::new_transactions(
         broker.clone(),
-        transaction_config(&config, planted),
+        transaction_config(&config),
         config.transaction.state_partitions,
     );
 
@@ -539,7 +522,7 @@ async fn start_services(
                 clients_stopping,
             )
         };
-        serve_on(first, planted, ready, serve).await;
+        serve_on(first, injected!(ListenAfterElection), ready, serve).await;
 
         // A decommissioned node keeps running without its Kafka listener.
         _ = stopping.wait_for(|stopping| *stopping).await;
@@ -738,7 +721,6 @@ impl PeerContext {
         listening: &Addresses,
         caps: ConnectionCaps,
         security: peer::Security,
-        planted: Planted,
         metrics: &Arc<Metrics>,
     ) -> (Self, Transport) {
         // Unique for every start of the process.
@@ -768,7 +750,6 @@ impl PeerContext {
                 ..peer::Limits::default()
             },
             security,
-            planted,
             metrics: metrics.clone(),
         };
         let (peers, transport) = peer::new(options);
@@ -1098,14 +1079,15 @@ async fn bind(key: &str, endpoint: &Endpoint) -> Result<TcpListener, ServerError
     })
 }
 
-/// Serves on a listener at once. The planted bug closes it until the node is ready, which takes an election.
+/// Serves on a listener at once. `listens_late` is an injected bug: the listener is closed until the node is ready, which
+/// takes an election.
 async fn serve_on<F: Future<Output = ()>>(
     mut listener: TcpListener,
-    planted: Planted,
+    listens_late: bool,
     mut readiness: watch::Receiver<Readiness>,
     serve: impl FnOnce(TcpListener) -> F,
 ) {
-    if planted.is(Fault::ListenAfterElection) {
+    if listens_late {
         let address = listener.local_addr().expect("the listener is bound");
         drop(listener);
         let has_started = |now: &Readiness| now.ready || *now == Readiness::stopping();
@@ -1154,15 +1136,13 @@ impl Signals {
 
 async fn recover(
     config: &Config,
-    planted: Planted,
     identity: &Identity,
     peer_context: &PeerContext,
     metrics: Arc<Metrics>,
 ) -> Result<shard::Started, shard::StartError> {
     let start = shard::Start {
         shards: ThreadCounts::of(config).shards,
-        log: log_options(config, planted, identity),
-        planted,
+        log: log_options(config, identity),
         node: NodeId(config.node.id.into()),
         boot: peer_context.boot,
         peers: peer_context.peers.clone(),
@@ -1269,14 +1249,9 @@ async fn give_up_damaged(
     Ok(marked.expect("writing does not panic")?)
 }
 
-pub(super) fn log_options(
-    config: &Config,
-    planted: Planted,
-    identity: &Identity,
-) -> chronik_wal::Options {
+pub(super) fn log_options(config: &Config, identity: &Identity) -> chronik_wal::Options {
     let mut options = identity.log_options(config);
     options.open_files = resources::open_log_files();
-    options.planted = planted;
     options.on_stage = crate::chaos::stage_hook();
     options
 }
@@ -1359,7 +1334,7 @@ fn kafka_address(config: &Config, listening: &Addresses) -> (String, u16) {
     (address.host().to_owned(), address.port())
 }
 
-fn broker_settings(config: &Config, boot: u64, planted: Planted) -> broker::Settings {
+fn broker_settings(config: &Config, boot: u64) -> broker::Settings {
     broker::Settings {
         node: NodeId(config.node.id.into()),
         boot,
@@ -1374,18 +1349,16 @@ fn broker_settings(config: &Config, boot: u64, planted: Planted) -> broker::Sett
         consumer_heartbeat_interval: config.group.consumer_heartbeat_interval,
         max_partitions: config.cluster.max_partitions,
         has_private_bucket: config.object_store.url.is_none(),
-        planted,
     }
 }
 
-fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Options {
+fn coordinator_options(config: &Config) -> coordinator::Options {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let groups = consumer_group::Config {
         initial_rebalance_delay_ms: millis(config.group.initial_rebalance_delay),
         consumer_session_timeout_ms: millis(config.group.consumer_session_timeout),
         consumer_heartbeat_interval_ms: millis(config.group.consumer_heartbeat_interval),
         group_size_max: config.group.max_size as usize,
-        planted,
         ..consumer_group::Config::default()
     };
 
@@ -1395,14 +1368,13 @@ fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Option
     }
 }
 
-fn transaction_config(config: &Config, planted: Planted) -> transaction_coordinator::Config {
+fn transaction_config(config: &Config) -> transaction_coordinator::Config {
     let settings = &config.transaction;
     transaction_coordinator::Config {
         max_timeout_ms: i32::try_from(settings.max_timeout.as_millis()).unwrap_or(i32::MAX),
         id_expiration_ms: u64::try_from(settings.id_expiration.as_millis()).unwrap_or(u64::MAX),
         last_epoch: settings.last_epoch.cast_signed(),
         state_bytes_max: usize::try_from(settings.max_state_bytes.0).unwrap_or(usize::MAX),
-        planted,
     }
 }
 

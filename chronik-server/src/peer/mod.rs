@@ -30,7 +30,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::ids::NodeId;
-use chronik_fault::Planted;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -131,7 +130,6 @@ pub struct Options {
     pub failure_timeout: Duration,
     pub limits: Limits,
     pub security: Security,
-    pub planted: Planted,
     pub metrics: Arc<Metrics>,
 }
 

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::lane::choose_bulk_lane;
-use chronik_fault::Planted;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
@@ -41,7 +40,6 @@ pub struct Peers {
     links: watch::Receiver<Arc<Links>>,
     /// Added to the timeout of every request.
     extra_call_time: Duration,
-    planted: Planted,
     metrics: Arc<Metrics>,
     /// The messages that this clone batched since its last flush, per peer.
     outgoing: Vec<Outgoing>,
@@ -66,7 +64,6 @@ impl Peers {
             remote_nodes,
             links,
             extra_call_time: options.limits.call_timeout.saturating_sub(CALL_TIMEOUT),
-            planted: options.planted,
             metrics: options.metrics.clone(),
             outgoing: Vec::new(),
         }
@@ -98,12 +95,7 @@ impl Peers {
             Lane::Bulk => {
                 let group = GroupUid(message.group);
                 let lanes = outgoing.link.bulk_lane_count();
-                LaneId::bulk(choose_bulk_lane(
-                    group,
-                    &message.message,
-                    lanes,
-                    self.planted,
-                ))
+                LaneId::bulk(choose_bulk_lane(group, &message.message, lanes))
             }
         };
 
@@ -264,7 +256,6 @@ impl Clone for Peers {
             remote_nodes: self.remote_nodes.clone(),
             links,
             extra_call_time: self.extra_call_time,
-            planted: self.planted,
             metrics: self.metrics.clone(),
             outgoing: Vec::new(),
         }

@@ -11,7 +11,6 @@ use std::sync::mpsc::sync_channel;
 use std::time::Instant;
 
 use chronik_core::shard::CatalogFeed;
-use chronik_fault::Planted;
 use chronik_inbox::Sender;
 use tokio::sync::oneshot;
 
@@ -28,10 +27,10 @@ pub(crate) struct CatalogPublisher {
 }
 
 impl CatalogPublisher {
-    pub(crate) fn new(others: Vec<Sender<Event>>, planted: Planted) -> CatalogPublisher {
+    pub(crate) fn new(others: Vec<Sender<Event>>) -> CatalogPublisher {
         CatalogPublisher {
             others,
-            feed: CatalogFeed::new(planted),
+            feed: CatalogFeed::default(),
             state: None,
         }
     }

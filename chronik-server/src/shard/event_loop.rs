@@ -24,7 +24,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::{Message, MessageType};
 use chronik_core::raft::is_vote_request;
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use chronik_inbox::Inbox;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
@@ -180,7 +180,7 @@ impl Shard {
         self.peers.flush();
         self.transactions.flush();
 
-        if self.settings.planted.is(Fault::ShardWaitsForDisk) {
+        if injected!(ShardWaitsForDisk) {
             self.log.submit_and_await_sync();
         } else {
             self.log.submit();
@@ -557,7 +557,7 @@ impl Shard {
         }
 
         if !self.log.record_budget().admit_batch(bytes) {
-            let result = if self.settings.planted.is(Fault::FullDiskAcked) {
+            let result = if injected!(FullDiskAcked) {
                 Ok(Appended {
                     base_offset: -1,
                     log_start_offset: 0,
@@ -699,9 +699,7 @@ impl Shard {
         self.check_for_stall();
         self.elections.publish_gauges();
         let liveness = self.elections.liveness();
-        let tick = self
-            .ticker
-            .tick(now, &mut self.replicas, liveness, self.settings.planted);
+        let tick = self.ticker.tick(now, &mut self.replicas, liveness);
         for request in self.read_index.expire(Instant::now(), &self.replicas) {
             self.serve_read(request);
         }

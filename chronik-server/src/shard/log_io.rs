@@ -22,7 +22,7 @@ use chronik_core::ids::GroupUid;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Fetch, HardState, Members, Persist, Trim};
 use chronik_core::shard::{Round, ShardId};
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use chronik_inbox::Inbox;
 use chronik_wal::{
     ColdChange, Durable, From, Index, Kind, MovePolicy, Record, RejectReason, Retention,
@@ -527,10 +527,9 @@ fn push_partition_entries(
 ) {
     let group = partition.core().group();
     let uid = group.uid();
-    let planted = group.planted();
     // A new leader may be overwriting uncommitted entries, which must then leave the cache.
     if let Some(first) = entries.first()
-        && !planted.is(Fault::ReplacedRecordsKept)
+        && !injected!(ReplacedRecordsKept)
     {
         partition.cache_mut().truncate_from(first.index);
     }

@@ -16,7 +16,7 @@
 //! submits it to the WAL. Once a majority has synced it, the entry commits and [`acks`] responds to the producer.
 //!
 //! Only [`event_loop`] knows all parts. Each of the others owns its state and receives what it needs as arguments.
-//! `ARCHITECTURE.md` lists their layers and has a glossary. Code under `planted.is(..)` is a bug that tests inject on
+//! `ARCHITECTURE.md` lists their layers and has a glossary. Code under `injected!(..)` is a bug that tests inject on
 //! purpose, and is compiled out of a normal build.
 
 pub(crate) mod event;

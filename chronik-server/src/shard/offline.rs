@@ -13,7 +13,6 @@ use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::Restore;
 use chronik_core::raft::{Lag, RaftGroup, Settings as GroupSettings, changes_members};
 use chronik_core::wire::WireError;
-use chronik_fault::Planted;
 use chronik_records::{BatchError, BatchHeader, Record, RecordsError, batch, decompress_records};
 use chronik_wal::{OpenError, ReadOnlyLog, Row, StoredEntry};
 
@@ -326,6 +325,5 @@ pub(super) fn idle_settings(uid: GroupUid, replica: ReplicaId) -> GroupSettings 
             max_ticks: 1,
             rejoin_ticks: 1,
         },
-        planted: Planted::NOTHING,
     }
 }

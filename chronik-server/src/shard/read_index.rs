@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::GroupUid;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
@@ -28,7 +28,6 @@ use super::request::TrimError;
 pub(crate) struct ReadIndexQueue {
     /// A leader that is silent for this long has lost leadership: the reader should look for the new one.
     timeout: Duration,
-    planted: Planted,
     next_id: u64,
     waiting: BTreeMap<u64, Waiting>,
     /// For each partition, the rounds that reads are waiting for, oldest first.
@@ -62,10 +61,9 @@ struct Waiting {
 }
 
 impl ReadIndexQueue {
-    pub(crate) fn new(timeout: Duration, planted: Planted) -> ReadIndexQueue {
+    pub(crate) fn new(timeout: Duration) -> ReadIndexQueue {
         ReadIndexQueue {
             timeout,
-            planted,
             next_id: 0,
             waiting: BTreeMap::new(),
             rounds: FxHashMap::default(),
@@ -141,7 +139,7 @@ impl ReadIndexQueue {
             }
             ReadRequest::Offset(find) => {
                 let asks_leader_for_end = find.query == OffsetQuery::End
-                    && !self.planted.is(Fault::ReadNotConfirmed)
+                    && !injected!(ReadNotConfirmed)
                     && replicas.is_leader(find.group);
                 if asks_leader_for_end || is_unconfirmed(find.group) {
                     groups.push(find.group);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::producers::Producer;
 use chronik_core::raft::Peer;
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use chronik_wal::{From, Index, Plan};
 
 use super::damage::DamagedReplicas;
@@ -328,11 +328,10 @@ fn read_partition(
     // Data in the bucket is not charged to the budget. Otherwise a download that stalls would keep the local partitions
     // of the same fetch from being read.
     if let Some(remote) = find_remote(partition, offset, replicas)? {
-        let planted = partition.core().group().planted();
         return Ok(Found {
             bounds,
             data: Data::Remote(remote),
-            aborted: if planted.is(Fault::AbortedLeftOut) {
+            aborted: if injected!(AbortedLeftOut) {
                 None
             } else {
                 aborted()

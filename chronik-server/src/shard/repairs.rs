@@ -321,7 +321,6 @@ fn plan_job(
             high_watermark: partition.map_or(0, |log| log.high_watermark()),
             end_offset: partition.map_or(0, |log| log.end_offset()),
             is_compacted,
-            planted: raft.planted(),
         },
         name,
         peers,

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use chronik_core::fetch_session::{Marks, ReadNumber};
 use chronik_core::ids::GroupUid;
-use chronik_fault::Planted;
 
 use super::request::ReadPartition;
 use super::waiter::Waiter;
@@ -37,9 +36,9 @@ struct Registration {
 }
 
 impl SessionMarks {
-    pub(crate) fn new(planted: Planted) -> Arc<SessionMarks> {
+    pub(crate) fn new() -> Arc<SessionMarks> {
         Arc::new(SessionMarks(Mutex::new(Shared {
-            marks: Marks::new(planted),
+            marks: Marks::default(),
             waiter: Weak::new(),
         })))
     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::raft::{Lag, Settings as GroupSettings};
-use chronik_fault::Planted;
 
 /// The settings that the event loop itself needs, fixed at startup.
 #[derive(Clone, Debug)]
@@ -22,7 +21,6 @@ pub(crate) struct Settings {
     pub(crate) lag_rejoin_ticks: u64,
     /// The largest batch that fits into a segment, whatever else is in its frame.
     pub(crate) max_batch_bytes: u32,
-    pub(crate) planted: Planted,
 }
 
 impl Settings {
@@ -41,7 +39,6 @@ impl Settings {
                 max_ticks: self.lag_ticks,
                 rejoin_ticks: self.lag_rejoin_ticks,
             },
-            planted: self.planted,
         }
     }
 }

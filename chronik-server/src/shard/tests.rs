@@ -8,7 +8,6 @@ use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::{Acks, Action, Control, Restore};
 use chronik_core::raft::{HardState, Lag, RaftAction, RaftGroup, Settings, Stored};
-use chronik_fault::Planted;
 use chronik_records::{BatchHeader, batch};
 use chronik_wal::{RecoveredGroup, Trim, Visitor};
 use proptest::prelude::*;
@@ -36,7 +35,6 @@ fn settings(uid: GroupUid, replica: ReplicaId) -> Settings {
             max_ticks: 40,
             rejoin_ticks: 8,
         },
-        planted: Planted::NOTHING,
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::manifest::{DamagedPage, Object, ObjectName, PendingDeletion};
 use chronik_core::tier::{Done, Job, PageEdit, Span, Sweep, Work};
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use chronik_records::BatchHeader;
 use chronik_records::batch::Compression;
 use chronik_wal::{Footer, ObjectBuilder, ObjectError, Row};
@@ -310,7 +310,7 @@ impl Worker<'_> {
             return Err(JobError::Interrupted);
         }
 
-        if broker.settings().planted.is(Fault::ManifestBeforePut) {
+        if injected!(ManifestBeforePut) {
             Ok(())
         } else {
             Ok(stored?)

@@ -1,19 +1,14 @@
 //! Chooses among the bulk lanes to a node, which are connections that keep their own order but overtake each other.
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use raft::eraftpb::Message;
 
 use crate::ids::GroupUid;
 
 /// Returns which of `lanes` carries a message. It depends on the group alone: an append that overtakes another is
 /// rejected, and the leader sends everything after it again.
-pub fn choose_bulk_lane(
-    group: GroupUid,
-    message: &Message,
-    lanes: usize,
-    planted: Planted,
-) -> usize {
-    if planted.is(Fault::GroupOnTwoLanes) {
+pub fn choose_bulk_lane(group: GroupUid, message: &Message, lanes: usize) -> usize {
+    if injected!(GroupOnTwoLanes) {
         GroupUid(group.0 ^ (message.index & 1)).spread_over(lanes)
     } else {
         group.spread_over(lanes)
@@ -27,7 +22,7 @@ mod tests {
     use super::*;
 
     /// Sends appends of many groups, and delivers one whole lane after the other.
-    fn arrives_in_order(lanes: usize, planted: Planted) -> bool {
+    fn arrives_in_order(lanes: usize) -> bool {
         let mut queues = vec![Vec::new(); lanes];
         for index in 1..=4 {
             let message = Message {
@@ -35,7 +30,7 @@ mod tests {
                 ..Message::default()
             };
             for group in (1024..1124).map(GroupUid) {
-                queues[choose_bulk_lane(group, &message, lanes, planted)].push((group, index));
+                queues[choose_bulk_lane(group, &message, lanes)].push((group, index));
             }
         }
 
@@ -46,14 +41,14 @@ mod tests {
 
     #[test]
     fn the_appends_of_a_group_keep_their_order() {
-        assert!((1..=8).all(|lanes| arrives_in_order(lanes, Planted::NOTHING)));
+        assert!((1..=8).all(arrives_in_order));
     }
 
     #[cfg(feature = "plant")]
     #[test]
     fn the_planted_lane_fault_is_detected() {
-        let planted = Planted::new(Fault::GroupOnTwoLanes);
-        assert!((2..=8).all(|lanes| !arrives_in_order(lanes, planted)));
+        let _guard = chronik_fault::inject(chronik_fault::Fault::GroupOnTwoLanes);
+        assert!((2..=8).all(|lanes| !arrives_in_order(lanes)));
     }
 
     #[test]

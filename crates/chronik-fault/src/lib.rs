@@ -1,5 +1,14 @@
-//! Bugs that tests inject to prove that they would detect them. Without the feature `plant` none can be injected: every
-//! check is then resolved at compile time, and none of this code is in the binary.
+//! Bugs that tests inject to prove that they would detect them.
+//!
+//! The code marks the place of each bug with [`injected!`]. Without the feature `plant`, that is the constant `false`,
+//! and the compiler removes the bug. With the feature, a test selects a fault for its own thread with `inject`, or for
+//! a whole process with `inject_in_process`.
+
+#[cfg(feature = "plant")]
+mod selection;
+
+#[cfg(feature = "plant")]
+pub use selection::{FaultGuard, inject, inject_in_process, is_injected, without_faults};
 
 macro_rules! faults {
     ($($variant:ident $name:literal $description:literal),+ $(,)?) => {
@@ -114,36 +123,26 @@ faults! {
     AuthorizationSkipped "authorization-skipped" "DeleteRecords is served without checking the ACLs",
 }
 
-/// The injected fault: none, unless a test sets one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Planted {
-    #[cfg(feature = "plant")]
-    fault: Option<Fault>,
+/// Whether a test has injected the named [`Fault`], as in `if injected!(SyncSkipped) { .. }`.
+#[macro_export]
+macro_rules! injected {
+    ($name:ident) => {
+        $crate::is_injected($crate::Fault::$name)
+    };
 }
 
-impl Planted {
-    /// No injected fault; usable in constants.
-    pub const NOTHING: Planted = Planted {
-        #[cfg(feature = "plant")]
-        fault: None,
-    };
+/// This build cannot inject faults.
+#[cfg(not(feature = "plant"))]
+#[inline(always)]
+pub const fn is_injected(_: Fault) -> bool {
+    false
+}
 
-    #[cfg(feature = "plant")]
-    pub fn new(fault: Fault) -> Planted {
-        Planted { fault: Some(fault) }
-    }
-
-    #[inline]
-    pub fn is(self, fault: Fault) -> bool {
-        #[cfg(feature = "plant")]
-        let planted = self.fault == Some(fault);
-        #[cfg(not(feature = "plant"))]
-        let planted = {
-            let _ = fault;
-            false
-        };
-        planted
-    }
+/// Runs `work`. This build cannot inject faults, so there are none to suspend.
+#[cfg(not(feature = "plant"))]
+#[inline(always)]
+pub fn without_faults<T>(work: impl FnOnce() -> T) -> T {
+    work()
 }
 
 /// Changes to a process's feature levels, for the tests of upgrades. They hold for the whole process, because its
@@ -211,15 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_planted_by_default() {
-        assert!(
-            Fault::ALL
-                .iter()
-                .all(|fault| !Planted::default().is(*fault))
-        );
-        assert_eq!(Planted::default(), Planted::NOTHING);
-        if !cfg!(feature = "plant") {
-            assert_eq!(size_of::<Planted>(), 0);
-        }
+    fn nothing_is_injected_by_default() {
+        assert!(Fault::ALL.iter().all(|fault| !is_injected(*fault)));
     }
 }

@@ -4,7 +4,6 @@ use std::fs;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_fault::Planted;
 use chronik_golden::Golden;
 
 use crate::cold::{ColdDirectory, ColdFile, ColdWriter};
@@ -114,12 +113,7 @@ fn a_cold_file_and_its_checkpoint_have_their_golden_bytes() {
     let mut golden = new_golden("cold_file_and_checkpoint");
     let directory = tempfile::tempdir().unwrap();
     let open_files = Arc::new(OpenFiles::new(4));
-    let store = Arc::new(ColdDirectory::new(
-        directory.path(),
-        open_files,
-        false,
-        Planted::NOTHING,
-    ));
+    let store = Arc::new(ColdDirectory::new(directory.path(), open_files, false));
 
     let mut writer = ColdWriter::create(&store, GROUP, 7, 1).unwrap();
     writer.set_salt(SALT);

@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_fault::Planted;
-
 /// How segments are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum IoMode {
@@ -43,8 +41,6 @@ pub struct Options {
     pub open_files: usize,
     /// Maximum time to wait for more tasks while recent frames were tiny.
     pub linger_max: Duration,
-    /// A bug to inject, so that a test can check that it is detected.
-    pub planted: Planted,
     /// Lets a test stop the process in the middle of a round.
     pub on_stage: StageHook,
 }
@@ -63,7 +59,6 @@ impl Options {
             read_bytes: 40 << 20,
             open_files: 256,
             linger_max: Duration::from_micros(100),
-            planted: Planted::NOTHING,
             on_stage: StageHook::default(),
         }
     }

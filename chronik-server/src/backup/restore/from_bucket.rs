@@ -12,7 +12,6 @@ use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::partition::{EpochStart, Log, TransactionScan};
 use chronik_core::raft::{Install, Members, Trim};
 use chronik_core::tier::{self, RestorePlanner, TierConfig};
-use chronik_fault::Planted;
 
 use super::{Files, RestoreRejected, RestoreRequest};
 use crate::backup::stored;
@@ -220,7 +219,7 @@ impl PartitionSource<'_> {
         let names: Vec<ObjectName> = self.listed[&origin].keys().copied().collect();
         part.term = names.iter().map(|name| name.term).fold(part.term, u64::max);
 
-        let planner = RestorePlanner::new(&log, origin, names, Planted::NOTHING);
+        let planner = RestorePlanner::new(&log, origin, names);
         let mut found = Vec::new();
         for name in planner.footers_needed() {
             found.extend(self.read_footer(name, part.group)?);

@@ -2,7 +2,7 @@
 
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use futures_util::future::join_all;
 use kafka_protocol::messages::delete_records_request::DeleteRecordsPartition;
 use kafka_protocol::messages::delete_records_response::{
@@ -28,15 +28,10 @@ pub(in crate::kafka) async fn handle(
 ) -> DeleteRecordsResponse {
     let deadline = Instant::now() + timeout(request.timeout_ms);
     let access = Access::of(context);
-    let skips_check = context
-        .broker()
-        .settings()
-        .planted
-        .is(Fault::AuthorizationSkipped);
     let mut trims = Vec::new();
     for requested in &request.topics {
         let topic = match access.view().catalog.topic(&requested.name) {
-            Some(topic) if skips_check => Ok(&**topic),
+            Some(topic) if injected!(AuthorizationSkipped) => Ok(&**topic),
             _ => access.find_topic(&requested.name),
         };
         for partition in &requested.partitions {

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::ids::NodeId;
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
-use chronik_fault::Planted;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -115,7 +114,6 @@ impl Node {
                 bulk_runtime: Some(BULK_RUNTIME.handle().clone()),
                 ..Security::default()
             },
-            planted: Planted::NOTHING,
             metrics: metrics.clone(),
         });
 

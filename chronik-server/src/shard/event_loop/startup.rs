@@ -11,7 +11,6 @@ use chronik_core::election;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::shard::{ShardId, shard_of};
 use chronik_core::wire::WireError;
-use chronik_fault::Planted;
 use chronik_wal::{LostEntries, RecoveredGroup, WalEvent};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{info, warn};
@@ -56,7 +55,6 @@ use crate::telemetry::metrics::{Metrics, ShardNumber, set_thread_shard};
 pub(crate) struct Start {
     pub(crate) shards: usize,
     pub(crate) log: chronik_wal::Options,
-    pub(crate) planted: Planted,
     pub(crate) node: NodeId,
     /// Different for every start of the process.
     pub(crate) boot: u64,
@@ -199,7 +197,6 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         count,
         start.sync_watch.clone(),
         state_log.clone(),
-        start.planted,
     ));
 
     // Every shard has at least one thread of each kind.
@@ -219,7 +216,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let (questions, question_receiver) = mpsc::channel(QUEUED_CYCLES * count);
     let (health, health_receiver) = NodeHealth::new(count);
     let (view, view_receiver) = watch::channel(Arc::new(View {
-        tracker: Arc::new(StatusTracker::new(start.planted)),
+        tracker: Arc::new(StatusTracker::default()),
         ..View::default()
     }));
     let (leader_changes, leader_receiver) = watch::channel(0);
@@ -237,12 +234,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         } else {
             Vec::new()
         };
-        let catch_up_reader = CatchUpReader::start(
-            reader.clone(),
-            sender.clone(),
-            &start.catch_up.share_of(id),
-            start.planted,
-        )?;
+        let catch_up_reader =
+            CatchUpReader::start(reader.clone(), sender.clone(), &start.catch_up.share_of(id))?;
 
         let mut shard = Shard {
             inbox,
@@ -260,11 +253,11 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             ),
             peers: PeerIo::new(start.peers.clone(), metrics.clone()),
             cache: TailCache::new(start.cache_bytes / count),
-            read_index: ReadIndexQueue::new(settings.stall_timeout, start.planted),
+            read_index: ReadIndexQueue::new(settings.stall_timeout),
             commit_notifier: CommitNotifier::default(),
             catch_up: CatchUpThrottle::new(Arc::clone(&throttle), metrics.clone()),
             elections: Elections::new(
-                election::Settings::new(start.node, settings.stall_timeout, start.planted),
+                election::Settings::new(start.node, settings.stall_timeout),
                 metrics.clone(),
             ),
             metadata: MetadataService::new(
@@ -274,7 +267,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
                 inboxes.inbox_of(GroupUid::META).clone(),
                 metrics.clone(),
             ),
-            publisher: CatalogPublisher::new(other_shards, start.planted),
+            publisher: CatalogPublisher::new(other_shards),
             broadcaster: UpdateBroadcaster::new(updates.clone(), Arc::clone(&damaged_groups)),
             health: HealthMonitor::new(health.clone(), Readiness::new(leaderless_timeout(&start))),
             ticker: Ticker::new(start.tick, start.heartbeat_ticks, start.lag_max),
@@ -454,7 +447,6 @@ fn shard_settings(start: &Start) -> Settings {
         lag_ticks: in_ticks(start.lag_max),
         lag_rejoin_ticks: in_ticks(ISR_REJOIN_AFTER.min(start.lag_max)),
         max_batch_bytes: u32::try_from(start.log.segment_bytes / 2).unwrap_or(u32::MAX),
-        planted: start.planted,
     }
 }
 

@@ -16,7 +16,7 @@ use chronik_core::raft::Fetch;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::shard::ShardId;
 use chronik_core::throttle::CatchUpLimit;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use chronik_inbox::Sender;
 use chronik_wal::{Plan, ReadError, Reader};
 use tracing::warn;
@@ -89,7 +89,6 @@ impl CatchUpReader {
         reader: Reader,
         inbox: Sender<Event>,
         options: &CatchUpOptions,
-        planted: Planted,
     ) -> io::Result<CatchUpReader> {
         let start_thread = |pacer: Option<Arc<Pacer>>| -> io::Result<SyncSender<Job>> {
             let (jobs, queue) = sync_channel(MAX_QUEUED_READS);
@@ -97,7 +96,7 @@ impl CatchUpReader {
             let inbox = inbox.clone();
             std::thread::Builder::new()
                 .name("catch-up".to_owned())
-                .spawn(move || serve_reads(queue, &reader, &inbox, pacer.as_deref(), planted))?;
+                .spawn(move || serve_reads(queue, &reader, &inbox, pacer.as_deref()))?;
             Ok(jobs)
         };
 
@@ -153,10 +152,9 @@ fn serve_reads(
     reader: &Reader,
     inbox: &Sender<Event>,
     pacer: Option<&Pacer>,
-    planted: Planted,
 ) {
     for job in queue {
-        let entries = read_entries(reader, &job, planted);
+        let entries = read_entries(reader, &job);
         let pause = pacer.map(|pacer| pacer.charge(&job, &entries));
         let read = LogEvent::EntriesRead {
             group: job.group,
@@ -178,7 +176,7 @@ fn serve_reads(
     }
 }
 
-fn read_entries(reader: &Reader, job: &Job, planted: Planted) -> Vec<Entry> {
+fn read_entries(reader: &Reader, job: &Job) -> Vec<Entry> {
     let mut entries: Vec<Entry> = match reader.read(&job.plan) {
         Ok(stored) => stored
             .into_iter()
@@ -193,7 +191,7 @@ fn read_entries(reader: &Reader, job: &Job, planted: Planted) -> Vec<Entry> {
         }
     };
 
-    if planted.is(Fault::CatchUpDropsBatch)
+    if injected!(CatchUpDropsBatch)
         && let Some(last) = entries.last_mut()
     {
         last.data.clear();

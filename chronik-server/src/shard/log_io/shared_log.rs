@@ -11,7 +11,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_core::shard::{CheckpointBarrier, Round};
-use chronik_fault::Planted;
 use chronik_wal::{MovePolicy, Writer};
 use rustc_hash::FxHashMap;
 use tracing::warn;
@@ -48,14 +47,13 @@ impl SharedLog {
         shards: usize,
         sync_watch: Arc<SyncWatch>,
         state_log: Arc<StateLog>,
-        planted: Planted,
     ) -> SharedLog {
         SharedLog {
             sync_watch,
             state_log,
             claims: Arc::default(),
             checkpoint: Mutex::new(NextCheckpoint {
-                barrier: CheckpointBarrier::new(shards, planted),
+                barrier: CheckpointBarrier::new(shards),
                 states: FxHashMap::default(),
                 policies: FxHashMap::default(),
                 is_incomplete: false,

@@ -11,7 +11,7 @@ use chronik_core::election::Liveness;
 use chronik_core::hibernation::slowdown;
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::raft::PeerHealth;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use crate::chaos::clock_offset_ms;
 use crate::shard::replica::ReplicaTable;
@@ -91,7 +91,6 @@ impl Ticker {
         now: Instant,
         replicas: &mut ReplicaTable,
         liveness: &Liveness<Instant>,
-        planted: Planted,
     ) -> Tick {
         self.tick.fire(now);
         self.update_nodes(replicas, liveness);
@@ -99,7 +98,7 @@ impl Ticker {
             .catalog()
             .map_or(0, |catalog| catalog.partition_count());
         let period = slowdown(partitions) * self.heartbeat_ticks;
-        for _ in 0..=self.injected_extra_ticks(planted) {
+        for _ in 0..=self.injected_extra_ticks() {
             replicas.tick(period, |replica| self.health(replica));
         }
 
@@ -110,10 +109,10 @@ impl Ticker {
     }
 
     /// Returns 0, except under an injected bug that mistakes a forward jump of the wall clock for elapsed time.
-    fn injected_extra_ticks(&mut self, planted: Planted) -> u128 {
+    fn injected_extra_ticks(&mut self) -> u128 {
         /// Enough for two quorum checks of a hibernating leader.
         const MAX_TICKS: u128 = 128;
-        if !planted.is(Fault::TimersByWallClock) {
+        if !injected!(TimersByWallClock) {
             return 0;
         }
         let before = std::mem::replace(&mut self.clock_offset_ms, clock_offset_ms());

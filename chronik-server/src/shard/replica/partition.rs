@@ -11,7 +11,7 @@ use chronik_core::fetch_session::ReadNumber;
 use chronik_core::partition::{self, Control, Log};
 use chronik_core::raft::changes_members;
 use chronik_core::raft::eraftpb::Entry;
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use chronik_records::BatchHeader;
 
 use super::cached_batches::CachedBatches;
@@ -75,14 +75,12 @@ impl PartitionReplica {
                 .entries()
                 .last()
                 .map(|entry| entry.next_offset - 1),
-            last_stable_offset: if group.planted().is(Fault::ServeAboveCommit)
-                && !log.transactions().has_open()
-            {
+            last_stable_offset: if injected!(ServeAboveCommit) && !log.transactions().has_open() {
                 log.end_offset()
             } else {
                 self.core.last_stable_offset()
             },
-            high_watermark: if group.planted().is(Fault::ServeAboveCommit) {
+            high_watermark: if injected!(ServeAboveCommit) {
                 log.end_offset()
             } else {
                 log.high_watermark()

@@ -3,7 +3,7 @@
 //! A transactional commit is checked and appended in one step, so a member that has lost its partitions cannot commit
 //! (KIP-447).
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::append::Purpose;
 use super::coordinator::Context;
@@ -35,7 +35,7 @@ pub(super) fn commit(
 
     let group = groups.get_or_new(&request.group, context.now_ms);
     let kind = transaction.map_or(CommitKind::Plain, |_| CommitKind::Transactional);
-    let checked = if context.config.planted.is(Fault::NoGenerationFencing) {
+    let checked = if injected!(NoGenerationFencing) {
         Ok(())
     } else {
         check_commit(group, context, &request, kind)
@@ -140,7 +140,7 @@ fn append_offsets(
     if records.is_empty() {
         return context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
     }
-    if context.config.planted.is(Fault::CommitAckedEarly) && transaction.is_none() {
+    if injected!(CommitAckedEarly) && transaction.is_none() {
         context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
         let purpose = Purpose::Tombstones {
             group: group.id.clone(),

@@ -4,7 +4,7 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use super::append::{Appends, Pending, Purpose};
 use super::error::GroupError;
@@ -37,8 +37,6 @@ pub struct Config {
     pub offset_metadata_bytes_max: usize,
     pub offsets_retention_ms: u64,
     pub offsets_check_interval_ms: u64,
-    /// A deliberately injected bug, for tests that must detect it.
-    pub planted: Planted,
 }
 
 pub(super) type Event = coordinator::Event<Request>;
@@ -85,7 +83,6 @@ impl Default for Config {
             offset_metadata_bytes_max: 4_096,
             offsets_retention_ms: 7 * 24 * 3_600_000,
             offsets_check_interval_ms: 600_000,
-            planted: Planted::NOTHING,
         }
     }
 }
@@ -120,7 +117,7 @@ impl StateMachine for Coordinator {
 
     /// Resumes from the log: stored generations continue, and their members have one session timeout to reconnect.
     fn load(config: Config, image: Image, now_ms: u64) -> Coordinator {
-        let image = if config.planted.is(Fault::CoordinatorForgets) {
+        let image = if injected!(CoordinatorForgets) {
             Image::default()
         } else {
             image
@@ -169,7 +166,7 @@ impl StateMachine for Coordinator {
     }
 
     fn snapshot(&self) -> Bytes {
-        if self.config.planted.is(Fault::PendingOffsetsNotKept) {
+        if injected!(PendingOffsetsNotKept) {
             let mut image = self.image.clone();
             image.drop_pending();
             return image.snapshot();
@@ -264,7 +261,7 @@ impl Coordinator {
 
         let pending = self.appends.take(token);
         if result.is_ok() {
-            let is_visible = self.config.planted.is(Fault::PendingOffsetsVisible);
+            let is_visible = injected!(PendingOffsetsVisible);
             for record in pending.records {
                 match pending.producer_id.filter(|_| !is_visible) {
                     Some(producer_id) => self.image.apply_transactional(producer_id, record),

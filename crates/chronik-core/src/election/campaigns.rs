@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::Settings;
 use super::queue::CampaignQueue;
@@ -182,8 +182,7 @@ impl<T: Time> Campaigns<T> {
         } else {
             self.settings.max_elections
         };
-        let has_backlog =
-            self.waiting() > limit && !self.settings.planted.is(Fault::ElectionsUnbounded);
+        let has_backlog = self.waiting() > limit && !injected!(ElectionsUnbounded);
         if has_backlog && !self.has_backlog {
             self.others_progress_at = Some(now);
         }
@@ -285,7 +284,7 @@ impl<T: Time> Campaigns<T> {
     fn next_start(&self, now: T) -> Option<(T, GroupUid)> {
         let (&(priority, _), &group) = self.due.first_key_value()?;
         let slots = match priority {
-            _ if self.settings.planted.is(Fault::ElectionsUnbounded) => usize::MAX,
+            _ if injected!(ElectionsUnbounded) => usize::MAX,
             Priority::Urgent => 2 * self.settings.max_elections,
             _ => self.settings.max_elections,
         };

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::campaigns::Campaigns;
 use super::priority::position_in;
@@ -445,7 +445,7 @@ impl<T: Time> Scheduler<T> {
         if leader_node(replica) == Some(node) {
             let command = Command::ForgetLeader(replica.raft.leadership().leader);
             self.emit(replica, command, Some(Cause::Suspected(node)));
-            if !self.settings.planted.is(Fault::FailoverNotScheduled) {
+            if !injected!(FailoverNotScheduled) {
                 self.schedule_by_rank(replica, now);
             }
         }
@@ -467,7 +467,7 @@ impl<T: Time> Scheduler<T> {
     /// After a long stall this process may have been deposed, and would serve stale data first. This cannot be queued,
     /// but only sets a flag in each group.
     fn require_confirmation_if_absent(&mut self, stall: Duration, host: &impl Host) {
-        if stall >= self.settings.max_stall && !self.settings.planted.is(Fault::ReadNotConfirmed) {
+        if stall >= self.settings.max_stall && !injected!(ReadNotConfirmed) {
             let led = self
                 .led
                 .iter()
@@ -537,7 +537,7 @@ impl<T: Time> Scheduler<T> {
             self.emit(replica, Command::Campaign, Some(Cause::Leaderless));
             self.campaigns.record_campaign(now, group, is_candidate);
         }
-        if !self.settings.planted.is(Fault::CampaignNotRetried) {
+        if !injected!(CampaignNotRetried) {
             self.schedule_by_rank(replica, now + self.campaigns.retry_delay(group));
         }
     }

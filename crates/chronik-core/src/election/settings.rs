@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use chronik_fault::Planted;
-
 use crate::ids::NodeId;
 
 /// The settings of a [`Scheduler`](super::Scheduler).
@@ -53,12 +51,11 @@ pub struct Settings {
     pub max_transfers: usize,
     /// Maximum number of entries that a transfer target may lack: writes wait until it has them.
     pub max_transfer_lag: u64,
-    pub planted: Planted,
 }
 
 impl Settings {
     /// The values used in production.
-    pub fn new(node: NodeId, max_stall: Duration, planted: Planted) -> Settings {
+    pub fn new(node: NodeId, max_stall: Duration) -> Settings {
         Settings {
             node,
             max_stall,
@@ -80,7 +77,6 @@ impl Settings {
             unwritable_for: Duration::from_secs(1),
             max_transfers: 256,
             max_transfer_lag: 64,
-            planted,
         }
     }
 }

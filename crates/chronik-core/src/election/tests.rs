@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use chronik_fault::Planted;
-
 use super::Settings;
 use super::campaigns::Campaigns;
 use super::queue::CampaignQueue;
@@ -47,7 +45,7 @@ fn a_deadline_of_the_previous_election_does_not_affect_the_next() {
 
 #[test]
 fn a_group_that_keeps_failing_does_not_starve_the_others() {
-    let settings = Settings::new(NodeId(1), Duration::from_secs(1), Planted::NOTHING);
+    let settings = Settings::new(NodeId(1), Duration::from_secs(1));
     let mut campaigns = Campaigns::new(settings);
     let other = GroupUid(GROUP.0 + 1);
     campaigns.mark_wanted(GROUP);

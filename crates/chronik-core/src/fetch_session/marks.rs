@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use crate::ids::GroupUid;
 
@@ -11,29 +11,20 @@ use crate::ids::GroupUid;
 pub struct ReadNumber(u64);
 
 /// The owner of the partitions sets marks, and the session takes them before each read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Marks {
     marked: BTreeSet<GroupUid>,
     latest_read: ReadNumber,
-    planted: Planted,
 }
 
 impl Marks {
-    pub fn new(planted: Planted) -> Marks {
-        Marks {
-            marked: BTreeSet::new(),
-            latest_read: ReadNumber::default(),
-            planted,
-        }
-    }
-
     /// Records a read of these partitions, which sees all their changes so far. If other marks remain, they were set
     /// while the read was on its way, and the fetch must not wait.
     pub fn record_read(&mut self, groups: impl IntoIterator<Item = GroupUid>) -> ReadNumber {
         for group in groups {
             self.marked.remove(&group);
         }
-        if self.planted.is(Fault::SessionWakeUpLost) {
+        if injected!(SessionWakeUpLost) {
             self.marked.clear();
         }
         self.latest_read.0 += 1;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use crate::ids::GroupUid;
 
@@ -61,7 +61,6 @@ pub struct Session<K> {
     ready: BTreeMap<u64, K>,
     idle: BTreeMap<GroupUid, K>,
     last_turn: u64,
-    planted: Planted,
 }
 
 #[derive(Debug)]
@@ -76,7 +75,7 @@ struct Entry {
 }
 
 impl<K: Clone + Ord> Session<K> {
-    pub fn new(id: i32, uses_topic_ids: bool, planted: Planted) -> Self {
+    pub fn new(id: i32, uses_topic_ids: bool) -> Self {
         Session {
             id,
             next_epoch: next_epoch(INITIAL_EPOCH),
@@ -85,7 +84,6 @@ impl<K: Clone + Ord> Session<K> {
             ready: BTreeMap::new(),
             idle: BTreeMap::new(),
             last_turn: 0,
-            planted,
         }
     }
 
@@ -187,7 +185,7 @@ impl<K: Clone + Ord> Session<K> {
         };
         if served.has_records {
             // Otherwise the first partitions could use up `max_bytes` in every response.
-            if !self.planted.is(Fault::SessionNotRotated) {
+            if !injected!(SessionNotRotated) {
                 self.ready.remove(&entry.turn);
                 self.last_turn += 1;
                 entry.turn = self.last_turn;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use chronik_fault::Planted;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
@@ -96,7 +95,7 @@ fn offsets(row: &Row) -> Option<Offsets> {
 }
 
 impl World {
-    fn new(read_committed: bool, planted: Planted) -> World {
+    fn new(read_committed: bool) -> World {
         let mut world = World {
             partitions: (0..PARTITIONS as u64)
                 .map(|group| Partition {
@@ -105,8 +104,8 @@ impl World {
                 })
                 .collect(),
             read_committed,
-            session: Session::new(ID, false, planted),
-            marks: Marks::new(planted),
+            session: Session::new(ID, false),
+            marks: Marks::default(),
             is_woken: false,
             positions: BTreeMap::new(),
             known: BTreeMap::new(),
@@ -331,8 +330,8 @@ fn scripts() -> impl Strategy<Value = (bool, Vec<Round>)> {
     (any::<bool>(), vec(round, 1..40))
 }
 
-fn run((read_committed, rounds): &(bool, Vec<Round>), planted: Planted) -> TestCaseResult {
-    let mut world = World::new(*read_committed, planted);
+fn run((read_committed, rounds): &(bool, Vec<Round>)) -> TestCaseResult {
+    let mut world = World::new(*read_committed);
     rounds.iter().try_for_each(|round| world.fetch(round))?;
     let quiet = Round {
         max_records: i64::MAX,
@@ -356,7 +355,7 @@ fn run((read_committed, rounds): &(bool, Vec<Round>), planted: Planted) -> TestC
 proptest! {
     #[test]
     fn a_session_delivers_what_full_fetches_do(script in scripts()) {
-        run(&script, Planted::NOTHING)?;
+        run(&script)?;
     }
 }
 
@@ -371,10 +370,11 @@ fn the_planted_session_faults_are_detected() {
         (Fault::SessionWakeUpLost, "lost wake-up"),
         (Fault::SessionNotRotated, "starves"),
     ] {
+        let _guard = chronik_fault::inject(fault);
         let mut runner = TestRunner::deterministic();
         let is_detected = (0..256).any(|_| {
             let script = scripts().new_tree(&mut runner).unwrap().current();
-            run(&script, Planted::new(fault)).is_err_and(|it| it.to_string().contains(symptom))
+            run(&script).is_err_and(|it| it.to_string().contains(symptom))
         });
         assert!(is_detected, "{}", fault.name());
     }
@@ -382,7 +382,7 @@ fn the_planted_session_faults_are_detected() {
 
 #[test]
 fn marking_all_makes_idle_partitions_ready_and_repeats_nothing() {
-    let mut world = World::new(false, Planted::NOTHING);
+    let mut world = World::new(false);
     world.fetch(&Round::default()).unwrap();
     assert_eq!(world.session.ready().count(), 0);
     world.session.mark_all();
@@ -392,7 +392,7 @@ fn marking_all_makes_idle_partitions_ready_and_repeats_nothing() {
 
 #[test]
 fn a_refused_request_does_not_advance_the_epoch() {
-    let mut session = Session::<usize>::new(ID, true, Planted::NOTHING);
+    let mut session = Session::<usize>::new(ID, true);
     for (id, epoch, uses_topic_ids, expected) in [
         (ID + 1, 1, true, Err(SessionError::NotFound)),
         (ID, 2, true, Err(SessionError::InvalidEpoch)),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::Range;
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use crate::ids::GroupUid;
 use crate::raft::{PeerHealth, RaftGroup};
@@ -167,7 +167,7 @@ impl Clock {
 /// The metadata group hibernates only on a single node: every startup and every new member waits for it.
 fn may_hibernate(raft: &RaftGroup, health: impl Fn(u64) -> PeerHealth) -> bool {
     let health = |peer| {
-        if raft.planted().is(Fault::QuiescentThroughSuspicion) {
+        if injected!(QuiescentThroughSuspicion) {
             PeerHealth::Alive
         } else {
             health(peer)

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use siphasher::sip::SipHasher13;
@@ -33,7 +33,6 @@ pub struct Digest(Box<[u32; SLOTS]>);
 #[derive(Debug, Default)]
 pub struct Digests {
     by_leader: BTreeMap<NodeId, Digest>,
-    planted: Planted,
 }
 
 /// The slots in which each other node's previous digest differed.
@@ -66,18 +65,11 @@ impl<'de> Deserialize<'de> for Digest {
 }
 
 impl Digests {
-    pub fn new(planted: Planted) -> Digests {
-        Digests {
-            by_leader: BTreeMap::new(),
-            planted,
-        }
-    }
-
     /// Adds a claim, or removes one that was added. Nodes compare the hash, so it must never change.
     pub fn toggle(&mut self, claim: Claim<'_>) {
         let mut hasher = SipHasher13::new();
         hasher.write(&claim.group.0.to_le_bytes());
-        if !self.planted.is(Fault::DigestIgnoresTerm) {
+        if !injected!(DigestIgnoresTerm) {
             hasher.write(&claim.epoch.to_le_bytes());
         }
         for node in claim.lagging {

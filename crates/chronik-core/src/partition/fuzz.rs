@@ -3,7 +3,6 @@
 //! Terms, indexes and offsets are drawn near the replica's own, so that most messages get past the first check.
 
 use bytes::Bytes;
-use chronik_fault::Planted;
 use chronik_records::{BatchHeader, Marker, batch};
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -25,7 +24,6 @@ const SETTINGS: Settings = Settings {
         max_ticks: 8,
         rejoin_ticks: 2,
     },
-    planted: Planted::NOTHING,
 };
 
 /// No sequence of messages may panic a replica, at once or after a restart.

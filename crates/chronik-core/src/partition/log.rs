@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
-use chronik_fault::Planted;
 use chronik_records::Marker;
 use chronik_records::batch::{self, BatchHeader};
 
@@ -404,16 +403,12 @@ impl Log {
 
     /// Moves the high watermark to the end of the last entry at or below `index`; returns whether it moved.
     pub fn committed(&mut self, index: u64) -> bool {
-        self.committed_with(index, Planted::NOTHING)
-    }
-
-    pub(super) fn committed_with(&mut self, index: u64, planted: Planted) -> bool {
         let before = self.high_watermark;
         while let Some(entry) = self.uncommitted.pop_front_if(|entry| entry.index <= index) {
             self.high_watermark = entry.end_offset;
             self.transactions.commit(entry.index);
             if let Some(control) = entry.control {
-                self.apply_control(entry.index, control, planted);
+                self.apply_control(entry.index, control);
             }
         }
 
@@ -677,13 +672,11 @@ impl Log {
     }
 
     /// Applies a committed control entry. After a snapshot some are replayed that are older than the snapshot's state.
-    fn apply_control(&mut self, index: u64, control: Control, planted: Planted) {
+    fn apply_control(&mut self, index: u64, control: Control) {
         let offset = control.offset();
         if index > self.manifest_as_of {
             match &control {
-                Control::Manifest { change, .. } => {
-                    _ = self.manifest.apply(offset, change, planted)
-                }
+                Control::Manifest { change, .. } => _ = self.manifest.apply(offset, change),
                 _ => self.manifest.trim(offset),
             }
         }

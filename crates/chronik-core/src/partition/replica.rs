@@ -9,7 +9,7 @@ mod transactions;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use chronik_fault::{Fault, Planted};
+use chronik_fault::{injected, without_faults};
 use chronik_records::batch::{self, BatchHeader};
 use raft::eraftpb::{Entry, Message};
 
@@ -83,7 +83,6 @@ pub struct Replica<T> {
     enlistments: Enlistments<Queued<T>>,
     actions: Vec<RaftAction>,
     is_tiered: bool,
-    planted: Planted,
 }
 
 struct Queued<T> {
@@ -124,7 +123,8 @@ impl<T> Replica<T> {
         mut log: Log,
     ) -> Replica<T> {
         let group = RaftGroup::new(settings, stored);
-        log.committed(group.committed());
+        // The injected bug of the manifest affects new commits only, not replayed ones.
+        without_faults(|| log.committed(group.committed()));
         Replica {
             group,
             log,
@@ -135,7 +135,6 @@ impl<T> Replica<T> {
             enlistments: Enlistments::new(),
             actions: Vec::new(),
             is_tiered: false,
-            planted: settings.planted,
         }
     }
 
@@ -316,7 +315,7 @@ impl<T> Replica<T> {
             if queued
                 .expected_epoch
                 .is_some_and(|expected| expected != epoch(self.group.term()))
-                && !self.planted.is(Fault::StaleCoordinatorAppends)
+                && !injected!(StaleCoordinatorAppends)
             {
                 self.reject(queued, Outcome::NotLeader(self.group.leadership()), out);
             } else if let Payload::Batch(_, _, Acks::All { min_replicas }, _) = queued.payload
@@ -390,7 +389,7 @@ impl<T> Replica<T> {
         acks: Acks,
         out: &mut Vec<Action<T>>,
     ) -> Option<Bytes> {
-        let placed = if self.planted.is(Fault::NoDedup) {
+        let placed = if injected!(NoDedup) {
             Ok(self.log.place_at_end())
         } else {
             self.log.place(&header)
@@ -402,7 +401,7 @@ impl<T> Replica<T> {
                 batch::assign_offset(&mut bytes, header.base_offset, header.leader_epoch);
                 self.log.record(&header);
 
-                let acks = if self.planted.is(Fault::AckBeforeQuorum) {
+                let acks = if injected!(AckBeforeQuorum) {
                     Acks::Leader
                 } else {
                     acks
@@ -466,26 +465,24 @@ impl<T> Replica<T> {
         if let Some(install) = &persist.install {
             self.log = Log::installed(&install.state)
                 .expect("a leader of this version wrote this snapshot");
-            if self.planted.is(Fault::DedupWindowLost) {
+            if injected!(DedupWindowLost) {
                 self.log.forget_producers();
             }
-            if self.planted.is(Fault::AbortedLostInSnapshot) {
+            if injected!(AbortedLostInSnapshot) {
                 self.log.transactions_mut().forget_aborted();
             }
         }
         for entry in &persist.entries {
             let epoch = epoch(entry.term);
-            if self.planted.is(Fault::TruncationSkipped) && self.log.replaces(entry.index, epoch) {
+            if injected!(TruncationSkipped) && self.log.replaces(entry.index, epoch) {
                 self.log.keep_producers(entry.index);
             }
 
-            if self.planted.is(Fault::OpenKeptAfterTruncation)
-                && self.log.replaces(entry.index, epoch)
-            {
+            if injected!(OpenKeptAfterTruncation) && self.log.replaces(entry.index, epoch) {
                 self.log.transactions_mut().pin_open();
             }
 
-            if self.planted.is(Fault::OpenEvicted)
+            if injected!(OpenEvicted)
                 && matches!(
                     Control::decode(&entry.data),
                     Ok(Control::ExpireProducers(_))
@@ -500,7 +497,7 @@ impl<T> Replica<T> {
                 &entry.data
             };
             self.log.entry(entry.index, epoch, batches);
-            if self.planted.is(Fault::NoopTakesOffset) && entry.data.is_empty() {
+            if injected!(NoopTakesOffset) && entry.data.is_empty() {
                 self.log.lose_an_offset();
             }
         }
@@ -508,7 +505,7 @@ impl<T> Replica<T> {
 
     fn committed(&mut self, index: u64, out: &mut Vec<Action<T>>) {
         let start_offset = self.log.start_offset();
-        if self.log.committed_with(index, self.planted) {
+        if self.log.committed(index) {
             out.push(Action::HighWatermark(self.log.high_watermark()));
         }
         if self.log.start_offset() > start_offset {
@@ -551,7 +548,7 @@ impl<T> Replica<T> {
         let proposed = proposed.chain(self.written.drain(..));
         let tickets = proposed.map(|proposed| proposed.ticket);
         let tickets = tickets.chain(self.duplicates.drain(..).map(|duplicate| duplicate.ticket));
-        let outcome = if self.planted.is(Fault::NotLeaderAfterPropose) {
+        let outcome = if injected!(NotLeaderAfterPropose) {
             Outcome::NotLeader(self.group.leadership())
         } else {
             Outcome::Unknown
@@ -561,7 +558,7 @@ impl<T> Replica<T> {
         let not_leader = Outcome::NotLeader(self.group.leadership());
         let waiting = self.enlistments.clear();
         out.extend(waiting.map(|queued| Action::Respond(queued.ticket, not_leader)));
-        if self.planted.is(Fault::DedupLostOnFailover) && self.group.is_leader() {
+        if injected!(DedupLostOnFailover) && self.group.is_leader() {
             self.log.forget_producers();
         }
     }

@@ -1,6 +1,6 @@
 //! Rebuilds a replica from disk: a checkpoint, then every later record in write order.
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::{injected, without_faults};
 use raft::eraftpb::Entry;
 
 use super::log::Log;
@@ -12,7 +12,6 @@ use crate::wire::{Reader, WireError};
 pub struct Restore {
     stored: Stored,
     log: Log,
-    planted: Planted,
 }
 
 pub(super) const VERSION: u8 = 1;
@@ -38,10 +37,6 @@ impl Restore {
         let restore = Restore::from_parts(Stored::decode(&mut input)?, Log::decode(&mut input)?);
         input.end()?;
         Ok(restore)
-    }
-
-    pub fn plant(&mut self, fault: Planted) {
-        self.planted = fault;
     }
 
     pub fn hard_state(&mut self, hard_state: HardState) {
@@ -74,7 +69,7 @@ impl Restore {
         let before = self.stored.clone();
         self.stored.install(install);
         self.log = Log::installed(&install.state)?;
-        if self.planted.is(Fault::StaleTailKept) && before.last_index > install.trim.index {
+        if injected!(StaleTailKept) && before.last_index > install.trim.index {
             self.stored.terms.extend(
                 before
                     .terms
@@ -90,7 +85,8 @@ impl Restore {
     /// Replays a trim up to `trim`, which implies that those entries were committed; the next one begins at `offset`.
     pub fn trim(&mut self, trim: Trim, offset: i64) {
         self.stored.trim(trim);
-        self.log.committed(trim.index);
+        // The injected bug of the manifest affects new commits only, not replayed ones.
+        without_faults(|| self.log.committed(trim.index));
         self.log.trim_entries(offset);
     }
 
@@ -104,7 +100,7 @@ impl Restore {
     }
 
     pub fn into_replica<T>(mut self, settings: &Settings) -> Replica<T> {
-        if settings.planted.is(Fault::DedupLostOnRestart) {
+        if injected!(DedupLostOnRestart) {
             self.log.forget_producers();
         }
         Replica::new(settings, self.stored, self.log)
@@ -112,10 +108,6 @@ impl Restore {
 
     /// A replica whose stored state and log were made elsewhere.
     pub fn from_parts(stored: Stored, log: Log) -> Restore {
-        Restore {
-            stored,
-            log,
-            planted: Planted::default(),
-        }
+        Restore { stored, log }
     }
 }

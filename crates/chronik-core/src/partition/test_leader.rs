@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
-use chronik_fault::Planted;
 use chronik_records::{BatchBuilder, BatchHeader, Marker};
 use raft::eraftpb::Entry;
 
@@ -24,7 +23,6 @@ pub(crate) const SETTINGS: Settings = Settings {
         max_ticks: 40,
         rejoin_ticks: 8,
     },
-    planted: Planted::NOTHING,
 };
 const ACKS: Acks = Acks::All { min_replicas: 1 };
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use chronik_records::BatchHeader;
 
 use super::Transactions;
@@ -21,13 +21,12 @@ pub struct TransactionView {
     settled_below: i64,
     /// First offsets by producer id and marker offset.
     aborted: BTreeMap<(i64, i64), i64>,
-    planted: Planted,
 }
 
 /// A log without transactions.
 impl Default for TransactionView {
     fn default() -> TransactionView {
-        TransactionView::new(i64::MAX, 0, &Transactions::default(), Planted::NOTHING)
+        TransactionView::new(i64::MAX, 0, &Transactions::default())
     }
 }
 
@@ -36,7 +35,6 @@ impl TransactionView {
         last_stable_offset: i64,
         erasable_below: i64,
         transactions: &Transactions,
-        planted: Planted,
     ) -> TransactionView {
         let aborted = transactions.aborted();
         TransactionView {
@@ -53,7 +51,6 @@ impl TransactionView {
                     )
                 })
                 .collect(),
-            planted,
         }
     }
 
@@ -69,7 +66,7 @@ impl TransactionView {
 
     /// Whether the scan skips this batch: an aborted record must not supersede a committed one.
     pub fn hides_keys(&self, batch: &BatchHeader) -> bool {
-        self.is_aborted(batch) && !self.planted.is(Fault::AbortedSurveyed)
+        self.is_aborted(batch) && !injected!(AbortedSurveyed)
     }
 
     pub(crate) fn is_aborted(&self, batch: &BatchHeader) -> bool {

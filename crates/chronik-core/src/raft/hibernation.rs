@@ -1,6 +1,6 @@
 //! Decides whether a Raft group is idle, which is the condition for its hibernation.
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use super::in_sync::InSync;
 use super::{Members, Raft, is_learner};
@@ -30,7 +30,6 @@ impl PeerHealth {
 pub(super) fn is_leader_idle(
     raft: &Raft,
     in_sync: &InSync,
-    planted: Planted,
     health: impl Fn(u64) -> PeerHealth,
 ) -> bool {
     let last_index = raft.raft_log.last_index();
@@ -45,7 +44,7 @@ pub(super) fn is_leader_idle(
         }
 
         let has_everything = progress.matched.min(progress.committed_index) >= last_index
-            || planted.is(Fault::QuiescentWhileBehind);
+            || injected!(QuiescentWhileBehind);
         let is_up_to_date =
             has_everything && progress.recent_active && in_sync.contains(raft.term, replica);
         match health(replica) {

@@ -24,7 +24,7 @@ use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 
@@ -65,8 +65,6 @@ pub struct Settings {
     /// A state group applies its entries; a data group's entries are records, which are never applied.
     pub applies_entries: bool,
     pub lag: Lag,
-    /// A deliberately injected bug, for tests that must detect it.
-    pub planted: Planted,
 }
 
 /// The leader, as far as this replica knows. `term` and `leader` change as a pair.
@@ -169,7 +167,6 @@ pub struct RaftGroup {
     catch_up: CatchUp,
     /// It is ticked by the slow clock.
     is_hibernating: bool,
-    planted: Planted,
 }
 
 struct Unpersisted {
@@ -201,7 +198,7 @@ impl RaftGroup {
             max_size_per_msg: MAX_MESSAGE_BYTES,
             max_inflight_msgs: MAX_IN_FLIGHT,
             check_quorum: true,
-            pre_vote: !settings.planted.is(Fault::NoPreVote),
+            pre_vote: !injected!(NoPreVote),
             max_uncommitted_size: raft::NO_LIMIT,
             max_committed_size_per_ready: raft::NO_LIMIT,
             // The next proposal carries the commit index, or `announce_commit` sends it.
@@ -234,12 +231,7 @@ impl RaftGroup {
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
             is_hibernating: false,
-            planted: settings.planted,
         }
-    }
-
-    pub fn planted(&self) -> Planted {
-        self.planted
     }
 
     pub fn uid(&self) -> GroupUid {
@@ -547,7 +539,7 @@ impl RaftGroup {
             return Ok(());
         }
 
-        if self.planted.is(Fault::StaleTermAccepted) && message.term != 0 {
+        if injected!(StaleTermAccepted) && message.term != 0 {
             message.term = message.term.max(self.term());
         }
 
@@ -605,7 +597,7 @@ impl RaftGroup {
         }
 
         self.reads.tick();
-        if self.planted.is(Fault::ObserverCampaigns)
+        if injected!(ObserverCampaigns)
             && self.is_learner(self.replica())
             && self.node.raft.pass_election_timeout()
             && self.installing.is_none()
@@ -636,7 +628,7 @@ impl RaftGroup {
         }
 
         if self.is_leader() {
-            hibernation::is_leader_idle(raft, &self.in_sync, self.planted, health)
+            hibernation::is_leader_idle(raft, &self.in_sync, health)
         } else {
             health(raft.leader_id) == PeerHealth::Alive
         }
@@ -1033,16 +1025,14 @@ impl RaftGroup {
         self.in_sync.tick(raft.term, last_index, voters);
     }
 
-    /// The planted faults that commit an entry because a learner has it.
+    /// The injected faults that commit an entry because a learner has it.
     fn plant_observer_commit(&mut self, from: u64) {
-        let index = if self.planted.is(Fault::ObserverCountsForQuorum) && self.is_learner(from) {
+        let index = if injected!(ObserverCountsForQuorum) && self.is_learner(from) {
             match self.node.raft.prs().get(from) {
                 Some(progress) if self.is_leader() => progress.matched.min(self.persisted_index()),
                 _ => 0,
             }
-        } else if self.planted.is(Fault::ObserverServesUncommitted)
-            && self.is_learner(self.replica())
-        {
+        } else if injected!(ObserverServesUncommitted) && self.is_learner(self.replica()) {
             self.persisted_index()
         } else {
             return;

@@ -1,10 +1,11 @@
 //! Turns raft-rs readies into actions: acceptance, durability, commitment.
 
+use chronik_fault::injected;
 use raft::StateRole;
 use raft::eraftpb::{self, Entry, Message};
 
 use super::{
-    Fault, HardState, Install, Leadership, Members, Persist, RaftAction, RaftGroup, Unpersisted,
+    HardState, Install, Leadership, Members, Persist, RaftAction, RaftGroup, Unpersisted,
     changes_members, members,
 };
 
@@ -124,7 +125,7 @@ impl RaftGroup {
             // A single voter with learners wins inside `campaign`: its appends wait until its term is durable.
             after_persist.splice(0..0, immediate.drain(..));
         }
-        if self.planted.is(Fault::AckBeforeSync) {
+        if injected!(AckBeforeSync) {
             immediate.append(&mut after_persist);
         }
         self.send(immediate, out);
@@ -190,7 +191,7 @@ impl RaftGroup {
     /// acknowledge a membership change if it could forget that the previous change is committed.
     fn hard_state_to_write(&mut self) -> Option<HardState> {
         let mut hard_state = self.unwritten.take();
-        if self.planted.is(Fault::VoteNotPersisted)
+        if injected!(VoteNotPersisted)
             && let Some(hard_state) = &mut hard_state
         {
             hard_state.vote = 0;

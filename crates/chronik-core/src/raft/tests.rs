@@ -16,7 +16,6 @@ const SETTINGS: Settings = Settings {
         max_ticks: 40,
         rejoin_ticks: 8,
     },
-    planted: Planted::NOTHING,
 };
 
 /// Executes actions immediately and in order, like a disk with no latency.

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use chronik_records::batch::{self, BatchHeader, NO_TIMESTAMP};
 
 use super::{Losses, Offer, OfferedEntry, Peer};
@@ -22,7 +22,6 @@ pub struct LocalLog {
     pub high_watermark: i64,
     pub end_offset: i64,
     pub is_compacted: bool,
-    pub planted: Planted,
 }
 
 /// Adjacent entries that cannot be read, and the offsets that they held.
@@ -248,11 +247,10 @@ impl<'a> Fill<'a> {
             _ => return Verdict::Unknown,
         };
 
-        let planted = self.log.planted;
-        if entry.term != self.term_of(entry.index) && !planted.is(Fault::RepairTakesOtherTerm) {
+        if entry.term != self.term_of(entry.index) && !injected!(RepairTakesOtherTerm) {
             return Verdict::Lacks { through };
         }
-        if entry.index > committed && !planted.is(Fault::RepairTakesUncommitted) {
+        if entry.index > committed && !injected!(RepairTakesUncommitted) {
             return Verdict::MayHave { through };
         }
         if entry.changes_members || Control::decode(&entry.data).is_ok() {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
-use chronik_fault::Planted;
 use chronik_records::BatchBuilder;
 use chronik_records::batch::{self, BatchHeader};
 use proptest::prelude::*;
@@ -122,7 +121,7 @@ impl Replica {
     }
 }
 
-fn local_log(planted: Planted) -> LocalLog {
+fn local_log() -> LocalLog {
     LocalLog {
         terms: [(0, 2), (NOOP, 3)]
             .map(|(index, term)| TermStart { index, term })
@@ -130,7 +129,6 @@ fn local_log(planted: Planted) -> LocalLog {
         committed: LAST,
         high_watermark: END_OFFSET,
         end_offset: END_OFFSET,
-        planted,
         ..LocalLog::default()
     }
 }
@@ -168,8 +166,8 @@ fn repair(log: &LocalLog, replicas: &[Replica], is_skip: bool) -> (Vec<Step>, Lo
 }
 
 /// Whether a repair writes exactly the true entries that a peer can supply, in order, and reports the others as lost.
-fn repairs_correctly(replicas: &[Replica], planted: Planted) -> bool {
-    let log = local_log(planted);
+fn repairs_correctly(replicas: &[Replica]) -> bool {
+    let log = local_log();
     let (writes, losses) = repair(&log, replicas, false);
     let is_supplied = |index: u64| replicas.iter().any(|replica| replica.supplies(index));
     let mut next_index = 1;
@@ -212,9 +210,7 @@ fn repairs_correctly(replicas: &[Replica], planted: Planted) -> bool {
 }
 
 fn lost(replicas: &[Replica]) -> Vec<(i64, i64)> {
-    let offsets = repair(&local_log(Planted::NOTHING), replicas, false)
-        .1
-        .offsets;
+    let offsets = repair(&local_log(), replicas, false).1.offsets;
     offsets.iter().map(|it| (it.start, it.end)).collect()
 }
 
@@ -234,7 +230,7 @@ fn any_replica() -> impl Strategy<Value = Replica> {
 proptest! {
     #[test]
     fn a_repair_takes_every_true_entry_and_no_other(replicas in prop::collection::vec(any_replica(), 0..5)) {
-        prop_assert!(repairs_correctly(&replicas, Planted::NOTHING));
+        prop_assert!(repairs_correctly(&replicas));
     }
 
     #[test]
@@ -243,7 +239,7 @@ proptest! {
         let mut bytes = encode_value(&offer);
         prop_assert_eq!(Reader::new(&bytes).value(ANY_SIZE), Ok(offer));
         *at.get_mut(&mut bytes) = byte;
-        let (log, mut losses) = (local_log(Planted::NOTHING), Losses::default());
+        let (log, mut losses) = (local_log(), Losses::default());
         let damaged = DamagedEntries { indexes: 1..=3, offsets: 0..6 };
         let mut fill = Fill::new(&log, &[peer(0)], damaged, false, &mut losses).unwrap();
         while let Some(step) = fill.next_step() {
@@ -271,11 +267,10 @@ fn the_planted_repair_faults_are_detected() {
         ),
     ] {
         let replicas = [replica];
-        assert!(repairs_correctly(&replicas, Planted::NOTHING));
-        assert!(
-            !repairs_correctly(&replicas, Planted::new(fault)),
-            "{fault:?}"
-        );
+        assert!(repairs_correctly(&replicas));
+
+        let _guard = chronik_fault::inject(fault);
+        assert!(!repairs_correctly(&replicas), "{fault:?}");
     }
 }
 
@@ -294,7 +289,7 @@ fn uncommitted_entries_are_not_repaired() {
         indexes: LAST..=LAST + 1,
         offsets: 0..0,
     };
-    let log = local_log(Planted::NOTHING);
+    let log = local_log();
     let mut losses = Losses::default();
     assert!(Fill::new(&log, &[], damaged, false, &mut losses).is_none());
 }
@@ -306,7 +301,7 @@ fn a_skip_needs_consent_to_its_offsets_and_force_while_a_peer_is_silent() {
         responds: false,
         ..damaged.clone()
     };
-    let (_, losses) = repair(&local_log(Planted::NOTHING), &[damaged, silent], true);
+    let (_, losses) = repair(&local_log(), &[damaged, silent], true);
     assert_eq!(losses.waiting_for, BTreeSet::from([NodeId(1)]));
 
     let is_accepted = |offsets: Range<i64>, is_forced| {
@@ -328,7 +323,7 @@ fn a_skip_needs_consent_to_its_offsets_and_force_while_a_peer_is_silent() {
 fn entries_below_the_log_start_are_trimmed_instead() {
     let log = LocalLog {
         start_offset: 7,
-        ..local_log(Planted::NOTHING)
+        ..local_log()
     };
     let (_, losses) = repair(&log, &[Replica::with(1..=3, Held::Damaged)], false);
     assert_eq!(
@@ -341,7 +336,7 @@ fn entries_below_the_log_start_are_trimmed_instead() {
 fn a_compacted_partition_takes_no_entries_without_consent() {
     let log = LocalLog {
         is_compacted: true,
-        ..local_log(Planted::NOTHING)
+        ..local_log()
     };
     let (_, losses) = repair(&log, &[Replica::with(2..=3, Held::Erased)], false);
     assert!(losses.offsets.is_empty() && !losses.is_acceptable(None));

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use crate::time::Time;
 
@@ -24,7 +24,6 @@ pub struct CheckpointBarrier<T> {
     deadline: Option<T>,
     timeout: Duration,
     has_failed: bool,
-    planted: Planted,
 }
 
 /// How long shards hold back their records for a slow one. It doubles with each round that is abandoned, so that an
@@ -33,7 +32,7 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 const MAX_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl<T: Time> CheckpointBarrier<T> {
-    pub fn new(shards: usize, planted: Planted) -> Self {
+    pub fn new(shards: usize) -> Self {
         CheckpointBarrier {
             shards,
             round: Round(0),
@@ -41,7 +40,6 @@ impl<T: Time> CheckpointBarrier<T> {
             deadline: None,
             timeout: MIN_TIMEOUT,
             has_failed: false,
-            planted,
         }
     }
 
@@ -61,7 +59,7 @@ impl<T: Time> CheckpointBarrier<T> {
     /// before any other call.
     pub fn arrive(&mut self) -> bool {
         self.missing -= 1;
-        let is_last = self.missing == 0 || self.planted.is(Fault::CheckpointByFastestShard);
+        let is_last = self.missing == 0 || injected!(CheckpointByFastestShard);
         let is_complete = is_last && self.deadline.take().is_some();
         if is_complete {
             self.timeout = MIN_TIMEOUT;

@@ -1,6 +1,6 @@
 //! Orders the catalog changes that the first shard passes to the others against the WAL.
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 /// Holds updates back until the records that they follow from are submitted. Otherwise another shard's destruction of a
 /// replica could be durable without the catalog entry that caused it, and a restart would create that replica again,
@@ -8,17 +8,15 @@ use chronik_fault::{Fault, Planted};
 #[derive(Debug)]
 pub struct CatalogFeed<U> {
     held: Vec<U>,
-    planted: Planted,
+}
+
+impl<U> Default for CatalogFeed<U> {
+    fn default() -> Self {
+        CatalogFeed { held: Vec::new() }
+    }
 }
 
 impl<U> CatalogFeed<U> {
-    pub fn new(planted: Planted) -> Self {
-        CatalogFeed {
-            held: Vec::new(),
-            planted,
-        }
-    }
-
     /// The records that it follows from must be queued before the next [`CatalogFeed::release`].
     pub fn push(&mut self, update: U) {
         self.held.push(update);
@@ -30,7 +28,7 @@ impl<U> CatalogFeed<U> {
 
     /// Returns, in order, the updates that the other shards may see now.
     pub fn release(&mut self, has_unsubmitted: bool) -> Vec<U> {
-        if has_unsubmitted && !self.planted.is(Fault::DestroyBeforeCatalog) {
+        if has_unsubmitted && !injected!(DestroyBeforeCatalog) {
             Vec::new()
         } else {
             std::mem::take(&mut self.held)

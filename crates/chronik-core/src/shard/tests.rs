@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use chronik_fault::Planted;
 use proptest::prelude::*;
 
 use super::*;
@@ -86,11 +85,11 @@ struct Model {
 }
 
 impl Model {
-    fn run(planted: Planted, steps: &[Step]) -> Result<Model, &'static str> {
+    fn run(steps: &[Step]) -> Result<Model, &'static str> {
         let mut model = Model {
             shards: Default::default(),
-            barrier: CheckpointBarrier::new(SHARDS, planted),
-            feed: CatalogFeed::new(planted),
+            barrier: CheckpointBarrier::new(SHARDS),
+            feed: CatalogFeed::default(),
             wal: Vec::new(),
             now: Duration::ZERO,
             checkpoints: 0,
@@ -194,7 +193,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #[test]
     fn checkpoints_and_destructions_agree_with_the_wal_in_any_order_of_shards(steps in steps()) {
-        prop_assert_eq!(Model::run(Planted::NOTHING, &steps).err(), None);
+        prop_assert_eq!(Model::run(&steps).err(), None);
     }
 }
 
@@ -210,7 +209,7 @@ fn a_frozen_shard_delays_the_others_once_and_the_next_round_succeeds() {
     ];
 
     let after = |lines: usize| {
-        let model = Model::run(Planted::NOTHING, &steps[..lines].concat()).expect("no violation");
+        let model = Model::run(&steps[..lines].concat()).expect("no violation");
         (model.wal.len(), model.checkpoints)
     };
     assert_eq!([1, 2, 3, 4].map(after), [(0, 0), (2, 0), (2, 0), (3, 1)]);
@@ -226,8 +225,9 @@ fn the_planted_shard_faults_are_detected() {
         (Fault::CheckpointByFastestShard, "a checkpoint differs"),
         (Fault::DestroyBeforeCatalog, "a destruction precedes"),
     ] {
+        let _guard = chronik_fault::inject(fault);
         let result = TestRunner::deterministic().run(&steps(), |steps| {
-            let violation = Model::run(Planted::new(fault), &steps).err();
+            let violation = Model::run(&steps).err();
             prop_assert!(!violation.is_some_and(|it| it.starts_with(symptom)));
             Ok(())
         });

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use crate::partition::manifest::{Manifest, Object, ObjectName, Position};
 use crate::partition::{EpochStart, Log};
@@ -27,7 +27,6 @@ pub struct RestorePlanner {
     /// The lost cluster.
     origin: u32,
     listed: BTreeSet<ObjectName>,
-    planted: Planted,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,12 +76,7 @@ struct ChainCost {
 
 impl RestorePlanner {
     /// `listed` is everything under the partition's prefix of `origin`, the lost cluster.
-    pub fn new(
-        log: &Log,
-        origin: u32,
-        listed: Vec<ObjectName>,
-        planted: Planted,
-    ) -> RestorePlanner {
+    pub fn new(log: &Log, origin: u32, listed: Vec<ObjectName>) -> RestorePlanner {
         let manifest = log.manifest();
         RestorePlanner {
             entries: manifest.entries_from(log.start_offset()).to_vec(),
@@ -90,7 +84,6 @@ impl RestorePlanner {
             end_offset: manifest.end().offset,
             origin,
             listed: listed.into_iter().collect(),
-            planted,
         }
     }
 
@@ -177,7 +170,7 @@ impl RestorePlanner {
         for Candidate { object, is_added } in candidates {
             let first_offset = object.first_offset();
             let previous_end = *previous_ends.get(&first_offset).unwrap_or(&first_offset);
-            let previous = if self.planted.is(Fault::RestoreSkipsGap) {
+            let previous = if injected!(RestoreSkipsGap) {
                 chains
                     .range(..=previous_end)
                     .next_back()

@@ -4,7 +4,7 @@
 //! with a control entry. The *local start* is the first offset on a replica's disk. It follows `local.retention.*`, and
 //! each replica moves its own. The records between the two are only in the bucket.
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::config::TierConfig;
 use super::uploader::UploadContext;
@@ -28,7 +28,7 @@ pub fn local_retention(
     now_ms: i64,
 ) -> Option<LocalRetention> {
     // A Raft entry may leave the disk only after the committed manifest says that the bucket has it.
-    let limit_index = if group.planted().is(Fault::TrimBeforeManifest) {
+    let limit_index = if injected!(TrimBeforeManifest) {
         group.trimmable()
     } else {
         group.trimmable().min(log.manifest().end().index)

@@ -2,7 +2,6 @@
 //! the rest under faults.
 
 use bytes::Bytes;
-use chronik_fault::Planted;
 use proptest::prelude::*;
 
 use super::*;
@@ -75,7 +74,7 @@ fn an_upload_must_continue_the_manifest_or_the_start_of_the_log() {
     let mut manifest = Manifest::default();
     let mut upload = |start, first, next| {
         let change = Change::Uploaded(object(first, next));
-        manifest.apply(start, &change, Planted::NOTHING)
+        manifest.apply(start, &change)
     };
     assert!(!upload(0, 1, 10));
     assert!(upload(0, 0, 10));
@@ -145,14 +144,14 @@ fn a_hundred_thousand_objects_take_few_entries() {
     let mut newest_page = Bytes::new();
 
     for at in 24 * 4096..100_000 {
-        assert!(manifest.apply(0, &Change::Uploaded(object(at, at + 1)), Planted::NOTHING));
+        assert!(manifest.apply(0, &Change::Uploaded(object(at, at + 1))));
         if let Some(edit) = upkeep::fill_page(manifest.entries(), true) {
             let paged = edit.apply(&job(&edit), &newest_page, at as u64).unwrap();
             newest_page = paged.put.unwrap().1;
             let old = edit.source.iter().chain(&edit.added);
             let old = old.map(|entry| entry.name).collect();
             let new = paged.entries;
-            assert!(manifest.apply(0, &Change::Paged { old, new }, Planted::NOTHING));
+            assert!(manifest.apply(0, &Change::Paged { old, new }));
         }
         assert!(manifest.entries().len() <= 25 + 32);
     }
@@ -192,7 +191,6 @@ impl Compacted {
                 max_ticks: 40,
                 rejoin_ticks: 8,
             },
-            planted: Planted::NOTHING,
         });
 
         let mut compacted = Compacted {
@@ -292,7 +290,7 @@ fn a_new_replica_of_a_tiered_partition_begins_at_the_end_of_the_manifest() {
 
 fn plan(entries: &[Object], listed: &[Object]) -> RestorePlan {
     let names = listed.iter().map(|object| object.name).collect();
-    let planner = RestorePlanner::new(&log_with(entries, 100), 0, names, Planted::NOTHING);
+    let planner = RestorePlanner::new(&log_with(entries, 100), 0, names);
     let needed = planner.footers_needed();
     let found = listed.iter().filter(|object| needed.contains(&object.name));
     planner.finish(found.map(|object| (*object, Vec::new())).collect())

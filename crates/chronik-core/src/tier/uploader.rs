@@ -16,7 +16,7 @@
 //! picks the local log's clean offset as its target, and rewrites every *stale* object, one whose own clean offset is
 //! below that target, from the local log.
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::config::{Settings, TierConfig};
 use super::delay::DeletionDelay;
@@ -178,7 +178,7 @@ impl Uploader {
         // leaders that the manifest does not show yet, and a sweep would take their objects for orphans.
         let group = context.group;
         if !group.is_serving() {
-            if group.is_leader() && group.planted().is(Fault::SweepBeforeOwnCommit) {
+            if group.is_leader() && injected!(SweepBeforeOwnCommit) {
                 return self.start_job(JobKind::Sweep, context);
             }
             return None;
@@ -313,7 +313,7 @@ impl Uploader {
         let manifest = context.log.manifest();
         let total = manifest.total_deletions();
         let delay_ms = context.settings.delete_after_ms;
-        let snapshot_ms = if context.group.planted().is(Fault::DeletedBeforeSnapshot) {
+        let snapshot_ms = if injected!(DeletedBeforeSnapshot) {
             i64::MAX
         } else {
             context.snapshot_ms
@@ -533,7 +533,7 @@ impl Uploader {
 
         // An object never changes, so it holds only committed entries, and none of a transaction that is still open.
         let group = context.group;
-        let last_index = if group.planted().is(Fault::UploadAboveCommit) {
+        let last_index = if injected!(UploadAboveCommit) {
             group.last_index()
         } else {
             group.trimmable().min(context.log.last_stable_index())
@@ -716,5 +716,5 @@ impl PlannedJob {
 
 /// Whether this cluster owns the objects below the prefix of `origin`: it wrote them, or has adopted them.
 fn may_delete_from(context: &UploadContext<'_>, origin: u32) -> bool {
-    context.bucket.owns(origin) || context.group.planted().is(Fault::RestoreDeletesInOldPrefix)
+    context.bucket.owns(origin) || injected!(RestoreDeletesInOldPrefix)
 }

@@ -8,7 +8,7 @@ use std::error::Error;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use super::entry::{Entry, Phase};
 use super::image::Image;
@@ -46,8 +46,6 @@ pub struct Config {
     pub last_epoch: i16,
     /// Memory beyond which new ids are refused. Partitions are added up to twice as much, so that known ids keep working.
     pub state_bytes_max: usize,
-    /// A deliberately injected bug, for tests that must detect it.
-    pub planted: Planted,
 }
 
 type Response = Result<Reply, TransactionError>;
@@ -109,7 +107,6 @@ impl Default for Config {
             id_expiration_ms: 7 * 24 * 3_600_000,
             last_epoch: i16::MAX - 1,
             state_bytes_max: 64 << 20,
-            planted: Planted::NOTHING,
         }
     }
 }
@@ -153,7 +150,7 @@ impl StateMachine for Coordinator {
 
         for id in unfinished {
             coordinator.follow_committed(now_ms, &id);
-            if coordinator.config.planted.is(Fault::MarkersNotResent) {
+            if injected!(MarkersNotResent) {
                 coordinator.effects.clear();
                 let active = coordinator.active.entry(id.clone()).or_default();
                 active.unmarked.iter_mut().for_each(BTreeSet::clear);
@@ -266,7 +263,7 @@ impl Coordinator {
             }
             Ok(Step::Decide(entry, cause, reply)) => {
                 self.write(now_ms, &id, Some(entry), Some(cause), out);
-                if self.config.planted.is(Fault::EndAnsweredEarly)
+                if injected!(EndAnsweredEarly)
                     && let Some(reply) = reply
                 {
                     return respond(ticket, Ok(reply), out);
@@ -486,7 +483,7 @@ impl Coordinator {
             entry.updated_ms = now_ms;
             self.last_serial = self.last_serial.max(entry.serial);
             self.writing_bytes += entry.memory_bytes(id);
-            if self.config.planted.is(Fault::MarkerBeforeDecision) {
+            if injected!(MarkerBeforeDecision) {
                 let groups = entry.participants.keys();
                 self.effects.extend(markers(id, entry, groups));
             }

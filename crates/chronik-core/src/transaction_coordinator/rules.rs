@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::entry::{Decision, Entry, Participant, Phase};
 use super::machine::Config;
@@ -198,7 +198,7 @@ impl Rules<'_> {
     pub(super) fn abort(&self, entry: &Entry, cause: Cause) -> Entry {
         let mut aborted = entry.clone();
         aborted.phase = Phase::Prepare(Outcome::Abort);
-        if !(cause == Cause::Timeout && self.config.planted.is(Fault::NoEpochRaiseOnTimeout)) {
+        if !(cause == Cause::Timeout && injected!(NoEpochRaiseOnTimeout)) {
             aborted.previous = Some(entry.producer);
             aborted.producer.epoch = entry.producer.epoch.saturating_add(1);
         }

@@ -256,8 +256,7 @@ impl Disk {
         self.durable_lsn = self.last_lsn();
         let mut restored = BTreeMap::new();
         for state in &self.checkpoint.states {
-            let mut restore = state.restore();
-            plant(&mut restore, mutant);
+            let restore = state.restore();
             restored.insert(state.group, (state.replica, restore));
         }
 
@@ -270,7 +269,7 @@ impl Disk {
             frame
                 .records
                 .iter()
-                .for_each(|record| replay(record, &mut restored, mutant));
+                .for_each(|record| replay(record, &mut restored));
         }
 
         self.rows = self.read_rows();
@@ -599,15 +598,10 @@ fn covered_entries(
     rows.into_values().collect()
 }
 
-fn replay(
-    record: &Record,
-    restored: &mut BTreeMap<usize, (u64, Recovering)>,
-    mutant: Option<Mutant>,
-) {
+fn replay(record: &Record, restored: &mut BTreeMap<usize, (u64, Recovering)>) {
     match &record.payload {
         Payload::Create(voters) => {
-            let mut restore = Recovering::created(record.group, voters.clone());
-            plant(&mut restore, mutant);
+            let restore = Recovering::created(record.group, voters.clone());
             restored.insert(record.group, (record.replica, restore));
             return;
         }
@@ -629,11 +623,5 @@ fn replay(
         Payload::Install(install) => restore.install(install),
         Payload::Trim(trim, offset) => restore.trim(*trim, *offset),
         Payload::Create(_) | Payload::Destroy => {}
-    }
-}
-
-fn plant(restore: &mut Recovering, mutant: Option<Mutant>) {
-    if let Some(mutant) = mutant {
-        restore.plant(mutant.planted());
     }
 }

@@ -7,7 +7,6 @@ use chronik_core::election::{
     self, Cause, Command, GroupEvent, Host, LocalReplica, Scheduler, Settings,
 };
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_fault::Planted;
 
 use crate::disk::Crash;
 use crate::nemesis;
@@ -58,9 +57,9 @@ struct NodeHost<'a> {
 }
 
 impl Elections {
-    pub(crate) fn new(node: usize, planted: Planted) -> Elections {
+    pub(crate) fn new(node: usize) -> Elections {
         Elections {
-            scheduler: Scheduler::new(Settings::new(node_id(node), MAX_STALL, planted)),
+            scheduler: Scheduler::new(Settings::new(node_id(node), MAX_STALL)),
             timer_at: None,
             peers: BTreeMap::new(),
             ticks: 0,

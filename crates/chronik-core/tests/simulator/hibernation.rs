@@ -11,7 +11,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{Lag, PeerHealth, RaftAction, RaftGroup, Settings, Stored};
 use chronik_core::shard::slot_of;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::Fault;
 
 use crate::rng::Rng;
 
@@ -69,13 +69,13 @@ impl Node {
 }
 
 impl Cluster {
-    fn new(nodes: u64, groups: u64, planted: Planted) -> Cluster {
+    fn new(nodes: u64, groups: u64) -> Cluster {
         let node = |id| Node {
             id,
             groups: BTreeMap::new(),
             clock: Clock::default(),
             leaders: BTreeMap::new(),
-            digests: Digests::new(planted),
+            digests: Digests::default(),
             comparison: Comparison::default(),
             visits: 0,
             sent: 0,
@@ -105,7 +105,6 @@ impl Cluster {
                         max_ticks: LAG_TICKS as u64,
                         rejoin_ticks: 8,
                     },
-                    planted,
                 };
 
                 let node = cluster.node(*id);
@@ -359,9 +358,9 @@ impl Cluster {
 }
 
 /// With four nodes, each partition has one that learns its leader only from updates.
-fn run(seed: u64, planted: Planted) -> Outcome {
+fn run(seed: u64) -> Outcome {
     let mut rng = Rng::new(seed);
-    let mut cluster = Cluster::new(4, 24, planted);
+    let mut cluster = Cluster::new(4, 24);
     for round in 0..6 {
         cluster.run(rng.below(Cluster::period() as u64) as usize);
         let node = rng.within(1, 4);
@@ -381,7 +380,7 @@ fn run(seed: u64, planted: Planted) -> Outcome {
 #[test]
 fn hibernating_groups_recover_without_waiting_for_the_slow_clock() {
     for seed in 1..=SEEDS {
-        assert_eq!(run(seed, Planted::NOTHING), Ok(()), "seed {seed}");
+        assert_eq!(run(seed), Ok(()), "seed {seed}");
     }
 }
 
@@ -389,7 +388,7 @@ fn hibernating_groups_recover_without_waiting_for_the_slow_clock() {
 #[test]
 fn idle_groups_stay_within_the_budget_of_visits_and_messages() {
     let groups = crate::setting("CHRONIK_SIM_GROUPS", 300);
-    let mut cluster = Cluster::new(3, groups, Planted::NOTHING);
+    let mut cluster = Cluster::new(3, groups);
     for node in cluster.nodes.values_mut() {
         (node.visits, node.sent) = (0, 0);
     }
@@ -416,7 +415,8 @@ fn the_planted_hibernation_faults_are_detected() {
         (Fault::QuiescentWhileBehind, "stays behind"),
         (Fault::DigestIgnoresTerm, "has a stale epoch"),
     ] {
-        let failure = (1..=SEEDS).find_map(|seed| run(seed, Planted::new(fault)).err());
+        let _guard = chronik_fault::inject(fault);
+        let failure = (1..=SEEDS).find_map(|seed| run(seed).err());
         let failure = failure.unwrap_or_else(|| panic!("{fault:?} survives"));
         assert!(failure.contains(symptom), "{fault:?}: {failure}");
     }

@@ -9,7 +9,6 @@ use chronik_core::raft::{
     HardState, Install, Members, ProposeRejected, RaftAction, RaftGroup, Settings, Stored, Trim,
 };
 use chronik_core::wire::{Reader, Writer};
-use chronik_fault::Planted;
 use chronik_records::batch::{BatchHeader, HEADER_LEN};
 
 use crate::clients::Ticket;
@@ -274,12 +273,6 @@ impl Recovering {
             applied: input.u64().expect("a checkpoint can be read"),
             hash: input.u64().expect("a checkpoint can be read"),
             stored: Box::new(Stored::decode(&mut input).expect("a checkpoint can be read")),
-        }
-    }
-
-    pub(crate) fn plant(&mut self, fault: Planted) {
-        if let Recovering::Records(restore) = self {
-            restore.plant(fault);
         }
     }
 

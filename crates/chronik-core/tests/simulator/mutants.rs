@@ -1,6 +1,6 @@
 //! Bugs that are injected to show that the simulator would detect them.
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::{Fault, FaultGuard};
 
 /// One injected bug, in the core or in the disk that it relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,13 +15,13 @@ pub(crate) enum Mutant {
 }
 
 impl Mutant {
-    /// Returns the fault to inject into the core; none for a disk bug.
-    pub(crate) fn planted(self) -> Planted {
+    /// Injects a bug of the core on this thread. The simulated disk implements the other bugs itself.
+    pub(crate) fn inject(self) -> Option<FaultGuard> {
         match self {
-            Mutant::Core(fault) => Planted::new(fault),
+            Mutant::Core(fault) => Some(chronik_fault::inject(fault)),
             Mutant::NewestVoteRecycled
             | Mutant::InitialLeaderTwice
-            | Mutant::UnsyncedFrameTrusted => Planted::NOTHING,
+            | Mutant::UnsyncedFrameTrusted => None,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use chronik_core::election::{self, GroupEvent, Settings};
 use chronik_core::raft::ProposeRejected;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::Fault;
 
 use crate::disk::Crash;
 use crate::elections::{self, MAX_STALL};
@@ -29,7 +29,7 @@ fn start(groups: usize, mutant: Option<Mutant>) -> World {
 }
 
 fn settings() -> Settings {
-    Settings::new(node_id(0), MAX_STALL, Planted::NOTHING)
+    Settings::new(node_id(0), MAX_STALL)
 }
 
 fn has_all_leaders(world: &World) -> bool {

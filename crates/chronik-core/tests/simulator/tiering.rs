@@ -14,7 +14,7 @@ use chronik_core::tier::{
     Done, Job, Limits, Proposal, RestorePlanner, Settings, Span, Step, TierConfig, UploadContext,
     Uploader, Work, local_retention,
 };
-use chronik_fault::{Fault, Planted};
+use chronik_fault::Fault;
 use chronik_records::batch::{self, BatchHeader};
 
 use crate::rng::Rng;
@@ -78,7 +78,6 @@ struct Shared {
 struct World {
     rng: Rng,
     shared: Shared,
-    planted: Planted,
     nodes: Vec<Node>,
     network: Vec<Message>,
     isolated: Option<u64>,
@@ -95,7 +94,7 @@ struct World {
 fn a_tiered_partition_keeps_every_record_and_leaves_no_garbage() {
     let mut seen = BTreeSet::new();
     for seed in 0..crate::setting("CHRONIK_SIM_SEEDS", SEEDS) {
-        match World::new(seed, Planted::NOTHING).run() {
+        match World::new(seed).run() {
             Ok(situations) => seen.extend(situations),
             Err(reason) => panic!("seed {seed}: {reason}"),
         }
@@ -115,15 +114,15 @@ fn the_planted_tiering_faults_are_detected() {
         (Fault::RestoreSkipsGap, "a restore"),
         (Fault::RestoreDeletesInOldPrefix, "the old cluster"),
     ] {
-        let mut reasons =
-            (0..SEEDS).filter_map(|seed| World::new(seed, Planted::new(fault)).run().err());
+        let _guard = chronik_fault::inject(fault);
+        let mut reasons = (0..SEEDS).filter_map(|seed| World::new(seed).run().err());
         let is_detected = reasons.any(|reason| reason.contains(symptom));
         assert!(is_detected, "{} is not detected", fault.name());
     }
 }
 
 impl World {
-    fn new(seed: u64, planted: Planted) -> World {
+    fn new(seed: u64) -> World {
         let catalog = Catalog::default();
         let restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
         let retained = (seed & 2 != 0).then_some(RETAINED_RECORDS * RECORD_BYTES);
@@ -154,8 +153,7 @@ impl World {
         World {
             rng: Rng::new(seed),
             shared,
-            planted,
-            nodes: (1..=3).map(|id| Node::new(id, planted)).collect(),
+            nodes: (1..=3).map(Node::new).collect(),
             network: Vec::new(),
             isolated: None,
             bucket,
@@ -491,7 +489,7 @@ impl World {
         let named = self.bucket.read(log.manifest().entries());
         named.map_err(|reason| format!("the stored snapshot is useless: {reason}"))?;
         for unreadable in [0, 1] {
-            let planner = RestorePlanner::new(&log, ORIGIN, self.bucket.list(ORIGIN), self.planted);
+            let planner = RestorePlanner::new(&log, ORIGIN, self.bucket.list(ORIGIN));
             let needed = planner.footers_needed().into_iter().skip(unreadable);
             let found = needed.filter_map(|name| match &self.bucket.objects[&name] {
                 Content::Records(object, _) => Some((*object, Vec::new())),
@@ -540,7 +538,7 @@ impl Shared {
 }
 
 impl Node {
-    fn new(id: u64, planted: Planted) -> Node {
+    fn new(id: u64) -> Node {
         let settings = raft::Settings {
             uid: GroupUid::FIRST_PARTITION,
             replica: id,
@@ -552,7 +550,6 @@ impl Node {
                 max_ticks: 40,
                 rejoin_ticks: 8,
             },
-            planted,
         };
         let mut replica = Restore::new_group(vec![1, 2, 3]).into_replica(&settings);
         replica.set_tiered(true);

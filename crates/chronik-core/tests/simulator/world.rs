@@ -11,7 +11,7 @@ use chronik_core::raft::{
     Fetch, Lag, Members, RaftGroup, Settings, is_vote_request, payload_bytes,
 };
 use chronik_core::throttle::Throttle;
-use chronik_fault::Planted;
+use chronik_fault::FaultGuard;
 
 use crate::clients::{Clients, Sent, Ticket};
 use crate::coverage::Coverage;
@@ -43,6 +43,8 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
     pub(crate) coverage: Coverage,
     pub(crate) mutant: Option<Mutant>,
+    /// Keeps a bug of the core injected on this thread for as long as the world exists.
+    _fault_guard: Option<FaultGuard>,
 }
 
 pub(crate) struct Node {
@@ -156,6 +158,7 @@ impl World {
             trace,
             coverage: Coverage::default(),
             mutant,
+            _fault_guard: mutant.and_then(Mutant::inject),
             plan,
         };
         world.bootstrap();
@@ -317,7 +320,7 @@ impl World {
         let mutant = self.mutant;
         self.nodes[node].is_up = true;
         self.nodes[node].boot += 1;
-        self.nodes[node].elections = Elections::new(node, self.planted());
+        self.nodes[node].elections = Elections::new(node);
 
         let restored = self.nodes[node].disk.recover(mutant);
         for (group, (id, restore)) in restored {
@@ -505,7 +508,7 @@ impl World {
                 boot: 1,
                 tick_us: self.plan.tick_us,
                 disk: Disk::new(self.plan.frames_per_segment),
-                elections: Elections::new(node, self.planted()),
+                elections: Elections::new(node),
                 throttle: Throttle::default(),
                 hosted: BTreeMap::new(),
                 incarnations: 0,
@@ -548,10 +551,6 @@ impl World {
         }
     }
 
-    fn planted(&self) -> Planted {
-        self.mutant.map_or(Planted::NOTHING, Mutant::planted)
-    }
-
     fn host(&mut self, node: usize, group: usize, id: u64, mut replica: Machine) {
         if self.plan.has_scheduler {
             replica.group_mut().defer_campaigns();
@@ -584,7 +583,6 @@ impl World {
                 max_ticks: 30,
                 rejoin_ticks: 10,
             },
-            planted: self.planted(),
         }
     }
 

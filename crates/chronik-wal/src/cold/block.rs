@@ -14,7 +14,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use crate::cold::descriptor::{ColdFile, NUMBER_MAX};
 use crate::cold::source::ByteSource;
@@ -273,13 +273,12 @@ impl BlockInfo {
         bytes: &[u8],
         group: GroupUid,
         file: &ColdFile,
-        planted: Planted,
     ) -> Result<(), &'static str> {
         if Self::from_header(bytes, group, file, self.position) != Some(*self) {
             return Err("a block header is damaged");
         }
         let is_intact = u32_at(bytes, CHECKED_FROM) == checksum(&bytes[HEADER_BYTES..]);
-        if is_intact || planted.is(Fault::ChecksumNotChecked) {
+        if is_intact || injected!(ChecksumNotChecked) {
             Ok(())
         } else {
             Err("a block does not match its checksum")
@@ -458,14 +457,13 @@ impl Block {
         group: GroupUid,
         file: &ColdFile,
         info: BlockInfo,
-        planted: Planted,
     ) -> io::Result<Self> {
         let damaged = |reason| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         if info.is_missing() {
             return damaged("a block header is damaged or unreadable");
         }
         let bytes = source.read_range(info.position, info.len as usize)?;
-        Self::decode(&bytes, group, file, info, planted).or_else(damaged)
+        Self::decode(&bytes, group, file, info).or_else(damaged)
     }
 
     pub(super) fn decode(
@@ -473,9 +471,8 @@ impl Block {
         group: GroupUid,
         file: &ColdFile,
         info: BlockInfo,
-        planted: Planted,
     ) -> Result<Self, &'static str> {
-        info.verify(bytes, group, file, planted)?;
+        info.verify(bytes, group, file)?;
         let body = match bytes[CODEC_AT] {
             CODEC_ZSTD => zstd::decompress(&bytes[HEADER_BYTES..])
                 .ok_or("a block cannot be decompressed")?

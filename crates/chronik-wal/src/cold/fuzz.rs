@@ -1,7 +1,6 @@
 //! The entry point for fuzzing the parsers of cold files and objects.
 
 use bytes::Bytes;
-use chronik_fault::Planted;
 
 use crate::cold::block::{Block, BlockInfo, CODEC_AT, CODEC_NONE, CODEC_ZSTD, HEADER_BYTES, Item};
 use crate::cold::block_index::{BlockIndex, trailer_of};
@@ -110,7 +109,7 @@ fn count_items(bytes: &Bytes, last_index: u64) -> usize {
     let mut count = 0;
     for info in index.blocks(&file) {
         assert_eq!(info.first_index, next_index, "an index has no gap");
-        if let Ok(block) = Block::read(bytes, GROUP, &file, *info, Planted::NOTHING) {
+        if let Ok(block) = Block::read(bytes, GROUP, &file, *info) {
             for item in block.items(|_| false) {
                 next_index += match item {
                     Item::Entry(_) => 1,

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use chronik_fault::Planted;
+use chronik_fault::without_faults;
 
 use crate::cold::block::{Block, BlockInfo};
 use crate::cold::block_index::{
@@ -221,7 +221,8 @@ impl Footer {
         let info = self.blocks[block];
         let group = self.summary.group;
         let stored = Bytes::copy_from_slice(cut_block(&info, bytes, bytes_position).ok_or(CUT)?);
-        let decoded = Block::decode(&stored, group, &self.file, info, Planted::NOTHING);
+        // The injected bug that skips checksums is one of local cold files, not of objects.
+        let decoded = without_faults(|| Block::decode(&stored, group, &self.file, info));
         match decoded.map_err(ObjectError::Damaged)? {
             decoded if decoded.body_len() as u64 == self.decoded_bytes(block) => Ok(decoded),
             _ => Err(ObjectError::Damaged("a block does not match the footer")),
@@ -232,7 +233,7 @@ impl Footer {
     pub fn verify(&self, object: &[u8]) -> Result<(), ObjectError> {
         self.blocks.iter().try_for_each(|info| {
             let stored = cut_block(info, object, 0).ok_or(CUT)?;
-            info.verify(stored, self.summary.group, &self.file, Planted::NOTHING)
+            without_faults(|| info.verify(stored, self.summary.group, &self.file))
                 .map_err(ObjectError::Damaged)
         })
     }

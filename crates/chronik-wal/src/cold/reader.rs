@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use crate::cold::block::{Block, BlockInfo, Gap, Item};
 use crate::cold::block_index::BlockIndex;
@@ -110,7 +110,7 @@ impl<'a> ColdReader<'a> {
         let mut blocks = index.blocks(&self.file);
         blocks = &blocks
             [blocks.partition_point(|info| ends_before(info.last_index, info.next_offset))..];
-        if self.store.planted.is(Fault::BlockSkippedAtFileEnd) && matches!(from, From::Offset(_)) {
+        if injected!(BlockSkippedAtFileEnd) && matches!(from, From::Offset(_)) {
             blocks.split_off_last();
         }
 
@@ -218,7 +218,7 @@ impl<'a> ColdReader<'a> {
         let found = &mut progress.found;
         for info in &index.blocks(&self.file)[progress.verified_blocks..] {
             progress.verified_blocks += 1;
-            let read = Block::read(source, self.group, &self.file, *info, self.store.planted);
+            let read = Block::read(source, self.group, &self.file, *info);
             match (
                 read.map_err(|error| self.error(info, error)),
                 found.last_mut(),
@@ -285,7 +285,7 @@ impl<'a> ColdReader<'a> {
         }
         let source = self.store.open(self.group, &self.file);
         let source = source.map_err(|error| self.file_error(error))?;
-        Block::read(&*source, self.group, &self.file, *info, self.store.planted)
+        Block::read(&*source, self.group, &self.file, *info)
             .map_err(|error| self.error(info, error))
     }
 

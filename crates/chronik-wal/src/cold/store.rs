@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use chronik_fault::Planted;
 use lru::LruCache;
 
 use crate::cold::block::Block;
@@ -30,25 +29,18 @@ pub(crate) struct ColdDirectory {
     files: Arc<OpenFiles>,
     /// Whether writes bypass the page cache.
     pub(super) direct: bool,
-    pub(super) planted: Planted,
     pub(super) indexes: Cache<ColdKey, Arc<BlockIndex>>,
     /// Blocks in which a read has stopped, by position: the next read usually continues there.
     pub(super) blocks: Cache<(ColdKey, u64), Block>,
 }
 
 impl ColdDirectory {
-    pub(crate) fn new(
-        data_directory: &Path,
-        files: Arc<OpenFiles>,
-        direct: bool,
-        planted: Planted,
-    ) -> Self {
+    pub(crate) fn new(data_directory: &Path, files: Arc<OpenFiles>, direct: bool) -> Self {
         Self {
             root: data_directory.join("cold"),
             is_root_durable: AtomicBool::new(false),
             files,
             direct,
-            planted,
             indexes: Cache::new(COLD_INDEX_CACHE_BYTES),
             blocks: Cache::new(COLD_BLOCK_CACHE_BYTES),
         }

@@ -8,7 +8,6 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_fault::Planted;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
@@ -126,12 +125,7 @@ impl Fixture {
 fn store_in(directory: &TempDir) -> Arc<ColdDirectory> {
     let path = directory.path();
     let files = Arc::new(OpenFiles::new(4));
-    Arc::new(ColdDirectory::new(
-        path,
-        files,
-        probe_direct(path),
-        Planted::NOTHING,
-    ))
+    Arc::new(ColdDirectory::new(path, files, probe_direct(path)))
 }
 
 /// Returns the entry number `nth` of a log with ten records in each.

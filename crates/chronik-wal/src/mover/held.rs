@@ -4,8 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use chronik_fault::Planted;
-
 use crate::cold::{ColdDirectory, ColdError, ColdFile, ColdReader, DamagedRange};
 use crate::error::{Damage, FileId, ReadError};
 use crate::maintenance::jobs::Jobs;
@@ -23,20 +21,18 @@ pub(crate) struct ColdContext {
     /// Above the generation of every file on disk, once the mover has looked for unknown files.
     pub(crate) next_generation: AtomicU64,
     pub(crate) direct: bool,
-    pub(crate) planted: Planted,
     pub(crate) on_stage: StageHook,
 }
 
 impl ColdContext {
     pub(crate) fn new(options: &Options, direct: bool, files: Arc<OpenFiles>, jobs: Jobs) -> Self {
-        let directory = ColdDirectory::new(&options.dir, files, direct, options.planted);
+        let directory = ColdDirectory::new(&options.dir, files, direct);
         Self {
             directory: Arc::new(directory),
             jobs,
             counters: Arc::default(),
             next_generation: AtomicU64::new(1),
             direct,
-            planted: options.planted,
             on_stage: options.on_stage.clone(),
         }
     }

@@ -181,7 +181,7 @@ impl RoundCopy<'_> {
 
         let mut synced = FxHashMap::default();
         for (group, files) in written {
-            match files.sync(self.context) {
+            match files.sync() {
                 Ok(()) => _ = synced.insert(group, files),
                 Err(error) => self.fail(group, error),
             }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use crate::cold::{ColdFile, ColdWriter, Gap};
 use crate::error::WalError;
@@ -151,8 +151,8 @@ impl Written {
     }
 
     /// Makes the files and their names durable, once [`sync_root`] has done so for the group's directory.
-    pub(crate) fn sync(&self, context: &ColdContext) -> Result<(), WalError> {
-        if context.planted.is(Fault::ColdRecordedBeforeSync) {
+    pub(crate) fn sync(&self) -> Result<(), WalError> {
+        if injected!(ColdRecordedBeforeSync) {
             return Ok(());
         }
 

@@ -218,7 +218,7 @@ impl Replacement {
         let context = &self.store.context;
         context.on_stage.reach(Stage::ReplacementWritten);
         sync_root(context)?;
-        written.sync(context)?;
+        written.sync()?;
         context.on_stage.reach(Stage::ReplacementSynced);
         Counters::add(&context.counters.replaced_bytes, written.bytes());
 

@@ -7,7 +7,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 
 use crate::cold::Item;
 use crate::error::{Damage, ReadError};
@@ -38,7 +38,6 @@ pub struct Reader {
     on_damage: Arc<dyn Fn(GroupUid, Damage) + Send + Sync>,
     cache: Arc<BlockCache>,
     reach: CacheReach,
-    planted: Planted,
 }
 
 impl fmt::Debug for Reader {
@@ -56,7 +55,6 @@ impl Reader {
                 segment_bytes: options.segment_bytes,
                 window_bytes: options.read_bytes as u64,
             },
-            planted: options.planted,
         }
     }
 
@@ -202,7 +200,7 @@ impl Reader {
         let mut errors = Vec::new();
         let likely_index = read_session.index_of(plan.group);
         let mut chosen = plan.choose(likely_index, &near, &mut cold, &mut errors);
-        if self.planted.is(Fault::BatchSkippedAtRoll) {
+        if injected!(BatchSkippedAtRoll) {
             for later in chosen.iter_mut().skip(1) {
                 later.rows.remove(0);
             }

@@ -26,7 +26,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::files::{Flaw, SegmentFile};
 use super::header;
@@ -118,7 +118,7 @@ impl<'a> Replay<'a> {
         checkpoint: Checkpoint,
         visitor: &'a mut dyn Visitor,
     ) -> Self {
-        let mut manifest = LogManifest::new(options.planted);
+        let mut manifest = LogManifest::default();
         let mut index = Index::default();
         for (uid, state) in checkpoint.groups {
             visitor.checkpointed(&RecoveredGroup::of(uid, &state));
@@ -560,7 +560,7 @@ impl<'a> Replay<'a> {
 
         // If an older segment ends too early, `check_continuity` notices it at the next one.
         if is_newest {
-            if !self.context.planted.is(Fault::DamagedTailTruncated) {
+            if !injected!(DamagedTailTruncated) {
                 check_is_end_of_log(&mut scan, &end, &file.path)?;
             }
             self.torn_bytes = end.torn_bytes;

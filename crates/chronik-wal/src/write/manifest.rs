@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_fault::{Fault, Planted};
+use chronik_fault::injected;
 use rustc_hash::FxHashMap;
 
 use crate::format::frame::{RecordHeader, record_bytes};
@@ -134,17 +134,9 @@ pub(crate) struct LogManifest {
     cold_totals: (u64, u64),
     /// The owner may be waiting for entries to be moved.
     has_wanted: bool,
-    planted: Planted,
 }
 
 impl LogManifest {
-    pub(crate) fn new(planted: Planted) -> Self {
-        Self {
-            planted,
-            ..Self::default()
-        }
-    }
-
     pub(crate) fn add_group(&mut self, uid: GroupUid, state: GroupState) {
         self.groups.insert(
             uid,
@@ -277,7 +269,7 @@ impl LogManifest {
                 group.state.install_lsn = header.lsn;
                 group.state.restart(trim);
                 self.truncate_from(header.group, 0, 0);
-                if !self.planted.is(Fault::ColdSurvivesInstall) {
+                if !injected!(ColdSurvivesInstall) {
                     self.reset_cold(header.group);
                 }
             }

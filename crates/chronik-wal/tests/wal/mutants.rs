@@ -1,16 +1,16 @@
-//! Runs other tests of this program with a planted bug, which must make them fail.
+//! Runs other tests of this program with an injected bug, which must make them fail.
 
 use std::process::Command;
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::Fault;
 
 const VARIABLE: &str = "CHRONIK_CHAOS_MUTANT";
 
-/// The bug of every log that this process opens.
-pub(crate) fn planted() -> Planted {
-    std::env::var(VARIABLE).map_or(Planted::NOTHING, |name| {
-        Planted::new(name.parse().expect("the name of a mutant"))
-    })
+/// Injects the bug that the parent process has named, if any. It must reach the log's own threads too.
+pub(crate) fn inject_from_environment() {
+    if let Ok(name) = std::env::var(VARIABLE) {
+        chronik_fault::inject_in_process(name.parse().expect("the name of a mutant"));
+    }
 }
 
 #[test]

@@ -17,14 +17,15 @@ pub(crate) const NODE: [u8; 16] = *b"a node for tests";
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
 
 pub(crate) fn tiny_options(dir: &Path) -> Options {
+    #[cfg(feature = "plant")]
+    crate::mutants::inject_from_environment();
+
     Options {
         segment_bytes: 64 << 10,
         frame_max: 16 << 10,
         preallocated_segments: 1,
         linger_max: Duration::ZERO,
         io: IoMode::Auto,
-        #[cfg(feature = "plant")]
-        planted: crate::mutants::planted(),
         ..Options::new(dir, NODE)
     }
 }

@@ -70,11 +70,10 @@ impl FetchSession {
     pub(super) fn open(context: &RequestContext, request: &FetchRequest) -> Option<Box<Self>> {
         let budget = context.kafka().session_budget();
         let metrics = context.kafka().metrics();
-        let planted = context.broker().settings().planted;
         let uses_topic_ids = context.version() >= TOPIC_IDS_FROM;
         let mut session = Box::new(FetchSession {
-            state: Session::new(budget.next_id(), uses_topic_ids, planted),
-            marks: SessionMarks::new(planted),
+            state: Session::new(budget.next_id(), uses_topic_ids),
+            marks: SessionMarks::new(),
             conditions: Conditions::default(),
             reserved: budget.try_reserve(0)?,
             metrics: metrics.clone(),

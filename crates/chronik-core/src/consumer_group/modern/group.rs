@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use siphasher::sip::SipHasher13;
 
 use super::assignor::Subscription;
@@ -158,7 +158,7 @@ impl ModernGroup {
                         .or_else(|| current.revoking.get(&key))
                 });
                 since.is_some_and(|since| *since <= request.generation)
-                    || context.config.planted.is(Fault::OldEpochCommits)
+                    || injected!(OldEpochCommits)
             })
         };
 
@@ -366,10 +366,10 @@ impl ModernGroup {
             if next.epoch != epoch {
                 (next.previous_epoch, next.epoch) = (known_epoch, epoch);
             }
-            for key in target.iter().filter(|key| {
-                self.is_free_for(before, key)
-                    || context.config.planted.is(Fault::AssignedBeforeRevoked)
-            }) {
+            for key in target
+                .iter()
+                .filter(|key| self.is_free_for(before, key) || injected!(AssignedBeforeRevoked))
+            {
                 next.assigned.entry(*key).or_insert(epoch);
             }
             next.progress = if next.assigned.len() == target.len() {
@@ -424,8 +424,7 @@ impl ModernGroup {
             })
         };
 
-        if self.is_settled() || is_logged() || context.config.planted.is(Fault::EpochAnsweredEarly)
-        {
+        if self.is_settled() || is_logged() || injected!(EpochAnsweredEarly) {
             return context.reply(ticket, reply);
         }
 

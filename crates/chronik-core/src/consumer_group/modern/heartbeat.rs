@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat: a member joins, reports what it owns, learns its assignment, and leaves.
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::assignor::Assignor;
 use super::group::{ModernGroup, PAUSED_EPOCH};
@@ -181,7 +181,7 @@ fn update(
         return Ok(false);
     }
 
-    check_epoch(context, current, request)?;
+    check_epoch(current, request)?;
     let has_fields = request.topics.is_some()
         || request.rebalance_timeout_ms.is_some()
         || request
@@ -204,11 +204,7 @@ fn update(
 }
 
 /// The previous epoch is accepted from a member that has lost a response, and owns nothing that it should not.
-fn check_epoch(
-    context: &Context<'_>,
-    current: &Current,
-    request: &ConsumerHeartbeatRequest,
-) -> Result<(), GroupError> {
+fn check_epoch(current: &Current, request: &ConsumerHeartbeatRequest) -> Result<(), GroupError> {
     let holds = |key| current.assigned.contains_key(key) || current.revoking.contains_key(key);
     let has_lost_response = || {
         request.epoch == current.previous_epoch
@@ -216,7 +212,7 @@ fn check_epoch(
                 .owned
                 .as_ref()
                 .is_some_and(|owned| owned.iter().all(holds))
-            && !context.config.planted.is(Fault::LostResponseFences)
+            && !injected!(LostResponseFences)
     };
 
     if request.epoch == current.epoch || has_lost_response() {

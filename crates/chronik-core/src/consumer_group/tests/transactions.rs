@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use chronik_fault::Planted;
 use proptest::prelude::*;
-use proptest::test_runner::{TestCaseResult, TestRunner};
+use proptest::test_runner::{TestCaseResult, TestError, TestRunner};
 
 use crate::consumer_group::coordinator::{Action, Event};
 use crate::consumer_group::message::*;
@@ -68,25 +67,23 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn passes(planted: Planted) -> bool {
+fn check_random_steps() -> Result<(), TestError<Vec<Step>>> {
     let mut runner = TestRunner::new(ProptestConfig {
         failure_persistence: None,
         ..ProptestConfig::with_cases(400)
     });
-    let result = runner.run(&prop::collection::vec(step(), 1..100), |steps| {
-        let mut world = World::new(planted);
+    runner.run(&prop::collection::vec(step(), 1..100), |steps| {
+        let mut world = World::new();
         steps.into_iter().try_for_each(|step| {
             world.play(step);
             world.check()
         })
-    });
-    assert!(result.is_ok() || planted != Planted::NOTHING, "{result:?}");
-    result.is_ok()
+    })
 }
 
 #[test]
 fn replay_the_live_state_and_the_model_agree() {
-    assert!(passes(Planted::NOTHING));
+    check_random_steps().unwrap();
 }
 
 #[test]
@@ -94,14 +91,15 @@ fn replay_the_live_state_and_the_model_agree() {
 fn the_mutants_of_pending_offsets_are_caught() {
     use chronik_fault::Fault;
     for fault in [Fault::PendingOffsetsVisible, Fault::PendingOffsetsNotKept] {
-        assert!(!passes(Planted::new(fault)), "{fault:?}");
+        let _guard = chronik_fault::inject(fault);
+        assert!(check_random_steps().is_err(), "{fault:?}");
     }
 }
 
 proptest! {
     #[test]
     fn a_damaged_snapshot_does_not_panic(steps in prop::collection::vec(step(), 1..40), at in any::<prop::sample::Index>(), with in any::<u8>()) {
-        let mut world = World::new(Planted::NOTHING);
+        let mut world = World::new();
         steps.into_iter().for_each(|step| world.play(step));
         let mut bytes = world.coordinator.snapshot().to_vec();
         *at.get_mut(&mut bytes) = with;
@@ -136,11 +134,8 @@ struct World {
 }
 
 impl World {
-    fn new(planted: Planted) -> World {
-        let config = Config {
-            planted,
-            ..Config::default()
-        };
+    fn new() -> World {
+        let config = Config::default();
         World {
             coordinator: Coordinator::load(config.clone(), Image::default(), 0),
             config,

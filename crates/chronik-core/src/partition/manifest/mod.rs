@@ -18,7 +18,7 @@ mod tests;
 
 use std::ops::Range;
 
-use chronik_fault::{Fault, Planted};
+use chronik_fault::{injected, without_faults};
 use serde::{Deserialize, Serialize};
 
 use crate::raft::MAX_POSITION;
@@ -138,7 +138,8 @@ impl Manifest {
     /// Whether a change would have an effect if it were committed now.
     pub(crate) fn accepts(&self, start_offset: i64, change: &Change) -> bool {
         let mut trial = Manifest::restored(self.entries.clone(), self.end);
-        change.is_valid() && trial.apply(start_offset, change, Planted::NOTHING)
+        // The injected bug is in applying a committed change, not in this trial.
+        change.is_valid() && without_faults(|| trial.apply(start_offset, change))
     }
 
     /// Queues the entries for deletion that have no record from `offset` on.
@@ -154,10 +155,10 @@ impl Manifest {
     ///
     /// `start_offset` is the log start offset that the control entry carries. The replica's own must not be used: on a
     /// full disk it moves without a log entry, and the manifests of the replicas would then differ.
-    pub(crate) fn apply(&mut self, start_offset: i64, change: &Change, planted: Planted) -> bool {
+    pub(crate) fn apply(&mut self, start_offset: i64, change: &Change) -> bool {
         let fits = match change {
             Change::Uploaded(object) => {
-                let accepts_gap = planted.is(Fault::ManifestGapAccepted);
+                let accepts_gap = injected!(ManifestGapAccepted);
                 self.append_object(start_offset, *object, accepts_gap)
             }
             Change::Replaced { old, new } => {

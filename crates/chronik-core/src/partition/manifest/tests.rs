@@ -63,7 +63,7 @@ fn the_formats_match_their_golden_bytes() {
         ("orphaned", Change::Orphaned(vec![object(20, 30).name])),
         ("forgotten", Change::Forgotten { below: 1 }),
     ] {
-        assert!(manifest.apply(0, &change, Planted::NOTHING), "{name}");
+        assert!(manifest.apply(0, &change), "{name}");
         let bytes = encode_change(&change);
         assert_eq!(Change::decode(&mut Reader::new(&bytes)), Ok(change));
         golden.add(name, bytes);

@@ -1,7 +1,6 @@
 //! Three replicas in one thread, of which some cannot be reached.
 
 use bytes::BytesMut;
-use chronik_fault::Planted;
 
 use super::*;
 use crate::partition::Restore;
@@ -32,7 +31,6 @@ impl Three {
                     max_ticks: 40,
                     rejoin_ticks: 8,
                 },
-                planted: Planted::NOTHING,
             })
         };
 
@@ -195,7 +193,6 @@ fn settings_of(replica: u64) -> Settings {
             max_ticks: 40,
             rejoin_ticks: 8,
         },
-        planted: Planted::NOTHING,
     }
 }
 

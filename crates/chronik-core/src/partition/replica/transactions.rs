@@ -1,7 +1,7 @@
 //! A leader's decisions about transactions: which batches may enter the log, and which requests get a marker.
 
 use bytes::{Bytes, BytesMut};
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use chronik_records::{BatchHeader, Marker, batch};
 
 use super::{Acks, Action, Cycle, Outcome, Payload, Queued, Replica, epoch};
@@ -122,7 +122,7 @@ impl<T> Replica<T> {
     /// Consumers with `read_committed` see the records below this offset.
     pub fn last_stable_offset(&self) -> i64 {
         let stable = self.log.last_stable_offset();
-        if self.planted.is(Fault::LsoOffByOne) {
+        if injected!(LsoOffByOne) {
             self.log.high_watermark().min(stable + 1)
         } else {
             stable
@@ -148,18 +148,13 @@ impl<T> Replica<T> {
     /// Returns what a compaction pass that starts now must know.
     pub fn transaction_view(&self, tombstones_below: i64) -> TransactionView {
         let stable = self.last_stable_offset();
-        let erasable_below = if self.planted.is(Fault::MarkerErasedEarly) {
+        let erasable_below = if injected!(MarkerErasedEarly) {
             stable
         } else {
             self.log.erasable_below(tombstones_below)
         };
 
-        TransactionView::new(
-            stable,
-            erasable_below,
-            self.log.transactions(),
-            self.planted,
-        )
+        TransactionView::new(stable, erasable_below, self.log.transactions())
     }
 
     /// Returns the request if it may be placed now. Otherwise it waits or is rejected.
@@ -216,7 +211,7 @@ impl<T> Replica<T> {
     /// Appends the entries that a marker request needs, if any; returns its outcome once the log is committed.
     pub(super) fn mark(&mut self, mut end: End, now_ms: i64, cycle: &mut Cycle) -> Outcome {
         let requested = end.outcome;
-        let ends_any = self.planted.is(Fault::RepeatedMarkerEndsNext);
+        let ends_any = injected!(RepeatedMarkerEndsNext);
         match self.log.transactions().open_of(end.producer.id) {
             Some(it) if it.open.serial == end.serial || ends_any => {
                 if it.is_abandoned {
@@ -294,9 +289,7 @@ impl<T> Replica<T> {
                 self.check_grant(id, *grant)?;
                 Ok(Step::Open(*grant, *now_ms))
             }
-            _ if open_serial.is_some() || self.planted.is(Fault::EnlistmentSkipped) => {
-                Ok(Step::Place)
-            }
+            _ if open_serial.is_some() || injected!(EnlistmentSkipped) => Ok(Step::Place),
             Some(Admission::Ask(enlist)) => {
                 self.check_first_sequence(batch, enlist.adds_partition)?;
                 Ok(Step::Wait(Some(enlist.clone())))
@@ -307,7 +300,7 @@ impl<T> Replica<T> {
 
     fn check_grant(&self, producer_id: i64, grant: Grant) -> Result<(), Rejected> {
         let is_late = self.highest_serial(producer_id) >= Some(grant.serial);
-        if is_late && !self.planted.is(Fault::LateGrantAccepted) {
+        if is_late && !injected!(LateGrantAccepted) {
             return Err(enlist_error(EnlistError::NotEnlisted));
         }
         if self.log.transactions().is_full() {

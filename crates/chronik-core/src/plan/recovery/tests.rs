@@ -209,7 +209,6 @@ fn a_membership_change_that_is_only_in_the_log_needs_its_majority_too() {
                     max_ticks: 1,
                     rejoin_ticks: 1,
                 },
-                planted: chronik_fault::Planted::NOTHING,
             };
             ReplicaLog::of(&RaftGroup::new(&settings, stored), 0)
         };

@@ -16,7 +16,7 @@ use chronik_core::coordinator::{
     Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token,
 };
 use chronik_core::ids::{NodeId, TopicId};
-use chronik_fault::{Fault, Planted};
+use chronik_fault::Fault;
 
 use self::client::{Client, Kind};
 use crate::rng::Rng;
@@ -36,7 +36,7 @@ fn groups_keep_their_invariants_and_converge() {
     let from = setting("CHRONIK_SIM_FROM", 1);
     let mut seen = BTreeSet::new();
     for seed in from..from + setting("CHRONIK_SIM_SEEDS", SEEDS) {
-        seen.extend(run(seed, Planted::NOTHING).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
+        seen.extend(run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
     }
     let expected = ["downgrade", "mixed group", "old epoch commits", "upgrade"];
     assert_eq!(Vec::from_iter(seen), expected, "a situation never occurred");
@@ -50,7 +50,8 @@ fn the_planted_group_faults_are_detected() {
         (Fault::OldEpochCommits, "of another member"),
         (Fault::LostResponseFences, "FencedMemberEpoch"),
     ] {
-        let mut failures = (1..=SEEDS).filter_map(|seed| run(seed, Planted::new(fault)).err());
+        let _guard = chronik_fault::inject(fault);
+        let mut failures = (1..=SEEDS).filter_map(|seed| run(seed).err());
         assert!(
             failures.any(|why| why.contains(expected)),
             "{fault:?} survives"
@@ -59,9 +60,9 @@ fn the_planted_group_faults_are_detected() {
 }
 
 /// Returns the situations that occurred, or the broken invariant.
-fn run(seed: u64, planted: Planted) -> Result<BTreeSet<&'static str>, String> {
+fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
     let outcome = panic::catch_unwind(|| {
-        let mut world = World::new(seed, planted);
+        let mut world = World::new(seed);
         for _ in 0..FAULTY_STEPS {
             world.disturb();
             world.step();
@@ -104,12 +105,11 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, planted: Planted) -> World {
+    fn new(seed: u64) -> World {
         let config = Config {
             initial_rebalance_delay_ms: 100,
             consumer_session_timeout_ms: SESSION_MS,
             consumer_heartbeat_interval_ms: 200,
-            planted,
             ..Config::default()
         };
 

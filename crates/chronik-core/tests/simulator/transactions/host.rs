@@ -9,7 +9,6 @@ use chronik_core::compaction::{
 use chronik_core::partition::{Acks, Action, Admission, Control, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, MessageType};
 use chronik_core::raft::{Lag, Persist, RaftAction, Settings, Trim, changes_members};
-use chronik_fault::Planted;
 use chronik_records::batch::{self, HEADER_LEN};
 use chronik_records::{BatchBuilder, BatchHeader, Marker};
 
@@ -38,7 +37,7 @@ pub(super) struct Row {
 }
 
 impl Host {
-    pub(super) fn new((group, id): Address, restore: Restore, planted: Planted) -> Host {
+    pub(super) fn new((group, id): Address, restore: Restore) -> Host {
         let settings = Settings {
             uid: uid(group),
             replica: id,
@@ -50,7 +49,6 @@ impl Host {
                 max_ticks: 40,
                 rejoin_ticks: 8,
             },
-            planted,
         };
         let replica = restore.into_replica(&settings);
 

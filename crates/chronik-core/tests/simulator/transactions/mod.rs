@@ -17,7 +17,7 @@ use chronik_core::ids::GroupUid;
 use chronik_core::partition::Question;
 use chronik_core::transaction::{End, Enlist, Inquiry, Serial};
 use chronik_core::transaction_coordinator::{Reply, Request, TransactionError};
-use chronik_fault::{Fault, Planted};
+use chronik_fault::Fault;
 
 use crate::run::catch_panic;
 use world::World;
@@ -76,9 +76,9 @@ fn uid(group: usize) -> GroupUid {
 }
 
 /// Returns the situations that occurred.
-fn run(seed: u64, planted: Planted) -> Result<BTreeSet<&'static str>, String> {
+fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
     let mut seen = BTreeSet::new();
-    catch_panic(|| seen = World::new(seed, planted).run())?;
+    catch_panic(|| seen = World::new(seed).run())?;
     Ok(seen)
 }
 
@@ -88,7 +88,7 @@ fn all_seeds_keep_the_invariants() {
     let mut seen = BTreeSet::new();
     let mut failures = Vec::new();
     for seed in from..from + crate::setting("CHRONIK_SIM_SEEDS", SEEDS) {
-        match run(seed, Planted::NOTHING) {
+        match run(seed) {
             Ok(situations) => seen.extend(situations),
             Err(reason) => failures.push(format!("seed {seed}: {reason}")),
         }
@@ -132,8 +132,8 @@ fn the_planted_transaction_faults_are_detected() {
         (Fault::PendingOffsetsVisible, "an uncommitted offset"),
         (Fault::PendingOffsetsNotKept, "a committed offset is lost"),
     ] {
-        let mut reasons =
-            (1..=SEEDS_PER_FAULT).filter_map(|seed| run(seed, Planted::new(fault)).err());
+        let _guard = chronik_fault::inject(fault);
+        let mut reasons = (1..=SEEDS_PER_FAULT).filter_map(|seed| run(seed).err());
         let is_detected = reasons.any(|reason| reason.contains(symptom));
         assert!(is_detected, "{} is not detected", fault.name());
     }

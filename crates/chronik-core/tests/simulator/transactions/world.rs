@@ -21,7 +21,6 @@ use chronik_core::transaction::{self, End, Enlist, EnlistError, Grant};
 use chronik_core::transaction_coordinator::{
     self, Cause, Effect, Reply, Request, TransactionError,
 };
-use chronik_fault::Planted;
 use chronik_records::BatchBuilder;
 
 use super::client::{Client, Dialect, KEYS, participants};
@@ -74,27 +73,18 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, planted: Planted) -> World {
+    pub(super) fn new(seed: u64) -> World {
         let voters = vec![1, 2, 3];
         let addresses = (0..=COMPACTED).flat_map(|group| (1..=3).map(move |id| (group, id)));
-        let host = |at| {
-            (
-                at,
-                Host::new(at, Restore::new_group(voters.clone()), planted),
-            )
-        };
+        let host = |at| (at, Host::new(at, Restore::new_group(voters.clone())));
 
         let transactions = transaction_coordinator::Config {
             last_epoch: 6,
             id_expiration_ms: 7000,
-            planted,
             ..Default::default()
         };
 
-        let groups = consumer_group::Config {
-            planted,
-            ..Default::default()
-        };
+        let groups = consumer_group::Config::default();
         World {
             rng: Rng::new(seed),
             now_ms: 0,
@@ -577,10 +567,7 @@ impl World {
         if self.members[group].1 == Members::of_voters(self.wanted[group].clone()) {
             self.wanted[group].iter_mut().for_each(|id| *id += 1);
             let at = (group, self.wanted[group][2]);
-            self.hosts.insert(
-                at,
-                Host::new(at, Restore::joining(), self.configs.0.planted),
-            );
+            self.hosts.insert(at, Host::new(at, Restore::joining()));
         }
     }
 

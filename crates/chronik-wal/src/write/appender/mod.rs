@@ -18,7 +18,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use chronik_inbox::Inbox;
 
 use crate::error::WalError;
@@ -422,18 +422,17 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         };
 
         let file = &self.active.file;
-        let planted = self.options.planted;
         let written = file
             .write_all_at(bytes, position)
             .map_err(|error| io_failed("write", error));
 
         // The kernel may report a lost page only once: after an error nothing is retried.
-        let synced = if planted.is(Fault::SyncSkipped) {
+        let synced = if injected!(SyncSkipped) {
             written
         } else {
             written.and_then(|()| file.sync_data().map_err(|error| io_failed("sync", error)))
         };
-        if !planted.is(Fault::SyncErrorIgnored) {
+        if !injected!(SyncErrorIgnored) {
             synced?;
         }
 

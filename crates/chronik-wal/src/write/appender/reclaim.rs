@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use bytes::Bytes;
-use chronik_fault::Fault;
+use chronik_fault::injected;
 
 use super::Appender;
 use super::checkpoints::AcceptedReplacement;
@@ -207,7 +207,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
     fn on_accepted(&mut self, groups: Vec<GroupUid>) {
         self.announce_cold(groups);
-        if self.options.planted.is(Fault::RecycledBeforeRecorded) {
+        if injected!(RecycledBeforeRecorded) {
             let dead = self.manifest.dead_segments(u64::MAX);
             for segment in dead {
                 self.retire_segment(segment);

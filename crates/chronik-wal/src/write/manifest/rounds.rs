@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chronik_fault::Fault;
+use chronik_fault::injected;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::{LogManifest, SegmentUse, Span};
@@ -222,7 +222,7 @@ fn select(
             0
         };
         let wanted_index = wanted_index.max(last.map_or(0, |span| span.last_index));
-        let committed = if manifest.planted.is(Fault::UncommittedMoved) {
+        let committed = if injected!(UncommittedMoved) {
             group.state.last_index
         } else {
             group.cold.policy.committed
