@@ -82,7 +82,7 @@ impl Import {
         let written = log.output.ok_or(WRITE_FAILED)?.finish(false)?;
         if !written.files.is_empty() {
             sync_root(&parts.context)?;
-            written.sync(&parts.context)?;
+            written.sync()?;
         }
 
         let state = GroupState {
