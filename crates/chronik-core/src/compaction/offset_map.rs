@@ -84,6 +84,11 @@ impl OffsetMap {
 
     /// The slot of a key, or the empty one where it would go.
     fn find_slot(&self, hash: [u64; 2]) -> usize {
+        debug_assert!(
+            self.used < self.slots.len(),
+            "an empty slot ends every search"
+        );
+
         let slots = self.slots.len();
         let mut at = (hash[0] % slots as u64) as usize;
         while self.slots[at].offset >= 0 && self.slots[at].hash != hash {

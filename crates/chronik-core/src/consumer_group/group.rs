@@ -58,6 +58,24 @@ pub(super) enum Phase {
     Deleting,
 }
 
+impl Phase {
+    /// Whether a group may go from this phase to `next`.
+    fn may_become(&self, next: &Phase) -> bool {
+        match next {
+            // A group is emptied before it is reloaded from the log, which may happen in any phase.
+            Phase::Empty => true,
+            Phase::Preparing { .. } => matches!(
+                self,
+                Phase::Empty | Phase::Completing { .. } | Phase::Stable
+            ),
+            Phase::Completing { .. } => matches!(self, Phase::Preparing { .. }),
+            Phase::Stable => matches!(self, Phase::Completing { .. }),
+            Phase::Modern(_) => !matches!(self, Phase::Deleting),
+            Phase::Deleting => matches!(self, Phase::Empty),
+        }
+    }
+}
+
 /// The initial rebalance delay: an empty group waits briefly for more members, and again while they keep joining.
 #[derive(Clone, Debug)]
 pub(super) struct InitialDelay {
@@ -172,6 +190,12 @@ impl ConsumerGroup {
     }
 
     pub(super) fn enter(&mut self, phase: Phase, now_ms: u64) {
+        debug_assert!(
+            self.phase.may_become(&phase),
+            "a group does not go from {:?} to {phase:?}",
+            self.phase
+        );
+
         self.phase = phase;
         self.phase_since_ms = now_ms;
     }

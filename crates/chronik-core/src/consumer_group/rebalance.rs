@@ -180,10 +180,6 @@ impl ConsumerGroup {
 
     fn begin_generation(&mut self, context: &mut Context<'_>) {
         debug_assert!(
-            matches!(self.phase, Phase::Preparing { .. }),
-            "a generation begins at the end of a rebalance"
-        );
-        debug_assert!(
             self.members.leader().is_some(),
             "a member computes the assignment"
         );

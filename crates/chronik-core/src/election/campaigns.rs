@@ -217,7 +217,8 @@ impl<T: Time> Campaigns<T> {
             (Priority::Backup, u64::MAX - group.0)
         };
         self.election(group).position = Some(position);
-        self.due.insert(position, group);
+        let displaced = self.due.insert(position, group);
+        debug_assert!(displaced.is_none(), "no two groups share a position");
     }
 
     /// Returns the next group that may campaign now.

@@ -54,6 +54,11 @@ impl<T: Time> CampaignQueue<T> {
                 return Some(group);
             }
         }
+
+        debug_assert!(
+            self.deadlines.len() <= self.heap.len(),
+            "every scheduled campaign is in the heap"
+        );
         None
     }
 }

@@ -39,6 +39,11 @@ impl<T: Time> Slots<T> {
         self.release(group);
         self.deadlines.insert(group, until);
         self.by_deadline.insert((until, group));
+        debug_assert_eq!(
+            self.deadlines.len(),
+            self.by_deadline.len(),
+            "every occupied slot has exactly one timeout"
+        );
     }
 
     pub(super) fn release(&mut self, group: GroupUid) {

@@ -71,6 +71,11 @@ impl<B> Enlistments<B> {
         leader_epoch: i32,
         batch: B,
     ) -> Option<Question> {
+        debug_assert!(
+            self.has_room(producer_id),
+            "the number of waiting batches is bounded"
+        );
+
         if let Some((_, batches)) = self.waiting.get_mut(&producer_id) {
             batches.push(batch);
             return None;

@@ -419,6 +419,27 @@ impl Log {
         self.high_watermark > before
     }
 
+    /// Checks the log against the commit index of its Raft group.
+    ///
+    /// The log start offset may exceed the high watermark: a snapshot brings the leader's start offset, and the entries
+    /// that lead up to it arrive later.
+    pub(super) fn debug_assert_consistent(&self, committed: u64) {
+        debug_assert!(
+            self.high_watermark <= self.end_offset,
+            "the high watermark is not beyond the log end offset"
+        );
+        debug_assert!(
+            self.uncommitted
+                .front()
+                .is_none_or(|entry| entry.index > committed),
+            "the high watermark covers every committed entry"
+        );
+        debug_assert!(
+            self.recorded.is_empty(),
+            "every recorded batch has become an entry"
+        );
+    }
+
     /// Advances the log start offset to `offset`; readers see the effect immediately.
     pub fn trim(&mut self, offset: i64) {
         assert!(

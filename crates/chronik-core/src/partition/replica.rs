@@ -266,6 +266,7 @@ impl<T> Replica<T> {
             if was_unconfirmed && !self.group.awaits_confirmation() {
                 self.propose_queued(out);
             } else if !offers {
+                self.log.debug_assert_consistent(self.group.committed());
                 self.complete_proposed(out);
                 return;
             }
@@ -414,6 +415,10 @@ impl<T> Replica<T> {
                     }
                 };
 
+                debug_assert!(
+                    waiting.back().is_none_or(|last| last.index < index),
+                    "proposals are acknowledged in log order"
+                );
                 waiting.push_back(Proposed {
                     ticket,
                     index,

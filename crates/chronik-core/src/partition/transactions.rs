@@ -256,6 +256,11 @@ impl Transactions {
         self.open.insert(id, transaction);
         self.by_first_offset
             .insert((transaction.open.first_offset, id));
+        debug_assert_eq!(
+            self.open.len(),
+            self.by_first_offset.len(),
+            "the last stable offset takes every open transaction into account"
+        );
     }
 
     fn remove(&mut self, producer_id: i64) -> Option<OpenTransaction> {

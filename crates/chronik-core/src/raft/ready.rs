@@ -45,6 +45,8 @@ impl RaftGroup {
         self.send(unthrottled, out);
 
         self.emit_commit(out);
+        self.debug_assert_drained();
+
         let storage = self.node.mut_store();
         out.extend(storage.take_fetches().into_iter().map(RaftAction::Fetch));
         if storage.take_snapshot_request() {
@@ -81,6 +83,30 @@ impl RaftGroup {
             .as_ref()
             .and_then(Install::from_raft);
         (install, log.unstable_entries())
+    }
+
+    /// Checks the order of the log's positions once every ready has been accepted. The commit index and the persisted
+    /// index have no fixed order: a majority of other replicas may write an entry before this one does.
+    fn debug_assert_drained(&self) {
+        let log = &self.node.raft.raft_log;
+        debug_assert!(
+            log.applied <= log.committed,
+            "only committed entries are applied"
+        );
+        debug_assert!(
+            log.persisted <= log.last_index(),
+            "a replaced entry no longer counts as durable"
+        );
+        debug_assert_eq!(
+            self.stored_last_index(),
+            log.last_index(),
+            "every entry has been submitted for writing"
+        );
+        debug_assert_eq!(
+            self.node.store().hard_state().term,
+            self.term(),
+            "the current term has been submitted for writing"
+        );
     }
 
     /// Emits a send action for the messages that are not throttled, and queues the rest.
@@ -203,6 +229,11 @@ impl RaftGroup {
         let Some(last) = committed.last().map(|entry| entry.index) else {
             return;
         };
+
+        debug_assert!(
+            last <= self.persisted_index(),
+            "an entry is applied only once it is durable on this replica"
+        );
 
         for entry in committed.iter_mut().filter(|entry| changes_members(entry)) {
             self.apply_membership_change(entry, out);

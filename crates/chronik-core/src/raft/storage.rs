@@ -109,6 +109,11 @@ impl RaftStorage {
 
     /// Resets the log to start where a snapshot ends.
     pub(super) fn install(&mut self, install: &Install) {
+        debug_assert!(
+            install.trim.index >= self.hard_state.commit,
+            "a snapshot does not discard committed entries that it lacks"
+        );
+
         self.trim = install.trim;
         self.last_index = install.trim.index;
         self.terms = vec![install.trim.as_term_start()];
@@ -199,6 +204,11 @@ impl RaftStorage {
             hard_state.term >= self.hard_state.term,
             "a term never decreases"
         );
+        debug_assert!(
+            hard_state.commit >= self.hard_state.commit,
+            "a commit index never decreases"
+        );
+
         self.hard_state = hard_state;
     }
 
@@ -211,6 +221,14 @@ impl RaftStorage {
         assert!(
             first.index > self.trim.index && first.index <= self.last_index + 1,
             "a log has no gap"
+        );
+        debug_assert!(
+            first.index > self.hard_state.commit,
+            "a committed entry is never replaced"
+        );
+        debug_assert!(
+            entries.is_sorted_by(|entry, next| entry.index + 1 == next.index),
+            "entries are consecutive"
         );
 
         while self

@@ -288,6 +288,8 @@ impl<'a> Fill<'a> {
     }
 
     fn take(&mut self, entry: OfferedEntry, header: Option<BatchHeader>) {
+        debug_assert_eq!(entry.index, self.next_index, "entries are taken in order");
+
         self.next_index += 1;
         match header {
             Some(header) => {
@@ -361,6 +363,11 @@ impl<'a> Fill<'a> {
     }
 
     fn erase(&mut self, mut first_index: u64, last_index: u64) {
+        debug_assert!(
+            last_index <= self.last_index,
+            "a repair erases only damaged entries"
+        );
+
         while first_index <= last_index {
             let later = self.log.terms.iter().find(|it| it.index > first_index);
             let end = later.map_or(last_index, |later| last_index.min(later.index - 1));

@@ -115,6 +115,23 @@ impl Phase {
         matches!(self, Phase::Ongoing | Phase::Prepare(_))
     }
 
+    /// Whether the coordinator may write a record with the phase `next` for a transaction in this phase.
+    pub(super) fn may_become(self, next: Phase) -> bool {
+        match self {
+            Phase::Ongoing => matches!(next, Phase::Ongoing | Phase::Prepare(_)),
+            // A decision is final.
+            Phase::Prepare(outcome) => next == Phase::Complete(outcome),
+            // A transaction without partitions needs no markers, so its abort is complete at once.
+            Phase::Empty | Phase::Complete(_) => {
+                next == self
+                    || matches!(
+                        next,
+                        Phase::Empty | Phase::Ongoing | Phase::Complete(Outcome::Abort)
+                    )
+            }
+        }
+    }
+
     pub fn outcome(self) -> Option<Outcome> {
         match self {
             Phase::Empty | Phase::Ongoing => None,

@@ -479,6 +479,10 @@ impl Coordinator {
         cause: Option<Cause>,
         out: &mut Vec<Action>,
     ) {
+        if cfg!(debug_assertions) {
+            self.assert_legal_change(id, entry.as_ref());
+        }
+
         if let Some(entry) = &mut entry {
             entry.updated_ms = now_ms;
             self.last_serial = self.last_serial.max(entry.serial);
@@ -497,6 +501,38 @@ impl Coordinator {
         };
         let token = self.append(write, out);
         self.active.entry(id.clone()).or_default().newest_write = Some(token);
+    }
+
+    /// Checks an entry that is about to be written, or a tombstone, against the newest entry of its id.
+    fn assert_legal_change(&self, id: &str, new: Option<&Entry>) {
+        let Some(old) = self.newest(id) else {
+            return;
+        };
+        let Some(new) = new else {
+            assert!(
+                !old.phase.is_unfinished(),
+                "an id with an unfinished transaction does not expire"
+            );
+            return;
+        };
+
+        assert!(
+            old.phase.may_become(new.phase),
+            "a transaction does not go from {:?} to {:?}",
+            old.phase,
+            new.phase
+        );
+        assert!(new.serial >= old.serial, "a serial never decreases");
+
+        // A producer id whose epochs are used up is replaced by one that starts at epoch 0.
+        let before = old.current();
+        let after = new.current();
+        if before.id == after.id && before.epoch < self.config.last_epoch {
+            assert!(
+                after.epoch >= before.epoch,
+                "a producer epoch never decreases"
+            );
+        }
     }
 
     fn append(&mut self, write: Write, out: &mut Vec<Action>) -> Token {
@@ -685,6 +721,11 @@ impl Coordinator {
         } else if active.newest_write.is_none() {
             self.active.remove(id);
         }
+
+        debug_assert!(
+            self.timers.len() <= self.active.len(),
+            "an id has at most one timer, and an idle id has none"
+        );
     }
 
     fn expiry_due_ms(&self) -> u64 {

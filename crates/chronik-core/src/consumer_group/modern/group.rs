@@ -542,6 +542,7 @@ impl ModernGroup {
             .state
             .assignor()
             .assign(&subscriptions, &class_of, &before);
+        debug_assert_eq!(after.len(), members.len(), "every member gets a target");
         let ids = members.into_iter().map(|(id, _)| id.clone());
         self.state.targets = ids.zip(after).collect();
         self.state.target_epoch = Some(self.state.group_epoch());
@@ -582,6 +583,10 @@ impl ModernGroup {
             keys.copied().collect::<Partitions>()
         };
         for key in self.state.currents.remove(member_id).iter().flat_map(held) {
+            debug_assert!(
+                self.holders.contains_key(&key),
+                "every partition that a member holds is counted"
+            );
             match self.holders.get_mut(&key) {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => _ = self.holders.remove(&key),
