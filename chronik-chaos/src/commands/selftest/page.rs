@@ -115,7 +115,7 @@ cargo test --locked -p chronik-core -p chronik-wal --features chronik-core/plant
 | `session-wake-up-lost`, `session-not-rotated` | chronik-core, `fetch_session::tests::the_planted_session_faults_are_detected` |
 | `checkpoint-by-fastest-shard`, `destroy-before-catalog` | chronik-core, `shard::tests::the_planted_shard_faults_are_detected` |
 | `assigned-before-revoked`, `epoch-answered-early`, `old-epoch-commits`, `lost-response-fences` | chronik-core, the simulator's `consumer_groups::the_planted_group_faults_are_detected` |
-| `quiescent-through-suspicion`, `quiescent-while-behind`, `digest-ignores-term` | chronik-core, the simulator's `hibernation::the_planted_hibernation_faults_are_detected` |
+| `hibernates-through-suspicion`, `hibernates-while-behind`, `digest-ignores-term` | chronik-core, the simulator's `hibernation::the_planted_hibernation_faults_are_detected` |
 | `repair-takes-uncommitted`, `repair-takes-other-term` | chronik-core, `repair::tests::the_planted_repair_faults_are_detected` |
 | `trim-before-manifest`, `upload-above-commit`, `manifest-gap-accepted`, `sweep-before-own-commit`, `deleted-before-snapshot`, `restore-skips-gap`, `restore-deletes-in-old-prefix` | chronik-core, the simulator's `tiering::the_planted_tiering_faults_are_detected` |
 

@@ -167,7 +167,7 @@ impl Clock {
 /// The metadata group hibernates only on a single node: every startup and every new member waits for it.
 fn may_hibernate(raft: &RaftGroup, health: impl Fn(u64) -> PeerHealth) -> bool {
     let health = |peer| {
-        if injected!(QuiescentThroughSuspicion) {
+        if injected!(HibernatesThroughSuspicion) {
             PeerHealth::Alive
         } else {
             health(peer)

@@ -44,7 +44,7 @@ pub(super) fn is_leader_idle(
         }
 
         let has_everything = progress.matched.min(progress.committed_index) >= last_index
-            || injected!(QuiescentWhileBehind);
+            || injected!(HibernatesWhileBehind);
         let is_up_to_date =
             has_everything && progress.recent_active && in_sync.contains(raft.term, replica);
         match health(replica) {

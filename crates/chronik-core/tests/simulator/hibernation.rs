@@ -411,8 +411,8 @@ fn idle_groups_stay_within_the_budget_of_visits_and_messages() {
 #[test]
 fn the_planted_hibernation_faults_are_detected() {
     for (fault, symptom) in [
-        (Fault::QuiescentThroughSuspicion, "has no leader"),
-        (Fault::QuiescentWhileBehind, "stays behind"),
+        (Fault::HibernatesThroughSuspicion, "has no leader"),
+        (Fault::HibernatesWhileBehind, "stays behind"),
         (Fault::DigestIgnoresTerm, "has a stale epoch"),
     ] {
         let _guard = chronik_fault::inject(fault);
