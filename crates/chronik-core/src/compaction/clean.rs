@@ -51,7 +51,9 @@ pub fn index_keys(
     }
     for record in records(header, bytes).map_while(Result::ok) {
         let offset = record.offset(header);
-        if let Some(key) = record.key.filter(|_| offset >= from) {
+        if let Some(key) = record.key
+            && offset >= from
+        {
             keys.put(key, offset)?;
         }
     }
@@ -61,11 +63,10 @@ pub fn index_keys(
 impl Pass {
     /// Decides which records of a batch to keep; `bytes` is the uncompressed data after its header.
     pub fn clean(&self, header: &BatchHeader, bytes: &[u8]) -> Outcome {
-        let all: Result<Vec<Record<&[u8]>>, _> = records(header, bytes).collect();
-        let all = if self.transactions.is_aborted(header) {
+        let all: Result<Vec<Record<&[u8]>>, _> = if self.transactions.is_aborted(header) {
             Ok(Vec::new())
         } else {
-            all
+            records(header, bytes).collect()
         };
 
         // Unparsable batches are kept.
@@ -82,11 +83,18 @@ impl Pass {
             .copied()
             .collect();
         let has_tombstones = kept.iter().any(|record| expires(header, record));
-        let horizon_ms = has_tombstones.then(|| {
-            let fresh = self.now_ms.saturating_add(self.delete_retention_ms);
-            header.delete_horizon_ms().unwrap_or(fresh)
-        });
-        let fresh_horizon = horizon_ms.filter(|_| header.delete_horizon_ms().is_none());
+
+        // The first pass that keeps a tombstone stamps its batch with the time from which it may be removed.
+        let mut horizon_ms = None;
+        let mut fresh_horizon = None;
+        if has_tombstones {
+            horizon_ms = header.delete_horizon_ms();
+            if horizon_ms.is_none() {
+                fresh_horizon = Some(self.now_ms.saturating_add(self.delete_retention_ms));
+                horizon_ms = fresh_horizon;
+            }
+        }
+
         let retained = match kept.len() {
             0 => Retained::Nothing,
             count if count == all.len() && fresh_horizon.is_none() => Retained::Unchanged,
@@ -101,13 +109,16 @@ impl Pass {
     /// Whether a control entry at `base_offset` may be erased. Every member has compacted beyond it, and a later member
     /// gets its effect with a snapshot.
     pub fn is_spent(&self, control: &Control, base_offset: i64) -> bool {
-        base_offset < self.tombstones_below
-            && match control {
-                Control::Trim { .. } | Control::Keep { .. } => false,
-                Control::Open(open) => !self.transactions.needs_open_entry(open.first_offset),
-                Control::Settled { below } => !self.transactions.needs_settled_entry(*below),
-                Control::ExpireProducers(_) | Control::Manifest { .. } => true,
-            }
+        if base_offset >= self.tombstones_below {
+            return false;
+        }
+
+        match control {
+            Control::Trim { .. } | Control::Keep { .. } => false,
+            Control::Open(open) => !self.transactions.needs_open_entry(open.first_offset),
+            Control::Settled { below } => !self.transactions.needs_settled_entry(*below),
+            Control::ExpireProducers(_) | Control::Manifest { .. } => true,
+        }
     }
 
     fn should_retain(&self, header: &BatchHeader, record: &Record<&[u8]>) -> bool {
@@ -120,10 +131,12 @@ impl Pass {
             return false;
         }
 
-        !(expires(header, record)
-            && header
-                .delete_horizon_ms()
-                .is_some_and(|horizon| horizon <= self.now_ms && offset < self.tombstones_below))
+        let is_past_horizon = header
+            .delete_horizon_ms()
+            .is_some_and(|horizon| horizon <= self.now_ms);
+        let is_expired =
+            expires(header, record) && is_past_horizon && offset < self.tombstones_below;
+        !is_expired
     }
 }
 

@@ -72,7 +72,11 @@ impl OffsetMap {
     /// Returns the offset of the newest record of a key in the part of the log scanned so far.
     pub fn newest(&self, key: &[u8]) -> Option<i64> {
         let slot = self.slots[self.find_slot(self.hash(key))];
-        (slot.offset >= 0).then_some(slot.offset)
+        if slot.offset < 0 {
+            return None;
+        }
+
+        Some(slot.offset)
     }
 
     fn hash(&self, key: &[u8]) -> [u64; 2] {

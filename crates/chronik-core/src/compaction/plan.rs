@@ -2,9 +2,10 @@
 
 use crate::catalog::topic_config::CompactionConfig;
 
-/// A move may end the active WAL segment of the whole node, so the dirty ratio asks for one only for this many bytes...
+/// Moving entries to cold files may roll the WAL segment that the whole node shares. So the dirty ratio causes a move
+/// only if the log has at least this many bytes in the WAL, or has waited for [`MAX_MOVE_WAIT_MS`].
 const MIN_MOVE_BYTES: u64 = 1 << 20;
-/// ...or for records that have waited this long.
+/// How long dirty records wait before they are moved, however small they are.
 const MAX_MOVE_WAIT_MS: i64 = 600_000;
 const RETRY_AFTER_MS: i64 = 60_000;
 
@@ -77,14 +78,16 @@ pub struct Schedule {
     created_ms: i64,
     /// The dirty records date from this time on; 0 if it is unknown.
     oldest_ms: i64,
-    /// The high watermark, and the check at which it was first seen.
-    newest: (i64, i64),
+    /// The high watermark at the last check.
+    high_watermark: i64,
+    /// The time of the check that first saw this high watermark, which estimates the age of the newest record.
+    newest_ms: i64,
     /// As of the last pass, which may not be on disk yet.
     clean_offset: i64,
     clean_bytes: u64,
-    /// From this time on, a pass may be able to remove tombstones...
+    /// The earliest time at which a pass may be able to remove tombstones.
     tombstones_due_ms: i64,
-    /// ...if the members are clean beyond this offset.
+    /// The last pass kept expired tombstones because the members were clean only up to this offset; 0 if it did not.
     tombstones_blocked_at: i64,
     retry_at_ms: i64,
 }
@@ -94,7 +97,8 @@ impl Schedule {
         Schedule {
             created_ms: now_ms,
             oldest_ms: 0,
-            newest: (0, now_ms),
+            high_watermark: 0,
+            newest_ms: now_ms,
             clean_offset: 0,
             clean_bytes: 0,
             tombstones_due_ms: now_ms.saturating_add(config.delete_retention_ms),
@@ -112,8 +116,9 @@ impl Schedule {
         now_ms: i64,
     ) -> Option<Step> {
         let dirty_from = self.dirty_from(log);
-        if self.newest.0 != log.high_watermark {
-            self.newest = (log.high_watermark, now_ms);
+        if self.high_watermark != log.high_watermark {
+            self.high_watermark = log.high_watermark;
+            self.newest_ms = now_ms;
         }
         if log.high_watermark <= dirty_from {
             self.oldest_ms = now_ms;
@@ -144,7 +149,11 @@ impl Schedule {
 
         let has_tombstones = !log.files.is_empty() && self.may_remove_tombstones(log, now_ms);
         let is_cold_dirty = cold_end.min(log.high_watermark) > dirty_from;
-        (has_tombstones || (is_cold_dirty && is_due_up_to(cold_bytes))).then_some(Step::Pass)
+        if has_tombstones || (is_cold_dirty && is_due_up_to(cold_bytes)) {
+            Some(Step::Pass)
+        } else {
+            None
+        }
     }
 
     /// The offset from which the next pass scans keys.
@@ -174,7 +183,9 @@ impl Schedule {
             return;
         };
 
-        (self.clean_offset, self.clean_bytes) = (report.clean_offset, clean_bytes);
+        self.clean_offset = report.clean_offset;
+        self.clean_bytes = clean_bytes;
+
         let was_blocked = report.tombstones_until_ms <= report.started_ms;
         self.tombstones_blocked_at = if was_blocked {
             report.tombstones_below
@@ -182,7 +193,8 @@ impl Schedule {
             0
         };
 
-        // Each earlier pass has left a horizon. A log that is written to removes them in its ordinary passes.
+        // Every earlier pass has stamped its own delete horizon, and a pass for each of them would be wasteful. A log
+        // that is written to removes the tombstones in its ordinary passes during this pause.
         let pause_ms = config.delete_retention_ms / 10;
         self.tombstones_due_ms = report
             .tombstones_until_ms
@@ -222,7 +234,7 @@ impl Schedule {
         }
         let youngest_ms = now_ms.saturating_sub_unsigned(config.min_lag_ms);
         let cleanable_ms = youngest_ms.saturating_sub(self.oldest_ms);
-        let dirty_ms = self.newest.1.saturating_sub(self.oldest_ms).max(1);
+        let dirty_ms = self.newest_ms.saturating_sub(self.oldest_ms).max(1);
         (cleanable_ms as f64 / dirty_ms as f64).clamp(0.0, 1.0)
     }
 }

@@ -263,9 +263,11 @@ impl Coordinator {
         if result.is_ok() {
             let is_visible = injected!(PendingOffsetsVisible);
             for record in pending.records {
-                match pending.producer_id.filter(|_| !is_visible) {
-                    Some(producer_id) => self.image.apply_transactional(producer_id, record),
-                    None => self.image.apply(record),
+                match pending.producer_id {
+                    Some(producer_id) if !is_visible => {
+                        self.image.apply_transactional(producer_id, record)
+                    }
+                    _ => self.image.apply(record),
                 }
             }
         }

@@ -81,7 +81,11 @@ impl Member {
     /// waiting client cannot be distinguished from one that is gone.
     pub(super) fn expires_at_ms(&self) -> Option<u64> {
         let waits = self.parked_join.is_some() || self.parked_sync.is_some();
-        (self.is_new || !waits).then_some(self.session_ends_ms)
+        if waits && !self.is_new {
+            return None;
+        }
+
+        Some(self.session_ends_ms)
     }
 
     /// Returns the approximate memory used by this member.

@@ -55,7 +55,11 @@ impl PendingOffsets {
             if !values.is_empty() {
                 self.by_key.insert(key.clone(), values);
             }
-            ended.push((key, (outcome == Outcome::Commit).then_some(value)));
+            let committed = match outcome {
+                Outcome::Commit => Some(value),
+                Outcome::Abort => None,
+            };
+            ended.push((key, committed));
         }
 
         ended

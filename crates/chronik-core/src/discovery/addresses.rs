@@ -73,10 +73,12 @@ impl AddressBook {
         let stored = nodes.map(|node| (node.id, node.peer_address.clone()));
         let before = std::mem::replace(&mut self.stored, stored.collect());
         self.catalog_version = catalog.version;
-        self.admitted = (!catalog.cluster_id.is_empty()).then(|| {
+        self.admitted = if catalog.cluster_id.is_empty() {
+            None
+        } else {
             let voters = catalog.meta_voters.iter().chain(catalog.nodes.keys());
-            voters.copied().chain(catalog.meta_learners()).collect()
-        });
+            Some(voters.copied().chain(catalog.meta_learners()).collect())
+        };
         self.learned.retain(|node, learned| {
             let has_registered = before.get(node) != self.stored.get(node);
             catalog.version < learned.catalog_version || !has_registered
@@ -126,9 +128,17 @@ impl AddressBook {
 
     /// Takes in the responses to one round of probes.
     pub fn learn(&mut self, responses: &[ProbeResponse]) {
-        let mut responses = Vec::from_iter(responses.iter().filter(|one| !self.is_original(one)));
-        let newest = responses.iter().max_by_key(|one| one.catalog_version);
-        if let Some(newest) = newest.filter(|one| one.catalog_version > self.catalog_version) {
+        let mut responses = Vec::from_iter(
+            responses
+                .iter()
+                .filter(|response| !self.is_original(response)),
+        );
+        let newest = responses
+            .iter()
+            .max_by_key(|response| response.catalog_version);
+        if let Some(newest) =
+            newest.filter(|response| response.catalog_version > self.catalog_version)
+        {
             // Otherwise a faulty node could add members in every round.
             self.learned.retain(|node, _| {
                 let is_admitted = self.admitted.as_ref().is_some_and(|all| all.contains(node));
@@ -144,10 +154,11 @@ impl AddressBook {
         }
 
         // Of two processes with one id, the registered one is remembered last and wins.
-        responses.sort_by_key(|one| self.stored.get(&one.node) == Some(&one.address));
-        for one in responses {
-            let version = one.catalog_version.max(self.catalog_version);
-            self.remember(one.node, &one.address, version);
+        responses
+            .sort_by_key(|response| self.stored.get(&response.node) == Some(&response.address));
+        for response in responses {
+            let version = response.catalog_version.max(self.catalog_version);
+            self.remember(response.node, &response.address, version);
         }
         self.forget_removed();
     }

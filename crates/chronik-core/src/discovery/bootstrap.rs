@@ -126,7 +126,11 @@ fn choose_voters(
     if found < ids.clone().count() {
         return Err(Wait::TooFew { found, named, ids });
     }
-    voters.contains(&me).then_some(voters).ok_or(Wait::NotVoter)
+    if !voters.contains(&me) {
+        return Err(Wait::NotVoter);
+    }
+
+    Ok(voters)
 }
 
 #[cfg(test)]
@@ -231,7 +235,7 @@ mod tests {
     #[test]
     fn a_voter_that_is_wiped_during_the_bootstrap_does_not_stop_the_others() {
         let mut world = World::new(3);
-        let voters = Vec::from_iter(world.published[1..=3].iter().map(|one| one.sender));
+        let voters = Vec::from_iter(world.published[1..=3].iter().map(|report| report.sender));
         (world.published[1].stage, world.published[1].voters) =
             (Stage::Bootstrapping, voters.clone());
         world.published[3].sender.1 = [9; 16];

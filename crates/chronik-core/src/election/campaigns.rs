@@ -49,8 +49,7 @@ enum Priority {
 struct Election<T> {
     /// Its key among the campaigns that are due.
     position: Option<(Priority, u64)>,
-    /// When this node first campaigned, and when it last did.
-    campaigned: Option<(T, T)>,
+    campaigned: Option<Campaigned<T>>,
     attempts: u32,
     /// The candidacies that timed out. A failed pre-vote does not count: it makes the other nodes write nothing.
     timeouts: u32,
@@ -59,6 +58,13 @@ struct Election<T> {
     is_wanted: bool,
     /// The first candidate cannot win.
     is_promoted: bool,
+}
+
+/// When this node first campaigned in an election, and when it last did.
+#[derive(Clone, Copy)]
+struct Campaigned<T> {
+    first_at: T,
+    last_at: T,
 }
 
 /// A backlog ends when this fraction of the slots would hold all waiting groups.
@@ -96,7 +102,8 @@ impl<T: Time> Campaigns<T> {
 
     pub(super) fn is_waiting(&self, group: GroupUid) -> bool {
         let election = self.groups.get(&group);
-        self.scheduled.contains(group) || election.is_some_and(|it| it.position.is_some())
+        self.scheduled.contains(group)
+            || election.is_some_and(|election| election.position.is_some())
     }
 
     pub(super) fn next_deadline(&self, now: T) -> Option<T> {
@@ -125,11 +132,16 @@ impl<T: Time> Campaigns<T> {
     }
 
     pub(super) fn on_leader_elected(&mut self, now: T, group: GroupUid, is_local: bool) {
-        let campaigned = self.groups.get(&group).and_then(|it| it.campaigned);
+        let campaigned = self
+            .groups
+            .get(&group)
+            .and_then(|election| election.campaigned);
         if !is_local && self.is_waiting(group) {
             self.others_progress_at = Some(now);
-        } else if let Some((first, _)) = campaigned.filter(|_| is_local) {
-            let sample = (now - first).min(self.settings.max_vote_timeout);
+        } else if let Some(campaigned) = campaigned
+            && is_local
+        {
+            let sample = (now - campaigned.first_at).min(self.settings.max_vote_timeout);
             self.latency = (self.latency * (LATENCY_SAMPLES - 1) + sample) / LATENCY_SAMPLES;
         }
         self.remove(group);
@@ -157,7 +169,7 @@ impl<T: Time> Campaigns<T> {
         let failed = self
             .groups
             .get(&group)
-            .map_or(0, |it| it.votes.saturating_sub(1));
+            .map_or(0, |election| election.votes.saturating_sub(1));
         let doublings = failed.min(self.settings.max_vote_timeout_doublings);
         self.stretch(self.settings.other_election_timeout) * 2_u32.pow(doublings)
     }
@@ -238,16 +250,19 @@ impl<T: Time> Campaigns<T> {
             let timeout = self.add_jitter(timeout, group, election.timeouts);
             election
                 .campaigned
-                .is_some_and(|(_, last)| now < last + timeout)
+                .is_some_and(|campaigned| now < campaigned.last_at + timeout)
         })
     }
 
     pub(super) fn record_campaign(&mut self, now: T, group: GroupUid, was_candidate: bool) {
         let election = self.election(group);
-        let first = election.campaigned.map(|(first, _)| first);
-        election.timeouts += u32::from(was_candidate && first.is_some());
+        let first_at = election.campaigned.map(|campaigned| campaigned.first_at);
+        election.timeouts += u32::from(was_candidate && first_at.is_some());
         election.attempts = election.attempts.saturating_add(1);
-        election.campaigned = Some((first.unwrap_or(now), now));
+        election.campaigned = Some(Campaigned {
+            first_at: first_at.unwrap_or(now),
+            last_at: now,
+        });
 
         // Retries do not renew the slot, or groups that cannot be won would keep all others waiting.
         if !self.has_slot(group) {
@@ -260,7 +275,10 @@ impl<T: Time> Campaigns<T> {
     }
 
     pub(super) fn retry_delay(&self, group: GroupUid) -> Duration {
-        let attempts = self.groups.get(&group).map_or(0, |it| it.attempts);
+        let attempts = self
+            .groups
+            .get(&group)
+            .map_or(0, |election| election.attempts);
         let doublings = if self.has_backlog {
             attempts.min(MAX_RETRY_DOUBLINGS)
         } else {
@@ -294,12 +312,17 @@ impl<T: Time> Campaigns<T> {
         } else {
             self.in_flight.next_deadline()?
         };
-        let others_progress_at = self
-            .others_progress_at
-            .filter(|_| priority == Priority::Backup && self.has_backlog);
-        let timeout = self.stretch(self.settings.other_election_timeout);
-        let at = others_progress_at.map_or(slot_at, |at| slot_at.max(at + timeout));
-        Some((at, group))
+
+        // Under a backlog, a group is left to its first candidate for as long as other nodes make progress.
+        if priority == Priority::Backup
+            && self.has_backlog
+            && let Some(progress_at) = self.others_progress_at
+        {
+            let timeout = self.stretch(self.settings.other_election_timeout);
+            return Some((slot_at.max(progress_at + timeout), group));
+        }
+
+        Some((slot_at, group))
     }
 
     /// Under a backlog, adds up to half of a delay: a part that differs between nodes, groups and attempts.
@@ -330,7 +353,7 @@ impl<T: Time> Campaigns<T> {
 
     fn leave_due(&mut self, group: GroupUid) {
         let election = self.groups.get_mut(&group);
-        if let Some(position) = election.and_then(|it| it.position.take()) {
+        if let Some(position) = election.and_then(|election| election.position.take()) {
             self.due.remove(&position);
         }
     }

@@ -374,7 +374,9 @@ impl<T: Time> Scheduler<T> {
                 }
             }
             Sweep::Balance => {
-                if let Some(preferred) = self.returns_to(now, group).filter(|_| raft.is_serving()) {
+                if let Some(preferred) = self.returns_to(now, group)
+                    && raft.is_serving()
+                {
                     let to = self.targets(host).ready_on(replica, preferred);
                     self.transfer(now, replica, to, Cause::Preferred);
                 }
@@ -437,7 +439,11 @@ impl<T: Time> Scheduler<T> {
     fn returns_to(&self, now: T, group: GroupUid) -> Option<NodeId> {
         let preferred = *self.misplaced.get(&group)?;
         let is_stable = now >= self.liveness.alive_since(preferred)? + self.settings.stable_after;
-        (is_stable && !self.pinned.contains_key(&group)).then_some(preferred)
+        if !is_stable || self.pinned.contains_key(&group) {
+            return None;
+        }
+
+        Some(preferred)
     }
 
     /// Fails over a group if the given node leads it: the highest-priority survivor campaigns.
@@ -525,8 +531,11 @@ impl<T: Time> Scheduler<T> {
     fn candidate<'a>(&self, group: GroupUid, host: &'a impl Host) -> Option<LocalReplica<'a>> {
         let replica = host.replica(group)?;
         let can_lead = || !self.is_shutting_down && self.rank(replica).is_some();
-        (replica.raft.is_timed_out() || (leader_node(replica).is_none() && can_lead()))
-            .then_some(replica)
+        if replica.raft.is_timed_out() || (leader_node(replica).is_none() && can_lead()) {
+            Some(replica)
+        } else {
+            None
+        }
     }
 
     fn campaign(&mut self, now: T, replica: LocalReplica<'_>) {
@@ -556,7 +565,11 @@ impl<T: Time> Scheduler<T> {
         let members = replica.raft.members();
         let can_win = members.is_majority(|voter| self.is_available(ReplicaId(voter).node()))
             && members.voters.contains(&replica.raft.replica());
-        can_win.then(|| self.rank_among(replica, |node| self.is_available(node)))
+        if !can_win {
+            return None;
+        }
+
+        Some(self.rank_among(replica, |node| self.is_available(node)))
     }
 
     /// Returns the number of a group's voters that satisfy `counts` and have higher priority than this node.
@@ -615,5 +628,9 @@ impl<T: Time> Scheduler<T> {
 
 fn leader_node(replica: LocalReplica<'_>) -> Option<NodeId> {
     let leader = replica.raft.leadership().leader;
-    (leader != 0).then(|| ReplicaId(leader).node())
+    if leader == 0 {
+        return None;
+    }
+
+    Some(ReplicaId(leader).node())
 }

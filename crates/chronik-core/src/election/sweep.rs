@@ -68,7 +68,7 @@ impl Sweeps {
     }
 
     pub(super) fn set_groups(&mut self, sweep: Sweep, mut groups: Vec<GroupUid>) {
-        groups.sort_unstable_by(|one, other| other.cmp(one));
+        groups.sort_unstable_by(|left, right| right.cmp(left));
         if let Some(pass) = self.0.get_mut(&sweep) {
             pass.groups = Some(groups);
         }

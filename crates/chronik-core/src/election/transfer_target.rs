@@ -31,7 +31,7 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
             && self.liveness.is_eligible(node)
             && !self.host.is_damaged_on(node, raft.uid())
             && self.host.is_current_incarnation(ReplicaId(to));
-        is_ready.then_some(to)
+        if is_ready { Some(to) } else { None }
     }
 
     /// Returns the highest-priority voter that is ready and has the entry that is damaged on the leader. A transfer

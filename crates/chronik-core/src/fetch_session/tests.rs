@@ -374,7 +374,7 @@ fn the_planted_session_faults_are_detected() {
         let mut runner = TestRunner::deterministic();
         let is_detected = (0..256).any(|_| {
             let script = scripts().new_tree(&mut runner).unwrap().current();
-            run(&script).is_err_and(|it| it.to_string().contains(symptom))
+            run(&script).is_err_and(|error| error.to_string().contains(symptom))
         });
         assert!(is_detected, "{}", fault.name());
     }

@@ -143,7 +143,8 @@ impl Clock {
         self.phase += 1;
         let first = self.next_slot;
         if self.phase >= period {
-            (self.phase, self.next_slot) = (0, 0);
+            self.phase = 0;
+            self.next_slot = 0;
             return first..SLOTS;
         }
         let turns = (self.groups.len() / MIN_TURN).clamp(1, period);

@@ -58,7 +58,9 @@ impl AbortedList {
             .flat_map(Chunk::unpack)
             .chain(self.newest.iter().copied());
         candidates
-            .filter(|it| it.marker_offset >= fetch_offset && it.first_offset < end_offset)
+            .filter(|aborted| {
+                aborted.marker_offset >= fetch_offset && aborted.first_offset < end_offset
+            })
             .collect()
     }
 
@@ -81,7 +83,7 @@ impl AbortedList {
         if self.newest.is_empty() && self.chunks.last()?.last_marker_offset >= offset {
             self.newest = Arc::new(Arc::make_mut(&mut self.chunks).pop()?.unpack());
         }
-        Arc::make_mut(&mut self.newest).pop_if(|it| it.marker_offset >= offset)
+        Arc::make_mut(&mut self.newest).pop_if(|aborted| aborted.marker_offset >= offset)
     }
 
     /// Removes those whose marker is below `offset`.
@@ -111,9 +113,9 @@ impl AbortedList {
 
     pub(super) fn encode(&self, out: &mut Writer) {
         out.count(self.chunks.len());
-        self.chunks
-            .iter()
-            .for_each(|chunk| _ = out.blob(&chunk.bytes));
+        for chunk in self.chunks.iter() {
+            out.blob(&chunk.bytes);
+        }
         out.blob(&pack(&self.newest));
     }
 
@@ -134,7 +136,7 @@ impl AbortedList {
     }
 }
 
-/// Where the chunks end depends on when a replica trimmed.
+/// Compares the transactions and not the chunks, whose boundaries depend on when each replica trimmed its list.
 impl PartialEq for AbortedList {
     fn eq(&self, other: &AbortedList) -> bool {
         self.iter().eq(other.iter())
@@ -243,12 +245,12 @@ mod tests {
                 match kind {
                     0 => {
                         list.remove_below(end - 2 * number);
-                        model.retain(|it| it.marker_offset >= end - 2 * number);
+                        model.retain(|aborted| aborted.marker_offset >= end - 2 * number);
                     }
                     1 => {
                         end -= number;
                         while list.pop_from(end).is_some() {}
-                        model.retain(|it| it.marker_offset < end);
+                        model.retain(|aborted| aborted.marker_offset < end);
                     }
                     _ => for step in 0..number {
                         let length = if step % 400 == 0 { number } else { 1 };
@@ -260,9 +262,9 @@ mod tests {
                 }
                 prop_assert_eq!(&list.iter().collect::<Vec<_>>(), &model);
                 prop_assert_eq!((list.len(), list.is_empty()), (model.len(), model.is_empty()));
-                prop_assert_eq!(list.lowest_first_offset(), model.iter().map(|it| it.first_offset).min());
+                prop_assert_eq!(list.lowest_first_offset(), model.iter().map(|aborted| aborted.first_offset).min());
                 let mut expected = model.clone();
-                expected.retain(|it| it.marker_offset >= number && it.first_offset < number + 50);
+                expected.retain(|aborted| aborted.marker_offset >= number && aborted.first_offset < number + 50);
                 prop_assert_eq!(list.overlapping(number, number + 50), expected);
                 prop_assert_eq!(AbortedList::decode(&mut Reader::new(&encoded(&list))), Ok(list.clone()));
             }

@@ -30,11 +30,23 @@ pub enum Overdue {
 
 /// `B` is a queued batch. All maps are by producer id.
 pub(super) struct Enlistments<B> {
-    waiting: BTreeMap<i64, (Question, Vec<B>)>,
+    waiting: BTreeMap<i64, Waiting<B>>,
     questions: u64,
-    /// The epoch and the lowest sequence that a producer without state was told to retry.
-    turned_away: BTreeMap<i64, (i16, i32)>,
+    turned_away: BTreeMap<i64, AwaitedRetry>,
     watched: BTreeMap<i64, Watched>,
+}
+
+/// The batches of one producer that wait for the coordinator's answer to `question`, oldest first.
+struct Waiting<B> {
+    question: Question,
+    batches: Vec<B>,
+}
+
+/// The earliest batch that a producer without state was told to retry.
+#[derive(Clone, Copy)]
+struct AwaitedRetry {
+    epoch: i16,
+    sequence: i32,
 }
 
 struct Watched {
@@ -59,7 +71,7 @@ impl<B> Enlistments<B> {
 
     pub(super) fn has_room(&self, producer_id: i64) -> bool {
         match self.waiting.get(&producer_id) {
-            Some((_, batches)) => batches.len() < MAX_WAITING_BATCHES,
+            Some(waiting) => waiting.batches.len() < MAX_WAITING_BATCHES,
             None => self.waiting.len() < MAX_WAITING_PRODUCERS,
         }
     }
@@ -76,8 +88,8 @@ impl<B> Enlistments<B> {
             "the number of waiting batches is bounded"
         );
 
-        if let Some((_, batches)) = self.waiting.get_mut(&producer_id) {
-            batches.push(batch);
+        if let Some(waiting) = self.waiting.get_mut(&producer_id) {
+            waiting.batches.push(batch);
             return None;
         }
 
@@ -87,7 +99,9 @@ impl<B> Enlistments<B> {
             number: self.questions,
             producer_id,
         };
-        self.waiting.insert(producer_id, (question, vec![batch]));
+        let batches = vec![batch];
+        self.waiting
+            .insert(producer_id, Waiting { question, batches });
         Some(question)
     }
 
@@ -96,8 +110,10 @@ impl<B> Enlistments<B> {
         let id = question.producer_id;
         let mut found = self
             .waiting
-            .extract_if(id..=id, |_, (asked, _)| *asked == question);
-        found.next().map_or(Vec::new(), |(_, (_, batches))| batches)
+            .extract_if(id..=id, |_, waiting| waiting.question == question);
+        found
+            .next()
+            .map_or(Vec::new(), |(_, waiting)| waiting.batches)
     }
 
     /// Returns all waiting batches.
@@ -105,24 +121,33 @@ impl<B> Enlistments<B> {
         self.turned_away.clear();
         self.watched.clear();
         let waiting = std::mem::take(&mut self.waiting).into_values();
-        waiting.flat_map(|(_, batches)| batches)
+        waiting.flat_map(|waiting| waiting.batches)
     }
 
     pub(super) fn turn_away(&mut self, batch: &BatchHeader) {
         if self.turned_away.len() >= MAX_OPEN {
             self.turned_away.pop_first();
         }
-        let new = (batch.producer_epoch, batch.base_sequence);
+
+        let new = AwaitedRetry {
+            epoch: batch.producer_epoch,
+            sequence: batch.base_sequence,
+        };
         let lowest = self.turned_away.entry(batch.producer_id).or_insert(new);
-        if new.0 > lowest.0 || (new.0 == lowest.0 && new.1 < lowest.1) {
+        if new.epoch > lowest.epoch || (new.epoch == lowest.epoch && new.sequence < lowest.sequence)
+        {
             *lowest = new;
         }
     }
 
     /// The sequence whose retry a producer without state must send before any later batch.
     pub(super) fn awaited_retry(&self, batch: &BatchHeader) -> Option<i32> {
-        let (epoch, sequence) = *self.turned_away.get(&batch.producer_id)?;
-        (epoch == batch.producer_epoch).then_some(sequence)
+        let retry = self.turned_away.get(&batch.producer_id)?;
+        if retry.epoch == batch.producer_epoch {
+            Some(retry.sequence)
+        } else {
+            None
+        }
     }
 
     pub(super) fn on_opened(&mut self, producer_id: i64) {
@@ -162,7 +187,7 @@ impl<B> Enlistments<B> {
         let open = self
             .watched
             .iter()
-            .filter(|(id, it)| it.is_open(**id, transactions));
+            .filter(|(id, watched)| watched.is_open(**id, transactions));
         open.map(|(_, watched)| watched.since_ms).min()
     }
 }
@@ -170,6 +195,6 @@ impl<B> Enlistments<B> {
 impl Watched {
     fn is_open(&self, producer_id: i64, transactions: &Transactions) -> bool {
         let open = transactions.open_of(producer_id);
-        open.is_some_and(|it| it.open.serial == self.serial)
+        open.is_some_and(|transaction| transaction.open.serial == self.serial)
     }
 }

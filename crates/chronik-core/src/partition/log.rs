@@ -20,8 +20,8 @@ use crate::wire::{Reader, WireError, Writer};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     start_offset: i64,
-    /// The local start, where the first entry on this replica's disk begins. Its first records may be deleted; or
-    /// earlier ones may be in the bucket.
+    /// The local start: the offset at which the first entry on this replica's disk begins. It is below the log start
+    /// offset if the first records of that entry are deleted, and above it if earlier records are in the bucket.
     first_entry_offset: i64,
     end_offset: i64,
     high_watermark: i64,
@@ -111,7 +111,7 @@ impl Log {
         first_offset.max(self.start_offset).min(self.high_watermark)
     }
 
-    /// The last entry before that transaction.
+    /// The index of the last entry before the oldest transaction whose marker is not committed.
     pub(crate) fn last_stable_index(&self) -> u64 {
         let oldest = self.transactions.oldest_unstable();
         oldest.map_or(u64::MAX, |(_, index)| index.saturating_sub(1))
@@ -123,13 +123,18 @@ impl Log {
 
     /// Returns the entry that the leader should propose once all members are clean below `tombstones_below`, if any.
     pub fn plan_settled(&self, tombstones_below: i64) -> Option<Control> {
-        // Not the last stable offset: that passes an open transaction whose first records are deleted.
+        // The last stable offset would be wrong here. It is never below the log start offset, so it can lie beyond the
+        // start of an open transaction whose first records are deleted.
         let oldest = self.transactions.oldest_unstable();
         let stable = oldest.map_or(self.high_watermark, |(offset, _)| offset);
         let below = tombstones_below.min(stable).min(self.high_watermark);
         let is_due =
             self.transactions.has_unsettled_markers() && below > self.transactions.settled_below();
-        is_due.then_some(Control::Settled { below })
+        if is_due {
+            Some(Control::Settled { below })
+        } else {
+            None
+        }
     }
 
     /// The offset below which compaction may erase tombstones and markers. One limit serves both, so that a pass becomes
@@ -261,10 +266,14 @@ impl Log {
 
         let began_epoch = self.begin_epoch(epoch);
         let mut undo = Vec::new();
-        let control = Control::is(data)
-            .then(|| Control::decode(data).expect("control entries are validated on receipt"));
+        let control = if Control::is(data) {
+            Some(Control::decode(data).expect("control entries are validated on receipt"))
+        } else {
+            None
+        };
 
-        // Not at commit: replicas learn of commits at different points among the batches that follow.
+        // These two commands take effect when they are appended, not when they are committed. Each replica learns of a
+        // commit at a different point among the batches that follow, so their producer states would diverge.
         match control {
             _ if index <= self.producers_as_of => {}
             Some(Control::ExpireProducers(expiry)) => {
@@ -311,11 +320,9 @@ impl Log {
         );
 
         while let Some(entry) = self.uncommitted.pop_back_if(|entry| entry.index >= index) {
-            entry
-                .undo
-                .into_iter()
-                .rev()
-                .for_each(|undo| self.producers.undo(undo));
+            for undo in entry.undo.into_iter().rev() {
+                self.producers.undo(undo);
+            }
             if entry.began_epoch {
                 self.epochs.pop();
             }
@@ -352,16 +359,18 @@ impl Log {
 
     /// An injected fault: replaced entries leave their producer state behind.
     pub(super) fn keep_producers(&mut self, index: u64) {
-        let replaced = self
-            .uncommitted
-            .iter_mut()
-            .filter(|entry| entry.index >= index);
-        replaced.for_each(|entry| entry.undo.clear());
+        for entry in &mut self.uncommitted {
+            if entry.index >= index {
+                entry.undo.clear();
+            }
+        }
     }
 
-    /// The log ends at `last_index` for good. A replica that was still catching up after a snapshot has state from
-    /// entries that will never arrive: a resent batch must not count as their duplicate, and new records must not get
-    /// offsets that are already trimmed or replaced.
+    /// Prepares the log for a forced recovery, after which the lost leader's entries beyond `last_index` never arrive.
+    ///
+    /// A replica that was still catching up after a snapshot has state from those entries. That state is dropped, so
+    /// that a resent batch does not count as a duplicate of a lost one. The end offset is raised, so that new records
+    /// do not get offsets that are already trimmed or replaced.
     pub(super) fn end_history(&mut self, last_index: u64) {
         if self.producers_as_of > last_index {
             self.producers_as_of = last_index;
@@ -384,7 +393,9 @@ impl Log {
 
     pub(super) fn forget_producers(&mut self) {
         self.keep_producers(0);
-        self.recorded.iter_mut().for_each(|batch| batch.undo = None);
+        for batch in &mut self.recorded {
+            batch.undo = None;
+        }
         self.producers = Producers::default();
     }
 
@@ -465,7 +476,8 @@ impl Log {
     /// Drops the local entries that end before `offset`. Their records are deleted unless the bucket has them.
     pub fn trim_entries(&mut self, offset: i64) {
         self.first_entry_offset = self.first_entry_offset.max(offset);
-        // A replay meets the trim before it knows that the upload which allowed it is committed.
+        // An upload that is not committed yet counts too. During recovery, the trim is replayed before the replica
+        // knows that the upload which allowed it is committed.
         let pending = self.uncommitted.iter().filter_map(Appending::uploaded_end);
         let uploaded_end = pending.fold(self.manifest.end().offset, i64::max);
         if uploaded_end == 0 || offset > uploaded_end {
@@ -506,7 +518,7 @@ impl Log {
         self.snapshot_from(self.first_entry_offset, as_of)
     }
 
-    /// The same for a replica whose first entry will begin at `first_entry_offset`.
+    /// Like [`Log::snapshot`], for a replica whose first entry will begin at `first_entry_offset`.
     pub(super) fn snapshot_from(&self, first_entry_offset: i64, as_of: u64) -> Bytes {
         // A replica that is catching up already has the producers and transactions of a later entry.
         let producers_as_of = as_of.max(self.producers_as_of);
@@ -517,8 +529,9 @@ impl Log {
         let mut producers = self.producers.clone();
         let uncommitted = self.uncommitted.iter().rev();
         for entry in uncommitted.filter(|entry| entry.index > producers_as_of) {
-            let undo = entry.undo.iter().rev().cloned();
-            undo.for_each(|undo| producers.undo(undo));
+            for undo in entry.undo.iter().rev() {
+                producers.undo(undo.clone());
+            }
         }
 
         let mut out = Writer::new();
@@ -527,7 +540,7 @@ impl Log {
             .i64(first_entry_offset)
             .u64(producers_as_of);
 
-        // The entries bring the later epochs.
+        // The receiver derives the later epochs from the entries that follow the snapshot.
         let earlier = self
             .epochs
             .partition_point(|start| start.offset < first_entry_offset);
@@ -610,7 +623,9 @@ impl Log {
             .i64(self.high_watermark);
         encode_epochs(&self.epochs, out);
         out.count(self.uncommitted.len());
-        self.uncommitted.iter().for_each(|entry| entry.encode(out));
+        for entry in &self.uncommitted {
+            entry.encode(out);
+        }
         out.u64(self.producers_as_of);
         encode_kept(self.kept.as_ref(), out);
         self.producers.encode(out);
@@ -755,7 +770,9 @@ impl Appending {
             .i64(self.end_offset)
             .u8(self.began_epoch.into());
         out.count(self.undo.len());
-        self.undo.iter().for_each(|undo| undo.encode(out));
+        for undo in &self.undo {
+            undo.encode(out);
+        }
         match &self.control {
             Some(control) => out.u8(1).blob(&control.encode()),
             None => out.u8(0),

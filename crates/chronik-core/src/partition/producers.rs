@@ -158,7 +158,11 @@ impl Producers {
         {
             Some(producer) => {
                 let is_full = producer.batches.len() == REMEMBERED_BATCHES;
-                let oldest = producer.batches.pop_front_if(|_| is_full);
+                let oldest = if is_full {
+                    producer.batches.pop_front()
+                } else {
+                    None
+                };
                 producer.batches.push_back(seen);
                 Before::Same { oldest }
             }
@@ -231,7 +235,11 @@ impl Producers {
             (has_new_batches || last.at_ms > now_ms) && last.at_ms.abs_diff(now_ms) >= step_ms
         });
 
-        (has_expired_mark || needs_mark).then_some(Expiry {
+        if !has_expired_mark && !needs_mark {
+            return None;
+        }
+
+        Some(Expiry {
             high_watermark,
             now_ms,
             cutoff_ms,
@@ -320,7 +328,8 @@ impl Producers {
         Ok(Producers { by_id, marks })
     }
 
-    /// Depends on the log's order only, so that all replicas forget the same ones.
+    /// Forgets the producers that wrote longest ago, once there are too many. The choice depends only on offsets, so
+    /// that all replicas forget the same ones.
     fn evict_oldest(&mut self, transactions: &Transactions) -> Vec<(i64, Producer)> {
         if self.by_id.len() <= MAX_PRODUCERS {
             return Vec::new();
@@ -422,7 +431,9 @@ impl Producer {
             out.i64(marker.timestamp_ms).i32(marker.coordinator_epoch)
         });
         out.i16(self.epoch).count(self.batches.len());
-        self.batches.iter().for_each(|seen| seen.encode(out));
+        for batch in &self.batches {
+            batch.encode(out);
+        }
     }
 
     fn decode(input: &mut Reader<'_>) -> Result<Producer, WireError> {

@@ -76,7 +76,7 @@ pub struct Replica<T> {
     /// Proposals in log order, keyed by the number of replicas required, so that a request for more replicas than are
     /// available does not block requests that need fewer.
     proposed: BTreeMap<usize, VecDeque<Proposed<T>>>,
-    /// The same, for requests that wait only for this replica's disk.
+    /// Proposals in log order that wait only for this replica's disk.
     written: VecDeque<Proposed<T>>,
     /// Duplicate batches whose original is not committed yet.
     duplicates: Vec<Duplicate<T>>,
@@ -259,13 +259,13 @@ impl<T> Replica<T> {
             let mut actions = std::mem::take(&mut self.actions);
             let was_unconfirmed = self.group.awaits_confirmation();
             self.group.drain(&mut actions);
-            let offers = actions
+            let offers_snapshot = actions
                 .iter()
                 .any(|action| matches!(action, RaftAction::SnapshotWanted));
             self.actions = self.forward_actions(actions, out);
             if was_unconfirmed && !self.group.awaits_confirmation() {
                 self.propose_queued(out);
-            } else if !offers {
+            } else if !offers_snapshot {
                 self.log.debug_assert_consistent(self.group.committed());
                 self.complete_proposed(out);
                 return;
@@ -347,7 +347,7 @@ impl<T> Replica<T> {
         let outcome = match payload {
             Payload::Batch(header, bytes, acks, _) => {
                 let index = cycle.next_index();
-                if let Some(bytes) = self.place(index, ticket, (header, bytes), acks, out) {
+                if let Some(bytes) = self.place(index, ticket, header, bytes, acks, out) {
                     self.log.entry_appended(index, self.log.end_offset());
                     cycle.entries.push(bytes);
                 }
@@ -386,7 +386,8 @@ impl<T> Replica<T> {
         &mut self,
         index: u64,
         ticket: T,
-        (mut header, mut bytes): (BatchHeader, BytesMut),
+        mut header: BatchHeader,
+        mut bytes: BytesMut,
         acks: Acks,
         out: &mut Vec<Action<T>>,
     ) -> Option<Bytes> {

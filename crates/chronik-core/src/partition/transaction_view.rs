@@ -83,7 +83,8 @@ impl TransactionView {
         first_offset >= self.opens_below
     }
 
-    /// The newest one stays. It tells the state of an older snapshot file which markers will never come.
+    /// Compaction keeps the newest `Settled` entry. A restore that starts from an older snapshot learns from it which
+    /// of the snapshot's open transactions have ended, although their markers are erased.
     pub(crate) fn needs_settled_entry(&self, below: i64) -> bool {
         below >= self.settled_below
     }

@@ -21,7 +21,7 @@ const MAX_ABORTED: usize = 1 << 20;
 pub struct Transactions {
     /// By producer id.
     open: BTreeMap<i64, OpenTransaction>,
-    /// The same as first offsets with producer ids.
+    /// The first offset and the producer id of each open transaction, so that the oldest one is found quickly.
     by_first_offset: BTreeSet<(i64, i64)>,
     /// Transactions whose marker is not committed, in log order.
     ending: VecDeque<Ending>,
@@ -81,7 +81,8 @@ impl Transactions {
     pub fn is_unused(&self) -> bool {
         self.oldest_unstable().is_none()
             && self.aborted.is_empty()
-            && (self.markers_end, self.settled_below) == (0, 0)
+            && self.markers_end == 0
+            && self.settled_below == 0
     }
 
     /// Whether a leader refuses new transactions.
@@ -102,7 +103,7 @@ impl Transactions {
         let ending = self.ending.iter().map(|ending| &ending.transaction);
         let positions = ending
             .chain(open)
-            .map(|it| (it.open.first_offset, it.index));
+            .map(|transaction| (transaction.open.first_offset, transaction.index));
         positions.min()
     }
 
@@ -156,14 +157,20 @@ impl Transactions {
     }
 
     pub(super) fn commit(&mut self, index: u64) {
-        while let Some(ended) = self.ending.pop_front_if(|it| it.marker_index <= index) {
+        while let Some(ended) = self
+            .ending
+            .pop_front_if(|ending| ending.marker_index <= index)
+        {
             self.markers_end = ended.marker_offset.saturating_add(1);
         }
     }
 
     /// Rolls back the entries from `index` on.
     pub(super) fn truncate(&mut self, index: u64) {
-        while let Some(ended) = self.ending.pop_back_if(|it| it.marker_index >= index) {
+        while let Some(ended) = self
+            .ending
+            .pop_back_if(|ending| ending.marker_index >= index)
+        {
             self.aborted.pop_from(ended.marker_offset);
             self.insert(ended.transaction);
         }
@@ -183,7 +190,8 @@ impl Transactions {
         self.aborted.remove_below(below);
     }
 
-    /// The log continues at `end_offset`, and what followed there is lost.
+    /// Handles the loss of all records from `end_offset` on, in a restore or a forced recovery. A transaction that is
+    /// open there may have lost records, so it is marked to be aborted.
     pub(super) fn abandon(&mut self, end_offset: i64) {
         self.retain_open(|transaction| transaction.open.first_offset < end_offset);
         // Without its marker, an aborted transaction would hide the producer's later records too.
@@ -194,14 +202,18 @@ impl Transactions {
         }
 
         for transaction in self.open.values_mut() {
-            (transaction.index, transaction.is_abandoned) = (0, true);
+            transaction.index = 0;
+            transaction.is_abandoned = true;
         }
         self.markers_end = self.markers_end.min(end_offset);
         self.settled_below = self.settled_below.min(end_offset);
     }
 
     pub(super) fn retain_open(&mut self, keeps: impl Fn(&OpenTransaction) -> bool) {
-        for (id, removed) in self.open.extract_if(.., |_, it| !keeps(it)) {
+        for (id, removed) in self
+            .open
+            .extract_if(.., |_, transaction| !keeps(transaction))
+        {
             self.by_first_offset
                 .remove(&(removed.open.first_offset, id));
         }
@@ -209,7 +221,9 @@ impl Transactions {
 
     /// An injected fault: no truncation rolls back the transactions that are open now.
     pub(super) fn pin_open(&mut self) {
-        self.open.values_mut().for_each(|it| it.index = 0);
+        for transaction in self.open.values_mut() {
+            transaction.index = 0;
+        }
     }
 
     /// An injected fault.
@@ -219,7 +233,9 @@ impl Transactions {
 
     pub(super) fn encode(&self, out: &mut Writer) {
         out.count(self.open.len());
-        self.open.values().for_each(|it| it.encode(out));
+        for transaction in self.open.values() {
+            transaction.encode(out);
+        }
         out.count(self.ending.len());
         for ending in &self.ending {
             ending.transaction.encode(out);
@@ -246,7 +262,9 @@ impl Transactions {
             settled_below: input.i64()?,
             ..Transactions::default()
         };
-        open.into_iter().for_each(|it| transactions.insert(it));
+        for transaction in open {
+            transactions.insert(transaction);
+        }
         Ok(transactions)
     }
 

@@ -20,7 +20,10 @@ pub(super) fn validate(
                 && is_offset(log.end_offset())
                 && log.epochs().iter().all(|start| is_past(start.epoch))
         });
-        return is_valid.then_some(()).ok_or(InvalidMessage::Snapshot);
+        if !is_valid {
+            return Err(InvalidMessage::Snapshot);
+        }
+        return Ok(());
     }
 
     let entries = group.new_entries(message);
@@ -44,7 +47,7 @@ fn end_before(group: &RaftGroup, log: &Log, index: u64) -> (i64, i32) {
     let log = installed.as_ref().unwrap_or(log);
     let (drained_end, epoch) = log.end_before(first_undrained);
 
-    // The newest batch settles it; older entries need not be parsed again.
+    // The newest batch determines the end offset, so older entries need not be parsed again.
     let newest_batch = undrained.iter().rposition(has_batch).unwrap_or(0);
     let end_offset = undrained[newest_batch..]
         .iter()
@@ -60,7 +63,10 @@ fn end_after(end_offset: i64, entry: &Entry) -> Option<i64> {
             && u64::try_from(header.leader_epoch) == Ok(entry.term)
             && header.base_offset >= end_offset
             && is_offset(header.base_offset);
-        return is_valid.then(|| header.next_offset());
+        if !is_valid {
+            return None;
+        }
+        return Some(header.next_offset());
     }
 
     if entry.data.is_empty() || changes_members(entry) {
@@ -74,7 +80,11 @@ fn end_after(end_offset: i64, entry: &Entry) -> Option<i64> {
         return None;
     }
     let offset = control.offset();
-    is_offset(offset).then_some(end_offset.max(offset))
+    if !is_offset(offset) {
+        return None;
+    }
+
+    Some(end_offset.max(offset))
 }
 
 fn has_batch(entry: &Entry) -> bool {

@@ -77,7 +77,11 @@ pub fn plan_voters(
     }
 
     voters.truncate(round_down_to_odd(voters.len()));
-    (voters.len() > catalog.meta_voters.len()).then_some(voters)
+    if voters.len() > catalog.meta_voters.len() {
+        Some(voters)
+    } else {
+        None
+    }
 }
 
 /// Returns the reassignments that grow the internal topics as far as the reachable nodes allow.

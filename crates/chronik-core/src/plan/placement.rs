@@ -42,10 +42,14 @@ impl<'catalog> Placer<'catalog> {
     /// Makes the next topic's leaders follow `leader.zones`: this value of its own, or else the cluster's.
     pub fn prefer_zones(&mut self, own: Option<&str>) -> &mut Self {
         let zones = self.catalog.leader_zones(own);
-        let nodes = self.loads.keys().filter(|_| !zones.is_empty());
-        self.zone_ranks = nodes
-            .map(|node| (*node, self.catalog.zone_rank(&zones, *node)))
-            .collect();
+        self.zone_ranks.clear();
+        if !zones.is_empty() {
+            for &node in self.loads.keys() {
+                self.zone_ranks
+                    .insert(node, self.catalog.zone_rank(&zones, node));
+            }
+        }
+
         self
     }
 
@@ -117,7 +121,11 @@ fn choose(
                 .filter(|other| rack(node).is_some() && rack(other) == rack(node))
                 .count();
             // The preferred zones get the first voters, and the spread over zones decides on the others.
-            let rank = zone_ranks.get(*node).filter(|_| shared == 0);
+            let rank = if shared == 0 {
+                zone_ranks.get(*node)
+            } else {
+                None
+            };
             (is_absent(node), shared, rank, load.holds, **node)
         });
         replicas.push(*next.expect("there are as many nodes as replicas").0);

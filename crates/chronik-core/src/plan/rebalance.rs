@@ -107,8 +107,12 @@ impl Layout {
         let mut zone_ranks = BTreeMap::new();
         for (at, topic) in catalog.topics.values().enumerate() {
             let zones = catalog.leader_zones(topic.config(LEADER_ZONES));
-            let ranked = catalog.nodes.keys().filter(|_| !zones.is_empty());
-            zone_ranks.extend(ranked.map(|node| ((at, *node), catalog.zone_rank(&zones, *node))));
+            if zones.is_empty() {
+                continue;
+            }
+            for &node in catalog.nodes.keys() {
+                zone_ranks.insert((at, node), catalog.zone_rank(&zones, node));
+            }
         }
 
         let topics = catalog.topics.values().enumerate();
@@ -174,7 +178,7 @@ impl Layout {
         let sizes: BTreeMap<GroupUid, u64> = self
             .partitions
             .iter()
-            .map(|one| (one.group, one.bytes))
+            .map(|partition| (partition.group, partition.bytes))
             .collect();
         changes.retain(|change| {
             let bytes = sizes.get(&change.group).copied().unwrap_or(0);
@@ -415,7 +419,11 @@ impl<'a> Draft<'a> {
             })
         });
         let (remaining, large, small) = swaps.min()?;
-        (remaining <= gap - gap / 10).then_some((large, small))
+        if remaining <= gap - gap / 10 {
+            Some((large, small))
+        } else {
+            None
+        }
     }
 
     /// Adds or removes replicas, and fixes the partitions that need neither.
@@ -557,11 +565,15 @@ impl<'a> Draft<'a> {
             let Some((leader, others)) = assignment.replicas.split_first() else {
                 continue;
             };
+            if !assignment.is_movable() {
+                continue;
+            }
+
             let rank = |node: NodeId| self.zone_ranks.get(&(assignment.topic, node));
             let others = others
                 .iter()
                 .filter(|node| self.is_eligible(**node) && rank(**node) <= rank(*leader));
-            for other in others.filter(|_| assignment.is_movable()) {
+            for other in others {
                 let from = edges.entry(*leader).or_default();
                 from.entry(*other).or_insert(at);
             }

@@ -302,10 +302,16 @@ impl ClusterPlan {
 
 impl Survey {
     pub fn plan(&self) -> Result<ClusterPlan, PlanError> {
-        let logs = self.survivors.iter().map(|one| one.metadata.clone());
+        let logs = self
+            .survivors
+            .iter()
+            .map(|survivor| survivor.metadata.clone());
         let logs: Vec<ReplicaLog> = logs.collect();
         let best = most_up_to_date(&logs).ok_or(PlanError::NoSurvivor)?;
-        let source = self.survivors.iter().find(|one| one.metadata == *best);
+        let source = self
+            .survivors
+            .iter()
+            .find(|survivor| survivor.metadata == *best);
         let source = source.ok_or(PlanError::NoSurvivor)?;
         let nodes = self.check_survivors(&source.catalog)?;
         if has_majority(&logs) {
@@ -407,7 +413,9 @@ impl Survey {
             survey.survivors.push(survivor);
         }
 
-        survey.promoted_zone = has_promotion.then(|| input.text()).transpose()?;
+        if has_promotion {
+            survey.promoted_zone = Some(input.text()?);
+        }
         input.end()?;
         Ok(survey)
     }
@@ -452,7 +460,7 @@ impl Survey {
         for topic in catalog.topics.values() {
             for (number, partition) in topic.partitions.iter().enumerate() {
                 let logs = self.survivors.iter();
-                let logs = logs.filter_map(|one| one.partitions.get(&partition.group));
+                let logs = logs.filter_map(|survivor| survivor.partitions.get(&partition.group));
                 let logs = logs.cloned().collect();
                 plans.extend(plan_partition(
                     catalog,

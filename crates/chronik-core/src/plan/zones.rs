@@ -72,10 +72,14 @@ impl Planner<'_> {
         let leader_zones = catalog.leader_zones(topic.config(LEADER_ZONES));
         let wanted = catalog.wanted_observers(topic);
         let is_ranked = !leader_zones.is_empty();
-        let max_absence = (!wanted.is_empty()).then(|| max_absence_ms(topic));
+        let max_absence = if wanted.is_empty() {
+            None
+        } else {
+            max_absence_ms(topic)
+        };
         let mut changes = Vec::new();
         for (number, partition) in (0..).zip(&topic.partitions) {
-            let observers = self.choose_observers(partition, &wanted, max_absence.flatten());
+            let observers = self.choose_observers(partition, &wanted, max_absence);
             let rank = |node: &NodeId| catalog.zone_rank(&leader_zones, *node);
             let is_in_order = partition.is_ranked == is_ranked
                 && (!is_ranked || partition.replicas.is_sorted_by_key(rank));
@@ -144,12 +148,19 @@ impl Planner<'_> {
 
     /// Returns whether an observer has been away for too long; if it still may be, records when.
     fn check_expiry(&mut self, node: NodeId, max_absence_ms: Option<u64>) -> bool {
-        let Some((absent_ms, max_ms)) = self.absences.get(&node).zip(max_absence_ms) else {
+        let Some(absent_ms) = self.absences.get(&node) else {
             return false;
         };
+        let Some(max_ms) = max_absence_ms else {
+            return false;
+        };
+
         let left = max_ms.saturating_sub(*absent_ms);
         if left > 0 {
-            let earliest = self.plan.expires_in_ms.map_or(left, |it| it.min(left));
+            let earliest = self
+                .plan
+                .expires_in_ms
+                .map_or(left, |earliest| earliest.min(left));
             self.plan.expires_in_ms = Some(earliest);
         }
         left == 0
@@ -159,7 +170,10 @@ impl Planner<'_> {
 /// Tombstones stay until every member has compacted up to them, so a compacted topic gives up an observer that has been away
 /// for as long as a consumer may be. Nothing else waits for an observer.
 fn max_absence_ms(topic: &Topic) -> Option<u64> {
-    let compaction = LogConfig::of(topic, 1).compaction;
-    let retention_ms = compaction.filter(|_| !topic.internal)?.delete_retention_ms;
+    if topic.internal {
+        return None;
+    }
+
+    let retention_ms = LogConfig::of(topic, 1).compaction?.delete_retention_ms;
     Some(retention_ms.unsigned_abs().max(topic.observer_max_lag_ms()))
 }

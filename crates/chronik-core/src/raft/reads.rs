@@ -15,8 +15,14 @@ pub(super) struct Reads {
     is_requested: bool,
     in_flight: Option<InFlight>,
     contexts: u64,
-    /// A round and the commit index that it waits for.
-    confirmed: Option<(u64, u64)>,
+    confirmed: Option<ConfirmedRound>,
+}
+
+/// A round that a majority has confirmed. Its reads may be answered once this replica has committed `index`.
+#[derive(Debug)]
+pub(super) struct ConfirmedRound {
+    pub(super) round: u64,
+    pub(super) index: u64,
 }
 
 #[derive(Debug)]
@@ -60,19 +66,21 @@ impl Reads {
     pub(super) fn start_round(&mut self) -> Vec<u8> {
         self.contexts += 1;
         let context = self.contexts;
-        let lost = self.in_flight.take();
-        let lost = lost.map(|in_flight| (in_flight.round, in_flight.first_context));
-        let (round, first_context) = lost.unwrap_or_else(|| {
+
+        if let Some(lost) = &mut self.in_flight {
+            // A retry continues the same round.
+            lost.ticks = 0;
+            lost.is_lost = false;
+        } else {
+            self.in_flight = Some(InFlight {
+                round: self.next_round,
+                first_context: context,
+                ticks: 0,
+                is_lost: false,
+            });
             self.is_requested = false;
             self.next_round += 1;
-            (self.next_round - 1, context)
-        });
-        self.in_flight = Some(InFlight {
-            round,
-            first_context,
-            ticks: 0,
-            is_lost: false,
-        });
+        }
 
         let mut out = Writer::new();
         out.u64(self.boot).u64(context);
@@ -107,12 +115,16 @@ impl Reads {
             .in_flight
             .take_if(|in_flight| boot == self.boot && context >= in_flight.first_context)
         {
-            self.confirmed = Some((in_flight.round, index));
+            self.confirmed = Some(ConfirmedRound {
+                round: in_flight.round,
+                index,
+            });
         }
     }
 
     /// Returns the confirmed round and its index, once `committed` has reached that index.
-    pub(super) fn take_confirmed(&mut self, committed: u64) -> Option<(u64, u64)> {
-        self.confirmed.take_if(|(_, index)| *index <= committed)
+    pub(super) fn take_confirmed(&mut self, committed: u64) -> Option<ConfirmedRound> {
+        self.confirmed
+            .take_if(|confirmed| confirmed.index <= committed)
     }
 }

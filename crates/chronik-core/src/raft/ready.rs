@@ -4,6 +4,7 @@ use chronik_fault::injected;
 use raft::StateRole;
 use raft::eraftpb::{self, Entry, Message};
 
+use super::reads::ConfirmedRound;
 use super::{
     HardState, Install, Leadership, Members, Persist, RaftAction, RaftGroup, Unpersisted,
     changes_members, members,
@@ -57,7 +58,7 @@ impl RaftGroup {
             self.confirmed_commit = Some(self.committed);
         }
 
-        if let Some((round, index)) = self.reads.take_confirmed(self.committed) {
+        if let Some(ConfirmedRound { round, index }) = self.reads.take_confirmed(self.committed) {
             self.confirmed_commit.get_or_insert(index);
             if self
                 .awaited_confirmation

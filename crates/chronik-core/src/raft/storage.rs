@@ -126,15 +126,15 @@ impl RaftStorage {
     /// Returns the fetches that Raft has requested since the last call.
     pub(super) fn take_fetches(&mut self) -> Vec<Fetch> {
         let requests = self.requests.get_mut();
-        let new = requests
-            .fetches
-            .iter_mut()
-            .filter(|pending| !pending.is_emitted);
-        new.map(|pending| {
-            pending.is_emitted = true;
-            pending.fetch
-        })
-        .collect()
+        let mut fetches = Vec::new();
+        for pending in &mut requests.fetches {
+            if !pending.is_emitted {
+                pending.is_emitted = true;
+                fetches.push(pending.fetch);
+            }
+        }
+
+        fetches
     }
 
     /// Makes fetched entries readable for Raft; returns the contexts to call it back with. None if no request waits any more, or
@@ -153,10 +153,14 @@ impl RaftStorage {
             return None;
         }
 
-        if (pending.fetch.low..)
-            .zip(&entries)
-            .all(|(index, entry)| entry.index == index && self.term(index).ok() == Some(entry.term))
-        {
+        // The log may have changed while the entries were read.
+        let are_current = entries
+            .iter()
+            .zip(pending.fetch.low..)
+            .all(|(entry, index)| {
+                entry.index == index && self.term(index).ok() == Some(entry.term)
+            });
+        if are_current {
             self.fetched = entries;
         }
         Some(pending.contexts)
@@ -331,7 +335,11 @@ impl RaftStorage {
         let skipped = low.checked_sub(first)? as usize;
         let entries = self.fetched.get(skipped..)?;
         let count = entries.len().min((high - low) as usize);
-        (count > 0).then(|| entries[..count].to_vec())
+        if count == 0 {
+            return None;
+        }
+
+        Some(entries[..count].to_vec())
     }
 
     fn entry_without_payload(&self, index: u64) -> Entry {

@@ -78,15 +78,21 @@ pub struct Fill<'a> {
 enum Source {
     Unasked,
     Silent,
-    Lacks { through: u64 },
-    Offers(u64, VecDeque<OfferedEntry>),
+    Lacks {
+        through: u64,
+    },
+    Offers {
+        committed: u64,
+        entries: VecDeque<OfferedEntry>,
+    },
 }
 
 /// What one peer has at the next index.
 enum Verdict {
     Unknown,
     Intact(OfferedEntry, Option<BatchHeader>),
-    /// A leader's first entry, or one that compaction or a skip erased. Only the offsets around it can tell.
+    /// An entry without data. It is either the no-op of a new leader, or an entry whose records compaction or a skip
+    /// has erased. Only the offsets of the batches around it show whether records are missing.
     Empty,
     MayHave {
         through: u64,
@@ -111,8 +117,11 @@ struct Hole {
 }
 
 impl<'a> Fill<'a> {
-    /// Returns `None` unless the entries are committed. What no peer supplies is erased and added to `losses`, by which
-    /// the caller decides whether to keep the result. A skip takes whatever is left of the records.
+    /// Begins a repair, or returns `None` if the damaged entries are not all committed.
+    ///
+    /// Entries that no peer supplies are erased and added to `losses`, from which the caller decides whether to keep
+    /// the result. `is_skip` means that an operator has agreed to skip lost records: then a batch is taken even if
+    /// some of its records are missing.
     pub fn new(
         log: &'a LocalLog,
         peers: &[Peer],
@@ -168,12 +177,18 @@ impl<'a> Fill<'a> {
     pub fn on_response(&mut self, node: NodeId, offer: Option<Offer>) {
         let first = self.next_index;
         let are_requested = |entries: &[OfferedEntry]| {
-            !entries.is_empty() && (first..).zip(entries).all(|(index, it)| it.index == index)
+            !entries.is_empty()
+                && (first..)
+                    .zip(entries)
+                    .all(|(index, entry)| entry.index == index)
         };
         let response = match offer {
             Some(Offer::Lacks { through }) if through >= first => Source::Lacks { through },
             Some(Offer::Entries { committed, entries }) if are_requested(&entries) => {
-                Source::Offers(committed, entries.into())
+                Source::Offers {
+                    committed,
+                    entries: entries.into(),
+                }
             }
             _ => Source::Silent,
         };
@@ -185,7 +200,7 @@ impl<'a> Fill<'a> {
     fn decide_next_index(&mut self) {
         let index = self.next_index;
         for (_, source) in &mut self.sources {
-            if let Source::Offers(_, entries) = source {
+            if let Source::Offers { entries, .. } = source {
                 while entries.pop_front_if(|entry| entry.index < index).is_some() {}
             }
         }
@@ -243,7 +258,9 @@ impl<'a> Fill<'a> {
             Source::Lacks { through } if *through >= self.next_index => {
                 return Verdict::Lacks { through: *through };
             }
-            Source::Offers(committed, entries) if !entries.is_empty() => (*committed, &entries[0]),
+            Source::Offers { committed, entries } if !entries.is_empty() => {
+                (*committed, &entries[0])
+            }
             _ => return Verdict::Unknown,
         };
 
@@ -369,7 +386,11 @@ impl<'a> Fill<'a> {
         );
 
         while first_index <= last_index {
-            let later = self.log.terms.iter().find(|it| it.index > first_index);
+            let later = self
+                .log
+                .terms
+                .iter()
+                .find(|start| start.index > first_index);
             let end = later.map_or(last_index, |later| last_index.min(later.index - 1));
             self.steps.push_back(Step::Erase {
                 last_index: end,

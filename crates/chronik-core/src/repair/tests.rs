@@ -41,7 +41,7 @@ struct Replica {
 /// Entries 1 to 12 are batches of two records, except for the first entry of term 3 and a control entry.
 fn base_offset(index: u64) -> i64 {
     2 * (1..index)
-        .filter(|it| ![NOOP, CONTROL].contains(it))
+        .filter(|held| ![NOOP, CONTROL].contains(held))
         .count() as i64
 }
 
@@ -98,7 +98,10 @@ impl Replica {
     fn offer(&self, first_index: u64) -> Option<Offer> {
         let held = |index: u64| self.held[index as usize];
         let readable = (first_index..=LAST).take_while(|index| held(*index) != Held::Damaged);
-        let entries: Vec<_> = readable.take(3).map(|it| entry(it, held(it))).collect();
+        let entries: Vec<_> = readable
+            .take(3)
+            .map(|index| entry(index, held(index)))
+            .collect();
         let through = first_index;
         let committed = self.committed;
 
@@ -211,7 +214,10 @@ fn repairs_correctly(replicas: &[Replica]) -> bool {
 
 fn lost(replicas: &[Replica]) -> Vec<(i64, i64)> {
     let offsets = repair(&local_log(), replicas, false).1.offsets;
-    offsets.iter().map(|it| (it.start, it.end)).collect()
+    offsets
+        .iter()
+        .map(|range| (range.start, range.end))
+        .collect()
 }
 
 fn any_replica() -> impl Strategy<Value = Replica> {

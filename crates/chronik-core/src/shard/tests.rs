@@ -161,7 +161,7 @@ impl Model {
                 if self
                     .shards
                     .iter()
-                    .any(|it| it.contributed != (it.submitted, deleted))
+                    .any(|shard| shard.contributed != (shard.submitted, deleted))
                 {
                     return Err("a checkpoint differs from the WAL");
                 }
@@ -228,7 +228,7 @@ fn the_planted_shard_faults_are_detected() {
         let _guard = chronik_fault::inject(fault);
         let result = TestRunner::deterministic().run(&steps(), |steps| {
             let violation = Model::run(&steps).err();
-            prop_assert!(!violation.is_some_and(|it| it.starts_with(symptom)));
+            prop_assert!(!violation.is_some_and(|violation| violation.starts_with(symptom)));
             Ok(())
         });
         assert!(result.is_err(), "{} was not detected", fault.name());

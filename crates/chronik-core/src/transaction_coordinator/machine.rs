@@ -406,24 +406,28 @@ impl Coordinator {
         check_id(id)?;
         let entry = self.committed(id).ok_or(TransactionError::NotFound)?;
         let unmarked = self.unmarked(id);
-        let participants = entry
-            .participants
-            .values()
-            .filter(|one| unmarked.is_none_or(|unmarked| unmarked.contains(&one.group)));
+        let participants = entry.participants.values().filter(|participant| {
+            unmarked.is_none_or(|unmarked| unmarked.contains(&participant.group))
+        });
         let participants = participants.cloned().collect();
         Ok(Reply::Described(Description::new(id, &entry, participants)))
     }
 
     fn list(&self, now_ms: u64, filter: &Filter) -> Reply {
-        let listed = self.image.entries().filter_map(|(id, stored)| {
-            let is_decided = matches!(stored.phase, Phase::Prepare(_));
-            let committed = is_decided.then(|| self.committed(id)).flatten();
+        let mut listed = Vec::new();
+        for (id, stored) in self.image.entries() {
+            // A decided transaction may be complete although no record says so yet.
+            let committed = match stored.phase {
+                Phase::Prepare(_) => self.committed(id),
+                _ => None,
+            };
             let entry = committed.as_ref().unwrap_or(stored);
-            filter
-                .matches(entry, now_ms)
-                .then(|| Description::new(id, entry, Vec::new()))
-        });
-        Reply::Listed(listed.collect())
+            if filter.matches(entry, now_ms) {
+                listed.push(Description::new(id, entry, Vec::new()));
+            }
+        }
+
+        Reply::Listed(listed)
     }
 
     /// Holds a response back until the state that it was derived from is committed.
@@ -601,8 +605,10 @@ impl Coordinator {
             return;
         };
         let active = self.active.entry(id.clone()).or_default();
-        let is_decided = matches!(entry.phase, Phase::Prepare(_));
-        active.unmarked = is_decided.then(|| entry.participants.keys().copied().collect());
+        active.unmarked = match entry.phase {
+            Phase::Prepare(_) => Some(entry.participants.keys().copied().collect()),
+            _ => None,
+        };
         active.due_ms = entry.deadline_ms();
         self.send_markers(now_ms, id);
     }
@@ -712,7 +718,10 @@ impl Coordinator {
         if let Some(at_ms) = active.timer_ms {
             self.timers.remove(&(at_ms, id.clone()));
         }
-        let unfinished = self.image.get(id).filter(|it| it.phase.is_unfinished());
+        let unfinished = self
+            .image
+            .get(id)
+            .filter(|entry| entry.phase.is_unfinished());
         let waiting = active.waiting.first().map(|first| first.wait_until_ms);
         let due = unfinished.map(|_| active.due_ms);
         active.timer_ms = due.into_iter().chain(waiting).min();

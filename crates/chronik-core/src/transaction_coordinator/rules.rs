@@ -174,7 +174,11 @@ impl Rules<'_> {
         if raises_epoch {
             next = self.raise(current, new_producer_id)?;
             entry.producer.epoch += 1;
-            entry.next_producer_id = (next.id != current.id).then_some(next.id);
+            entry.next_producer_id = if next.id == current.id {
+                None
+            } else {
+                Some(next.id)
+            };
             entry.previous = Some(current);
         }
 

@@ -189,7 +189,11 @@ impl Gap {
             record_count: span.try_into().ok()?,
             ..self
         };
-        (self.term == next.term).then_some(joined)
+        if self.term == next.term {
+            Some(joined)
+        } else {
+            None
+        }
     }
 }
 
@@ -247,7 +251,7 @@ impl BlockInfo {
         let is_within = (info.first_index..=file.last_index).contains(&info.last_index)
             && info.len as usize > HEADER_BYTES
             && info.position.checked_add(info.len.into())? <= file.len;
-        is_within.then_some(info)
+        if is_within { Some(info) } else { None }
     }
 
     /// Returns `None` unless the bytes begin with an intact header that belongs at this position of this file.
@@ -263,8 +267,16 @@ impl BlockInfo {
             && u32_at(header, 8) == checksum(&header[CHECKED_FROM..])
             && u64_at(header, 16) == group
             && matches!(header[24..=CODEC_AT], [VERSION, CODEC_NONE | CODEC_ZSTD]);
-        let info = is_intact.then(|| Self::decode(&header[INFO_FROM..], file))??;
-        (info.position == position).then_some(info)
+        if !is_intact {
+            return None;
+        }
+
+        let info = Self::decode(&header[INFO_FROM..], file)?;
+        if info.position == position {
+            Some(info)
+        } else {
+            None
+        }
     }
 
     /// Checks that `bytes` are this block of this file, as it was stored.

@@ -57,8 +57,10 @@ impl BlockIndex {
         source: &dyn ByteSource,
         file: &ColdFile,
     ) -> io::Result<Option<Self>> {
-        let trailer_at = file.len.checked_sub(TRAILER_BYTES as u64);
-        let Some(trailer_at) = trailer_at.filter(|_| file.is_closed) else {
+        if !file.is_closed {
+            return Ok(None);
+        }
+        let Some(trailer_at) = file.len.checked_sub(TRAILER_BYTES as u64) else {
             return Ok(None);
         };
         let Some(trailer) = source.try_range(trailer_at, TRAILER_BYTES)? else {
@@ -66,8 +68,10 @@ impl BlockIndex {
         };
 
         let len = u32_at(&trailer, 0) as usize;
-        let start = trailer_at.checked_sub(len as u64);
-        let Some(start) = start.filter(|_| len <= COLD_FOOTER_MAX_BYTES) else {
+        if len > COLD_FOOTER_MAX_BYTES {
+            return Ok(None);
+        }
+        let Some(start) = trailer_at.checked_sub(len as u64) else {
             return Ok(None);
         };
 
@@ -84,7 +88,8 @@ impl BlockIndex {
         for row in rows.chunks(BlockInfo::ENCODED_BYTES) {
             let block = BlockInfo::decode(row, file)
                 .filter(|block| block.first_index == next_index && block.position >= end)?;
-            (next_index, end) = (block.last_index + 1, block.end());
+            next_index = block.last_index + 1;
+            end = block.end();
             blocks.push(block);
         }
 

@@ -82,7 +82,11 @@ impl ColdFile {
         let (first_index, generation) = name.split_once('-')?;
         let first_index = first_index.parse().ok()?;
         let generation = generation.parse().ok()?;
-        (name_of(first_index, generation) == name).then_some((first_index, generation))
+        if name_of(first_index, generation) != name {
+            return None;
+        }
+
+        Some((first_index, generation))
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -129,7 +133,7 @@ impl ColdFile {
             && (1..=NUMBER_MAX).contains(&file.len)
             && file.len.is_multiple_of(BLOCK_BYTES as u64)
             && file.bytes <= file.len;
-        is_possible.then_some(file)
+        if is_possible { Some(file) } else { None }
     }
 }
 

@@ -152,7 +152,7 @@ impl Footer {
             && blocks.iter().zip(&body_lens).all(is_possible)
             && terms.first()?.index == first_index
             && terms.last()?.index <= last_index
-            && terms.is_sorted_by(|one, next| one.index < next.index);
+            && terms.is_sorted_by(|term, next| term.index < next.index);
 
         let summary = ObjectSummary {
             group,
@@ -168,7 +168,11 @@ impl Footer {
             footer_checksum: u32_at(trailer, TRAILER_BYTES - 4),
         };
 
-        is_valid.then_some(Self {
+        if !is_valid {
+            return None;
+        }
+
+        Some(Self {
             summary,
             file,
             blocks,

@@ -228,7 +228,8 @@ impl<'a> ColdReader<'a> {
                 (Err(ColdError::Damaged(next)), Some(last))
                     if last.indexes.end == next.indexes.start =>
                 {
-                    (last.indexes.end, last.offsets.end) = (next.indexes.end, next.offsets.end);
+                    last.indexes.end = next.indexes.end;
+                    last.offsets.end = next.offsets.end;
                 }
                 (Err(ColdError::Damaged(next)), _) => found.push(next),
             }

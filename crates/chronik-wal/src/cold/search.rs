@@ -22,7 +22,8 @@ impl SearchTarget {
     /// Ranks an entry, or the best one that a block may have; `None` if it is not wanted.
     fn rank(self, max_ts: i64, index: u64) -> Option<Rank> {
         match self {
-            Self::AtOrAfter(ts) => (max_ts >= ts).then_some((Reverse(0), index)),
+            Self::AtOrAfter(ts) if max_ts >= ts => Some((Reverse(0), index)),
+            Self::AtOrAfter(_) => None,
             Self::Newest => Some((Reverse(max_ts), index)),
         }
     }
@@ -61,7 +62,7 @@ impl Search {
     pub fn next_block(&mut self) -> Option<usize> {
         let (rank, number) = self.candidates.pop()?;
         let may_win = self.best.as_ref().is_none_or(|(best, _)| rank < *best);
-        may_win.then_some(number)
+        if may_win { Some(number) } else { None }
     }
 
     pub fn add_block(&mut self, block: &Block) {

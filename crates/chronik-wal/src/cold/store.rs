@@ -58,7 +58,11 @@ impl ColdDirectory {
     /// Returns the group that a directory of this name belongs to.
     pub(crate) fn parse_directory(name: &str) -> Option<GroupUid> {
         let group = GroupUid::from_str_radix(name, 16).ok()?;
-        (directory_name(group) == name).then_some(group)
+        if directory_name(group) == name {
+            Some(group)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn path(&self, group: GroupUid, file: &ColdFile) -> PathBuf {

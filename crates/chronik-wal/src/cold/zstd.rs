@@ -16,7 +16,11 @@ pub(super) fn compress(body: &[u8]) -> Option<Vec<u8>> {
     *len = u32::try_from(body.len()).ok()?.to_le_bytes();
     let stored_len = len.len() + zstd_safe::compress(frame, body, LEVEL).ok()?;
     stored.truncate(stored_len);
-    (decompress(&stored)? == body).then_some(stored)
+    if decompress(&stored)? != body {
+        return None;
+    }
+
+    Some(stored)
 }
 
 /// Returns `None` unless the frame has exactly the stated length. Memory is bounded whatever the bytes are.
@@ -27,5 +31,6 @@ pub(super) fn decompress(stored: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let mut body = vec![0; len];
-    (zstd_safe::decompress(&mut body[..], frame).ok()? == len).then_some(body)
+    let written = zstd_safe::decompress(&mut body[..], frame).ok()?;
+    if written == len { Some(body) } else { None }
 }

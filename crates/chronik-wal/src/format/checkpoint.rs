@@ -134,12 +134,13 @@ fn decode_cold(cursor: &mut Cursor<'_>) -> Option<Vec<ColdList>> {
         let mut files: Vec<ColdFile> = Vec::new();
         for _ in 0..cursor.number()? {
             let file = ColdFile::decode(&cursor.take(ColdFile::ENCODED_BYTES)?)?;
-            files.push(
-                files
-                    .last()
-                    .is_none_or(|last| last.last_index + 1 == file.first_index)
-                    .then_some(file)?,
-            );
+            if files
+                .last()
+                .is_some_and(|last| last.last_index + 1 != file.first_index)
+            {
+                return None;
+            }
+            files.push(file);
         }
 
         lists.push(ColdList {

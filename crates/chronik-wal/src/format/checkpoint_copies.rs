@@ -44,7 +44,15 @@ pub(crate) struct Loaded {
     /// Why the other copy cannot be read.
     pub(crate) damage: Option<OpenError>,
     /// The other copy and the bytes that it should have, if it differs.
-    pub(crate) outdated: Option<(PathBuf, Bytes)>,
+    pub(crate) outdated: Option<OutdatedCopy>,
+}
+
+/// A copy of the checkpoint that is missing, damaged or older than the other one.
+#[derive(Debug)]
+pub(crate) struct OutdatedCopy {
+    path: PathBuf,
+    /// What the file should contain.
+    bytes: Bytes,
 }
 
 pub(crate) fn load(path: &Path) -> Result<Loaded, OpenError> {
@@ -65,12 +73,20 @@ pub(crate) fn load(path: &Path) -> Result<Loaded, OpenError> {
     Ok(Loaded {
         checkpoint,
         damage: other.err(),
-        outdated: (!is_same).then_some((other_path, bytes)),
+        outdated: if is_same {
+            None
+        } else {
+            Some(OutdatedCopy {
+                path: other_path,
+                bytes,
+            })
+        },
     })
 }
 
 /// Brings the other copy up to date. Call it before anything is freed that only an older checkpoint needs.
-pub(crate) fn heal((path, bytes): (PathBuf, Bytes)) -> Result<(), OpenError> {
+pub(crate) fn heal(outdated: OutdatedCopy) -> Result<(), OpenError> {
+    let OutdatedCopy { path, bytes } = outdated;
     replace_or_remove(&path, &bytes).map_err(|source| OpenError::Io {
         operation: "write",
         path,

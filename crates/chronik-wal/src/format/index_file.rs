@@ -260,7 +260,11 @@ pub(crate) fn decode_row(
     index: u64,
 ) -> Option<Row> {
     let checksum = row_checksum(&bytes[..ROW_COLUMNS_BYTES], salt, number);
-    (checksum == u32_at(bytes, ROW_COLUMNS_BYTES)).then(|| Row {
+    if checksum != u32_at(bytes, ROW_COLUMNS_BYTES) {
+        return None;
+    }
+
+    Some(Row {
         index,
         base_offset: u64_at(bytes, 0),
         max_ts: u64_at(bytes, 8).cast_signed(),

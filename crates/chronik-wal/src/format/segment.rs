@@ -124,8 +124,10 @@ impl Segment {
 
     /// Replaces the index file with one made from the frames, on the caller's thread; `false` if that is impossible.
     pub(crate) fn rebuild_rows(&self) -> Result<bool, ReadError> {
-        let is_possible = !self.has_bad_frame.load(Ordering::Acquire);
-        let Some(&(first_lsn, last_lsn)) = self.sealed_lsns.get().filter(|_| is_possible) else {
+        if self.has_bad_frame.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        let Some(&(first_lsn, last_lsn)) = self.sealed_lsns.get() else {
             return Ok(false);
         };
 

@@ -46,12 +46,7 @@ const RECONSIDER: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) enum Job {
     Seal(SealJob),
-    /// `dead` are the segments that may be recycled once the checkpoint is on disk.
-    Checkpoint {
-        checkpoint: Checkpoint,
-        number: u64,
-        dead: Vec<u32>,
-    },
+    Checkpoint(CheckpointJob),
     /// The last reference to some segments or cold files was dropped.
     Recycle,
     /// The WAL thread took a spare segment.
@@ -61,6 +56,15 @@ pub(crate) enum Job {
     /// A reader has rebuilt this index file; the job only passes that on.
     Healed(PathBuf),
     Stop,
+}
+
+/// A checkpoint to write.
+#[derive(Debug)]
+pub(crate) struct CheckpointJob {
+    pub(crate) checkpoint: Checkpoint,
+    pub(crate) number: u64,
+    /// The segments that may be recycled once the checkpoint is on disk.
+    pub(crate) dead: Vec<u32>,
 }
 
 /// A full segment and the events recorded in it.
@@ -111,10 +115,11 @@ pub(crate) struct Maintenance {
     preallocation: Option<Preallocation>,
     /// Seals, and the newest checkpoint, that failed on a full disk and await a retry.
     seals: VecDeque<SealJob>,
-    checkpoint: Option<(Checkpoint, u64, Vec<u32>)>,
+    checkpoint: Option<CheckpointJob>,
     /// The block cache for reads of old records, allocated once there are any.
     cache: Arc<BlockCache>,
     has_sealed: bool,
+    /// When to take the next step of background work; `None` if there is no such work.
     due: Option<Instant>,
     /// Unlinking has its own pace, so that a large deletion delays nothing else.
     next_unlink: Instant,
@@ -148,7 +153,7 @@ impl Maintenance {
         }
     }
 
-    /// Allocates these windows' memory once the first segment is full.
+    /// Sets the block cache, whose memory this thread allocates in the background once the first segment is sealed.
     pub(crate) fn with_cache(mut self, cache: Arc<BlockCache>) -> Self {
         self.cache = cache;
         self
@@ -159,7 +164,11 @@ impl Maintenance {
     pub(crate) fn run(mut self) {
         lower_priority();
         loop {
-            let unlink_due = self.jobs.has_unlinked().then_some(self.next_unlink);
+            let unlink_due = if self.jobs.has_unlinked() {
+                Some(self.next_unlink)
+            } else {
+                None
+            };
             let job = self.jobs.next(self.due.into_iter().chain(unlink_due).min());
             let limit = usize_of(self.counters.spare_limit.load(Ordering::Relaxed));
             let ballast_bytes = self.counters.ballast_bytes.load(Ordering::Relaxed);
@@ -212,12 +221,8 @@ impl Maintenance {
                 self.seals.push_back(job);
                 self.seal_waiting()?;
             }
-            Job::Checkpoint {
-                checkpoint,
-                number,
-                dead,
-            } => {
-                self.checkpoint = Some((checkpoint, number, dead));
+            Job::Checkpoint(job) => {
+                self.checkpoint = Some(job);
                 self.save_checkpoint()?;
             }
             Job::Recycle => {
@@ -307,7 +312,11 @@ impl Maintenance {
             RECONSIDER
         };
         self.check_reserve();
-        self.due = self.has_background_work().then(|| Instant::now() + pause);
+        self.due = if self.has_background_work() {
+            Some(Instant::now() + pause)
+        } else {
+            None
+        };
         Ok(())
     }
 
@@ -350,16 +359,19 @@ impl Maintenance {
 
     fn save_checkpoint(&mut self) -> Result<(), WalError> {
         let path = self.layout.checkpoint();
-        while let Some((checkpoint, number, dead)) = self.checkpoint.take() {
-            match checkpoint.save(&path) {
+        while let Some(job) = self.checkpoint.take() {
+            match job.checkpoint.save(&path) {
                 Ok(()) => {
-                    let lsn = checkpoint.lsn;
-                    let bytes = checkpoint.file_bytes() as u64;
+                    let bytes = job.checkpoint.file_bytes() as u64;
                     Counters::add(&self.counters.checkpoint_bytes, bytes);
-                    self.report(Report::Checkpointed { lsn, number, dead });
+                    self.report(Report::Checkpointed {
+                        lsn: job.checkpoint.lsn,
+                        number: job.number,
+                        dead: job.dead,
+                    });
                 }
                 Err(error) if is_disk_full(&error) => {
-                    self.checkpoint = Some((checkpoint, number, dead));
+                    self.checkpoint = Some(job);
                     if !self.pool.drop_ballast() {
                         self.counters.set_disk_full(true);
                         return Ok(());

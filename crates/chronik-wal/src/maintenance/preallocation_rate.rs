@@ -29,11 +29,13 @@ pub(crate) struct Written {
     pub(crate) bytes: u64,
 }
 
-/// See the module documentation.
+/// Measures the growth of the log and its average frame size, from which the pace of preallocation follows.
 #[derive(Debug)]
 pub(crate) struct PreallocationRate {
     bytes_per_s: u64,
-    rate_since: (Instant, Written),
+    /// When the current measurement of the growth began, and what had been written by then.
+    rate_started_at: Instant,
+    rate_since: Written,
     frame_bytes: u64,
     size_since: Written,
 }
@@ -42,18 +44,21 @@ impl PreallocationRate {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             bytes_per_s: 0,
-            rate_since: (now, Written::default()),
+            rate_started_at: now,
+            rate_since: Written::default(),
             frame_bytes: 0,
             size_since: Written::default(),
         }
     }
 
     pub(crate) fn update(&mut self, now: Instant, written: Written) {
-        let (then, before) = self.rate_since;
-        if now - then >= RATE_WINDOW {
-            let took_ms = u64::try_from((now - then).as_millis()).unwrap_or(u64::MAX);
-            self.bytes_per_s = (written.bytes - before.bytes).saturating_mul(1000) / took_ms;
-            self.rate_since = (now, written);
+        let elapsed = now - self.rate_started_at;
+        if elapsed >= RATE_WINDOW {
+            let took_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+            self.bytes_per_s =
+                (written.bytes - self.rate_since.bytes).saturating_mul(1000) / took_ms;
+            self.rate_started_at = now;
+            self.rate_since = written;
         }
 
         let frames = written.frames - self.size_since.frames;

@@ -149,7 +149,8 @@ impl SpanCursor {
         damage.next_offset = damage.next_offset.min(self.span.next_offset);
         match &mut self.damage {
             Some(run) => {
-                (run.last_index, run.next_offset) = (damage.last_index, damage.next_offset)
+                run.last_index = damage.last_index;
+                run.next_offset = damage.next_offset;
             }
             None => self.damage = Some(Box::new(damage)),
         }
@@ -193,7 +194,8 @@ impl Records {
     }
 
     fn fill(&mut self, start: u64, len: usize, read_ahead: usize) -> io::Result<()> {
-        (self.start, self.filled) = (start - start % BLOCK_BYTES as u64, 0);
+        self.start = start - start % BLOCK_BYTES as u64;
+        self.filled = 0;
         let needed = usize_of(start - self.start) + len;
         let wanted = blocks_up(needed) + read_ahead;
         self.buffer.grow(wanted);

@@ -127,12 +127,14 @@ fn move_round(context: &Arc<ColdContext>, round: Round) -> Moved {
         if let (None, Some(resumed)) = (&written, &target.resumed) {
             sweep::discard_tail(&resumed.path(), &resumed.file);
         }
-        groups.extend((!is_abandoned).then(|| MovedGroup {
-            group,
-            install_lsn: target.install_lsn,
-            written,
-            damage: copy.damage.remove(&group),
-        }));
+        if !is_abandoned {
+            groups.push(MovedGroup {
+                group,
+                install_lsn: target.install_lsn,
+                written,
+                damage: copy.damage.remove(&group),
+            });
+        }
     }
 
     context.counters.lend_ballast(false);
@@ -274,7 +276,7 @@ impl RoundCopy<'_> {
     /// Keeps to the pace; returns `None` if the round is abandoned.
     fn account(&mut self, bytes: u64) -> Option<()> {
         self.pace.wait_after(bytes);
-        (!self.is_abandoned()).then_some(())
+        if self.is_abandoned() { None } else { Some(()) }
     }
 }
 

@@ -196,12 +196,14 @@ impl Replacement {
         if self.store.context.counters.is_closing() {
             return Err(ReplaceError::Stopped);
         }
-        let next_offset = base_offset.checked_add(record_count.into());
         let is_next = first_index == self.next_index && last_index <= self.last_index();
-        let Some(next_offset) = next_offset.filter(|_| is_next) else {
-            return Err(ReplaceError::Invalid("the entries are out of order"));
+        let next_offset = match base_offset.checked_add(record_count.into()) {
+            Some(next_offset) if is_next => next_offset,
+            _ => return Err(ReplaceError::Invalid("the entries are out of order")),
         };
-        (self.next_index, self.next_offset) = (last_index + 1, next_offset);
+
+        self.next_index = last_index + 1;
+        self.next_offset = next_offset;
         self.take_output()
     }
 

@@ -506,7 +506,11 @@ fn fill(buffers: &mut [PooledBuffer], file: &File, from: u64) -> io::Result<()> 
 fn part(bytes: &Bytes, from: u64, to: u64) -> Option<Bytes> {
     let from = usize_of(from);
     let to = usize_of(to);
-    (to <= bytes.len()).then(|| bytes.slice(from..to))
+    if to > bytes.len() {
+        return None;
+    }
+
+    Some(bytes.slice(from..to))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

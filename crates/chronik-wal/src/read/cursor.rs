@@ -183,6 +183,10 @@ impl Iterator for RowCursor<'_> {
         if !self.buffered.is_empty() {
             return Some(Ok(std::mem::take(&mut self.buffered)));
         }
-        (self.done < self.len()).then(|| self.read_chunk())
+        if self.done >= self.len() {
+            return None;
+        }
+
+        Some(self.read_chunk())
     }
 }

@@ -322,7 +322,7 @@ impl Index {
             );
         }
 
-        (!plan.is_empty()).then_some(plan)
+        if plan.is_empty() { None } else { Some(plan) }
     }
 
     /// The entry with the newest record of those that end after `offset`, the earliest of them
@@ -371,7 +371,7 @@ impl Index {
             self.push_unsealed_row(row.at(entries.rows_first + number as u64), &mut plan);
         }
 
-        (!plan.is_empty()).then_some(plan)
+        if plan.is_empty() { None } else { Some(plan) }
     }
 
     /// Stored bytes of the group's live entries; an estimate once a sealed segment is
@@ -484,7 +484,11 @@ impl Index {
         };
 
         let last_index = damage.last_index.min(entries.last_index());
-        (index <= last_index).then(|| Damage {
+        if index > last_index {
+            return None;
+        }
+
+        Some(Damage {
             index,
             last_index,
             first_offset: damage.first_offset.max(first_offset),
@@ -501,8 +505,10 @@ impl Index {
         segment: u32,
     ) -> Option<(u64, u64)> {
         if let Some(row) = self.row(group, index) {
-            return (row.segment == u64::from(segment))
-                .then(|| (row.base_offset, row.next_offset()));
+            if row.segment != u64::from(segment) {
+                return None;
+            }
+            return Some((row.base_offset, row.next_offset()));
         }
 
         let entries = self.groups.get(&group)?;
@@ -512,8 +518,11 @@ impl Index {
         let span = entries.spans.get(number)?;
         let before = entries.spans[..number].last();
         let first_offset = before.map_or(entries.cold_offset(), |before| before.next_offset);
-        (span.first_index <= index && span.segment == segment)
-            .then_some((first_offset, span.next_offset))
+        if span.first_index > index || span.segment != segment {
+            return None;
+        }
+
+        Some((first_offset, span.next_offset))
     }
 
     /// Whether the group's log is known here.
@@ -786,7 +795,8 @@ impl GroupIndex {
 
     /// Reads the entries of these files from there instead of the WAL.
     fn set_cold(&mut self, change: ColdChange) {
-        (self.cold, self.clean_offset) = (change.files, change.clean_offset);
+        self.cold = change.files;
+        self.clean_offset = change.clean_offset;
         self.trim_cold();
         self.drop_wal_through(self.cold_index());
     }

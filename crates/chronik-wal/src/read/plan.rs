@@ -110,7 +110,11 @@ impl Plan {
         let Pick::Bytes { from, .. } = self.pick else {
             return None;
         };
-        let first = self.parts.first().filter(|_| self.cold.is_empty())?;
+        if !self.cold.is_empty() {
+            return None;
+        }
+
+        let first = self.parts.first()?;
         let mut rows = RowCursor::for_bytes(first, 0);
         rows.seek(from, None).ok()?;
         rows.next()?.ok()?.first().copied()
@@ -323,7 +327,11 @@ impl Plan {
             newest_cold
                 .filter(|entry| newest.is_none_or(|(_, row)| entry.row.max_ts >= row.max_ts)),
         );
-        Ok(newest.filter(|_| cold.is_empty()))
+        if cold.is_empty() {
+            Ok(newest)
+        } else {
+            Ok(None)
+        }
     }
 }
 

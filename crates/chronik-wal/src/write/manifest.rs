@@ -113,6 +113,13 @@ pub(crate) struct SegmentUse {
     live_bytes: u64,
 }
 
+/// The number and the total length of the cold files of all groups.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ColdTotals {
+    pub(crate) files: u64,
+    pub(crate) bytes: u64,
+}
+
 /// Why a record cannot follow the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SequenceError {
@@ -131,7 +138,7 @@ pub(crate) struct LogManifest {
     segments: BTreeMap<u32, SegmentUse>,
     /// Cold files that the checkpoint on disk may still list.
     dropped: Vec<HeldFile>,
-    cold_totals: (u64, u64),
+    cold_totals: ColdTotals,
     /// The owner may be waiting for entries to be moved.
     has_wanted: bool,
 }

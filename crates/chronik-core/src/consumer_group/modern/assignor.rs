@@ -202,7 +202,11 @@ mod tests {
         before: &[Partitions],
     ) -> Vec<Partitions> {
         let classes = Vec::from_iter(BTreeSet::from_iter(members.iter().cloned()));
-        let class_of = Vec::from_iter(members.iter().map(|it| classes.binary_search(it).unwrap()));
+        let class_of = Vec::from_iter(
+            members
+                .iter()
+                .map(|member| classes.binary_search(member).unwrap()),
+        );
         let targets = assignor.assign(&classes, &class_of, before);
         let each_its_own = Vec::from_iter(0..members.len());
         assert_eq!(targets, assignor.assign(members, &each_its_own, before));
@@ -247,7 +251,8 @@ mod tests {
     #[test]
     fn ranges_keep_equal_partition_numbers_together() {
         let targets = assign(Assignor::Range, &vec![subscription(3, &[3, 3]); 2], &[]);
-        let indexes = |member: usize| Vec::from_iter(targets[member].iter().map(|it| it.1));
+        let indexes =
+            |member: usize| Vec::from_iter(targets[member].iter().map(|partition| partition.1));
         assert_eq!((indexes(0), indexes(1)), (vec![0, 1, 0, 1], vec![2, 2]));
     }
 }

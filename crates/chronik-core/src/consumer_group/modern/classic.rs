@@ -101,7 +101,12 @@ pub(in crate::consumer_group) fn sync(
         return Err(GroupError::IllegalGeneration);
     }
 
-    let supports = |name: &String| classic.protocols.iter().any(|it| it.name == *name);
+    let supports = |name: &String| {
+        classic
+            .protocols
+            .iter()
+            .any(|protocol| protocol.name == *name)
+    };
     let is_consumer = request
         .protocol_type
         .as_ref()
@@ -203,7 +208,11 @@ fn parse_join(
             .protocols
             .iter()
             .any(|protocol| migrate::is_shared(modern.state(), &protocol.name));
-    let first = request.protocols.first().filter(|_| is_compatible);
+    if !is_compatible {
+        return Err(GroupError::InconsistentGroupProtocol);
+    }
+
+    let first = request.protocols.first();
     let parsed = first.and_then(|first| subscription::parse(&first.metadata, context.catalog));
     let (topics, owned) = parsed.ok_or(GroupError::InconsistentGroupProtocol)?;
     let known = modern.state().members.get(&request.member_id);

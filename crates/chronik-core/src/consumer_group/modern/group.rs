@@ -341,7 +341,7 @@ impl ModernGroup {
         let epoch = self.state.group_epoch();
         let may_own = |held: &Held| {
             held.keys()
-                .any(|key| owned.is_none_or(|it| it.contains(key)))
+                .any(|key| owned.is_none_or(|owned| owned.contains(key)))
         };
         let is_done = before.progress == Progress::Stable && before.epoch == epoch;
         if is_done || may_own(&before.revoking) {
@@ -361,10 +361,12 @@ impl ModernGroup {
         };
 
         if may_own(&lost) {
-            (next.progress, next.revoking) = (Progress::Unrevoked, lost);
+            next.progress = Progress::Unrevoked;
+            next.revoking = lost;
         } else {
             if next.epoch != epoch {
-                (next.previous_epoch, next.epoch) = (known_epoch, epoch);
+                next.previous_epoch = known_epoch;
+                next.epoch = epoch;
             }
             for key in target
                 .iter()
@@ -551,7 +553,9 @@ impl ModernGroup {
 
     fn change_subscriptions(&mut self, now_ms: u64) {
         let members = self.state.members.values();
-        let used: BTreeSet<&String> = members.filter_map(|it| it.pattern.as_ref()).collect();
+        let used: BTreeSet<&String> = members
+            .filter_map(|member| member.pattern.as_ref())
+            .collect();
         self.state.patterns.retain(|text, _| used.contains(text));
         self.matchers.retain(|text, _| used.contains(text));
         self.hashed_version = None;

@@ -68,8 +68,9 @@ fn serve(
         // After an error a client sends every field again, because it may have missed a response.
         let may_have_missed =
             request.rebalance_timeout_ms.is_some() || request.epoch != current.epoch;
-        let assigned = || current.assigned.keys().copied().collect();
-        response.assignment = (assignment_changed || may_have_missed).then(assigned);
+        if assignment_changed || may_have_missed {
+            response.assignment = Some(current.assigned.keys().copied().collect());
+        }
         response.interval_ms = interval_ms(modern, context, &request.group, current);
         response.epoch = current.epoch;
     }
@@ -99,7 +100,8 @@ fn check_request(request: &ConsumerHeartbeatRequest) -> Result<(), GroupError> {
         epoch => epoch >= LEAVE_EPOCH,
     };
 
-    if !is_complete || ids().any(String::is_empty) || texts.any(|it| it.len() > TEXT_BYTES_MAX) {
+    if !is_complete || ids().any(String::is_empty) || texts.any(|text| text.len() > TEXT_BYTES_MAX)
+    {
         return Err(GroupError::InvalidRequest);
     }
 
@@ -249,7 +251,7 @@ pub(super) fn check_info(
     let new_pattern = info
         .pattern
         .as_ref()
-        .filter(|pattern| before.is_none_or(|it| it.pattern.as_ref() != Some(pattern)));
+        .filter(|pattern| before.is_none_or(|member| member.pattern.as_ref() != Some(pattern)));
     if new_pattern.is_some_and(|pattern| compile(pattern).is_none()) {
         return Err(GroupError::InvalidRegularExpression);
     }

@@ -128,8 +128,16 @@ fn convert_member(
 
 /// Whether every classic member supports a protocol.
 pub(super) fn is_shared(state: &ModernState, name: &str) -> bool {
-    let mut classic = state.members.values().filter_map(|it| it.classic.as_ref());
-    classic.all(|classic| classic.protocols.iter().any(|it| it.name == name))
+    let mut classic = state
+        .members
+        .values()
+        .filter_map(|member| member.classic.as_ref());
+    classic.all(|classic| {
+        classic
+            .protocols
+            .iter()
+            .any(|protocol| protocol.name == name)
+    })
 }
 
 pub(super) fn downgrade_if_due(group: &mut ConsumerGroup, context: &mut Context<'_>) {
@@ -155,10 +163,16 @@ fn to_classic(state: &ModernState, context: &Context<'_>) -> Option<GroupMetadat
     }
 
     let protocols = &state.members.values().next()?.classic.as_ref()?.protocols;
-    let name = &protocols.iter().find(|it| is_shared(state, &it.name))?.name;
+    let name = &protocols
+        .iter()
+        .find(|protocol| is_shared(state, &protocol.name))?
+        .name;
     let convert = |(member_id, member): (&String, &MemberInfo)| {
         let classic = member.classic.as_ref()?;
-        let protocol = classic.protocols.iter().find(|it| it.name == *name)?;
+        let protocol = classic
+            .protocols
+            .iter()
+            .find(|protocol| protocol.name == *name)?;
         let assigned = with_names(state.currents[member_id].assigned.keys(), context.catalog);
         Some(MemberMetadata {
             member_id: member_id.clone(),

@@ -199,7 +199,8 @@ pub(super) fn member_bytes(member_id: &str, member: &MemberInfo) -> usize {
     let texts = optional.into_iter().flatten();
     let texts = texts.chain([&member.client_id, &member.client_host]);
     let protocols = member.classic.iter().flat_map(|classic| &classic.protocols);
-    let protocols = protocols.map(|it| size_of::<Protocol>() + it.name.len() + it.metadata.len());
+    let protocols = protocols
+        .map(|protocol| size_of::<Protocol>() + protocol.name.len() + protocol.metadata.len());
 
     size_of::<(MemberInfo, Current)>()
         + 4 * member_id.len()

@@ -107,7 +107,11 @@ impl Record {
             Record::Group { value, .. } => value.as_ref()?.state_since_ms,
             Record::Modern { .. } => return None,
         };
-        (timestamp_ms >= 0).then_some(timestamp_ms)
+        if timestamp_ms < 0 {
+            return None;
+        }
+
+        Some(timestamp_ms)
     }
 
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Record, RecordError> {

@@ -85,7 +85,7 @@ impl Harness {
     ) -> Result<(i32, Option<usize>), GroupError> {
         match self.call(Request::ConsumerHeartbeat(Box::new(request))) {
             Reply::ConsumerHeartbeat(response) => {
-                response.map(|it| (it.epoch, it.assignment.map(|all| all.len())))
+                response.map(|response| (response.epoch, response.assignment.map(|all| all.len())))
             }
             other => panic!("{other:?}"),
         }

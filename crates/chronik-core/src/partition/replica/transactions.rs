@@ -178,8 +178,11 @@ impl<T> Replica<T> {
             Ok(Step::Wait(enlist)) if self.enlistments.has_room(producer.id) => {
                 let leader_epoch = epoch(self.group.term());
                 let question = self.enlistments.hold(producer.id, leader_epoch, queued);
-                let asked = question.zip(enlist);
-                out.extend(asked.map(|(question, enlist)| Action::Enlist(question, enlist)));
+                if let Some(question) = question
+                    && let Some(enlist) = enlist
+                {
+                    out.push(Action::Enlist(question, enlist));
+                }
                 None
             }
             refused => {
@@ -273,13 +276,15 @@ impl<T> Replica<T> {
         }
 
         let got = batch.producer_epoch;
-        let current = open.map_or(Open::NO_EPOCH, |it| it.open.producer.epoch);
+        let current = open.map_or(Open::NO_EPOCH, |transaction| {
+            transaction.open.producer.epoch
+        });
         if got < current {
             return Err(SequenceError::OldEpoch { got, current }.into());
         }
 
         let open_serial = open
-            .filter(|it| got == current && !it.is_abandoned)
+            .filter(|transaction| got == current && !transaction.is_abandoned)
             .map(|transaction| transaction.open.serial);
         match admission {
             Some(Admission::Granted { grant, .. }) if open_serial == Some(grant.serial) => {
@@ -337,7 +342,7 @@ impl<T> Replica<T> {
             .producers()
             .get(producer_id)
             .and_then(|producer| producer.marker);
-        open.map(|it| it.open.serial)
+        open.map(|transaction| transaction.open.serial)
             .max(marker.map(|marker| marker.serial))
     }
 

@@ -126,9 +126,13 @@ fn an_observer_zone_takes_even_shares_of_observers_and_no_voters() {
     assert!(
         placed
             .iter()
-            .all(|it| zones_of(&catalog, &it.replicas) == "eee")
+            .all(|partition| zones_of(&catalog, &partition.replicas) == "eee")
     );
-    let observers = Vec::from_iter(placed.iter().flat_map(|it| it.observers.clone()));
+    let observers = Vec::from_iter(
+        placed
+            .iter()
+            .flat_map(|partition| partition.observers.clone()),
+    );
     assert_eq!(observers, nodes(&[4, 5, 6, 4, 5, 6]));
     assert_eq!(growth::plan_voters(&catalog, 5, |_| true), None);
     let layout = Layout::from_catalog(&catalog, |_| true);
@@ -148,7 +152,7 @@ fn an_observer_zone_takes_even_shares_of_observers_and_no_voters() {
     assert!(
         partitions(&catalog, "t")
             .iter()
-            .all(|it| it.observers.len() == 2)
+            .all(|partition| partition.observers.len() == 2)
     );
 }
 
@@ -249,8 +253,9 @@ fn the_election_order_follows_the_zones_and_rebalancing_keeps_it() {
             set(&mut catalog, LEADER_ZONES, own);
         }
         settle(&mut catalog, &[]);
-        let is_in_order =
-            |it: &Partition| it.is_ranked && zones_of(&catalog, &it.replicas) == order;
+        let is_in_order = |partition: &Partition| {
+            partition.is_ranked && zones_of(&catalog, &partition.replicas) == order
+        };
         assert!(partitions(&catalog, "t").iter().all(is_in_order));
         let changes = rebalance::plan(&Layout::from_catalog(&catalog, |_| true), Goal::Leaders);
         assert_eq!(changes, Ok(Vec::new()));
@@ -258,7 +263,11 @@ fn the_election_order_follows_the_zones_and_rebalancing_keeps_it() {
 
     set(&mut catalog, LEADER_ZONES, "");
     settle(&mut catalog, &[]);
-    assert!(partitions(&catalog, "t").iter().all(|it| !it.is_ranked));
+    assert!(
+        partitions(&catalog, "t")
+            .iter()
+            .all(|partition| !partition.is_ranked)
+    );
 }
 
 #[test]
@@ -276,7 +285,8 @@ fn voters_in_two_zones_never_tolerate_the_loss_of_either() {
     }
 
     create(&mut catalog, "t", 20, 5);
-    let is_safe = |it: &Partition| find_critical_zone(&catalog, &it.replicas).is_none();
+    let is_safe =
+        |partition: &Partition| find_critical_zone(&catalog, &partition.replicas).is_none();
     assert!(partitions(&catalog, "t").iter().all(is_safe));
 }
 
@@ -297,11 +307,15 @@ fn a_promoted_zone_continues_from_its_observers_without_the_lost_nodes() {
             is_damaged: false,
         };
 
-        let observed = before.iter().filter(|it| it.observers.contains(&node));
+        let observed = before
+            .iter()
+            .filter(|partition| partition.observers.contains(&node));
         Survivor {
             directory: [0; 16],
             catalog: catalog.clone(),
-            partitions: observed.map(|it| (it.group, log.clone())).collect(),
+            partitions: observed
+                .map(|partition| (partition.group, log.clone()))
+                .collect(),
             metadata: log,
         }
     };
@@ -323,7 +337,7 @@ fn a_promoted_zone_continues_from_its_observers_without_the_lost_nodes() {
     assert!(
         plan.partitions
             .iter()
-            .all(|it| it.recovery.keeps_log && it.end_offset == 7)
+            .all(|partition| partition.recovery.keeps_log && partition.end_offset == 7)
     );
 
     let mut promoted = plan.catalog;
@@ -357,7 +371,7 @@ proptest! {
         set_default(&mut catalog, LEADER_ZONES, &leaders);
         settle(&mut catalog, &[(5, 0)]);
         for partition in partitions(&catalog, "t") {
-            prop_assert!(partition.observers.iter().all(|it| !partition.replicas.contains(it)));
+            prop_assert!(partition.observers.iter().all(|node| !partition.replicas.contains(node)));
         }
     }
 }

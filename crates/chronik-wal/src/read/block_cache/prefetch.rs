@@ -61,7 +61,11 @@ impl PrefetchState {
         let new = &cursor.keys[cursor.keys.partition_point(|key| *key <= before)..];
         let mut steps = std::iter::once(&before).chain(new).zip(new);
         let is_sequential = steps.all(|(from, to)| from.next() == *to || to.start == 0);
-        (is_only_reader && is_sequential && !new.is_empty()).then_some(new.len())
+        if is_only_reader && is_sequential && !new.is_empty() {
+            Some(new.len())
+        } else {
+            None
+        }
     }
 }
 
@@ -70,7 +74,10 @@ impl Prefetch {
     pub fn run(self) {
         let cache = &self.cache;
         let is_only_reader = cache.cursors_opened.load(Ordering::Relaxed) == self.cursor_number;
-        let Some(segment) = self.segment.upgrade().filter(|_| is_only_reader) else {
+        if !is_only_reader {
+            return;
+        }
+        let Some(segment) = self.segment.upgrade() else {
             return;
         };
 

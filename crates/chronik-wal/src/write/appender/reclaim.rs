@@ -32,7 +32,7 @@ use crate::limits::{
     RATE_LIMIT_MIN_BYTES_PER_S,
 };
 use crate::maintenance::pool::SURPLUS;
-use crate::maintenance::{Job, Report};
+use crate::maintenance::{CheckpointJob, Job, Report};
 use crate::mover::store::{LeaseRequest, Request, Wanted};
 use crate::mover::{Moved, Round};
 use crate::options::Stage;
@@ -52,7 +52,7 @@ pub(crate) struct Moves {
     is_swept: bool,
     /// The space that the running round may take; 0 if there is none.
     pub(super) running_bytes: u64,
-    /// The same for the last round, until its segments are released.
+    /// The space that the last round was allowed to take, until its segments are released.
     unreleased_bytes: u64,
     /// The speed of the last large round.
     bytes_per_s: u64,
@@ -61,7 +61,7 @@ pub(crate) struct Moves {
     /// The segment that was rolled for a move. One round takes it together with the older ones, once it is sealed.
     pub(super) awaited_seal: Option<u32>,
     pub(super) retry_at: Option<Instant>,
-    /// When the log counts as idle, unless it rolls before; `None` if it does.
+    /// When the log will count as idle unless it rolls before then; `None` if it is idle already.
     pub(super) idle_at: Option<Instant>,
     /// Replacements that wait for a lease on their cold files.
     waiting: Vec<LeaseRequest>,
@@ -198,7 +198,9 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.request_checkpoint();
         }
 
-        damaged.into_iter().for_each(&mut self.sink);
+        for event in damaged {
+            (self.sink)(event);
+        }
         self.grant_leases()?;
         self.start_round();
         self.count_segments();
@@ -223,7 +225,8 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         (self.sink)(WalEvent::Cold(changes));
     }
 
-    /// Has these committed entries moved at once, with at most one roll for all.
+    /// Asks the mover to move each group's committed entries up to an index now. If some are in the active segment, it
+    /// is rolled once for all groups.
     pub(super) fn move_to_cold(&mut self, groups: Vec<(GroupUid, u64)>) -> Result<(), WalError> {
         let active = self.active.segment.short_number();
         let mut needs_roll = false;
@@ -341,10 +344,14 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let round_bytes = rounds::round_bytes(self.moves.keep_bytes);
         if free_bytes(&self.layout.log) / 3 >= round_bytes {
             if !self.moves.has_filled_window {
-                // Those of an earlier process stay until they are used.
+                // Spares that an earlier process left behind stay until they are used.
                 return;
             }
-            let growth = self.moves.idle_at.map_or(0, |_| 2 * round_bytes);
+            let growth = if self.moves.idle_at.is_some() {
+                2 * round_bytes
+            } else {
+                0
+            };
             let bytes = (self.moves.keep_bytes + growth).saturating_sub(wal_bytes);
             limit = limit.max(usize_of(
                 bytes.min(2 * round_bytes) / self.options.segment_bytes,
@@ -392,11 +399,12 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let number = self.state.checkpoints.begin(lsn, file_bytes, dropped_files);
         self.size_ballast(checkpoint.groups.len());
 
-        self.state.backlog.push_back(Job::Checkpoint {
+        let job = CheckpointJob {
             checkpoint,
             number,
             dead: self.manifest.dead_segments(lsn),
-        });
+        };
+        self.state.backlog.push_back(Job::Checkpoint(job));
         self.dispatch_jobs();
         self.start_round();
     }
@@ -537,9 +545,9 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
         self.limit_spares(bytes);
         self.publish_backlog();
-        let (cold_files, cold_bytes) = self.manifest.cold_totals();
-        Counters::set(&self.counters.cold_files, cold_files);
-        Counters::set(&self.counters.cold_bytes, cold_bytes);
+        let cold = self.manifest.cold_totals();
+        Counters::set(&self.counters.cold_files, cold.files);
+        Counters::set(&self.counters.cold_bytes, cold.bytes);
         Counters::set(&self.counters.wal_bytes, bytes);
         Counters::set(&self.counters.spans, spans);
         Counters::set(&self.counters.segments_unsealed, unsealed);

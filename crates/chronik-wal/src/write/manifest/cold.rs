@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use super::{LogManifest, LogState};
+use super::{ColdTotals, LogManifest, LogState};
 use crate::error::{Damage, FileId, ReplaceError};
 use crate::event::ColdChange;
 use crate::format::checkpoint::ColdList;
@@ -49,7 +49,11 @@ impl LogState {
     /// The file that a round may append to.
     pub(super) fn open_file(&self) -> Option<&HeldFile> {
         let last = self.cold.files.last()?;
-        (!last.file.is_closed && !self.cold.needs_new_file && !self.is_leased(last)).then_some(last)
+        if last.file.is_closed || self.cold.needs_new_file || self.is_leased(last) {
+            return None;
+        }
+
+        Some(last)
     }
 
     fn is_leased(&self, last: &HeldFile) -> bool {
@@ -94,8 +98,7 @@ impl LogManifest {
         })
     }
 
-    /// The number of cold files and their length.
-    pub(crate) fn cold_totals(&self) -> (u64, u64) {
+    pub(crate) fn cold_totals(&self) -> ColdTotals {
         self.cold_totals
     }
 
@@ -111,14 +114,16 @@ impl LogManifest {
         };
 
         files.retain(|held| held.file.last_index > group.state.trim.index);
-        let (count, bytes) = &mut self.cold_totals;
+
         for held in &files {
             held.set_listed(true);
-            (*count, *bytes) = (*count + 1, *bytes + held.file.len);
+            self.cold_totals.files += 1;
+            self.cold_totals.bytes += held.file.len;
         }
 
         for old in group.cold.files.iter() {
-            (*count, *bytes) = (*count - 1, *bytes - old.file.len);
+            self.cold_totals.files -= 1;
+            self.cold_totals.bytes -= old.file.len;
             let nth = files.binary_search_by_key(&old.file.first_index, |new| new.file.first_index);
             if !nth.is_ok_and(|nth| files[nth].is_same_file(old)) {
                 self.dropped.push(old.clone());
@@ -156,7 +161,7 @@ impl LogManifest {
         }
     }
 
-    /// Has the committed entries through `index` moved with the next round. Returns the segment of the last one, if
+    /// Marks the committed entries through `index` for the next round. Returns the segment of the last one, if
     /// that is still in the WAL.
     pub(crate) fn want_moved(&mut self, uid: GroupUid, index: u64) -> Option<u32> {
         let group = self.groups.get_mut(&uid)?;
@@ -174,15 +179,21 @@ impl LogManifest {
     /// The group, unless a snapshot or a new creation has replaced the log of `install_lsn`.
     fn same_log(&mut self, uid: GroupUid, install_lsn: u64) -> Option<&mut LogState> {
         let group = self.groups.get_mut(&uid)?;
-        (group.state.install_lsn == install_lsn).then_some(group)
+        if group.state.install_lsn != install_lsn {
+            return None;
+        }
+
+        Some(group)
     }
 
     /// Notes where the mover stopped; returns whether those entries are still in the WAL.
     pub(crate) fn set_damage(&mut self, uid: GroupUid, install_lsn: u64, damage: &Damage) -> bool {
-        self.same_log(uid, install_lsn).is_some_and(|group| {
-            group.cold.damage = Some(Box::new(damage.clone()));
-            group.damage().is_some()
-        })
+        let Some(group) = self.same_log(uid, install_lsn) else {
+            return false;
+        };
+
+        group.cold.damage = Some(Box::new(damage.clone()));
+        group.damage().is_some()
     }
 
     /// Takes over what a round has written for a group; returns whether the list has changed. If not, the entries stay
@@ -204,7 +215,11 @@ impl LogManifest {
         };
         let written = written.filter(|written| written.resumed.as_ref().is_none_or(is_appendable));
         group.cold.needs_new_file = written.is_none();
-        written.is_some_and(|written| self.splice(uid, written.resumed.as_slice(), written.files))
+        let Some(written) = written else {
+            return false;
+        };
+
+        self.splice(uid, written.resumed.as_slice(), written.files)
     }
 
     /// Takes over the files of a replacement; returns the group's clean offset.
@@ -215,8 +230,10 @@ impl LogManifest {
         clean_offset: Option<u64>,
     ) -> Option<u64> {
         self.same_log(lease.group, lease.install_lsn)?;
-        self.splice(lease.group, &lease.files, files)
-            .then_some(())?;
+        if !self.splice(lease.group, &lease.files, files) {
+            return None;
+        }
+
         let cold = &mut self.groups.get_mut(&lease.group)?.cold;
         cold.clean_offset = clean_offset.unwrap_or(cold.clean_offset);
         Some(cold.clean_offset)
@@ -234,7 +251,8 @@ impl LogManifest {
         }
     }
 
-    /// Puts `new` in place of the same entries, unless any of those is in a file other than `old`.
+    /// Replaces the files that hold the same entries as `new`, and returns whether it did. `old` are the files from which
+    /// `new` was made; if the list has other files for these entries by now, `new` is outdated and is refused.
     fn splice(&mut self, uid: GroupUid, old: &[HeldFile], new: Vec<HeldFile>) -> bool {
         let (Some(group), Some(first), Some(last)) =
             (self.groups.get(&uid), new.first(), new.last())
@@ -326,7 +344,7 @@ impl LogManifest {
         sealed.chain(cold).collect()
     }
 
-    /// Holds one of them for the scrubber.
+    /// Returns a handle that keeps a sealed segment or a cold file on disk while the scrubber reads it.
     pub(crate) fn hold(&self, file: FileId) -> Option<Scrubbed> {
         match file {
             FileId::Segment(number) => {

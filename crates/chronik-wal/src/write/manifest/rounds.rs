@@ -294,5 +294,9 @@ fn round_within(manifest: &LogManifest, selection: Selection, disk_bytes: u64) -
         });
     }
 
-    (!round.sources.is_empty()).then_some(round)
+    if round.sources.is_empty() {
+        return None;
+    }
+
+    Some(round)
 }

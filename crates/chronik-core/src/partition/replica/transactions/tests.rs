@@ -314,7 +314,10 @@ fn a_restore_finds_an_abort_whose_opening_entry_is_deleted() {
     }
 
     let restored = scan.finish(1, 3);
-    let first_offsets = restored.aborted().iter().map(|it| it.first_offset);
+    let first_offsets = restored
+        .aborted()
+        .iter()
+        .map(|aborted| aborted.first_offset);
     assert!(first_offsets.eq([1]) && !restored.has_open());
 }
 
@@ -336,7 +339,7 @@ fn run_step(leader: &mut Leader, serial: &mut i64, (kind, id, choice): (u8, i64,
     let last = known.and_then(|producer| producer.batches.back());
     let sequence = last.map_or(0, |batch| batch.last_sequence + 1);
     let open = leader.log().transactions().open_of(id);
-    let open_serial = open.map_or(*serial, |it| it.open.serial.0);
+    let open_serial = open.map_or(*serial, |transaction| transaction.open.serial.0);
     let raised = current + i16::from(choice / 4);
     let outcome = [Abort, Commit][usize::from(choice % 2)];
     let high_watermark = leader.log().high_watermark();
