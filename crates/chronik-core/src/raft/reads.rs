@@ -19,7 +19,7 @@ pub(super) struct Reads {
 }
 
 /// A round that a majority has confirmed. Its reads may be answered once this replica has committed `index`.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct ConfirmedRound {
     pub(super) round: u64,
     pub(super) index: u64,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::reads::ConfirmedRound;
 use super::*;
 use crate::raft::PeerHealth::{Alive, Down};
 
@@ -131,7 +132,10 @@ fn a_read_round_is_retried_after_a_leader_change_or_a_timeout() {
         !reads.is_round_due(),
         "the second round waits for the first"
     );
-    assert_eq!(reads.take_confirmed(9), Some((1, 9)));
+    assert_eq!(
+        reads.take_confirmed(9),
+        Some(ConfirmedRound { round: 1, index: 9 })
+    );
     assert!(reads.is_round_due());
 
     reads.start_round();
