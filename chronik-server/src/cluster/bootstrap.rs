@@ -24,7 +24,7 @@ use crate::config::{Bootstrap, Config};
 use crate::peer::Peers;
 use crate::rpc::{BootstrapState, MemberStatus, NodeDescription, Reply, Request};
 use crate::storage::DirectoryId;
-use crate::storage::data_dir::Identity;
+use crate::storage::data_dir::DirectoryIdentity;
 
 /// The bootstrap state that an empty node exchanges with its peers.
 pub(crate) struct Bootstrapper<'a> {
@@ -74,9 +74,9 @@ impl<'a> Bootstrapper<'a> {
     /// Waits until this node belongs to a cluster, and returns its identity in that cluster.
     pub(crate) async fn bootstrap_or_join(
         &self,
-        identity: Identity,
+        identity: DirectoryIdentity,
         discovery: &mut Discovery,
-    ) -> Result<Identity, JoinError> {
+    ) -> Result<DirectoryIdentity, JoinError> {
         if self.config.cluster.uses_seeds() {
             return self
                 .bootstrap_or_join_through_seeds(identity, discovery)
@@ -117,9 +117,9 @@ impl<'a> Bootstrapper<'a> {
     /// The same with `cluster.join` or DNS, which give addresses without node ids.
     async fn bootstrap_or_join_through_seeds(
         &self,
-        identity: Identity,
+        identity: DirectoryIdentity,
         discovery: &mut Discovery,
-    ) -> Result<Identity, JoinError> {
+    ) -> Result<DirectoryIdentity, JoinError> {
         let cluster = &self.config.cluster;
         let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
         let may_bootstrap = cluster.join.is_empty() && !identity.awaits_rejoin();
@@ -216,7 +216,11 @@ impl<'a> Bootstrapper<'a> {
         }
     }
 
-    fn form_discovered_cluster(&self, identity: Identity, mut voters: Vec<Voter>) -> Identity {
+    fn form_discovered_cluster(
+        &self,
+        identity: DirectoryIdentity,
+        mut voters: Vec<Voter>,
+    ) -> DirectoryIdentity {
         let id = |node: NodeId| u32::try_from(node.0).expect("voters have small ids");
         let bootstrap_voters: Vec<u32> = voters.iter().map(|(node, _)| id(*node)).collect();
         info!(voters = ?bootstrap_voters, "bootstrapping a new cluster");
@@ -225,7 +229,7 @@ impl<'a> Bootstrapper<'a> {
         let seen = voters
             .iter()
             .map(|(node, directory)| (id(*node), *directory));
-        let identity = Identity {
+        let identity = DirectoryIdentity {
             incarnation: 1,
             bootstrap_voters,
             seen: seen.collect(),
@@ -286,9 +290,9 @@ impl<'a> Bootstrapper<'a> {
     /// Asks the peers that already belong to a cluster to admit this node with a new incarnation number.
     async fn try_join(
         &self,
-        identity: &Identity,
+        identity: &DirectoryIdentity,
         states: &BTreeMap<NodeId, BootstrapState>,
-    ) -> Result<Option<Identity>, JoinError> {
+    ) -> Result<Option<DirectoryIdentity>, JoinError> {
         let members = states.iter().filter_map(|(node, state)| match state {
             BootstrapState::Member { cluster_id } => Some((*node, cluster_id)),
             _ => None,
@@ -336,7 +340,7 @@ impl<'a> Bootstrapper<'a> {
                     cluster_id,
                 }) => {
                     info!(cluster = %cluster_id, incarnation, "joining the cluster");
-                    return Ok(Some(Identity {
+                    return Ok(Some(DirectoryIdentity {
                         cluster_id: cluster_id.to_string(),
                         incarnation,
                         bootstrap_voters: Vec::new(),
@@ -351,7 +355,11 @@ impl<'a> Bootstrapper<'a> {
         Ok(None)
     }
 
-    fn decide(&self, identity: &Identity, states: &BTreeMap<NodeId, BootstrapState>) -> Decision {
+    fn decide(
+        &self,
+        identity: &DirectoryIdentity,
+        states: &BTreeMap<NodeId, BootstrapState>,
+    ) -> Decision {
         let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
         let bootstrapping: Vec<&Vec<(NodeId, DirectoryId)>> = states
             .values()
@@ -411,9 +419,9 @@ impl<'a> Bootstrapper<'a> {
 
     fn form_cluster(
         &self,
-        identity: Identity,
+        identity: DirectoryIdentity,
         states: &BTreeMap<NodeId, BootstrapState>,
-    ) -> Identity {
+    ) -> DirectoryIdentity {
         let seen = empty_directories(NodeId(self.config.node.id.into()), states);
         info!(peers = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "bootstrapping a new cluster");
 
@@ -439,7 +447,7 @@ impl<'a> Bootstrapper<'a> {
             .collect();
         bootstrap_voters.sort_unstable();
 
-        Identity {
+        DirectoryIdentity {
             cluster_id: String::new(),
             incarnation: 1,
             bootstrap_voters,
@@ -453,7 +461,7 @@ impl<'a> Bootstrapper<'a> {
 
     fn waiting_reason(
         &self,
-        identity: &Identity,
+        identity: &DirectoryIdentity,
         states: &BTreeMap<NodeId, BootstrapState>,
     ) -> String {
         if identity.awaits_rejoin() {

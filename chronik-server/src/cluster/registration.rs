@@ -14,12 +14,12 @@ use crate::cluster::fencing::query_member_status;
 use crate::peer::{ClusterIdentity, Peers};
 use crate::rpc::{BootstrapState, MemberStatus, Request};
 use crate::shard::NodeUpdate;
-use crate::storage::data_dir::{DataDir, Identity};
+use crate::storage::data_dir::{DataDir, DirectoryIdentity};
 
 /// The task that keeps a node registered in its cluster.
 pub(crate) struct Registration {
     node: Node,
-    identity: Identity,
+    identity: DirectoryIdentity,
     /// The identity has changed since it was last written.
     is_identity_dirty: bool,
     has_write_failed: bool,
@@ -41,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 impl Registration {
     pub(crate) fn new(
         node: Node,
-        identity: Identity,
+        identity: DirectoryIdentity,
         data_dir: Arc<DataDir>,
         broker: Broker,
         peers: Peers,

@@ -8,7 +8,7 @@ use super::discovery::Discovery;
 use super::fencing::broadcast;
 use crate::peer::Peers;
 use crate::rpc::{Reply, Request, RollbackVerdict};
-use crate::storage::data_dir::Identity;
+use crate::storage::data_dir::DirectoryIdentity;
 
 /// Long enough for the other nodes to elect leaders, and for those that were started with this one to come up.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ pub enum NoRejoin {
 
 /// Returns once the metadata leader has confirmed that no Raft group depends on this node.
 pub(crate) async fn await_consent(
-    identity: &Identity,
+    identity: &DirectoryIdentity,
     discovery: &mut Discovery,
     peers: &Peers,
 ) -> Result<(), NoRejoin> {

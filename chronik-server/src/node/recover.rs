@@ -22,7 +22,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::shard::offline::{Found, OfflineLog};
 use crate::shard::{StoppedLog, StoppedLogError};
-use crate::storage::data_dir::{DataDir, DataDirError, Identity};
+use crate::storage::data_dir::{DataDir, DataDirError, DirectoryIdentity};
 
 /// What the command line asks for.
 #[derive(Clone, Debug)]
@@ -268,7 +268,7 @@ fn add_to_plan(
 fn apply_plan(
     config: &Config,
     file: &Path,
-    (data_dir, mut identity): (&DataDir, Identity),
+    (data_dir, mut identity): (&DataDir, DirectoryIdentity),
     log: StoppedLog,
     accepted_loss: Option<&BTreeSet<NodeId>>,
 ) -> Result<String, Cause> {

@@ -55,7 +55,7 @@ use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::scrubber::Scrubber;
 use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
 use crate::storage::DirectoryId;
-use crate::storage::data_dir::{DataDir, DataDirError, Identity};
+use crate::storage::data_dir::{DataDir, DataDirError, DirectoryIdentity};
 use crate::storage::snapshot::Restored;
 use crate::storage::snapshot::format::Cause;
 use crate::telemetry::logging::{self, LogControl};
@@ -159,7 +159,7 @@ struct BoundNode {
     node_settings: kafka::NodeSettings,
     watchdog: WatchdogLink,
     data_dir: Arc<DataDir>,
-    identity: Identity,
+    identity: DirectoryIdentity,
     bucket: Bucket,
     peer_context: PeerContext,
     discovery: Discovery,
@@ -717,7 +717,7 @@ struct PeerContext {
 impl PeerContext {
     fn new(
         config: &Config,
-        identity: &Identity,
+        identity: &DirectoryIdentity,
         listening: &Addresses,
         caps: ConnectionCaps,
         security: peer::Security,
@@ -782,7 +782,7 @@ impl PeerContext {
 /// The node's lifecycle: bootstrapping or joining its cluster, then running as a member.
 struct NodeLifecycle {
     config: Config,
-    identity: Identity,
+    identity: DirectoryIdentity,
     founding: Founding,
     data_dir: Arc<DataDir>,
     addresses: Addresses,
@@ -870,7 +870,10 @@ impl NodeLifecycle {
     }
 
     /// Returns once this node is a member of a cluster and has persisted its identity.
-    async fn ensure_member(&self, discovery: &mut Discovery) -> Result<Identity, ServerError> {
+    async fn ensure_member(
+        &self,
+        discovery: &mut Discovery,
+    ) -> Result<DirectoryIdentity, ServerError> {
         if self.identity.incarnation > 0 {
             return Ok(self.identity.clone());
         }
@@ -924,7 +927,12 @@ async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
 }
 
 /// Returns this node's identity in the Raft groups of its cluster.
-fn membership(config: &Config, identity: &Identity, node: &Node, founding: Founding) -> Membership {
+fn membership(
+    config: &Config,
+    identity: &DirectoryIdentity,
+    node: &Node,
+    founding: Founding,
+) -> Membership {
     let voters = identity
         .bootstrap_voters
         .iter()
@@ -951,13 +959,13 @@ fn membership(config: &Config, identity: &Identity, node: &Node, founding: Found
 }
 
 /// Whether this node may still propose the bootstrap command. A single node has its cluster id before it does.
-fn may_found(identity: &Identity, stored: &View, config: &Config) -> bool {
+fn may_found(identity: &DirectoryIdentity, stored: &View, config: &Config) -> bool {
     let is_founder = identity.cluster_id.is_empty() || !identity.bootstrap_voters.is_empty();
     let is_restored = Restored::of(&config.node.data_dir, identity).is_some();
     is_founder && !is_restored && stored.catalog.cluster_id.is_empty()
 }
 
-fn bootstrap_state_of(identity: &Identity) -> BootstrapState {
+fn bootstrap_state_of(identity: &DirectoryIdentity) -> BootstrapState {
     match cluster_of(identity) {
         Some(cluster_id) => BootstrapState::Member { cluster_id },
         None if identity.incarnation > 0 => BootstrapState::Bootstrapping {
@@ -969,13 +977,13 @@ fn bootstrap_state_of(identity: &Identity) -> BootstrapState {
     }
 }
 
-fn seen(identity: &Identity) -> Vec<(NodeId, DirectoryId)> {
+fn seen(identity: &DirectoryIdentity) -> Vec<(NodeId, DirectoryId)> {
     let seen = identity.seen.iter();
     seen.map(|(node, directory)| (NodeId((*node).into()), *directory))
         .collect()
 }
 
-fn cluster_of(identity: &Identity) -> Option<Arc<str>> {
+fn cluster_of(identity: &DirectoryIdentity) -> Option<Arc<str>> {
     if identity.cluster_id.is_empty() {
         return None;
     }
@@ -985,7 +993,7 @@ fn cluster_of(identity: &Identity) -> Option<Arc<str>> {
 /// This node's response to probes until its catalog is read.
 fn describe_node(
     config: &Config,
-    identity: &Identity,
+    identity: &DirectoryIdentity,
     listening: &Addresses,
     boot: u64,
 ) -> NodeDescription {
@@ -1136,7 +1144,7 @@ impl Signals {
 
 async fn recover(
     config: &Config,
-    identity: &Identity,
+    identity: &DirectoryIdentity,
     peer_context: &PeerContext,
     metrics: Arc<Metrics>,
 ) -> Result<shard::Started, shard::StartError> {
@@ -1249,14 +1257,14 @@ async fn give_up_damaged(
     Ok(marked.expect("writing does not panic")?)
 }
 
-pub(super) fn log_options(config: &Config, identity: &Identity) -> chronik_wal::Options {
+pub(super) fn log_options(config: &Config, identity: &DirectoryIdentity) -> chronik_wal::Options {
     let mut options = identity.log_options(config);
     options.open_files = resources::open_log_files();
     options.on_stage = crate::chaos::stage_hook();
     options
 }
 
-fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Node {
+fn this_node(config: &Config, identity: &DirectoryIdentity, listening: &Addresses) -> Node {
     let (kafka_host, kafka_port) = kafka_address(config, listening);
     Node {
         id: NodeId(config.node.id.into()),

@@ -25,7 +25,7 @@ use tracing::{debug, error, info};
 
 use super::backoff::Backoff;
 use super::codec::{FrameCodec, Received};
-use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
+use super::frame::{Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{
     BULK_PING, BULK_TIMEOUT, CALL_BYTES, CONTROL_TIMEOUT_FACTOR, STREAM_WINDOW_BYTES,
 };
@@ -370,7 +370,7 @@ fn handle_pong(
     Ok(())
 }
 
-fn check_identity(remote: &Identity, link: &Link, shared: &Shared) -> Result<(), String> {
+fn check_identity(remote: &NodeIdentity, link: &Link, shared: &Shared) -> Result<(), String> {
     if remote.node != link.node() {
         return Err(format!(
             "node {} was expected at {}, but node {} listens there; check `cluster.peers`",

@@ -40,12 +40,12 @@ pub struct Hello {
     pub lane: LaneId,
     /// The node that the sender intends to reach.
     pub to: NodeId,
-    pub identity: Identity,
+    pub identity: NodeIdentity,
 }
 
 /// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct NodeIdentity {
     pub node: NodeId,
     /// None until the node belongs to a cluster.
     pub cluster_id: Option<Arc<str>>,
@@ -62,7 +62,7 @@ pub struct NodeHeartbeat {
     pub echo: u64,
     /// Whether the sender's WAL accepts writes.
     pub wal_ok: bool,
-    pub identity: Identity,
+    pub identity: NodeIdentity,
 }
 
 /// The body of a request.
@@ -164,7 +164,7 @@ impl PeerFrame {
 
 impl Hello {
     /// Builds the first frame of a stream.
-    pub(super) fn new(lane: LaneId, to: NodeId, identity: Identity) -> Self {
+    pub(super) fn new(lane: LaneId, to: NodeId, identity: NodeIdentity) -> Self {
         Self {
             oldest_version: OLDEST_VERSION,
             newest_version: NEWEST_VERSION,
@@ -175,7 +175,7 @@ impl Hello {
     }
 
     /// Returns why this node and the sender are incompatible, if they are; `own` is the receiver's identity.
-    pub(super) fn mismatch(&self, own: &Identity) -> Option<String> {
+    pub(super) fn mismatch(&self, own: &NodeIdentity) -> Option<String> {
         let oldest = self.oldest_version;
         let newest = self.newest_version;
         if newest < OLDEST_VERSION || oldest > NEWEST_VERSION {
@@ -196,9 +196,9 @@ impl Hello {
     }
 }
 
-impl Identity {
+impl NodeIdentity {
     /// Returns why the two nodes cannot be in the same cluster, if they cannot.
-    pub(super) fn mismatch(&self, own: &Identity) -> Option<String> {
+    pub(super) fn mismatch(&self, own: &NodeIdentity) -> Option<String> {
         if self.node == own.node {
             return Some(format!(
                 "two nodes have the id {} (boot {:x} and boot {:x}): give one of them another `node.id`",
@@ -223,19 +223,19 @@ impl Identity {
     ///
     /// A bootstrap voter learns the cluster id only from the Raft log, and a wiped node only when it is admitted. Such
     /// a sender must be the process that responded at the member's address, which is `dialed_boot`.
-    pub(super) fn belongs_with(&self, own: &Identity, dialed_boot: Option<u64>) -> bool {
+    pub(super) fn belongs_with(&self, own: &NodeIdentity, dialed_boot: Option<u64>) -> bool {
         self.cluster_id.is_some() || own.cluster_id.is_none() || dialed_boot == Some(self.boot)
     }
 
     /// The cluster of this node, if both belong to one and they differ.
-    pub(super) fn foreign_cluster(&self, own: &Identity) -> Option<&Arc<str>> {
+    pub(super) fn foreign_cluster(&self, own: &NodeIdentity) -> Option<&Arc<str>> {
         let theirs = self.cluster_id.as_ref()?;
         let ours = own.cluster_id.as_ref()?;
         (theirs != ours).then_some(theirs)
     }
 
     /// Returns the code under which a mismatch with `own` is logged, if it has one.
-    pub(super) fn mismatch_code(&self, own: &Identity) -> Option<LogCode> {
+    pub(super) fn mismatch_code(&self, own: &NodeIdentity) -> Option<LogCode> {
         self.foreign_cluster(own)?;
         Some(LogCode::OtherCluster)
     }
@@ -272,7 +272,7 @@ impl Identity {
     }
 }
 
-impl fmt::Display for Identity {
+impl fmt::Display for NodeIdentity {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.cluster_id {
             Some(cluster) => write!(formatter, "node {} of cluster {cluster}", self.node),
@@ -340,7 +340,7 @@ fn heartbeat(reader: &mut Reader) -> Result<NodeHeartbeat, WireError> {
     })
 }
 
-fn identity(reader: &mut Reader) -> Result<Identity, WireError> {
+fn identity(reader: &mut Reader) -> Result<NodeIdentity, WireError> {
     let node = NodeId(reader.u64()?);
     let incarnation = reader.u64()?;
     let boot = reader.u64()?;
@@ -349,7 +349,7 @@ fn identity(reader: &mut Reader) -> Result<Identity, WireError> {
     let cluster = std::str::from_utf8(&cluster)
         .map_err(|_| reader.invalid("the length of a non-UTF-8 cluster id", len.into()))?;
 
-    Ok(Identity {
+    Ok(NodeIdentity {
         node,
         cluster_id: if cluster.is_empty() {
             None

@@ -37,7 +37,7 @@ use crate::telemetry::metrics::Metrics;
 
 pub use call::CallError;
 pub(crate) use dial::describe;
-pub use frame::Identity;
+pub use frame::NodeIdentity;
 pub(crate) use limits::CALL_BYTES;
 pub use limits::Limits;
 pub use liveness::{Liveness, SuspectReason};

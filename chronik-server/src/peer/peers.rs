@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use super::call::CallError;
-use super::frame::{Identity, PeerFrame, RequestBody};
+use super::frame::{NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{BATCH_BYTES, CALL_TIMEOUT};
 use super::link::Link;
 use super::liveness::LivenessSignal;
@@ -177,11 +177,11 @@ impl Peers {
     }
 
     /// Asks a node for its identity; works before there is a cluster.
-    pub async fn hello(&self, to: NodeId, deadline: Duration) -> Result<Identity, CallError> {
+    pub async fn hello(&self, to: NodeId, deadline: Duration) -> Result<NodeIdentity, CallError> {
         let response = self
             .send_request(to, RequestBody::Identity, deadline)
             .await?;
-        Identity::from_bytes(response).map_err(|error| CallError::Rejected(error.to_string()))
+        NodeIdentity::from_bytes(response).map_err(|error| CallError::Rejected(error.to_string()))
     }
 
     async fn send_request(

@@ -32,7 +32,7 @@ use tracing::{debug, error, info};
 
 use super::codec::{FrameCodec, Received};
 use super::dial::{DESCRIBE_PATH, PATH};
-use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
+use super::frame::{Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{
     CALLS_SERVED, CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, REJECTION_FLUSH, RESPONSES,
     STREAM_IDLE, STREAM_WINDOW_BYTES,
@@ -380,7 +380,7 @@ impl Stream for Responses {
 struct StreamReader {
     shared: Arc<Shared>,
     /// As of its last heartbeat.
-    peer: Identity,
+    peer: NodeIdentity,
     address: SocketAddr,
     lane: LaneId,
     responses: mpsc::Sender<Result<PeerFrame, Status>>,
@@ -477,7 +477,7 @@ impl StreamReader {
     fn handle_request(&mut self, id: u64, payload: RequestBody) -> Result<(), StreamError> {
         let body = match payload {
             RequestBody::Identity => {
-                let outcome = Ok(Identity::to_bytes(&self.shared.identity()));
+                let outcome = Ok(NodeIdentity::to_bytes(&self.shared.identity()));
                 return self.reply(PeerFrame::Response { id, outcome });
             }
             RequestBody::Call(body) => body,

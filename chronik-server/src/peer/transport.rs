@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, Id, JoinSet};
 use tracing::error;
 
-use super::frame::{Identity, NodeHeartbeat};
+use super::frame::{NodeHeartbeat, NodeIdentity};
 use super::link::{self, Link};
 use super::peers::Peers;
 use super::{Inbox, LaneId, Member, Options, Refusals, serve};
@@ -41,7 +41,7 @@ pub(super) struct Shared {
 }
 
 struct IncomingStream {
-    peer: Identity,
+    peer: NodeIdentity,
     lane: LaneId,
     /// Dropping it ends the stream.
     superseded: oneshot::Sender<()>,
@@ -118,9 +118,9 @@ impl Shared {
         &self.refusals
     }
 
-    pub(super) fn identity(&self) -> Identity {
+    pub(super) fn identity(&self) -> NodeIdentity {
         let cluster_identity = self.options.cluster_identity.borrow().clone();
-        Identity {
+        NodeIdentity {
             node: self.options.node,
             cluster_id: cluster_identity.cluster_id,
             incarnation: cluster_identity.incarnation,
@@ -146,7 +146,7 @@ impl Shared {
     }
 
     /// The link to a sender, unless the sender is a stranger, which may claim a member's id.
-    pub(super) fn member_link(&self, sender: &Identity) -> Option<Arc<Link>> {
+    pub(super) fn member_link(&self, sender: &NodeIdentity) -> Option<Arc<Link>> {
         let link = self.link(sender.node)?;
         let belongs = sender.belongs_with(&self.identity(), link.dialed_boot());
         belongs.then_some(link)
@@ -155,7 +155,7 @@ impl Shared {
     /// Registers an incoming stream of this peer. The returned receiver is notified when another stream replaces it.
     ///
     /// Neither a stranger nor a second process with an empty or outdated directory ends the member's streams.
-    pub(super) fn begin_stream(&self, peer: &Identity, lane: LaneId) -> oneshot::Receiver<()> {
+    pub(super) fn begin_stream(&self, peer: &NodeIdentity, lane: LaneId) -> oneshot::Receiver<()> {
         let is_member = self.member_link(peer).is_some();
         let is_superseded = |stream: &IncomingStream| {
             let is_successor = is_member && peer.incarnation >= stream.peer.incarnation.max(1);

@@ -16,7 +16,7 @@ use chronik_core::feature::UnsupportedLevel;
 
 use crate::config::Config;
 
-pub use identity::Identity;
+pub use identity::DirectoryIdentity;
 use lock::Lock;
 pub use permissions::check_writable;
 pub(crate) use read_only::ReadOnlyDir;
@@ -180,7 +180,7 @@ pub enum DataDirError {
 
 impl DataDir {
     /// Creates the directory if it is missing, locks it, and reads or writes its identity.
-    pub fn open(config: &Config) -> Result<(Self, Identity), DataDirError> {
+    pub fn open(config: &Config) -> Result<(Self, DirectoryIdentity), DataDirError> {
         let path = config.node.data_dir.clone();
         let lock = create_directory(&path).and_then(|()| Lock::take(&path));
         let lock = lock.map_err(|error| check_writable(&path).err().unwrap_or(error))?;
@@ -189,7 +189,7 @@ impl DataDir {
         identity::check_format(&path)?;
         rollback::complete(&path, config)?;
 
-        let identity = match Identity::read(&path)? {
+        let identity = match DirectoryIdentity::read(&path)? {
             Some(identity) => identity,
             None => create_identity(&path, config)?,
         };
@@ -200,7 +200,7 @@ impl DataDir {
     }
 
     /// Locks the directory of a stopped node, whichever node that is, and reads its identity. Creates no directory.
-    pub fn open_existing(config: &Config) -> Result<(Self, Identity), DataDirError> {
+    pub fn open_existing(config: &Config) -> Result<(Self, DirectoryIdentity), DataDirError> {
         let path = config.node.data_dir.clone();
         let no_node = || DataDirError::NoNode { path: path.clone() };
         if !has_identity(&path) {
@@ -208,7 +208,7 @@ impl DataDir {
         }
         let lock = Lock::take(&path)?;
         check_not_barred(&path)?;
-        let identity = Identity::read(&path)?.ok_or_else(no_node)?;
+        let identity = DirectoryIdentity::read(&path)?.ok_or_else(no_node)?;
         check_cluster(&path, &identity, config)?;
         Ok((Self { path, _lock: lock }, identity))
     }
@@ -269,7 +269,7 @@ impl DataDir {
     }
 
     /// Persists the cluster identity of this node.
-    pub fn write_identity(&self, identity: &Identity) -> Result<(), DataDirError> {
+    pub fn write_identity(&self, identity: &DirectoryIdentity) -> Result<(), DataDirError> {
         identity.write(&self.path)
     }
 
@@ -358,7 +358,7 @@ fn has_identity(path: &Path) -> bool {
         .any(|name| path.join(name).exists())
 }
 
-fn create_identity(path: &Path, config: &Config) -> Result<Identity, DataDirError> {
+fn create_identity(path: &Path, config: &Config) -> Result<DirectoryIdentity, DataDirError> {
     // A restore writes the identity last.
     if path.join(RESTORED_FILE).exists() {
         return Err(DataDirError::HalfRestored {
@@ -371,7 +371,7 @@ fn create_identity(path: &Path, config: &Config) -> Result<Identity, DataDirErro
         });
     }
 
-    let identity = Identity::new(config);
+    let identity = DirectoryIdentity::new(config);
     identity.write(path)?;
     Ok(identity)
 }
@@ -385,7 +385,11 @@ fn check_not_barred(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-fn check_owner(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDirError> {
+fn check_owner(
+    path: &Path,
+    identity: &DirectoryIdentity,
+    config: &Config,
+) -> Result<(), DataDirError> {
     if identity.node_id != config.node.id {
         return Err(DataDirError::OtherNode {
             path: path.to_owned(),
@@ -396,7 +400,11 @@ fn check_owner(path: &Path, identity: &Identity, config: &Config) -> Result<(), 
     check_cluster(path, identity, config)
 }
 
-fn check_cluster(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDirError> {
+fn check_cluster(
+    path: &Path,
+    identity: &DirectoryIdentity,
+    config: &Config,
+) -> Result<(), DataDirError> {
     match &config.cluster.id {
         Some(configured)
             if *configured != identity.cluster_id && !identity.cluster_id.is_empty() =>

@@ -23,7 +23,7 @@ use crate::bucket::BucketError;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::coordinator::TRANSACTIONS_TOPIC;
-use crate::storage::data_dir::{DataDir, DataDirError, Identity, RESTORED_FILE};
+use crate::storage::data_dir::{DataDir, DataDirError, DirectoryIdentity, RESTORED_FILE};
 use crate::storage::snapshot::format::{Cause, FormatError, Header};
 use crate::storage::snapshot::{Content, Part, PartialSnapshot, hex, read_parts};
 
@@ -74,7 +74,7 @@ pub enum RestoreRejected {
 
 /// The contents to write to the data directory.
 struct RestorePlan {
-    identity: Identity,
+    identity: DirectoryIdentity,
     header: Header,
     parts: Vec<Part>,
     /// The partitions that get records from the bucket.
@@ -157,9 +157,9 @@ fn plan_rejoin(
     }
 
     Ok(RestorePlan {
-        identity: Identity {
+        identity: DirectoryIdentity {
             cluster_id: found,
-            ..Identity::unjoined(config)
+            ..DirectoryIdentity::unjoined(config)
         },
         header: local_header(header, config),
         parts,
@@ -200,11 +200,11 @@ fn plan_new_cluster(
         restored.map_err(|error: NewClusterError| RestoreRejected::NewCluster(Box::new(error)))?;
 
     Ok(RestorePlan {
-        identity: Identity {
+        identity: DirectoryIdentity {
             cluster_id: cluster.cluster_id.clone(),
             incarnation: 1,
             bootstrap_voters: vec![config.node.id],
-            ..Identity::unjoined(config)
+            ..DirectoryIdentity::unjoined(config)
         },
         header: Header {
             cluster_id: cluster.cluster_id,

@@ -52,7 +52,7 @@ fn rejection(config: &Config, request: &RestoreRequest) -> AdminError {
         .to_admin()
 }
 
-fn identity(config: &Config) -> Identity {
+fn identity(config: &Config) -> DirectoryIdentity {
     let (_, identity) = DataDir::open(config).expect("a directory of a node");
     identity
 }

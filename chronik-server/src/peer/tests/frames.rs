@@ -9,7 +9,7 @@ use chronik_golden::Golden;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::peer::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
+use crate::peer::frame::{Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
 use crate::peer::{GroupMessage, LaneId};
 
 fn encoded(frame: &PeerFrame) -> Bytes {
@@ -38,8 +38,8 @@ fn payloads_share_the_memory_of_their_frame() {
     assert!(bytes.as_ptr_range().contains(&data.as_ptr()));
 }
 
-fn sample_identity(node: u64) -> Identity {
-    Identity {
+fn sample_identity(node: u64) -> NodeIdentity {
+    NodeIdentity {
         node: NodeId(node),
         cluster_id: Some("green".into()),
         incarnation: 3,
@@ -278,10 +278,10 @@ fn any_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
     })
 }
 
-fn any_identity() -> impl Strategy<Value = Identity> {
+fn any_identity() -> impl Strategy<Value = NodeIdentity> {
     let cluster = prop::option::of("[a-z0-9-]{1,36}");
     let parts = (any::<[u64; 3]>(), cluster);
-    parts.prop_map(|([node, incarnation, boot], cluster_id)| Identity {
+    parts.prop_map(|([node, incarnation, boot], cluster_id)| NodeIdentity {
         node: NodeId(node),
         cluster_id: cluster_id.map(Into::into),
         incarnation,

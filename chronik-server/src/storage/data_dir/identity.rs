@@ -20,7 +20,7 @@ pub(super) const COPY: &str = "meta.toml.copy";
 
 /// The node and cluster that a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct DirectoryIdentity {
     /// The cluster id, which never changes; empty until this node has learned it.
     pub cluster_id: String,
     /// The highest feature level of the cluster that this node has seen. An older program refuses the directory.
@@ -39,7 +39,7 @@ pub struct Identity {
     pub seen: Vec<(u32, [u8; 16])>,
 }
 
-impl Identity {
+impl DirectoryIdentity {
     /// The identity of a new node. A single node forms a cluster at once; with peers it still has to bootstrap or join
     /// one.
     pub(super) fn new(config: &Config) -> Self {
@@ -237,9 +237,9 @@ impl Identity {
     }
 }
 
-/// Refuses a directory that another version wrote. Any other problem is left to [`Identity::read`].
+/// Refuses a directory that another version wrote. Any other problem is left to [`DirectoryIdentity::read`].
 pub(super) fn check_format(directory: &Path) -> Result<(), DataDirError> {
-    match Identity::read(directory) {
+    match DirectoryIdentity::read(directory) {
         Err(error @ (DataDirError::OlderFormat { .. } | DataDirError::NewerFormat { .. })) => {
             Err(error)
         }
@@ -251,7 +251,7 @@ pub(super) fn check_format(directory: &Path) -> Result<(), DataDirError> {
 pub(super) fn damaged_file(directory: &Path) -> Option<PathBuf> {
     [FILE, COPY]
         .into_iter()
-        .find_map(|name| match Identity::read_file(directory, name) {
+        .find_map(|name| match DirectoryIdentity::read_file(directory, name) {
             Err(DataDirError::Damaged { path, .. }) => Some(path),
             _ => None,
         })

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{DataDirError, Identity, LOG_DIR, Lock, identity};
+use super::{DataDirError, DirectoryIdentity, LOG_DIR, Lock, identity};
 
 /// No node can start on the directory as long as this value lives.
 #[derive(Debug)]
 pub(crate) struct ReadOnlyDir {
-    pub(crate) identity: Identity,
+    pub(crate) identity: DirectoryIdentity,
     /// The copy of the identity that cannot be read.
     pub(crate) damaged_identity: Option<PathBuf>,
     _lock: Option<Lock>,
@@ -21,7 +21,7 @@ impl ReadOnlyDir {
         }
 
         let lock = Lock::share(path)?;
-        match Identity::read(path)? {
+        match DirectoryIdentity::read(path)? {
             Some(identity) => Ok(Some(ReadOnlyDir {
                 identity,
                 damaged_identity: identity::damaged_file(path),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use super::{DataDirError, Identity, create_directory, lock, sync_directory};
+use super::{DataDirError, DirectoryIdentity, create_directory, lock, sync_directory};
 use crate::clock;
 use crate::config::Config;
 
@@ -53,10 +53,10 @@ pub(super) fn complete(data_dir: &Path, config: &Config) -> Result<(), DataDirEr
 
     let kept = move_aside(data_dir, || {
         // With the cluster id the node can only rejoin; it never forms a new cluster.
-        let old = Identity::read(&pending)?;
-        let identity = Identity {
+        let old = DirectoryIdentity::read(&pending)?;
+        let identity = DirectoryIdentity {
             cluster_id: old.map(|old| old.cluster_id).unwrap_or_default(),
-            ..Identity::unjoined(config)
+            ..DirectoryIdentity::unjoined(config)
         };
         identity.write(data_dir)
     })?;

@@ -96,7 +96,7 @@ fn the_feature_level_is_stored_and_an_unsupported_one_is_rejected() {
     assert!(text.contains("\nfeature_level = 1\n"), "{text}");
     identity.feature_level = FeatureLevel::newest();
     data_dir.write_identity(&identity).expect("written");
-    let read = Identity::read(data_dir.path()).expect("read");
+    let read = DirectoryIdentity::read(data_dir.path()).expect("read");
     assert_eq!(read.as_ref(), Some(&identity));
     identity.feature_level.0 += 1;
     data_dir.write_identity(&identity).expect("written");
@@ -139,7 +139,10 @@ fn every_flipped_bit_of_the_identity_is_noticed_and_the_other_copy_heals_it() {
                 Some(&file),
                 "bit {bit}"
             );
-            assert_eq!(Identity::read(path).expect("read").as_ref(), Some(&created));
+            assert_eq!(
+                DirectoryIdentity::read(path).expect("read").as_ref(),
+                Some(&created)
+            );
         }
         DataDir::open(&config).expect("healed");
         assert_eq!(fs::read(&file).expect("text"), whole);
@@ -207,7 +210,7 @@ fn an_interrupted_move_of_rolled_back_data_is_completed_at_the_next_start() {
     assert!(!pending.exists());
     let mut entries = fs::read_dir(path).expect("listed").flatten();
     let kept = entries.find(|entry| entry.path().join(LOG_DIR).is_dir());
-    let kept = Identity::read(&kept.expect("the old data").path());
+    let kept = DirectoryIdentity::read(&kept.expect("the old data").path());
     assert_eq!(kept.expect("readable"), Some(old));
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::format::FormatError;
 use super::{Part, read_parts};
-use crate::storage::data_dir::{Identity, RESTORED_FILE};
+use crate::storage::data_dir::{DirectoryIdentity, RESTORED_FILE};
 
 /// The snapshot in the data directory of a node that was restored and has not run since.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) enum RestoredError {
 }
 
 impl Restored {
-    pub(crate) fn of(data_dir: &Path, identity: &Identity) -> Option<Restored> {
+    pub(crate) fn of(data_dir: &Path, identity: &DirectoryIdentity) -> Option<Restored> {
         identity.restored.clone().map(|sha256| Restored {
             path: data_dir.join(RESTORED_FILE),
             sha256,

@@ -12,7 +12,7 @@ use rustls::sign::CertifiedKey;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 use zeroize::Zeroizing;
 
-use super::set::Identity;
+use super::set::CertifiedKeyPair;
 use super::{TlsSet, provider};
 use crate::certificate::Description;
 use crate::secret::read_bounded;
@@ -151,7 +151,7 @@ fn fingerprint(contents: &[Result<Option<Pem<'_>>, TlsError>]) -> Fingerprint {
     Fingerprint(bytes)
 }
 
-fn parse_identity(cert: &Pem<'_>, key: &Pem<'_>) -> Result<Identity, TlsError> {
+fn parse_identity(cert: &Pem<'_>, key: &Pem<'_>) -> Result<CertifiedKeyPair, TlsError> {
     let chain: Vec<CertificateDer<'static>> = parse_pem(cert, "CERTIFICATE")?;
     let descriptions = Description::of_all(&chain, cert.path)?;
     let markers = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
@@ -179,7 +179,7 @@ fn parse_identity(cert: &Pem<'_>, key: &Pem<'_>) -> Result<Identity, TlsError> {
         ),
     })?;
 
-    Ok(Identity {
+    Ok(CertifiedKeyPair {
         path: cert.path.to_owned(),
         key: certified.into(),
         chain: descriptions,

@@ -26,7 +26,7 @@ pub enum ClientAuth {
 
 /// The content of [`TlsFiles`](super::TlsFiles) at one moment.
 pub struct TlsSet {
-    identity: Option<Identity>,
+    identity: Option<CertifiedKeyPair>,
     /// `None` without a `ca`.
     roots: Option<Arc<RootCertStore>>,
     crls: Vec<CertificateRevocationListDer<'static>>,
@@ -38,7 +38,7 @@ pub struct TlsSet {
 }
 
 /// This side's certificate and key.
-pub(super) struct Identity {
+pub(super) struct CertifiedKeyPair {
     pub(super) path: PathBuf,
     pub(super) key: Arc<CertifiedKey>,
     /// Never empty; the own certificate is first.
@@ -47,7 +47,7 @@ pub(super) struct Identity {
 
 impl TlsSet {
     pub(super) fn new(
-        identity: Option<Identity>,
+        identity: Option<CertifiedKeyPair>,
         roots: Option<RootCertStore>,
         authorities: &[CertificateDer<'_>],
         crls: Vec<CertificateRevocationListDer<'static>>,
@@ -213,7 +213,7 @@ impl TlsSet {
             .map_err(|error| TlsError::new(explain_rustls(&error)))
     }
 
-    fn identity(&self) -> Result<&Identity, TlsError> {
+    fn identity(&self) -> Result<&CertifiedKeyPair, TlsError> {
         let missing = "a TLS port needs a certificate; set `cert` and `key` to the files from `chronikctl cert create-node`";
         self.identity.as_ref().ok_or_else(|| TlsError::new(missing))
     }
@@ -262,7 +262,7 @@ impl fmt::Debug for TlsSet {
     }
 }
 
-impl Identity {
+impl CertifiedKeyPair {
     /// rustls ignores the dates of a trusted CA, but OpenSSL and Go do not.
     fn expiry(&self, authorities: &[CertificateDer<'_>]) -> Option<u64> {
         let issuer = &self.chain.last()?.issuer;
