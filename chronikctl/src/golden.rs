@@ -261,16 +261,17 @@ fn plan_verification_and_diff() {
         reassignments: vec![wanted("a/0", &[4, 2, 3]), wanted("a/1", &[1, 4, 3])],
         ..PlacementPlan::default()
     };
-    let check =
-        |one: &Reassignment, present: &[u64], state: &str, message: &str| ReassignmentCheck {
-            group: one.group.clone(),
-            from: one.from.clone(),
-            to: one.to.clone(),
+    let check = |reassignment: &Reassignment, present: &[u64], state: &str, message: &str| {
+        ReassignmentCheck {
+            group: reassignment.group.clone(),
+            from: reassignment.from.clone(),
+            to: reassignment.to.clone(),
             current: present.to_vec(),
             state: state.to_owned(),
             message: message.to_owned(),
             ..ReassignmentCheck::default()
-        };
+        }
+    };
     let found = Verification {
         catalog_version: 90,
         reassignments: vec![
@@ -308,7 +309,7 @@ a/0        moved  1,2,3  4,2,3  4,2,3    matches the plan
         reassignments: plan
             .reassignments
             .iter()
-            .map(|one| check(one, &one.from, "pending", "not started"))
+            .map(|reassignment| check(reassignment, &reassignment.from, "pending", "not started"))
             .collect(),
         ..found
     };

@@ -133,11 +133,11 @@ impl Session {
             wanted,
             login.connector(Port::Kafka)?.credentials(),
         )?;
-        let same = listeners
-            .iter()
-            .filter(|one| (&one.name, &one.protocol) == (&chosen.name, &chosen.protocol));
+        let same = listeners.iter().filter(|listener| {
+            (&listener.name, &listener.protocol) == (&chosen.name, &chosen.protocol)
+        });
         Ok((
-            same.map(|one| one.address.clone()).collect(),
+            same.map(|listener| listener.address.clone()).collect(),
             login.for_listener(&chosen.protocol),
         ))
     }
@@ -191,14 +191,18 @@ fn choose_listener<'a>(
 ) -> Result<&'a KafkaListener, Failure> {
     let exact = credentials.protocol();
     let mut all = listeners.iter();
-    let speaking = |protocol: &str| listeners.iter().find(|one| one.protocol == protocol);
+    let speaking = |protocol: &str| {
+        listeners
+            .iter()
+            .find(|listener| listener.protocol == protocol)
+    };
     let found = match wanted {
-        Some(name) => all.find(|one| one.name == name),
+        Some(name) => all.find(|listener| listener.name == name),
         None => speaking(exact).or_else(|| speaking(exact.trim_start_matches("sasl_"))),
     };
 
     found.ok_or_else(|| {
-        let offered = listeners.iter().map(|one| format!("{} ({})", one.name, one.protocol));
+        let offered = listeners.iter().map(|listener| format!("{} ({})", listener.name, listener.protocol));
         let offered = Vec::from_iter(offered.collect::<BTreeSet<_>>()).join(", ");
         match wanted {
             _ if offered.is_empty() => Failure::new(Code::Unreachable, "no reachable node has a Kafka listener").hint("chronikctl status"),
@@ -265,7 +269,9 @@ mod tests {
                 sasl: Some(Sasl::scram("alice", "secret".into())),
             };
             let chosen = choose_listener(&listeners, wanted, &credentials);
-            chosen.map(|one| one.protocol.clone()).unwrap_or_default()
+            chosen
+                .map(|listener| listener.protocol.clone())
+                .unwrap_or_default()
         };
         assert_eq!(choose(&["plaintext", "ssl", "sasl_ssl"], None), "sasl_ssl");
         assert_eq!(choose(&["plaintext", "ssl"], None), "ssl");

@@ -77,7 +77,7 @@ impl Call {
             method,
             action: method.map_or_else(
                 || path.to_owned(),
-                |it| format!("{}.{}", it.service, it.rpc),
+                |method| format!("{}.{}", method.service, method.rpc),
             ),
             request_id: request_id.to_owned(),
         }

@@ -85,7 +85,8 @@ impl EventLog {
 
         let of_groups = ring.groups.update(&view, changed);
         // Learning of the cluster, for the first time or after a restart, produces no events.
-        let Some(before) = before.filter(|it| it.catalog.cluster_id == after.catalog.cluster_id)
+        let Some(before) =
+            before.filter(|earlier| earlier.catalog.cluster_id == after.catalog.cluster_id)
         else {
             return;
         };

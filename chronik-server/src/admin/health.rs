@@ -185,10 +185,10 @@ fn assess_group(
     // A leader of an older term just has not learned yet that it was deposed.
     let leader = leaders.iter().max_by_key(|view| view.term).copied();
     let mut problems = Vec::new();
-    let has_two_leaders = leaders.iter().any(|one| {
+    let has_two_leaders = leaders.iter().any(|first| {
         leaders
             .iter()
-            .any(|other| one.term == other.term && one.node_id != other.node_id)
+            .any(|second| first.term == second.term && first.node_id != second.node_id)
     });
     if has_two_leaders {
         problems.push(FindingCode::TwoLeaders);

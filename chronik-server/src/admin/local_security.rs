@@ -57,7 +57,14 @@ impl LocalSecurity {
         };
 
         let kafka = config.kafka_listeners().into_iter();
-        let kafka = kafka.map(|it| port("kafka", &it.name, &it.listen, it.protocol.to_string()));
+        let kafka = kafka.map(|listener| {
+            port(
+                "kafka",
+                &listener.name,
+                &listener.listen,
+                listener.protocol.to_string(),
+            )
+        });
         let others = [
             (PEER_PORT, &config.peer.listen, config.peer_tls()),
             (ADMIN_PORT, &config.admin.listen, config.admin_tls()),
@@ -129,7 +136,10 @@ impl LocalSecurity {
         let connections = self.auth.connections();
         let mut status = self.configured.clone();
         for port in &mut status.ports {
-            if let Some(used) = certificates.iter().find(|it| *it.port == *port.name) {
+            if let Some(used) = certificates
+                .iter()
+                .find(|loaded| *loaded.port == *port.name)
+            {
                 port.certificate_subject = Some(used.certificate.subject.clone());
                 port.certificate_expires_at_ms = Some(used.expires_at_s.saturating_mul(1000));
                 port.reload_error = used.refused.as_ref().map(ToString::to_string);
@@ -157,7 +167,9 @@ impl LocalSecurity {
             Method::Jwt,
             Method::ApiToken,
         ];
-        let method = methods.into_iter().find(|it| it.name() == caller.mechanism);
+        let method = methods
+            .into_iter()
+            .find(|method| method.name() == caller.mechanism);
         let resource = format!("node:{}", self.configured.node_id);
         let mut event = Event::new("Security.ReloadCertificates", resource)
             .by(caller.principal, method.unwrap_or(Method::None).name())

@@ -69,7 +69,7 @@ impl RemoteReads {
             return Ok(Progress::Pending);
         };
 
-        let located: Vec<RemoteObject> = objects.iter().map(|it| locate(log, it)).collect();
+        let located: Vec<RemoteObject> = objects.iter().map(|object| locate(log, object)).collect();
         let offset = offset.max(first.first_offset()) as u64;
         let wake = &downloads.blocks;
         let read = self
@@ -78,8 +78,8 @@ impl RemoteReads {
 
         read.map_err(|error| {
             let mut both = objects.iter().zip(&located);
-            let named = both.find(|(_, it)| error.to_string().contains(&*it.key));
-            self.report(log.group, named.map_or(first, |(it, _)| it), &error)
+            let named = both.find(|(_, object)| error.to_string().contains(&*object.key));
+            self.report(log.group, named.map_or(first, |(object, _)| object), &error)
         })
     }
 
@@ -95,8 +95,8 @@ impl RemoteReads {
         let wants_newest = matches!(target, SearchTarget::Newest);
         // The newest record of an object that begins before `from` may be deleted.
         let newest_of = |entries: &[Object]| {
-            let whole = entries.iter().filter(|it| it.first_offset() >= from);
-            let newest = whole.map(|it| it.max_ts).max();
+            let whole = entries.iter().filter(|entry| entry.first_offset() >= from);
+            let newest = whole.map(|entry| entry.max_ts).max();
             newest.filter(|_| wants_newest).unwrap_or(i64::MIN)
         };
         let mut found = None;
@@ -150,7 +150,7 @@ impl RemoteReads {
             let page = self.page(log, entry);
             match page.clone().and_then(FutureExt::now_or_never) {
                 Some(Ok(listed)) => {
-                    let passed = listed.partition_point(|it| it.next_offset <= offset);
+                    let passed = listed.partition_point(|object| object.next_offset <= offset);
                     objects.extend(listed[passed..].iter().take(wanted));
                 }
                 _ if !objects.is_empty() => break,

@@ -119,7 +119,7 @@ impl Client {
             }));
         }
 
-        objects.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        objects.sort_unstable_by(|first, second| first.key.cmp(&second.key));
         Ok(objects)
     }
 

@@ -302,10 +302,10 @@ pub(crate) fn max_clock_skew(clocks: &Clocks) -> (u64, String) {
         Some((clock.node_id, clock.ahead_ms?, uncertainty))
     });
     let known: Vec<(u64, i64, i64)> = known.collect();
-    let pairs = known.iter().flat_map(|one| {
-        known.iter().map(move |other| {
-            let distance = other.1 - one.1 - one.2 - other.2;
-            (distance, one.0, other.0)
+    let pairs = known.iter().flat_map(|first| {
+        known.iter().map(move |second| {
+            let distance = second.1 - first.1 - first.2 - second.2;
+            (distance, first.0, second.0)
         })
     });
 

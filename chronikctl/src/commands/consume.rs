@@ -80,7 +80,11 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     let topic = find_or_suggest(&mut kafka, &args.topic, "chronikctl topic list").await?;
     let partitions = topic.partitions.iter();
     let mut wanted: Vec<i32> = partitions.map(|known| known.partition_index).collect();
-    if let Some(missing) = args.partitions.iter().find(|one| !wanted.contains(one)) {
+    if let Some(missing) = args
+        .partitions
+        .iter()
+        .find(|partition| !wanted.contains(partition))
+    {
         let message = format!("{} has no partition {missing}", args.topic);
         return Err(
             Failure::usage(message).hint(format!("chronikctl topic describe {}", args.topic))
@@ -92,7 +96,8 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let member = Member::new(group, &args.topic);
         read_in_group(session, args, kafka, member, &mut reader).await?;
     } else {
-        wanted.retain(|one| args.partitions.is_empty() || args.partitions.contains(one));
+        wanted
+            .retain(|partition| args.partitions.is_empty() || args.partitions.contains(partition));
         reader.assign(&mut kafka, &wanted, &Offsets::new()).await?;
         while !reader.is_done() {
             reader.poll(&mut kafka).await?;

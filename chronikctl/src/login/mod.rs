@@ -295,7 +295,7 @@ mod tests {
         let token = |port| {
             login
                 .connector(port)
-                .map(|it| it.credentials().sasl.clone())
+                .map(|connector| connector.credentials().sasl.clone())
                 .ok()
                 .flatten()
         };

@@ -249,7 +249,12 @@ fn selected_consumer_group(state: &State) -> Option<String> {
 pub(super) fn selected_operation(state: &State) -> Option<&Operation> {
     let group = state.selected_id()?;
     let mut operations = state.data().operations.operations.iter();
-    let has_it = |known: &&Operation| known.reassignments.iter().any(|one| one.group == group);
+    let has_it = |known: &&Operation| {
+        known
+            .reassignments
+            .iter()
+            .any(|reassignment| reassignment.group == group)
+    };
     operations.find(|known| state.page().screen == Screen::Reassign && has_it(known))
 }
 

@@ -223,7 +223,7 @@ impl Browser {
             _ if self
                 .progress
                 .as_ref()
-                .is_some_and(|it| it.warning.is_some()) =>
+                .is_some_and(|progress| progress.warning.is_some()) =>
             {
                 Some((Tone::Bad, "INCOMPLETE".to_owned()))
             }

@@ -114,7 +114,7 @@ impl Form {
                 all.extend(
                     value(3)
                         .split_whitespace()
-                        .flat_map(|it| option("--config", it)),
+                        .flat_map(|setting| option("--config", setting)),
                 );
                 (all, Some(value(0)).filter(|name| !name.is_empty()))
             }

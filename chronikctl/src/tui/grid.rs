@@ -90,7 +90,7 @@ impl Grid {
         let is_kept: Vec<bool> = self
             .columns
             .iter()
-            .map(|it| names.contains(&it.name.as_str()))
+            .map(|column| names.contains(&column.name.as_str()))
             .collect();
         self.columns
             .retain(|column| names.contains(&column.name.as_str()));
@@ -115,13 +115,13 @@ impl Grid {
         };
         let mut indices: Vec<usize> = (0..self.rows.len()).filter(is_shown).collect();
         if let Some((column, is_inverted)) = order.filter(|(at, _)| *at < self.columns.len()) {
-            indices.sort_by(|one, other| {
-                let one = &self.rows[*one].cells[column];
-                let other = &self.rows[*other].cells[column];
-                let ordering = match (one.number, other.number) {
-                    (Some(one), Some(other)) => one.total_cmp(&other),
-                    (None, None) => one.text.cmp(&other.text),
-                    (one, other) => one.is_some().cmp(&other.is_some()),
+            indices.sort_by(|first, second| {
+                let first = &self.rows[*first].cells[column];
+                let second = &self.rows[*second].cells[column];
+                let ordering = match (first.number, second.number) {
+                    (Some(first), Some(second)) => first.total_cmp(&second),
+                    (None, None) => first.text.cmp(&second.text),
+                    (first, second) => first.is_some().cmp(&second.is_some()),
                 };
                 if is_inverted {
                     ordering.reverse()

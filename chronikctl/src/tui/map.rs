@@ -39,7 +39,9 @@ impl PartitionMap {
     pub(crate) fn record(&mut self, data: &Data) {
         let operations = data.operations.operations.iter();
         let moving = operations.flat_map(|operation| &operation.reassignments);
-        let moving: HashSet<&str> = moving.map(|one| one.group.as_str()).collect();
+        let moving: HashSet<&str> = moving
+            .map(|reassignment| reassignment.group.as_str())
+            .collect();
         let before = std::mem::take(&mut self.leaders);
         let mut topics: HashMap<&str, Vec<Tile>> = HashMap::new();
         for (at, group) in data.raft.groups.iter().enumerate() {
@@ -69,8 +71,8 @@ impl PartitionMap {
             .into_iter()
             .map(|(name, tiles)| (name.to_owned(), tiles));
         self.topics = topics.collect();
-        self.topics.sort_unstable_by(|(one, _), (other, _)| {
-            (one.starts_with("__"), one).cmp(&(other.starts_with("__"), other))
+        self.topics.sort_unstable_by(|(first, _), (second, _)| {
+            (first.starts_with("__"), first).cmp(&(second.starts_with("__"), second))
         });
     }
 

@@ -104,7 +104,7 @@ impl Message {
         height: usize,
     ) -> Vec<(Tone, String)> {
         let whole = |field: Option<&Excerpt>| {
-            field.map_or("(null)".to_owned(), |it| it.preview(MAX_FIELD_BYTES))
+            field.map_or("(null)".to_owned(), |field| field.preview(MAX_FIELD_BYTES))
         };
         let mut lines = vec![
             (Tone::Dim, format!("time    {} UTC", self.time())),

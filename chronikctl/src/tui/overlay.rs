@@ -174,7 +174,10 @@ impl State {
                 self.overlay = Some(Overlay::Form(Form::new(Purpose::Search, &[&query.filter])))
             }
             KeyCommand::Jump => {
-                let partition = query.partition.map(|it| it.to_string()).unwrap_or_default();
+                let partition = query
+                    .partition
+                    .map(|partition| partition.to_string())
+                    .unwrap_or_default();
                 let form = Form::new(Purpose::Jump, &["", &partition]);
                 self.overlay = Some(Overlay::Form(Form { at: 0, ..form }));
             }
@@ -406,15 +409,17 @@ impl State {
             }
             (Screen::Transactions, _) => {
                 let mut transactions = self.transactions().iter();
-                serde_json::to_value(transactions.find(|one| one.transactional_id == id)?)
+                serde_json::to_value(
+                    transactions.find(|transaction| transaction.transactional_id == id)?,
+                )
             }
             (Screen::ConsumerGroup, _) => {
                 let mut positions = self.detail()?.value.as_ref()?.partitions.iter();
-                serde_json::to_value(positions.find(|one| one.name() == id)?)
+                serde_json::to_value(positions.find(|position| position.name() == id)?)
             }
             (Screen::Config, _) => {
                 let mut settings = self.detail()?.value.as_ref()?.settings.iter();
-                serde_json::to_value(settings.find(|one| one.name == id)?)
+                serde_json::to_value(settings.find(|setting| setting.name == id)?)
             }
             (Screen::Events, _) => {
                 let number: usize = id.split_once(' ')?.1.parse().ok()?;
@@ -423,7 +428,7 @@ impl State {
             (Screen::Reassign, _) => {
                 let operations = data.operations.operations.iter();
                 let mut reassignments = operations.flat_map(|operation| &operation.reassignments);
-                serde_json::to_value(reassignments.find(|one| one.group == id)?)
+                serde_json::to_value(reassignments.find(|reassignment| reassignment.group == id)?)
             }
             (Screen::RaftGroup, _) => {
                 let node = self.selected_node()?;

@@ -129,7 +129,7 @@ impl Cursor {
             .iter()
             .map(|partition| partition.partition_index);
         let mut wanted: Vec<i32> = all
-            .filter(|one| query.partition.is_none_or(|only| only == *one))
+            .filter(|partition| query.partition.is_none_or(|only| only == *partition))
             .collect();
         if wanted.is_empty() {
             let message = format!(
@@ -153,7 +153,7 @@ impl Cursor {
         let mut by_leader: Vec<(i32, Vec<(i32, i64)>)> = Vec::new();
         for partition in wanted
             .into_iter()
-            .filter(|one| !self.stopped.contains_key(one))
+            .filter(|partition| !self.stopped.contains_key(partition))
         {
             if let (Some(leader), Some(end)) = (led.get(&partition), end.get(&partition))
                 && let Some(next) = self.next.get(&partition).filter(|next| *next < end)
@@ -417,7 +417,7 @@ impl Filter {
                             .flatten();
                         all.any(|data| {
                             data.windows(text.len())
-                                .any(|it| it.eq_ignore_ascii_case(text.as_bytes()))
+                                .any(|window| window.eq_ignore_ascii_case(text.as_bytes()))
                         })
                     }
                 }

@@ -21,7 +21,7 @@ pub(super) fn render(buffer: &Buffer) -> String {
     for (row, cells) in (0..).zip(buffer.content.chunks(buffer.area.width.into())) {
         let mut x = MARGIN;
         let y = MARGIN + row * HEIGHT;
-        for run in cells.chunk_by(|one, other| one.style() == other.style()) {
+        for run in cells.chunk_by(|first, second| first.style() == second.style()) {
             let first = &run[0];
             let length = run.len() as u32 * WIDTH;
             let colour = format_colour(first.fg);

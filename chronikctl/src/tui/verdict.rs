@@ -66,7 +66,7 @@ fn assess_health(state: &State, data: &Data) -> Verdict {
             cause: "every node is ready, and every partition is fully replicated".to_owned(),
             effect: warning.map_or_else(
                 || describe_contents(state, data),
-                |it| format!("Warning: {}", it.message),
+                |warning| format!("Warning: {}", warning.message),
             ),
             next: warning
                 .map(|warning| warning.hint.clone())

@@ -30,7 +30,9 @@ impl<T> SharedCall<T> {
 
     fn join_or_begin(&self, may_join: bool) -> Arc<Execution<T>> {
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let running = current.upgrade().filter(|it| may_join && !it.initialized());
+        let running = current
+            .upgrade()
+            .filter(|call| may_join && !call.initialized());
         let execution = running.unwrap_or_default();
         *current = Arc::downgrade(&execution);
         execution

@@ -21,7 +21,9 @@ pub(in crate::admin) fn check_bucket(
         Some((node.0, bucket))
     });
     let buckets: Vec<(u64, &NodeBucket)> = buckets.collect();
-    let ages = buckets.iter().filter_map(|(_, it)| it.snapshot_age_ms);
+    let ages = buckets
+        .iter()
+        .filter_map(|(_, bucket)| bucket.snapshot_age_ms);
     health.bucket_snapshot_age_ms = ages.min();
     health.warnings.extend(find_failed_uploads(&buckets));
     health.warnings.extend(find_unshared(&buckets, has_records));
@@ -31,7 +33,12 @@ pub(in crate::admin) fn check_bucket(
 
 /// Names the reason for a hold. That of a restore comes first, because its objects may be a living cluster's.
 pub(in crate::admin) fn deletion_hold(catalog: &Catalog) -> Option<&'static str> {
-    if catalog.bucket.inherited().iter().any(|it| !it.is_adopted) {
+    if catalog
+        .bucket
+        .inherited()
+        .iter()
+        .any(|inherited| !inherited.is_adopted)
+    {
         return Some("restored");
     }
     catalog.bucket.hold().map(|hold| match hold {
@@ -112,8 +119,8 @@ mod tests {
             visible_nodes: visible.to_vec(),
             ..NodeBucket::default()
         };
-        let is_unshared = |one: NodeBucket, two: NodeBucket, has_records| {
-            find_unshared(&[(1, &one), (2, &two)], has_records).is_some()
+        let is_unshared = |first: NodeBucket, second: NodeBucket, has_records| {
+            find_unshared(&[(1, &first), (2, &second)], has_records).is_some()
         };
         let url = Some("file:///mnt");
         assert!(!is_unshared(bucket(None, &[]), bucket(None, &[]), false));

@@ -20,7 +20,10 @@ impl LeaderlessLogs {
         for replica in reports.flat_map(|report| &report.replicas) {
             let logs = groups.entry(GroupUid(replica.group_id));
             let logs = logs.or_insert(Some(Vec::new()));
-            let is_damaged = replica.view.as_ref().is_some_and(|it| it.damage.is_some());
+            let is_damaged = replica
+                .view
+                .as_ref()
+                .is_some_and(|view| view.damage.is_some());
             match (logs.as_mut(), &replica.log_end) {
                 (Some(logs), Some(end)) => logs.push(log_from_proto(end, is_damaged)),
                 _ => *logs = None,
@@ -94,7 +97,11 @@ fn log_from_proto(end: &LogEnd, is_damaged: bool) -> ReplicaLog {
             voters_outgoing: end.outgoing.clone(),
             ..Members::default()
         },
-        pending_voters: end.pending.iter().map(|it| it.voters.clone()).collect(),
+        pending_voters: end
+            .pending
+            .iter()
+            .map(|change| change.voters.clone())
+            .collect(),
         is_damaged,
     }
 }

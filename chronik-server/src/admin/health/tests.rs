@@ -249,9 +249,9 @@ fn a_reassignment_is_not_a_problem_and_hides_none() {
 
     let view = one.replicas[0].view.as_mut().unwrap();
     view.progress.push(catching_up);
-    let problems = |one: &NodeReport, second: Result<(), &'static str>| {
+    let problems = |first: &NodeReport, second: Result<(), &'static str>| {
         let reports = Reports::from([
-            (NodeId(1), Ok(one)),
+            (NodeId(1), Ok(first)),
             (NodeId(2), second.map(|()| &others[0])),
             (NodeId(3), Ok(&others[1])),
             (NodeId(4), Ok(&learner)),

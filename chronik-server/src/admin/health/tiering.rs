@@ -12,7 +12,9 @@ use crate::admin::names::{node_list, plural};
 pub(in crate::admin) fn check_tiering(nodes: &[NodeRow], health: &mut Health) {
     let statuses = nodes.iter().filter_map(|node| node.status.as_ref());
     let tiered = statuses.filter_map(|status| Some((status, status.tiering.as_ref()?)));
-    let lost = tiered.clone().flat_map(|(_, it)| &it.lost_objects);
+    let lost = tiered
+        .clone()
+        .flat_map(|(_, tiering)| &tiering.lost_objects);
     let count = lost.clone().count();
     if count > 0 {
         health.healthy = false;
@@ -28,14 +30,21 @@ pub(in crate::admin) fn check_tiering(nodes: &[NodeRow], health: &mut Health) {
         });
     }
 
-    let failing: Vec<_> = tiered.filter(|(_, it)| it.error.is_some()).collect();
+    let failing: Vec<_> = tiered
+        .filter(|(_, tiering)| tiering.error.is_some())
+        .collect();
     health.warnings.extend(describe_failures(&failing));
 }
 
 fn describe_failures(failing: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {
     let error = failing.first()?.1.error.as_ref()?;
     let nodes = node_list(failing.iter().map(|(status, _)| status.node_id));
-    let backlog = ByteSize(failing.iter().map(|(_, it)| it.backlog_bytes).sum());
+    let backlog = ByteSize(
+        failing
+            .iter()
+            .map(|(_, tiering)| tiering.backlog_bytes)
+            .sum(),
+    );
     let seconds_left = failing.iter().filter_map(|(status, tiering)| {
         let available = status.disk.as_ref()?.available_bytes;
         available.checked_div(tiering.growth_bytes_per_second)
@@ -54,6 +63,8 @@ fn describe_failures(failing: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {
             "{nodes} cannot write to the bucket ({error}); {backlog} wait for their upload{outlook}"
         ),
         hint: "chronikctl storage check".to_owned(),
-        items: examples.map(|(it, _)| it.node_id.to_string()).collect(),
+        items: examples
+            .map(|(report, _)| report.node_id.to_string())
+            .collect(),
     })
 }

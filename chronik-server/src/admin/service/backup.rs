@@ -160,7 +160,7 @@ impl BackupService {
         }
 
         // A topic that is missing from the response must not exist.
-        let newest = reports.iter().map(|it| it.catalog_version).max();
+        let newest = reports.iter().map(|report| report.catalog_version).max();
         let mut views = self.broker.view_changes();
         let caught_up = views.wait_for(|view| Some(view.catalog.version) >= newest);
         let is_stale = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up)
@@ -182,8 +182,11 @@ impl BackupService {
 
         nodes.sort_unstable_by_key(|node| node.node_id);
         // Of two nodes that claim to lead, the deposed one is behind, and the later entry of a map wins.
-        partitions.sort_by_key(|it| (it.end_offset, it.uploaded_offset));
-        let mut led: BTreeMap<_, _> = partitions.into_iter().map(|it| (it.group_id, it)).collect();
+        partitions.sort_by_key(|partition| (partition.end_offset, partition.uploaded_offset));
+        let mut led: BTreeMap<_, _> = partitions
+            .into_iter()
+            .map(|partition| (partition.group_id, partition))
+            .collect();
         let describe = |(id, group): (GroupUid, String)| match led.remove(&id.0) {
             Some(partition) => PartitionBackup { group, ..partition },
             None => PartitionBackup {
@@ -219,6 +222,6 @@ fn user_partitions(catalog: &Catalog) -> impl Iterator<Item = (GroupUid, String)
     let topics = catalog.topics.values().filter(|topic| !topic.internal);
     topics.flat_map(|topic| {
         let partitions = topic.partitions.iter().enumerate();
-        partitions.map(|(number, it)| (it.group, format!("{}/{number}", topic.name)))
+        partitions.map(|(number, partition)| (partition.group, format!("{}/{number}", topic.name)))
     })
 }

@@ -22,7 +22,7 @@ pub(super) async fn fetch_bounds(
     let mut all = OffsetBounds::default();
     for positions in positions.chunks(POSITIONS_PER_REQUEST) {
         let mut request = OffsetBoundsRequest {
-            group_ids: positions.iter().map(|it| it.group_id).collect(),
+            group_ids: positions.iter().map(|position| position.group_id).collect(),
             positions: positions.to_vec(),
         };
         request.group_ids.dedup();

@@ -261,8 +261,8 @@ mod tests {
 
     #[test]
     fn paths_may_differ_but_urls_and_a_missing_file_may_not() {
-        let differs = |key, one, two| {
-            !differing(&[config(1, &[(key, one)]), config(2, &[(key, two)])]).is_empty()
+        let differs = |key, first, second| {
+            !differing(&[config(1, &[(key, first)]), config(2, &[(key, second)])]).is_empty()
         };
         assert!(!differs("tls.ca", "/a/ca.crt", "/b/ca.crt"));
         assert!(differs("tls.crl", "/a/crl.pem", ""));

@@ -286,9 +286,17 @@ impl GroupService {
         let mut timestamps = BTreeMap::new();
         for (response, failed_leader) in futures_util::future::join_all(requests).await {
             failed.extend(failed_leader);
-            bounds.extend(response.partitions.into_iter().map(|it| (it.group_id, it)));
+            bounds.extend(
+                response
+                    .partitions
+                    .into_iter()
+                    .map(|partition| (partition.group_id, partition)),
+            );
             let positions = response.positions.into_iter();
-            timestamps.extend(positions.map(|it| ((it.group_id, it.offset), it.timestamp_ms)));
+            timestamps.extend(
+                positions
+                    .map(|position| ((position.group_id, position.offset), position.timestamp_ms)),
+            );
         }
 
         let now_ms = clock::wall_ms();
@@ -379,12 +387,15 @@ fn add_description(group: &mut Group, description: GroupDescription) {
     group.protocol_type = description.protocol_type;
     group.protocol = description.protocol_name;
 
-    let members = description.members.into_iter().map(|it| GroupMember {
-        member_id: it.member.member_id,
-        instance_id: it.member.instance_id,
-        client_id: it.client_id,
-        client_host: it.client_host,
-    });
+    let members = description
+        .members
+        .into_iter()
+        .map(|described| GroupMember {
+            member_id: described.member.member_id,
+            instance_id: described.member.instance_id,
+            client_id: described.client_id,
+            client_host: described.client_host,
+        });
     group.members = members.collect();
 }
 
@@ -444,7 +455,10 @@ fn add_missing_partitions(
 
 fn committed_offsets(fetched: FetchedTopic) -> impl Iterator<Item = GroupOffset> {
     let topic = fetched.topic;
-    let committed = fetched.partitions.into_iter().filter(|it| it.offset >= 0);
+    let committed = fetched
+        .partitions
+        .into_iter()
+        .filter(|committed| committed.offset >= 0);
     committed.map(move |committed| GroupOffset {
         topic: topic.clone(),
         partition: committed.partition.unsigned_abs(),

@@ -179,12 +179,14 @@ impl MetricSampler {
         };
 
         let metrics = &self.broker.metrics().topic;
-        metrics.bytes_in.replace(series(|it| it.bytes_in));
-        metrics.records_in.replace(series(|it| it.records_in));
-        metrics.bytes_out.replace(series(|it| it.bytes_out));
-        metrics.records_out.replace(series(|it| it.records_out));
-        metrics.size.replace(series(|it| it.size_bytes));
-        let remote = series(|it| it.remote_bytes).filter(|(_, bytes)| *bytes > 0.0);
+        metrics.bytes_in.replace(series(|rates| rates.bytes_in));
+        metrics.records_in.replace(series(|rates| rates.records_in));
+        metrics.bytes_out.replace(series(|rates| rates.bytes_out));
+        metrics
+            .records_out
+            .replace(series(|rates| rates.records_out));
+        metrics.size.replace(series(|rates| rates.size_bytes));
+        let remote = series(|rates| rates.remote_bytes).filter(|(_, bytes)| *bytes > 0.0);
         metrics.remote_size.replace(remote);
     }
 

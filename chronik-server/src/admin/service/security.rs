@@ -263,7 +263,7 @@ impl<'a> SecurityService<'a> {
             .tokens()
             .map(convert::token_to_proto)
             .collect();
-        tokens.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        tokens.sort_unstable_by(|first, second| first.name.cmp(&second.name));
         Ok(TokenList { tokens })
     }
 

@@ -73,7 +73,11 @@ impl StorageService {
         let mut ranges = Vec::new();
         for replica in self.local.report(&inspection, &view.catalog).await.replicas {
             let of_replica = replica.view.unwrap_or_default().damaged_ranges;
-            ranges.extend(of_replica.into_iter().map(|it| (replica.group_id, it)));
+            ranges.extend(
+                of_replica
+                    .into_iter()
+                    .map(|damage| (replica.group_id, damage)),
+            );
         }
 
         ranges.sort_by_key(|(group, range)| (range.state != "lost", *group));
@@ -119,8 +123,12 @@ impl StorageService {
             let assigned = scope
                 .groups
                 .iter()
-                .filter_map(|it| assignments.get(&GroupUid(*it)));
-            nodes.retain(|node| assigned.clone().any(|it| it.nodes.contains(node)));
+                .filter_map(|group| assignments.get(&GroupUid(*group)));
+            nodes.retain(|node| {
+                assigned
+                    .clone()
+                    .any(|assignment| assignment.nodes.contains(node))
+            });
         }
 
         let local = self.scrub_local(&request);
@@ -234,7 +242,10 @@ fn find_scope(catalog: &Catalog, request: &ScrubRequest) -> Result<Option<Scope>
         ("", "", _) => return Ok(None),
         (topic, "", false) => {
             let partitions = names::find_topic(catalog, topic)?.partitions.iter();
-            (topic, partitions.map(|it| it.group.0).collect())
+            (
+                topic,
+                partitions.map(|partition| partition.group.0).collect(),
+            )
         }
         ("", group, false) => (group, [names::find_group(catalog, group)?.0].into()),
         _ => {

@@ -108,8 +108,8 @@ impl TransactionService {
         let partitions = description
             .participants
             .iter()
-            .map(|it| TransactionPartition {
-                partition: format!("{}/{}", it.topic, it.partition),
+            .map(|participant| TransactionPartition {
+                partition: format!("{}/{}", participant.topic, participant.partition),
                 ..TransactionPartition::default()
             });
 
@@ -158,7 +158,10 @@ impl TransactionService {
 
     async fn has_topic(&self, id: &str, topic: &str) -> Result<bool, AdminError> {
         match self.coordinator.describe(id.to_owned()).await {
-            Ok(described) => Ok(described.participants.iter().any(|it| &*it.topic == topic)),
+            Ok(described) => Ok(described
+                .participants
+                .iter()
+                .any(|participant| &*participant.topic == topic)),
             Err(TransactionError::NotFound) => Ok(false),
             Err(error) => Err(coordinator_error(error)),
         }
@@ -187,7 +190,7 @@ impl TransactionService {
         let view = self.broker.view();
         let groups: Vec<Option<GroupUid>> = partitions
             .iter()
-            .map(|it| names::find_group(&view.catalog, &it.partition).ok())
+            .map(|partition| names::find_group(&view.catalog, &partition.partition).ok())
             .collect();
         let mut by_leader: BTreeMap<NodeId, Vec<LogPosition>> = BTreeMap::new();
         for group in groups.iter().flatten() {

@@ -53,7 +53,9 @@ impl UpgradeService {
             cluster_id: catalog.cluster_id.to_string(),
             level: level.0.into(),
             target_level: target.0.into(),
-            pending_features: pending.map(|it| it.description().to_owned()).collect(),
+            pending_features: pending
+                .map(|level| level.description().to_owned())
+                .collect(),
             blockers: blockers.iter().map(ToString::to_string).collect(),
             nodes: self.fanout.members().into_iter().map(describe).collect(),
         })

@@ -113,7 +113,7 @@ impl Sender {
     fn start_call(&mut self) -> Option<(LaneKey, Vec<(TransactionRequest, Caller)>)> {
         let mut lanes = self.lanes.iter_mut();
         let (key, lane) =
-            lanes.find(|(_, it)| !it.waiting.is_empty() && it.in_flight < LANE_CALLS)?;
+            lanes.find(|(_, lane)| !lane.waiting.is_empty() && lane.in_flight < LANE_CALLS)?;
         lane.in_flight += 1;
         let count = lane.waiting.len().min(MAX_TRANSACTION_REQUESTS);
         Some((*key, lane.waiting.drain(..count).collect()))

@@ -30,7 +30,11 @@ pub(in crate::kafka) async fn handle(
         for partition in &topic.partitions {
             let wanted = wanted(&view, &topic.name, partition, may_change_factor);
             checks.push(wanted.as_ref().err().cloned());
-            events.extend(wanted.iter().map(|one| event(context, &topic.name, one)));
+            events.extend(
+                wanted
+                    .iter()
+                    .map(|partition| event(context, &topic.name, partition)),
+            );
             moves.extend(wanted);
         }
     }

@@ -165,7 +165,7 @@ pub(super) fn of_node(
         }));
     }
 
-    entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    entries.sort_unstable_by(|first, second| first.name.cmp(&second.name));
     entries
 }
 

@@ -50,7 +50,11 @@ async fn describe(
         return Err((ErrorCode::GroupIdNotFound, message));
     };
 
-    for details in group.members.iter().filter_map(|it| it.details.as_ref()) {
+    for details in group
+        .members
+        .iter()
+        .filter_map(|member| member.details.as_ref())
+    {
         for topic in details.assigned.iter().chain(&details.target) {
             access.check(authorization::topic(&topic.name))?;
         }
@@ -73,7 +77,13 @@ fn described_member(member: MemberDescription) -> Member {
         .with_member_epoch(details.epoch)
         .with_client_id(text(&member.client_id))
         .with_client_host(text(&member.client_host))
-        .with_subscribed_topic_names(details.topics.iter().map(|it| topic_name(it)).collect())
+        .with_subscribed_topic_names(
+            details
+                .topics
+                .iter()
+                .map(|topic| topic_name(topic))
+                .collect(),
+        )
         .with_subscribed_topic_regex(details.pattern.as_deref().map(text))
         .with_assignment(assignment(details.assigned))
         .with_target_assignment(assignment(details.target))

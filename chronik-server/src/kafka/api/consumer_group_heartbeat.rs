@@ -95,11 +95,13 @@ fn heartbeat_request(
         rack_id: request.rack_id.map(|id| id.to_string()),
         rebalance_timeout_ms: Some(request.rebalance_timeout_ms).filter(|ms| *ms >= 0),
         topics: names.map(|names| names.iter().map(|name| name.to_string()).collect()),
-        pattern: request.subscribed_topic_regex.map(|it| it.to_string()),
+        pattern: request
+            .subscribed_topic_regex
+            .map(|regex| regex.to_string()),
         assignor: request.server_assignor.map(|name| name.to_string()),
         owned: request
             .topic_partitions
-            .map(|it| it.into_iter().flat_map(of_topic).collect()),
+            .map(|topics| topics.into_iter().flat_map(of_topic).collect()),
         may_describe: may_describe(context),
     }
 }

@@ -88,6 +88,6 @@ pub(in crate::kafka) fn deduplicate<T, K: Eq + Hash>(
     key: impl Fn(&T) -> K,
 ) -> Vec<T> {
     let mut known = HashSet::with_capacity(requested.len());
-    requested.retain(|one| known.insert(key(one)));
+    requested.retain(|item| known.insert(key(item)));
     requested
 }

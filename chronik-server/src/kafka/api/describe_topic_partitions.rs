@@ -68,7 +68,7 @@ pub(in crate::kafka) async fn handle(
         let end = topic.partitions.len().min(first + room);
         if room > 0 {
             let page = topic.partitions.iter().enumerate().take(end).skip(first);
-            let page = page.map(|(index, one)| partition(context, &view, index, one));
+            let page = page.map(|(index, entry)| partition(context, &view, index, entry));
             let operations = access.operations_if(true, authorization::topic(name));
             response.topics.push(
                 DescribeTopicPartitionsResponseTopic::default()

@@ -45,7 +45,12 @@ fn state(access: &Access<'_>, mut description: Description) -> TransactionState 
         .map(|topic| {
             TopicData::default()
                 .with_topic(topic_name(&topic[0].topic))
-                .with_partitions(topic.iter().map(|one| one.partition).collect())
+                .with_partitions(
+                    topic
+                        .iter()
+                        .map(|participant| participant.partition)
+                        .collect(),
+                )
         });
 
     TransactionState::default()

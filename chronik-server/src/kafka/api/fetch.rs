@@ -152,7 +152,7 @@ fn reserve_memory(context: &RequestContext, topics: &mut [TopicResponse]) -> Opt
             let last = row
                 .records
                 .last()
-                .and_then(|it| batch::each(it).flatten().last());
+                .and_then(|records| batch::each(records).flatten().last());
             let end = last.map_or(0, |(header, _)| header.next_offset());
             row.aborted.retain(|aborted| aborted.first_offset < end);
         }
@@ -324,10 +324,12 @@ impl Rows {
             } else {
                 find_for_consumer(access, &topic)
             };
-            let row = |it: FetchPartition| match resolve(context, view, &found, rack, &it) {
+            let row = |requested: FetchPartition| match resolve(
+                context, view, &found, rack, &requested,
+            ) {
                 Ok(read) => {
                     self.reads.push(read);
-                    Row::Read(it.index, read.group)
+                    Row::Read(requested.index, read.group)
                 }
                 Err(response) => {
                     self.has_resolved = true;

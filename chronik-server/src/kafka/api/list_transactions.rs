@@ -74,7 +74,7 @@ async fn list(
             tokio::task::consume_budget().await;
         }
         if access.allows(authorization::transactional_id(&one.id))
-            && pattern.as_ref().is_none_or(|it| it.is_match(&one.id))
+            && pattern.as_ref().is_none_or(|regex| regex.is_match(&one.id))
         {
             listed.push(one);
         }
@@ -91,7 +91,8 @@ fn compile(pattern: &str) -> Result<Regex, ErrorCode> {
             .build();
         built.ok()
     };
-    let valid = Some(pattern).filter(|it| it.len() <= PATTERN_BYTES_MAX && build(it).is_some());
+    let valid = Some(pattern)
+        .filter(|pattern| pattern.len() <= PATTERN_BYTES_MAX && build(pattern).is_some());
     let whole = valid.and_then(|pattern| build(&format!("^(?:{pattern})$")));
     whole.ok_or(ErrorCode::InvalidRegularExpression)
 }

@@ -83,10 +83,13 @@ impl Requested {
             .iter_mut()
             .map(|CommittedTopic { topic, partitions }| {
                 let right = group.and_then(|()| access.check(authorization::topic(topic)));
-                let indexes = partitions.iter().map(|it| it.partition).collect();
+                let indexes = partitions
+                    .iter()
+                    .map(|partition| partition.partition)
+                    .collect();
                 let known = access.view().catalog.topic(topic).filter(|_| right.is_ok());
                 let count = known.map_or(0, |known| known.partitions.len());
-                partitions.retain(|it| (0..count as i32).contains(&it.partition));
+                partitions.retain(|partition| (0..count as i32).contains(&partition.partition));
                 (topic_name(topic), indexes, right)
             });
 

@@ -33,7 +33,10 @@ async fn delete_allowed(
     let mut responses = Vec::new();
     for topic in request.topics {
         let name = topic.name.to_string();
-        let indexes = topic.partitions.iter().map(|one| one.partition_index);
+        let indexes = topic
+            .partitions
+            .iter()
+            .map(|partition| partition.partition_index);
         if let Err(denied) = access.check(authorization::topic(&name)) {
             responses.push(response(&name, indexes.map(|index| (index, denied.into()))));
             continue;

@@ -297,7 +297,11 @@ fn rejection(request: &ProduceRequest) -> Option<(ErrorCode, &'static str)> {
         return Some((ErrorCode::InvalidRequiredAcks, "acks must be -1, 0 or 1"));
     }
     let id_bytes = request.transactional_id.as_deref()?.len();
-    let batches: usize = request.topics.iter().map(|it| it.partitions.len()).sum();
+    let batches: usize = request
+        .topics
+        .iter()
+        .map(|topic| topic.partitions.len())
+        .sum();
     let is_too_long =
         id_bytes > i16::MAX as usize || (id_bytes > LONG_ID_BYTES && batches > LONG_ID_BATCHES);
     let message = "the transactional id is too long for a request with this many batches";

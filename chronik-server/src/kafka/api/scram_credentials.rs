@@ -112,8 +112,16 @@ pub(in crate::kafka) fn refuse_alter(
     request: &AlterUserScramCredentialsRequest,
     rejection: Rejection,
 ) -> AlterUserScramCredentialsResponse {
-    let deleted = request.deletions.iter().map(|one| one.name.clone());
-    let names = deleted.chain(request.upsertions.iter().map(|one| one.name.clone()));
+    let deleted = request
+        .deletions
+        .iter()
+        .map(|deletion| deletion.name.clone());
+    let names = deleted.chain(
+        request
+            .upsertions
+            .iter()
+            .map(|upsertion| upsertion.name.clone()),
+    );
     let refused = Err(rejection);
     let names = deduplicate(names.collect(), StrBytes::clone).into_iter();
     let results = names.map(|name| alteration_result((name, &refused)));
@@ -125,9 +133,9 @@ fn parse_changes(
     request: &AlterUserScramCredentialsRequest,
 ) -> BTreeMap<StrBytes, Result<UserChange, SecurityError>> {
     let deletions = request.deletions.iter();
-    let deletions = deletions.map(|one| (&one.name, parse_deletion(one)));
+    let deletions = deletions.map(|deletion| (&deletion.name, parse_deletion(deletion)));
     let upsertions = request.upsertions.iter();
-    let upsertions = upsertions.map(|one| (&one.name, parse_upsertion(one)));
+    let upsertions = upsertions.map(|upsertion| (&upsertion.name, parse_upsertion(upsertion)));
     let mut by_user = BTreeMap::new();
     for (name, change) in deletions.chain(upsertions) {
         by_user
@@ -169,8 +177,14 @@ fn parse_mechanism(code: i8) -> Result<ScramMechanism, SecurityError> {
 }
 
 fn event(context: &RequestContext, user: &UserChange) -> Event {
-    let set = user.set.iter().map(|one| format!("set {}", one.mechanism));
-    let deleted = user.delete.iter().map(|one| format!("delete {one}"));
+    let set = user
+        .set
+        .iter()
+        .map(|credential| format!("set {}", credential.mechanism));
+    let deleted = user
+        .delete
+        .iter()
+        .map(|mechanism| format!("delete {mechanism}"));
     let detail: Vec<String> = set.chain(deleted).collect();
     changes::event(context, format_args!("user:{}", user.name)).detail(detail.join(", "))
 }

@@ -71,7 +71,7 @@ async fn abort(
     let producers = producers.map_err(|error| ErrorCode::from(&error))?;
     let producer = producers
         .into_iter()
-        .find(|it| it.id == marker.producer_id.0);
+        .find(|producer| producer.id == marker.producer_id.0);
     let Some(open) = producer.and_then(|producer| producer.open) else {
         return Ok(());
     };

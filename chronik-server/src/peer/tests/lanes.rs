@@ -483,11 +483,11 @@ async fn a_slow_node_gets_no_records_until_its_queue_is_half_empty() {
 
     two.is_stuck.store(true, Ordering::Relaxed);
     let mut taken = 0;
-    let mut offer = |one: &mut Node| {
-        let outcome = one
+    let mut offer = |sender: &mut Node| {
+        let outcome = sender
             .peers
             .send(two.id, Lane::Bulk, append(5, taken, 64 << 10));
-        one.peers.flush();
+        sender.peers.flush();
         taken += u64::from(outcome.is_ok());
         outcome
     };

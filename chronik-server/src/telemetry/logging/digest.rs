@@ -50,9 +50,9 @@ impl Digest {
             .values()
             .filter(|known| known.last_at_ms >= at_ms);
         let mut summaries: Vec<LogSummary> = recent.cloned().collect();
-        summaries.sort_by(|one, other| {
-            let age = other.last_at_ms.cmp(&one.last_at_ms);
-            age.then_with(|| one.message.cmp(&other.message))
+        summaries.sort_by(|first, second| {
+            let age = second.last_at_ms.cmp(&first.last_at_ms);
+            age.then_with(|| first.message.cmp(&second.message))
         });
         summaries
     }

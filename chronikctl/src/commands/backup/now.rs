@@ -84,7 +84,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let action = format!("back up the cluster to {}", planned.address);
     let mut plan = Plan::new(session, &planned.cluster_id, action);
     plan.status_command = "chronikctl backup status".to_owned();
-    let missing = planned.partitions.iter().map(|it| it.missing_bytes).sum();
+    let missing = planned
+        .partitions
+        .iter()
+        .map(|partition| partition.missing_bytes)
+        .sum();
     plan.change(format!(
         "the leaders upload about {} of records",
         bytes(missing)
@@ -105,7 +109,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let snapshots = store_snapshots(session, &request).await?;
         let result = BackupResult {
             address: planned.address.clone(),
-            complete: missing_records.is_empty() && snapshots.iter().all(|it| it.error.is_none()),
+            complete: missing_records.is_empty()
+                && snapshots.iter().all(|snapshot| snapshot.error.is_none()),
             missing_records,
             snapshots,
         };
@@ -162,15 +167,19 @@ impl Backlog {
             latest: partition.clone(),
             target: None,
         };
-        let all = partitions.iter().map(|it| (it.group_id, pending(it)));
+        let all = partitions
+            .iter()
+            .map(|partition| (partition.group_id, pending(partition)));
         let mut backlog = Backlog(all.collect());
         backlog.update(partitions);
         backlog
     }
 
     fn update(&mut self, partitions: Vec<PartitionBackup>) {
-        let mut reported: BTreeMap<u64, PartitionBackup> =
-            partitions.into_iter().map(|it| (it.group_id, it)).collect();
+        let mut reported: BTreeMap<u64, PartitionBackup> = partitions
+            .into_iter()
+            .map(|partition| (partition.group_id, partition))
+            .collect();
         self.0.retain(|id, pending| {
             let Some(now) = reported.remove(id) else {
                 // Its topic was deleted.
@@ -187,14 +196,22 @@ impl Backlog {
     }
 
     fn needs_request(&self) -> bool {
-        let mut led = self.0.values().filter(|it| it.latest.leader.is_some());
-        led.any(|it| !it.latest.uploading)
+        let mut led = self
+            .0
+            .values()
+            .filter(|tracked| tracked.latest.leader.is_some());
+        led.any(|tracked| !tracked.latest.uploading)
     }
 
     fn describe_progress(&self, total: u64) -> String {
-        let latest = || self.0.values().map(|it| &it.latest);
-        let problem =
-            latest().find_map(|it| Some(format!("; {}: {}", it.group, it.error.as_ref()?)));
+        let latest = || self.0.values().map(|tracked| &tracked.latest);
+        let problem = latest().find_map(|partition| {
+            Some(format!(
+                "; {}: {}",
+                partition.group,
+                partition.error.as_ref()?
+            ))
+        });
         format!(
             "{} of {} uploaded, {} left{}",
             total - self.0.len() as u64,
@@ -252,7 +269,7 @@ async fn store_snapshots(
         };
 
         waiting.retain_mut(|snapshot| {
-            let Some(node) = nodes.iter().find(|it| it.node_id == snapshot.node_id) else {
+            let Some(node) = nodes.iter().find(|node| node.node_id == snapshot.node_id) else {
                 return false;
             };
             if node.snapshot_id >= snapshot.snapshot_id {

@@ -27,7 +27,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let (_, status) = fetch(session).await?;
     let mut table = Table::new(&COLUMNS);
     let partitions = status.partitions.iter();
-    for partition in partitions.filter(|it| args.all || is_behind(it)) {
+    for partition in partitions.filter(|partition| args.all || is_behind(partition)) {
         let if_known = |text: String| Cell::maybe(partition.leader.map(|_| text));
         table.row(vec![
             Cell::toned(Tone::Plain, &partition.group),
@@ -87,13 +87,19 @@ fn is_behind(partition: &PartitionBackup) -> bool {
 }
 
 fn summarize_records(status: &BackupStatus) -> (Tone, String) {
-    let behind = status.partitions.iter().filter(|it| is_behind(it));
-    let (known, unknown): (Vec<_>, Vec<_>) = behind.partition(|it| it.leader.is_some());
+    let behind = status
+        .partitions
+        .iter()
+        .filter(|partition| is_behind(partition));
+    let (known, unknown): (Vec<_>, Vec<_>) =
+        behind.partition(|partition| partition.leader.is_some());
     if known.is_empty() && unknown.is_empty() {
         return (Tone::Good, "all records are in the bucket".to_owned());
     }
 
-    let offsets = known.iter().map(|it| it.end_offset - it.uploaded_offset);
+    let offsets = known
+        .iter()
+        .map(|partition| partition.end_offset - partition.uploaded_offset);
     let mut line = format!(
         "not in the bucket: {} ({}) of {}",
         plural(offsets.map(i64::unsigned_abs).sum(), "offset"),

@@ -56,14 +56,14 @@ pub(super) fn run(directory: &Directory) -> Result<Report, Failure> {
     let mut certificates = Vec::new();
     for file in files {
         let chain = Description::read(&file).map_err(|error| Failure::usage(error.to_string()))?;
-        certificates.extend(chain.iter().map(|one| Listed {
+        certificates.extend(chain.iter().map(|certificate| Listed {
             file: file.clone(),
-            kind: one.kind.to_string(),
-            subject: one.subject.clone(),
-            issuer: one.issuer.clone(),
-            names: one.names.clone(),
-            expires_at: clock::rfc3339(one.validity.not_after.saturating_mul(1000)),
-            problem: find_problem(&file, one, authorities.iter().chain(&chain)),
+            kind: certificate.kind.to_string(),
+            subject: certificate.subject.clone(),
+            issuer: certificate.issuer.clone(),
+            names: certificate.names.clone(),
+            expires_at: clock::rfc3339(certificate.validity.not_after.saturating_mul(1000)),
+            problem: find_problem(&file, certificate, authorities.iter().chain(&chain)),
         }));
     }
 
@@ -91,7 +91,11 @@ pub(super) fn run(directory: &Directory) -> Result<Report, Failure> {
         report.headlines.push((Tone::Plain, line));
     }
 
-    if list.certificates.iter().any(|one| one.problem.is_some()) {
+    if list
+        .certificates
+        .iter()
+        .any(|certificate| certificate.problem.is_some())
+    {
         report.verdict = Verdict::No;
     }
     Ok(report)

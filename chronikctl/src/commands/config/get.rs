@@ -194,7 +194,7 @@ fn read(
         );
     }
 
-    settings.sort_by(|one, other| one.name.cmp(&other.name));
+    settings.sort_by(|first, second| first.name.cmp(&second.name));
     Ok(settings)
 }
 
@@ -210,7 +210,7 @@ fn setting(config: DescribeConfigsResourceResult, is_topic: bool) -> Setting {
     let of_cluster = config
         .synonyms
         .iter()
-        .find(|it| is_topic && it.source == CLUSTER_DEFAULT);
+        .find(|synonym| is_topic && synonym.source == CLUSTER_DEFAULT);
     let default = of_cluster.or(config.synonyms.last());
     let default = default.and_then(|synonym| synonym.value.clone());
     let from = match config.config_source {

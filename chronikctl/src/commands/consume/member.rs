@@ -104,7 +104,9 @@ impl<'a> Member<'a> {
 
         let wait = REBALANCE_TIMEOUT;
         let joined = self
-            .call(kafka, JOIN_GROUP, &request, wait, |it| it.error_code)
+            .call(kafka, JOIN_GROUP, &request, wait, |response| {
+                response.error_code
+            })
             .await?;
         if matches!(joined.error_code, 0 | MEMBER_ID_REQUIRED) {
             self.id = joined.member_id;
@@ -126,7 +128,9 @@ impl<'a> Member<'a> {
             .with_member_id(self.id.clone())
             .with_assignments(assignments);
         let synced = self
-            .call(kafka, SYNC_GROUP, &request, wait, |it| it.error_code)
+            .call(kafka, SYNC_GROUP, &request, wait, |response| {
+                response.error_code
+            })
             .await?;
         if !self.check_membership(synced.error_code)? {
             return Ok(None);
@@ -161,7 +165,9 @@ impl<'a> Member<'a> {
             .with_member_id(self.id.clone());
         let wait = kafka.timeout();
         let response = self
-            .call(kafka, HEARTBEAT, &request, wait, |it| it.error_code)
+            .call(kafka, HEARTBEAT, &request, wait, |response| {
+                response.error_code
+            })
             .await?;
         self.last_heartbeat = Instant::now();
         self.check_membership(response.error_code)
@@ -211,7 +217,9 @@ impl<'a> Member<'a> {
                 .with_member_id(self.id.clone());
             let wait = kafka.timeout();
             let response = self
-                .call(kafka, LEAVE_GROUP, &request, wait, |it| it.error_code)
+                .call(kafka, LEAVE_GROUP, &request, wait, |response| {
+                    response.error_code
+                })
                 .await?;
             self.check_membership(response.error_code)?;
         }

@@ -108,7 +108,10 @@ impl<'a> Reader<'a> {
             Some(_) => require_offsets(kafka, topic, partitions, EARLIEST).await?,
             None => offsets_with_retry(kafka, topic, partitions, EARLIEST).await?,
         };
-        for partition in partitions.iter().filter(|one| !start.contains_key(one)) {
+        for partition in partitions
+            .iter()
+            .filter(|partition| !start.contains_key(partition))
+        {
             self.has_skipped = true;
             note(&format!(
                 "warning: the leader of {topic}/{partition} is unreachable: skipping its records"
@@ -236,7 +239,9 @@ impl<'a> Reader<'a> {
             SHORT_WAIT
         };
         for (leader, partitions) in by_leader {
-            let wanted = partitions.iter().map(|one| (*one, self.next[one]));
+            let wanted = partitions
+                .iter()
+                .map(|partition| (*partition, self.next[partition]));
             let request = fetch_request(&args.topic, &wanted.collect(), wait, FETCH_BYTES)
                 .with_isolation_level(args.isolation as i8);
             let response = match kafka.call(leader, FETCH, &request).await {

@@ -119,7 +119,7 @@ fn list(session: &Session) -> Result<Report, Failure> {
     });
     let contexts: Vec<NamedContext> = described.collect();
     let mut table = Table::new(&COLUMNS);
-    contexts.iter().for_each(|one| table.row(row(one)));
+    contexts.iter().for_each(|context| table.row(row(context)));
     if contexts.is_empty() {
         note("no contexts yet; commands use 127.0.0.1:9292");
     }

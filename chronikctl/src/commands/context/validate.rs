@@ -64,7 +64,9 @@ pub(super) async fn run(session: &Session) -> Report {
         addresses.push(Address::new("kafka", "(from the admin API)", found));
     }
 
-    let found = addresses.iter().find_map(|one| one.cluster_id.clone());
+    let found = addresses
+        .iter()
+        .find_map(|address| address.cluster_id.clone());
     let cluster_id = context.cluster_id.clone().or(found);
     for one in &mut addresses {
         if let (Some(expected), Some(present)) = (&cluster_id, &one.cluster_id)
@@ -160,7 +162,10 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
     }
 
     let name = &checked.context;
-    let failed = checked.addresses.iter().filter(|one| one.error.is_some());
+    let failed = checked
+        .addresses
+        .iter()
+        .filter(|address| address.error.is_some());
     let (tone, line) = match (failed.count(), checked.addresses.len()) {
         (_, 0) => (Tone::Bad, format!("context {name} has NO ADDRESSES")),
         (0, count) => (
@@ -197,7 +202,11 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
             )
         }));
 
-    let hints: BTreeSet<&String> = checked.addresses.iter().flat_map(|one| &one.hint).collect();
+    let hints: BTreeSet<&String> = checked
+        .addresses
+        .iter()
+        .flat_map(|address| &address.hint)
+        .collect();
     report.footers.extend(
         hints
             .iter()

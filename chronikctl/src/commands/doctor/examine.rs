@@ -487,7 +487,7 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         let stuck = operation
             .reassignments
             .iter()
-            .filter(|one| !one.waiting_for.is_empty());
+            .filter(|reassignment| !reassignment.waiting_for.is_empty());
         let stuck: Vec<_> = stuck.collect();
         let done = operation.done;
         let all = operation.partitions;
@@ -499,13 +499,17 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         }
 
         let shown = stuck.iter().take(MAX_EXAMPLES);
-        let shown = shown.map(|one| format!("{}: {}", one.group, one.waiting_for));
+        let shown = shown
+            .map(|reassignment| format!("{}: {}", reassignment.group, reassignment.waiting_for));
         let message = format!(
             "{} of operation {id} stalled",
             plural(stuck.len() as u64, "reassignment")
         );
         let cause = Cause::new(FindingCode::ReassignmentStalled, message).with(shown);
-        if stuck.iter().all(|one| outage.explains_wait(one)) {
+        if stuck
+            .iter()
+            .all(|reassignment| outage.explains_wait(reassignment))
+        {
             outage.attribute(cause)
         } else {
             causes.push(cause.next(format!("chronikctl explain operation {id}")))
@@ -601,12 +605,12 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
     ] {
         let summaries = own.digest.summaries.iter();
         let summaries: Vec<_> = summaries
-            .filter(|one| one.level == level && !is_transient(one))
+            .filter(|summary| summary.level == level && !is_transient(summary))
             .collect();
         if summaries.is_empty() {
             continue;
         }
-        let lines: u64 = summaries.iter().map(|one| one.count).sum();
+        let lines: u64 = summaries.iter().map(|summary| summary.count).sum();
         let kinds = plural(summaries.len() as u64, "kind");
         let message = format!("node {node} logged {lines} {level} lines of {kinds}");
         let mut advice = vec![format!("check the log of node {node}")];
@@ -628,8 +632,12 @@ fn summarize_past_events(of: &Evidence) -> Option<Cause> {
     let mut lines = Vec::new();
     for (node, own) in &of.nodes {
         // The digest lists the most recent message first.
-        let latest = own.digest.summaries.iter().find(|one| is_transient(one));
-        lines.extend(latest.map(|one| format!("node {node}: {}", describe_log(one))));
+        let latest = own
+            .digest
+            .summaries
+            .iter()
+            .find(|summary| is_transient(summary));
+        lines.extend(latest.map(|summary| format!("node {node}: {}", describe_log(summary))));
         let timeouts = own.metric(TIMEOUTS) - count_disk_timeouts(own);
         if timeouts > 0.0 {
             lines.push(format!(

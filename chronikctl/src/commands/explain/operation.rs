@@ -30,7 +30,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         causes: operation
             .reassignments
             .iter()
-            .map(|one| reassignment_cause(id, one))
+            .map(|reassignment| reassignment_cause(id, reassignment))
             .collect(),
     };
     Ok(render(&session.settings, &list.cluster_id, explanation))

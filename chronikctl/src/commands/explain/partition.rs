@@ -87,8 +87,8 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         let own = operation
             .reassignments
             .iter()
-            .filter(|one| one.group == group.name);
-        own.map(|one| operation::reassignment_cause(operation.operation_id, one))
+            .filter(|reassignment| reassignment.group == group.name);
+        own.map(|reassignment| operation::reassignment_cause(operation.operation_id, reassignment))
     });
 
     let metadata =

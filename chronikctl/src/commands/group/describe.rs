@@ -124,7 +124,12 @@ async fn add_lag_times(session: &Session, group: &mut GroupDescription) -> Resul
     let times: BTreeMap<(String, i32), u64> = described
         .offsets
         .into_iter()
-        .filter_map(|it| Some(((it.topic, it.partition.cast_signed()), it.lag_ms?)))
+        .filter_map(|offset| {
+            Some((
+                (offset.topic, offset.partition.cast_signed()),
+                offset.lag_ms?,
+            ))
+        })
         .collect();
     for position in &mut group.partitions {
         let key = (position.topic.clone(), position.partition);
@@ -278,7 +283,7 @@ async fn describe_consumer_protocol(
         ConsumerGroupDescribeRequest::default().with_group_ids(vec![GroupId(text(group))]);
     let mut groups = kafka.call(coordinator, 0, &request).await?.groups;
     let is_absent = |code| [GROUP_ID_NOT_FOUND, UNSUPPORTED_VERSION].contains(&code);
-    let Some(described) = groups.pop().filter(|it| !is_absent(it.error_code)) else {
+    let Some(described) = groups.pop().filter(|group| !is_absent(group.error_code)) else {
         return Ok(None);
     };
 

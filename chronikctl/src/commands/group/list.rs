@@ -142,7 +142,7 @@ pub(crate) async fn read(kafka: &mut Kafka) -> (Vec<GroupSummary>, Vec<Warning>)
         }
     }
 
-    groups.sort_by(|one, other| one.group.cmp(&other.group));
+    groups.sort_by(|first, second| first.group.cmp(&second.group));
     (groups, warnings)
 }
 

@@ -117,7 +117,9 @@ fn not_preferred(metadata: &MetadataResponse) -> Vec<ElectionTarget> {
         }
     }
 
-    found.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+    found.sort_by(|first, second| {
+        (&first.topic, first.partition).cmp(&(&second.topic, second.partition))
+    });
     found
 }
 

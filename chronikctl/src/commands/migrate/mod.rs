@@ -100,7 +100,9 @@ impl Selection {
     }
 
     fn includes(&self, topic: &str) -> bool {
-        self.regex.as_ref().is_none_or(|it| it.is_match(topic))
+        self.regex
+            .as_ref()
+            .is_none_or(|regex| regex.is_match(topic))
     }
 
     fn copy_name(&self, topic: &str) -> String {
@@ -120,7 +122,10 @@ impl Selection {
             }
 
             // A partition that is being reassigned lists more.
-            let replicas = topic.partitions.iter().map(|it| it.replica_nodes.len());
+            let replicas = topic
+                .partitions
+                .iter()
+                .map(|partition| partition.replica_nodes.len());
             let replicas = replicas.min().and_then(|count| count.try_into().ok());
             Some(Topic {
                 copy: self.copy_name(&name),
@@ -130,7 +135,7 @@ impl Selection {
             })
         };
         let mut topics = Vec::from_iter(source.metadata.topics.iter().filter_map(topic));
-        topics.sort_by(|one, other| one.name.cmp(&other.name));
+        topics.sort_by(|first, second| first.name.cmp(&second.name));
         if topics.is_empty() {
             let context = &source.context;
             let message = format!("context {context} has no topic to compare");
@@ -153,7 +158,12 @@ impl Cluster {
 
     fn partition_count(&self, topic: &str) -> Option<usize> {
         let mut topics = self.metadata.topics.iter();
-        let found = topics.find(|it| it.name.as_ref().is_some_and(|it| it.as_str() == topic));
+        let found = topics.find(|listed| {
+            listed
+                .name
+                .as_ref()
+                .is_some_and(|name| name.as_str() == topic)
+        });
         found.map(|topic| topic.partitions.len())
     }
 
@@ -173,7 +183,9 @@ impl Cluster {
 }
 
 fn by_name(settings: Vec<Setting>) -> Configs {
-    let named = settings.into_iter().map(|it| (it.name.clone(), it));
+    let named = settings
+        .into_iter()
+        .map(|setting| (setting.name.clone(), setting));
     named.collect()
 }
 

@@ -44,7 +44,9 @@ async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, F
 
     if is_done && !args.consent.dry_run {
         // Plans count replicas that are being moved away as gone, but they are still on the node.
-        let leaves = |one: &ReassignmentProgress| drained && one.removing.contains(&args.node);
+        let leaves = |reassignment: &ReassignmentProgress| {
+            drained && reassignment.removing.contains(&args.node)
+        };
         loop {
             let running = status::operations(session, None).await?.operations;
             let mut running = running.into_iter();

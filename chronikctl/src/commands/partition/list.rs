@@ -111,7 +111,9 @@ fn rows(metadata: &kafka_protocol::messages::MetadataResponse) -> Vec<Row> {
         rows.collect::<Vec<_>>()
     };
     let mut rows: Vec<Row> = metadata.topics.iter().flat_map(of_topic).collect();
-    rows.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+    rows.sort_by(|first, second| {
+        (&first.topic, first.partition).cmp(&(&second.topic, second.partition))
+    });
     rows
 }
 

@@ -97,7 +97,8 @@ async fn act(
         let left = deadline.saturating_duration_since(Instant::now());
         let now = replicas(kafka, topic, *number).await?;
         let mut in_progress = reassignments::read(kafka).await?.into_iter();
-        let reassignments = in_progress.any(|one| one.topic == *topic && one.partition == *number);
+        let reassignments = in_progress
+            .any(|reassignment| reassignment.topic == *topic && reassignment.partition == *number);
         if now == args.to && !reassignments {
             break stale_assignment(kafka, args).await?;
         }
@@ -166,7 +167,7 @@ async fn operation_of(
     // The responding node may only know of an earlier reassignment.
     let is_match = |operation: &Operation| {
         let mut reassignments = operation.reassignments.iter();
-        reassignments.any(|one| one.group == group && one.to == to)
+        reassignments.any(|reassignment| reassignment.group == group && reassignment.to == to)
     };
     let mut found = list.operations.into_iter().filter(is_match);
     Ok(found.next().filter(|_| list.cluster_id == cluster_id))

@@ -67,10 +67,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let action = format!("recover {}", plural(planned.len() as u64, "partition"));
     let mut plan = Plan::new(session, cluster_id, action);
     plan.status_command = "chronikctl raft status".to_owned();
-    planned.iter().for_each(|one| plan.change(describe(one)));
+    planned
+        .iter()
+        .for_each(|recovery| plan.change(describe(recovery)));
     plan.change(STOP_WARNING);
 
-    for one in planned.iter().filter(|one| one.damaged) {
+    for one in planned.iter().filter(|recovery| recovery.damaged) {
         let message = format!(
             "the replica of {} on node {} is damaged, and the others would be deleted; see docs/recovery.md",
             one.partition, one.node_id
@@ -111,7 +113,11 @@ async fn await_leaders(
         let is_done = match status::fetch(session, "", false).await {
             Ok((_, status)) => {
                 let mut leaderless = status.groups.iter().filter(|group| group.leader.is_none());
-                !leaderless.any(|group| partitions.iter().any(|one| one.partition == group.name))
+                !leaderless.any(|group| {
+                    partitions
+                        .iter()
+                        .any(|recovery| recovery.partition == group.name)
+                })
             }
             Err(failure) if failure.error.retryable => false,
             Err(failure) => return Err(failure),

@@ -127,7 +127,9 @@ pub(crate) fn render(
 
     if !diff.differences.is_empty() {
         let mut table = Table::new(&COLUMNS);
-        diff.differences.iter().for_each(|one| table.row(row(one)));
+        diff.differences
+            .iter()
+            .for_each(|difference| table.row(row(difference)));
         report.tables.push(table);
         report.verdict = Verdict::No;
     }
@@ -152,40 +154,47 @@ fn compare_plans(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference>
     let by_name = |plan: &'_ PlacementPlan| -> BTreeMap<String, Reassignment> {
         let reassignments = plan.reassignments.iter();
         reassignments
-            .map(|one| (one.group.clone(), one.clone()))
+            .map(|reassignment| (reassignment.group.clone(), reassignment.clone()))
             .collect()
     };
     let old = by_name(plan);
     let new = by_name(fresh);
-    let differs = |kind: Kind, one: &Reassignment, message: String| Difference {
-        group: one.group.clone(),
+    let differs = |kind: Kind, reassignment: &Reassignment, message: String| Difference {
+        group: reassignment.group.clone(),
         kind,
-        from: one.from.clone(),
-        to: one.to.clone(),
-        current: one.from.clone(),
+        from: reassignment.from.clone(),
+        to: reassignment.to.clone(),
+        current: reassignment.from.clone(),
         message,
     };
 
-    let kept = old.values().filter_map(|one| match new.get(&one.group) {
-        None => {
-            let message = "a fresh plan would not reassign it".to_owned();
-            Some(differs(Kind::Unnecessary, one, message))
-        }
-        Some(other) if other.to != one.to => {
-            let message = format!("a fresh plan would reassign it to {}", listed(&other.to));
-            Some(differs(Kind::Different, one, message))
-        }
-        Some(_) => None,
-    });
+    let kept = old
+        .values()
+        .filter_map(|reassignment| match new.get(&reassignment.group) {
+            None => {
+                let message = "a fresh plan would not reassign it".to_owned();
+                Some(differs(Kind::Unnecessary, reassignment, message))
+            }
+            Some(other) if other.to != reassignment.to => {
+                let message = format!("a fresh plan would reassign it to {}", listed(&other.to));
+                Some(differs(Kind::Different, reassignment, message))
+            }
+            Some(_) => None,
+        });
 
-    let more = new.values().filter(|one| !old.contains_key(&one.group));
-    let more = more.map(|one| Difference {
+    let more = new
+        .values()
+        .filter(|reassignment| !old.contains_key(&reassignment.group));
+    let more = more.map(|reassignment| Difference {
         from: Vec::new(),
         to: Vec::new(),
         ..differs(
             Kind::Missing,
-            one,
-            format!("a fresh plan would reassign it to {}", listed(&one.to)),
+            reassignment,
+            format!(
+                "a fresh plan would reassign it to {}",
+                listed(&reassignment.to)
+            ),
         )
     });
     kept.chain(more).collect()

@@ -263,7 +263,9 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
     plan.change(summary(wanted));
 
     let all = wanted.reassignments.iter();
-    let shrinking = all.filter(|one| one.to.len() < one.from.len()).count() as u64;
+    let shrinking = all
+        .filter(|reassignment| reassignment.to.len() < reassignment.from.len())
+        .count() as u64;
     if shrinking > 0 {
         plan.change(format!(
             "replicas of {} are deleted",
@@ -276,7 +278,8 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
     let reassignments = wanted.reassignments.iter();
     list(
         plan,
-        reassignments.map(|one| (&one.group, &one.from, &one.to)),
+        reassignments
+            .map(|reassignment| (&reassignment.group, &reassignment.from, &reassignment.to)),
     );
 }
 

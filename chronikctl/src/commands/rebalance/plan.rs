@@ -130,7 +130,7 @@ pub(crate) fn render(plan: &PlacementPlan, is_human_readable: bool) -> Report {
     plan.reassignments
         .iter()
         .take(shown)
-        .for_each(|one| reassignments.row(row(one)));
+        .for_each(|reassignment| reassignments.row(row(reassignment)));
     if !plan.reassignments.is_empty() {
         report.tables.push(reassignments);
     }

@@ -26,7 +26,12 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
     // The cluster knows the previous placement, and rejects the request before the confirmation prompt.
     let wanted = submit(&client, dry).await?;
     let targets = wanted.reassignments.iter();
-    let targets = targets.flat_map(|one| one.to.iter().filter(|node| !one.from.contains(node)));
+    let targets = targets.flat_map(|reassignment| {
+        reassignment
+            .to
+            .iter()
+            .filter(|node| !reassignment.from.contains(node))
+    });
     let mut targets: Vec<u64> = targets.copied().collect();
     targets.sort_unstable();
     targets.dedup();
@@ -35,7 +40,10 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
     let count = plural(wanted.partitions, "partition");
     plan.change(format!("restore the previous replicas of {count}"));
     let pairs = wanted.reassignments.iter();
-    execute::list(&mut plan, pairs.map(|one| (&one.group, &one.from, &one.to)));
+    execute::list(
+        &mut plan,
+        pairs.map(|reassignment| (&reassignment.group, &reassignment.from, &reassignment.to)),
+    );
     if let Some(mark) = wanted.mark {
         plan.changes.push(execute::describe_mark(mark, &view));
     }

@@ -89,7 +89,7 @@ pub(crate) fn render(list: &OperationList) -> Report {
         operation
             .reassignments
             .iter()
-            .for_each(|one| table.row(row(id, one)));
+            .for_each(|reassignment| table.row(row(id, reassignment)));
     }
 
     report.tables.push(table);

@@ -35,7 +35,11 @@ impl RateTracker {
     pub(crate) fn record(&mut self, now: Duration, operation: &Operation) {
         // A reassignment that is no longer listed is complete.
         for (name, copied) in &mut self.seen {
-            if !operation.reassignments.iter().any(|one| one.group == *name) {
+            if !operation
+                .reassignments
+                .iter()
+                .any(|reassignment| reassignment.group == *name)
+            {
                 copied.entries = copied.entries_total;
                 copied.bytes = copied.bytes_total;
             }
@@ -135,9 +139,9 @@ impl RateTracker {
             let causes = operation
                 .reassignments
                 .iter()
-                .filter(|one| !one.waiting_for.is_empty());
+                .filter(|reassignment| !reassignment.waiting_for.is_empty());
             let cause = causes
-                .map(|one| format!("{}: {}", one.group, one.waiting_for))
+                .map(|reassignment| format!("{}: {}", reassignment.group, reassignment.waiting_for))
                 .next();
             line.push_str(&stalled(idle, cause.as_deref()));
         }

@@ -55,7 +55,9 @@ pub(crate) fn render(found: &Verification) -> Report {
     report.rows = Rows::Field("reassignments");
     let count = |state: &str| {
         let reassignments = found.reassignments.iter();
-        reassignments.filter(|one| one.state == state).count()
+        reassignments
+            .filter(|reassignment| reassignment.state == state)
+            .count()
     };
     let done = count("done");
     let pending = count("pending");
@@ -70,7 +72,7 @@ pub(crate) fn render(found: &Verification) -> Report {
     found
         .reassignments
         .iter()
-        .for_each(|one| table.row(row(one)));
+        .for_each(|check| table.row(row(check)));
     if !found.reassignments.is_empty() {
         report.tables.push(table);
     }

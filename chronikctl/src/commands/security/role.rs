@@ -109,15 +109,17 @@ pub(super) async fn fetch(session: &Session) -> Result<(String, RoleList), Failu
 
 /// Returns each principal's role and where it comes from. A super user is an administrator whatever its binding says.
 pub(super) fn effective_roles(list: &RoleList) -> BTreeMap<&str, (&str, &str)> {
-    let bound = list
-        .bindings
-        .iter()
-        .map(|one| (one.principal.as_str(), (one.role.as_str(), "binding")));
+    let bound = list.bindings.iter().map(|binding| {
+        (
+            binding.principal.as_str(),
+            (binding.role.as_str(), "binding"),
+        )
+    });
     let mut roles: BTreeMap<_, _> = bound.collect();
     roles.extend(
         list.super_users
             .iter()
-            .map(|one| (one.as_str(), ("admin", "security.super_users"))),
+            .map(|user| (user.as_str(), ("admin", "security.super_users"))),
     );
     roles
 }

@@ -46,7 +46,8 @@ fn render(check: &StorageCheck) -> Report {
             Some(format!("{}: {error}", step.name))
         });
         let problems = failed.chain(node.error.clone());
-        let lines = problems.map(|it| (Tone::Bad, format!("node {}: {it}", node.node_id)));
+        let lines =
+            problems.map(|problem| (Tone::Bad, format!("node {}: {problem}", node.node_id)));
         report.footers.extend(lines);
     }
 

@@ -127,7 +127,7 @@ async fn await_intact(session: &Session, name: &str, within: Duration) -> Result
 fn describe(skipped: &Skipped) -> String {
     let offsets = skipped.offsets.iter();
     let ranges: Vec<String> = offsets
-        .map(|it| format!("{} to {}", it.first, it.last))
+        .map(|range| format!("{} to {}", range.first, range.last))
         .collect();
     if ranges.is_empty() {
         format!("the damage of {}, without losing a record", skipped.group)

@@ -101,7 +101,10 @@ pub(super) fn render(status: &StorageStatus) -> Report {
 }
 
 fn count_damage(node: &NodeStorage) -> u64 {
-    let lost = node.tiering.as_ref().map_or(0, |it| it.lost_objects.len());
+    let lost = node
+        .tiering
+        .as_ref()
+        .map_or(0, |tiering| tiering.lost_objects.len());
     node.damaged_ranges + lost as u64
 }
 

@@ -254,7 +254,10 @@ pub(crate) async fn require_offsets(
     timestamp: i64,
 ) -> Result<Offsets, Failure> {
     let found = offsets_with_retry(kafka, topic, partitions, timestamp).await?;
-    match partitions.iter().find(|one| !found.contains_key(one)) {
+    match partitions
+        .iter()
+        .find(|partition| !found.contains_key(partition))
+    {
         None => Ok(found),
         Some(missing) => {
             let message = format!("the leader of {topic}/{missing} is unreachable");
@@ -279,7 +282,11 @@ pub(crate) async fn offsets_with_retry(
         let mut leaders = leaders(&find(kafka, topic).await?);
         leaders.retain(|partition, _| partitions.contains(partition));
         let found = offsets(kafka, topic, &leaders, timestamp).await;
-        if is_last || partitions.iter().all(|one| found.contains_key(one)) {
+        if is_last
+            || partitions
+                .iter()
+                .all(|partition| found.contains_key(partition))
+        {
             return Ok(found);
         }
         sleep(POLL_INTERVAL).await;

@@ -71,7 +71,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let topics = metadata.topics.iter();
     let topics = topics.filter(|topic| args.internal || !topic.is_internal);
     let mut topics: Vec<TopicSummary> = topics.map(summary).collect();
-    topics.sort_by(|one, other| one.name.cmp(&other.name));
+    topics.sort_by(|first, second| first.name.cmp(&second.name));
 
     // Both columns count the lagging partitions, but only one is empty without them.
     let needs_lag = if session.settings.printer.shows(LAGGING) {

@@ -211,7 +211,7 @@ fn outcome(verdict: Verdict, done: &str, error: Option<&String>) -> Cell {
 
 /// Combines verdicts: a failed item takes precedence over unverified ones.
 pub(crate) fn worst(verdicts: impl Iterator<Item = Verdict> + Clone) -> Verdict {
-    let has = |verdict: Verdict| verdicts.clone().any(|one| one == verdict);
+    let has = |verdict: Verdict| verdicts.clone().any(|other| other == verdict);
     match (has(Verdict::SomeFailed), has(Verdict::No)) {
         (true, _) => Verdict::SomeFailed,
         (false, true) => Verdict::No,

@@ -24,7 +24,9 @@ impl Retention {
         let policy = value("cleanup.policy").unwrap_or("delete");
         let limit = |name: &str| {
             let limit = value(name).filter(|_| policy.contains("delete"));
-            limit.and_then(|it| it.parse().ok()).unwrap_or(u64::MAX)
+            limit
+                .and_then(|limit| limit.parse().ok())
+                .unwrap_or(u64::MAX)
         };
         Retention {
             ms: limit("retention.ms"),

@@ -97,8 +97,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let is_gone = |starts: &Offsets| {
             let mut accepted = positions
                 .iter()
-                .filter(|(it, _)| !rejected.contains_key(it));
-            accepted.all(|(it, found)| starts.get(it).is_some_and(|start| *start >= found.at))
+                .filter(|(partition, _)| !rejected.contains_key(partition));
+            accepted.all(|(partition, found)| {
+                starts
+                    .get(partition)
+                    .is_some_and(|start| *start >= found.at)
+            })
         };
 
         let fetch_starts = async || Ok(offset_bounds(&mut kafka, &args.topic).await.0);
@@ -157,7 +161,12 @@ pub(super) async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> 
         };
         let topics = response.results.into_iter().flat_map(|dir| dir.topics);
         let known = topics.flat_map(|topic| topic.partitions);
-        sizes.extend(known.map(|it| (it.partition_index, it.partition_size.unsigned_abs())));
+        sizes.extend(known.map(|partition| {
+            (
+                partition.partition_index,
+                partition.partition_size.unsigned_abs(),
+            )
+        }));
     }
 
     sizes
@@ -238,7 +247,7 @@ fn render(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Report {
         ]);
     }
 
-    let verdict = worst(partitions.iter().map(|one| one.verdict));
+    let verdict = worst(partitions.iter().map(|partition| partition.verdict));
     let trimmed = Trimmed {
         topic: topic.to_owned(),
         partitions,

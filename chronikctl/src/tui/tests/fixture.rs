@@ -428,7 +428,7 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
             .operations
             .operations
             .iter_mut()
-            .flat_map(|one| &mut one.reassignments)
+            .flat_map(|operation| &mut operation.reassignments)
         {
             let done = one.entries_done.unwrap_or(0) + poll;
             let done = copied(done.saturating_sub(POLLS));

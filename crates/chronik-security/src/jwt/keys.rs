@@ -118,7 +118,7 @@ impl Key {
         let allows_verify = |operations: &Value| {
             operations
                 .as_array()
-                .is_some_and(|all| all.iter().any(|one| one == "verify"))
+                .is_some_and(|all| all.iter().any(|operation| operation == "verify"))
         };
         if jwk.get("use").is_some_and(|purpose| purpose != "sig")
             || !jwk.get("key_ops").is_none_or(allows_verify)

@@ -84,7 +84,9 @@ pub(super) fn node_to_undrain(
 ) -> Result<Option<DrainMark>, AdminError> {
     let gets_replica = |node: &&NodeId| {
         let mut reassignments = reassignments.iter();
-        reassignments.any(|it| it.to.contains(&node.0) && !it.from.contains(&node.0))
+        reassignments.any(|reassignment| {
+            reassignment.to.contains(&node.0) && !reassignment.from.contains(&node.0)
+        })
     };
     let mut drained = catalog.drained.iter().filter(gets_replica);
     let first = drained.next().map(|node| DrainMark {

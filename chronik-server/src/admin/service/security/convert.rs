@@ -121,7 +121,9 @@ pub(super) fn parse_filter(filter: v1::AclFilter) -> Result<AclFilter, AdminErro
     // A name without `User:` would silently match nothing.
     let principal = filter.principal.as_deref().map(parse::<Principal>);
     Ok(AclFilter {
-        principal: principal.transpose()?.map(|it| it.to_string()),
+        principal: principal
+            .transpose()?
+            .map(|principal| principal.to_string()),
         host: filter.host.as_deref().map(Host::from),
         resource_type: filter.resource_type.as_deref().map(parse).transpose()?,
         pattern_type: pattern_type.unwrap_or_default(),

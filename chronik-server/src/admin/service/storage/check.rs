@@ -73,8 +73,8 @@ impl BucketChecker {
 
             writers = nodes
                 .values()
-                .filter(|node| node.steps.first().is_some_and(|it| it.passed))
-                .map(|it| it.node_id)
+                .filter(|node| node.steps.first().is_some_and(|step| step.passed))
+                .map(|node| node.node_id)
                 .collect();
         }
 

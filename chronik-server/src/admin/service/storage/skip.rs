@@ -53,7 +53,7 @@ impl StorageService {
         let offsets = request.accepted.iter();
         let consent = SkipConsent {
             offsets: offsets
-                .map(|it| it.first..it.last.saturating_add(1))
+                .map(|range| range.first..range.last.saturating_add(1))
                 .collect(),
             is_forced: request.force,
         };
@@ -79,7 +79,9 @@ fn plan(group: &RaftGroup, request: &SkipRequest) -> Result<Skipped, AdminError>
 
     let unreachable = views.iter().filter(|view| !view.reachable);
     let awaited = ranges.clone().flat_map(|range| &range.waiting_for).copied();
-    let mut waiting_for: Vec<u64> = awaited.chain(unreachable.map(|it| it.node_id)).collect();
+    let mut waiting_for: Vec<u64> = awaited
+        .chain(unreachable.map(|node| node.node_id))
+        .collect();
     waiting_for.sort_unstable();
     waiting_for.dedup();
 

@@ -160,12 +160,11 @@ impl FetchSession {
         let requested = topics.iter().flat_map(|FetchTopic { topic, partitions }| {
             partitions
                 .iter()
-                .map(move |it| ((topic.clone(), it.index), it.position))
+                .map(move |partition| ((topic.clone(), partition.index), partition.position))
         });
-        if topics
-            .iter()
-            .any(|it| matches!(&it.topic, TopicKey::Name(name) if name.len() > MAX_NAME_BYTES))
-        {
+        if topics.iter().any(
+            |topic| matches!(&topic.topic, TopicKey::Name(name) if name.len() > MAX_NAME_BYTES),
+        ) {
             return false;
         }
 

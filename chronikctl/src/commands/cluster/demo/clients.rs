@@ -175,7 +175,11 @@ async fn fetch_round(
         let Ok(response) = kafka.call(leader, FETCH, &request).await else {
             continue;
         };
-        for data in response.responses.into_iter().flat_map(|it| it.partitions) {
+        for data in response
+            .responses
+            .into_iter()
+            .flat_map(|topic| topic.partitions)
+        {
             let partition = data.partition_index;
             if data.error_code == ResponseError::OffsetOutOfRange.code() {
                 positions.extend(require_offsets(kafka, topic, &[partition], EARLIEST).await?);

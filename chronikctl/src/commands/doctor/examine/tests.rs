@@ -107,7 +107,7 @@ fn degraded() -> Evidence {
 
 fn consequences(problem: &Problem) -> Vec<&str> {
     let all = problem.consequences.iter();
-    all.map(|one| one.code.as_str()).collect()
+    all.map(|cause| cause.code.as_str()).collect()
 }
 
 fn codes(evidence: &Evidence) -> Vec<String> {

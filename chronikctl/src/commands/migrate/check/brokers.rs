@@ -98,7 +98,7 @@ pub(super) async fn check_configs(
 fn compare(old: &Configs, new: &Configs) -> Vec<(Rule, String, String)> {
     let mut found = Vec::new();
     for (listener, mechanism) in sasl_mechanisms(old) {
-        if !Mechanism::ALL.iter().any(|it| it.name() == mechanism) {
+        if !Mechanism::ALL.iter().any(|known| known.name() == mechanism) {
             let message = format!("Chronik does not offer {mechanism}");
             found.push((SASL_MECHANISM, format!("listener {listener}"), message));
         }
@@ -138,10 +138,11 @@ fn compare(old: &Configs, new: &Configs) -> Vec<(Rule, String, String)> {
 fn sasl_mechanisms(configs: &Configs) -> Vec<(&str, &str)> {
     let list = |key: &str| value(configs, key).split(',').map(str::trim);
     let mut mechanisms = Vec::new();
-    for (name, _) in list("listeners").filter_map(|it| it.split_once("://")) {
-        let mut map = list("listener.security.protocol.map").filter_map(|it| it.split_once(':'));
+    for (name, _) in list("listeners").filter_map(|listener| listener.split_once("://")) {
+        let mut map =
+            list("listener.security.protocol.map").filter_map(|entry| entry.split_once(':'));
         let protocol = map.find(|(listener, _)| listener.eq_ignore_ascii_case(name));
-        if !protocol.map_or(name, |it| it.1).starts_with("SASL") {
+        if !protocol.map_or(name, |entry| entry.1).starts_with("SASL") {
             continue;
         }
         let general = "sasl.enabled.mechanisms";
@@ -152,7 +153,11 @@ fn sasl_mechanisms(configs: &Configs) -> Vec<(&str, &str)> {
             general
         };
         let enabled = value(configs, key).split(',').map(str::trim);
-        mechanisms.extend(enabled.filter(|it| !it.is_empty()).map(|it| (name, it)));
+        mechanisms.extend(
+            enabled
+                .filter(|mechanisms| !mechanisms.is_empty())
+                .map(|mechanisms| (name, mechanisms)),
+        );
     }
 
     mechanisms

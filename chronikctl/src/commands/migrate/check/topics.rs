@@ -88,7 +88,10 @@ pub(super) async fn check(
 
     check_replicas(topic, planned.replication_factor, findings);
     let notices = planned.error_message.as_deref().unwrap_or_default();
-    for (key, why) in notices.split("; ").flat_map(|it| it.split_once(NO_EFFECT)) {
+    for (key, why) in notices
+        .split("; ")
+        .flat_map(|notice| notice.split_once(NO_EFFECT))
+    {
         let severity = if NOTICEABLE_KEYS.contains(&key) {
             Warning
         } else {
@@ -114,7 +117,7 @@ pub(super) async fn check(
         } else {
             Warning
         };
-        let [old, new] = [&old.value, new].map(|it| readable_value(key, it));
+        let [old, new] = [&old.value, new].map(|value| readable_value(key, value));
         let message = format!("{key} defaults to {old} in the source and to {new} in the target");
         let rule = Rule(severity, "DEFAULT_DIFFERS", SET_DEFAULT);
         findings.add(rule, &topic.name, message);
@@ -137,7 +140,10 @@ async fn plan(
         .with_name(topic_name(name))
         .with_num_partitions(topic.partitions)
         .with_replication_factor(topic.replicas)
-        .with_configs(own.map(|it| config(&it.name, &it.value)).collect());
+        .with_configs(
+            own.map(|setting| config(&setting.name, &setting.value))
+                .collect(),
+        );
     loop {
         let result = validate(target, wanted.clone()).await?;
         let Some(error) = ResponseError::try_from_code(result.error_code) else {
@@ -153,7 +159,9 @@ async fn plan(
         if error == ResponseError::InvalidConfig {
             findings.add(CONFIG_REFUSED, &topic.name, message);
             let count = wanted.configs.len();
-            wanted.configs.retain(|it| !names(message, &it.name));
+            wanted
+                .configs
+                .retain(|config| !names(message, &config.name));
             if wanted.configs.len() == count {
                 return Ok(None);
             }
@@ -169,7 +177,8 @@ async fn plan(
 
 /// `retention.ms` is not named by a message about `local.retention.ms`.
 fn names(message: &str, key: &str) -> bool {
-    let mut words = message.split(|it: char| !it.is_alphanumeric() && !"._-".contains(it));
+    let mut words =
+        message.split(|character: char| !character.is_alphanumeric() && !"._-".contains(character));
     words.any(|word| word == key)
 }
 

@@ -190,7 +190,11 @@ impl Records for Log<'_> {
 fn digest(record: &RecordRef<'_>, has_timestamp: bool) -> Record {
     // With its length, so that null differs from empty and no byte can move to the next field.
     let add = |hasher: &mut Sha256, field: Option<&[u8]>| {
-        hasher.update(field.map_or(u64::MAX, |it| it.len() as u64).to_be_bytes());
+        hasher.update(
+            field
+                .map_or(u64::MAX, |bytes| bytes.len() as u64)
+                .to_be_bytes(),
+        );
         hasher.update(field.unwrap_or_default());
     };
     let fields = &record.fields;

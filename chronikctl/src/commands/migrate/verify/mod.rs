@@ -149,7 +149,8 @@ impl Verifier {
         let rules = Rules::new(source, target, &self.meter);
         let findings = &mut self.findings;
         let ([old, new], none) = (&self.group_offsets, GroupOffsets::new());
-        let groups = [old.get(&topic.name), new.get(&topic.copy)].map(|it| it.unwrap_or(&none));
+        let groups =
+            [old.get(&topic.name), new.get(&topic.copy)].map(|settings| settings.unwrap_or(&none));
         for partition in partitions {
             compare_offsets(source, target, partition, groups, rules, findings).await?;
             if !self.skips_records {
@@ -188,7 +189,7 @@ impl Verifier {
                 }
                 Some(new) => (Error, &*new.value),
             };
-            let [old, new] = [&old.value, new].map(|it| readable_value(key, it));
+            let [old, new] = [&old.value, new].map(|value| readable_value(key, value));
             let message = format!("{key} is {old} in the source and {new} in the target");
             let rule = Rule(severity, "CONFIG_DIFFERS", "chronikctl topic alter --set");
             self.findings.add(rule, &topic.copy, message);

@@ -107,7 +107,10 @@ impl ResourceType {
 
     pub(crate) fn explain_operations(self) -> Failure {
         let all = Operation::value_variants().iter().copied();
-        let names: Vec<String> = all.filter(|one| self.has(*one)).map(name_of).collect();
+        let names: Vec<String> = all
+            .filter(|operation| self.has(*operation))
+            .map(name_of)
+            .collect();
         Failure::usage(format!(
             "a {} needs one of these operations: {}",
             name_of(self),
@@ -226,10 +229,10 @@ impl Selection {
             ResourceType::Cluster => (&[], &[]),
         };
 
-        let is_wanted = |one: &Operation| {
-            self.operations.contains(one)
-                || (self.producer && producer.contains(one))
-                || (self.consumer && consumer.contains(one))
+        let is_wanted = |operation: &Operation| {
+            self.operations.contains(operation)
+                || (self.producer && producer.contains(operation))
+                || (self.consumer && consumer.contains(operation))
         };
 
         Operation::value_variants()
@@ -398,9 +401,13 @@ mod tests {
             ("--match", "match"),
         ] {
             let filters = expand(&format!("--principal a --deny b --topic t {flags}")).unwrap();
-            let found = filters
-                .iter()
-                .map(|one| (one.principal(), one.permission(), one.pattern_type()));
+            let found = filters.iter().map(|filter| {
+                (
+                    filter.principal(),
+                    filter.permission(),
+                    filter.pattern_type(),
+                )
+            });
             assert_eq!(
                 Vec::from_iter(found),
                 [("User:b", "deny", pattern), ("User:a", "", pattern)]
