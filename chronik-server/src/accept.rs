@@ -186,7 +186,11 @@ impl Connections {
     async fn free_slot(&mut self, client: SocketAddr) -> bool {
         let address = network_of(client.ip());
         let of_address = self.open_by_address.get(&address).copied().unwrap_or(0);
-        let crowded = (of_address >= self.address_cap).then_some(address);
+        let crowded = if of_address >= self.address_cap {
+            Some(address)
+        } else {
+            None
+        };
         if crowded.is_none() && self.open.len() < self.cap {
             return true;
         }

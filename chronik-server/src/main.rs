@@ -256,10 +256,13 @@ fn recover(loaded: &Loaded, request: &RecoverRequest) -> ExitCode {
 
 fn examine_snapshot(sources: Sources, name: PathBuf, action: SnapshotAction) -> ExitCode {
     // A file can be examined whatever is wrong with the configuration.
-    let config = match stored::is_address(&name).then(|| sources.load()) {
-        Some(Ok(loaded)) => loaded.config,
-        Some(Err(error)) => return report_config_error(&error),
-        None => Config::default(),
+    let config = if stored::is_address(&name) {
+        match sources.load() {
+            Ok(loaded) => loaded.config,
+            Err(error) => return report_config_error(&error),
+        }
+    } else {
+        Config::default()
     };
     with_files(&config, &[name], Newest::Overall, |files| {
         let (found, is_valid) = match action {

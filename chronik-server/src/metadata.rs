@@ -267,7 +267,8 @@ impl GroupStatus {
     /// The metadata group is in no digest: it never hibernates, and its ISR is not broadcast.
     fn toggle_claim(&self, lagging: &[NodeId]) {
         let Leader { node, epoch } = self.leader();
-        if let Some(((group, tracker), leader)) = self.tracker.as_ref().zip(node)
+        if let Some((group, tracker)) = &self.tracker
+            && let Some(leader) = node
             && *group != GroupUid::META
         {
             lock(&tracker.digests).toggle(Claim {

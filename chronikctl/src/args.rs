@@ -145,7 +145,11 @@ pub(crate) fn rate(text: &str) -> Result<Rate, String> {
 pub(crate) fn size(text: &str) -> Option<u64> {
     let ByteSize(bytes) = text.parse().ok()?;
     // `bytesize` also reads `50` and `50Mb` (megabits) as bytes, and saturates on overflow.
-    (text.ends_with('B') && bytes < u64::MAX).then_some(bytes)
+    if text.ends_with('B') && bytes < u64::MAX {
+        Some(bytes)
+    } else {
+        None
+    }
 }
 
 /// Parses a non-zero interval: zero would send requests without a pause.

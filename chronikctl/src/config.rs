@@ -209,14 +209,18 @@ impl Settings {
             sources.bootstrap.clear();
         }
 
+        let skipped_context = if context.is_tls_skipped {
+            Some(context.name.clone())
+        } else {
+            None
+        };
         Ok(Settings {
             printer: printer(global, environment)?,
             timeouts: Timeouts {
                 connect: global.connect_timeout,
                 call: global.timeout,
             },
-            login: Login::new(context.access.clone())
-                .skipping(context.is_tls_skipped.then(|| context.name.clone())),
+            login: Login::new(context.access.clone()).skipping(skipped_context),
             given_access,
             typed_access: typed,
             context,
@@ -295,15 +299,19 @@ pub(crate) fn printer(global: &Global, environment: &Environment) -> Result<Prin
         columns: global.columns.clone(),
         headers: !global.no_headers,
         paint: Paint { is_on: is_painted },
-        width: width.filter(|_| is_terminal),
+        width: if is_terminal { width } else { None },
     })
 }
 
 /// Returns the output format from the flag, or else from the environment.
 pub(crate) fn format(typed: Option<Format>, environment: &Environment) -> Result<Format, Failure> {
-    let Some(name) = environment.output.as_ref().filter(|_| typed.is_none()) else {
-        return Ok(typed.unwrap_or_default());
+    if let Some(typed) = typed {
+        return Ok(typed);
+    }
+    let Some(name) = &environment.output else {
+        return Ok(Format::default());
     };
+
     clap::ValueEnum::from_str(name, true).map_err(|_| {
         let message = format!("CHRONIKCTL_OUTPUT is {name:?}, which is not an output format");
         Failure::usage(message).hint("table, wide, json, jsonl, yaml or tsv")
@@ -376,14 +384,16 @@ fn context(
     let own_addresses = [context.admin.as_slice(), &context.bootstrap].concat();
 
     // An address flag disables both exported addresses, which may belong to another cluster.
-    let exported_admin = environment
-        .admin
-        .as_ref()
-        .filter(|_| global.server.is_none());
-    let exported_server = environment
-        .server
-        .as_ref()
-        .filter(|_| global.admin.is_none());
+    let exported_admin = if global.server.is_none() {
+        environment.admin.as_ref()
+    } else {
+        None
+    };
+    let exported_server = if global.admin.is_none() {
+        environment.server.as_ref()
+    } else {
+        None
+    };
     let list = |text: &String| text.split(',').map(|part| part.trim().to_owned()).collect();
     let typed = |flag: &Option<String>, name: &str, variable: &str| match flag {
         Some(_) => name.to_owned(),

@@ -190,7 +190,7 @@ orders/1       3  UNREACHABLE     -       -       -     -    -  -         -     
 
 #[test]
 fn throttled_and_paused_operations() {
-    let one = |group: &str, bytes_done: u64, waiting_for: &str| ReassignmentProgress {
+    let reassignment = |group: &str, bytes_done: u64, waiting_for: &str| ReassignmentProgress {
         group: group.to_owned(),
         from: vec![1, 2, 3],
         to: vec![4, 2, 3],
@@ -210,8 +210,8 @@ fn throttled_and_paused_operations() {
         bytes_per_second: 1 << 20,
         remaining_ms: Some(150_000),
         reassignments: vec![
-            one("orders/2", 50, "the throttle of node 2"),
-            one("orders/5", 0, ""),
+            reassignment("orders/2", 50, "the throttle of node 2"),
+            reassignment("orders/5", 0, ""),
         ],
         ..Operation::default()
     };
@@ -221,7 +221,7 @@ fn throttled_and_paused_operations() {
         partitions: 1,
         bytes_total: 100 << 20,
         paused: true,
-        reassignments: vec![one("pay/0", 0, "operation 81 is paused")],
+        reassignments: vec![reassignment("pay/0", 0, "operation 81 is paused")],
         ..Operation::default()
     };
 
@@ -337,7 +337,11 @@ fn snapshot_list_has_a_row_for_an_unreachable_node() {
     let file = |id: u64, state: &str, group: Option<&str>, groups| SnapshotFile {
         snapshot_id: id,
         state: state.to_owned(),
-        error: (state == "failed").then(|| "the disk is full".to_owned()),
+        error: if state == "failed" {
+            Some("the disk is full".to_owned())
+        } else {
+            None
+        },
         group: group.map(str::to_owned),
         cause: "operator".to_owned(),
         bytes: 2048,

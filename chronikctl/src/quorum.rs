@@ -123,9 +123,11 @@ async fn probe_brokers(session: &Session) -> Option<String> {
         let address = [format!("{}:{}", broker.host, broker.port)];
         let connected = Kafka::connect(&address, BROKER_TIMEOUTS, login).await;
         // A broker that refuses the credentials is not silent.
-        connected
-            .is_err_and(|failure| failure.error.code != Code::Unauthenticated)
-            .then_some(broker.node_id.0)
+        if connected.is_err_and(|failure| failure.error.code != Code::Unauthenticated) {
+            Some(broker.node_id.0)
+        } else {
+            None
+        }
     });
     let silent = join_all(probes).await.into_iter().flatten().collect();
     infer_loss(&metadata, &silent)
@@ -139,7 +141,11 @@ fn infer_loss(metadata: &MetadataResponse, silent: &BTreeSet<i32>) -> Option<Str
     let is_lost = !silent.is_empty()
         && 2 * silent.len() >= metadata.brokers.len()
         && !leaders.any(|leader| silent.contains(&leader.0));
-    is_lost.then(|| format!("{NO_QUORUM}{} unreachable", nodes_are(silent)))
+    if is_lost {
+        Some(format!("{NO_QUORUM}{} unreachable", nodes_are(silent)))
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -149,10 +149,13 @@ fn parse_leniently(mut words: impl Iterator<Item = String>) -> PartialCommand {
             let is_apart = value.is_none() && !flag.is_require_equals_set();
             let value = if is_apart { words.next() } else { value };
             let is_format = ["output", "format"].contains(&flag.get_id().as_str());
-            let format = value.filter(|_| is_format);
-            let format = format.and_then(|name| Format::from_str(&name, true).ok());
-            partial.format = format.or(partial.format);
-        } else if let Some(sub) = command.find_subcommand(&word).filter(|_| is_known) {
+            if is_format
+                && let Some(name) = value
+                && let Ok(format) = Format::from_str(&name, true)
+            {
+                partial.format = Some(format);
+            }
+        } else if is_known && let Some(sub) = command.find_subcommand(&word) {
             partial.path.push(sub.get_name().to_owned());
             command = sub;
         } else {

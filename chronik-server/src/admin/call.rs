@@ -178,7 +178,10 @@ impl Call {
         } = &self.caller;
 
         // Only a plaintext connection gets this far without a login.
-        let Some(role) = self.minimum_role().filter(|_| !identity.is_anonymous()) else {
+        if identity.is_anonymous() {
+            return items;
+        }
+        let Some(role) = self.minimum_role() else {
             return items;
         };
 

@@ -390,7 +390,11 @@ fn describe_config_change(before: &Topic, after: &Topic) -> String {
     let changed = names.into_iter().filter_map(|name| {
         let old = before.configs.get(name);
         let new = after.configs.get(name);
-        (old != new).then(|| match new {
+        if old == new {
+            return None;
+        }
+
+        Some(match new {
             Some(value) => format!("{name}={value}"),
             None => format!("{name} reset to its default"),
         })

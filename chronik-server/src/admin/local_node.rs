@@ -288,7 +288,11 @@ pub(super) fn levels_to_proto(levels: LevelRange) -> FeatureLevels {
 
 pub(super) fn tiering_to_proto(status: &event::TierStatus) -> Option<Tiering> {
     let (error, failing_for) = status.failure.clone().unzip();
-    (*status != event::TierStatus::default()).then(|| Tiering {
+    if *status == event::TierStatus::default() {
+        return None;
+    }
+
+    Some(Tiering {
         remote_bytes: status.remote_bytes,
         objects: status.objects,
         backlog_bytes: status.backlog_bytes,

@@ -124,7 +124,11 @@ impl LocalSecurity {
     }
 
     pub(super) fn admit_change(&self, caller: &Identity) -> Result<(), AdminError> {
-        let address = caller.is_anonymous().then(|| network_of(caller.address()));
+        let address = if caller.is_anonymous() {
+            Some(network_of(caller.address()))
+        } else {
+            None
+        };
         if !self.changes.admit(&(caller.principal().clone(), address)) {
             return Err(self.throttled("changes by this caller", "metadata_changes"));
         }

@@ -109,9 +109,11 @@ pub(super) fn find_optional_group(
     catalog: &Catalog,
     name: &str,
 ) -> Result<Option<GroupUid>, AdminError> {
-    (!name.is_empty())
-        .then(|| find_group(catalog, name))
-        .transpose()
+    if name.is_empty() {
+        return Ok(None);
+    }
+
+    find_group(catalog, name).map(Some)
 }
 
 /// Returns a partition with its topic and its number.

@@ -312,7 +312,11 @@ fn truncate(value: impl Display) -> String {
         fn write_str(&mut self, text: &str) -> fmt::Result {
             let end = text.floor_char_boundary(MAX_TEXT_BYTES.saturating_sub(self.0.len()));
             self.0.push_str(&text[..end]);
-            (end == text.len()).then_some(()).ok_or(fmt::Error)
+            if end == text.len() {
+                Ok(())
+            } else {
+                Err(fmt::Error)
+            }
         }
     }
 

@@ -27,7 +27,11 @@ pub(super) struct Queue {
 impl Queue {
     /// Returns whether the record was queued; if not, it was counted as a repeat.
     pub(super) fn push(&mut self, mut record: Record) -> Result<bool, AuditFull> {
-        let key = (record.outcome != Outcome::Succeeded).then(|| self.fold_key(&mut record));
+        let key = if record.outcome == Outcome::Succeeded {
+            None
+        } else {
+            Some(self.fold_key(&mut record))
+        };
         if let Some(count) = key.as_ref().and_then(|key| self.repeats.get_mut(key)) {
             *count += 1;
             return Ok(false);

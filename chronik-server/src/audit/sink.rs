@@ -143,7 +143,7 @@ fn to_json_line(record: &Record) -> io::Result<Vec<u8>> {
 /// At the level INFO, which the digest of warnings ignores. Texts are fields, which both formats escape.
 fn log(record: &Record) {
     fn present(text: &str) -> Option<&str> {
-        (!text.is_empty()).then_some(text)
+        if text.is_empty() { None } else { Some(text) }
     }
 
     let event = &record.event;

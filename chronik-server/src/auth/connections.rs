@@ -40,7 +40,11 @@ impl Registry {
             is_tls,
             method: identity.method(),
             principal: Some(identity.principal().clone()),
-            address: (!is_tls || identity.is_anonymous()).then(|| identity.address()),
+            address: if !is_tls || identity.is_anonymous() {
+                Some(identity.address())
+            } else {
+                None
+            },
         };
 
         let mut counts = self.counts();

@@ -68,7 +68,10 @@ impl FailedLogins {
         if wait > MAX_WAIT {
             return None;
         }
-        let Some(cost) = self.cost.filter(|_| !is_right) else {
+        if is_right {
+            return Some(wait);
+        }
+        let Some(cost) = self.cost else {
             return Some(wait);
         };
 

@@ -15,11 +15,11 @@ use crate::config::{Config, InitialAuthorization};
 /// Reads the first user's file only if the node may still form a cluster, so that it can be deleted afterwards.
 pub fn founding(config: &Config, has_no_cluster: bool) -> Result<Founding, SetupError> {
     let may_found = has_no_cluster && config.cluster.join.is_empty();
-    let file = config
-        .security
-        .bootstrap_user_file
-        .as_deref()
-        .filter(|_| may_found);
+    let file = if may_found {
+        config.security.bootstrap_user_file.as_deref()
+    } else {
+        None
+    };
     let first_user = file.map(read_user).transpose()?;
     let mode = match config.security.initial_authorization {
         InitialAuthorization::Auto if config.has_administrator() => AuthorizationMode::Enforce,

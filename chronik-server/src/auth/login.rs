@@ -203,7 +203,11 @@ impl<'a> Attempt<'a> {
         let wait = wait.ok_or_else(|| self.turn_away())?;
 
         // Reported before the wait, which a client can end by closing its connection.
-        let refusal = (!is_right).then(|| self.report(user, WrongCredentials));
+        let refusal = if is_right {
+            None
+        } else {
+            Some(self.report(user, WrongCredentials))
+        };
         if !wait.is_zero() {
             shared.metrics.auth.throttled_logins.increment();
             sleep(wait).await;

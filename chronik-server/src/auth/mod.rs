@@ -260,9 +260,13 @@ impl Auth {
 
     /// The role in the admin API, whatever the mode. A client that has not authenticated has none.
     pub async fn role_of(&self, identity: &Identity) -> Result<Option<Role>, Unavailable> {
-        if identity.is_super_user() || identity.is_anonymous() {
-            return Ok(identity.is_super_user().then_some(Role::Admin));
+        if identity.is_super_user() {
+            return Ok(Some(Role::Admin));
         }
+        if identity.is_anonymous() {
+            return Ok(None);
+        }
+
         let view = self.await_view_for_admin().await?;
         Ok(view.catalog.security.role(identity.principal()))
     }
@@ -274,10 +278,11 @@ impl Auth {
 
     /// Completes when the user who logged in with a password is deleted, and never for other identities.
     pub fn user_deleted(&self, identity: &Identity) -> impl Future<Output = ()> + use<> {
-        let user = identity
-            .method()
-            .uses_password()
-            .then(|| identity.principal().clone());
+        let user = if identity.method().uses_password() {
+            Some(identity.principal().clone())
+        } else {
+            None
+        };
         let auth = self.clone();
 
         async move {

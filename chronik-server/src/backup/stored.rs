@@ -98,7 +98,7 @@ pub fn backup_address(names: &[PathBuf]) -> Option<BucketUrl> {
     let (parent, last) = url.split_last();
     let is_snapshot =
         last.ends_with(EXTENSION) || [last, parent.split_last().1].contains(&DIRECTORY);
-    (!is_snapshot).then_some(url)
+    if is_snapshot { None } else { Some(url) }
 }
 
 impl LocalFiles {
@@ -179,7 +179,11 @@ fn find(
 
     let mut chosen = BTreeMap::new();
     for snapshot in select(bucket.list(last).wait()?) {
-        let node = (newest == Newest::OfEachNode).then_some(snapshot.node);
+        let node = if newest == Newest::OfEachNode {
+            Some(snapshot.node)
+        } else {
+            None
+        };
         chosen.insert(node, snapshot.object);
     }
     Ok((bucket, chosen.into_values().collect()))

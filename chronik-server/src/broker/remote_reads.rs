@@ -97,7 +97,10 @@ impl RemoteReads {
         let newest_of = |entries: &[Object]| {
             let whole = entries.iter().filter(|entry| entry.first_offset() >= from);
             let newest = whole.map(|entry| entry.max_ts).max();
-            newest.filter(|_| wants_newest).unwrap_or(i64::MIN)
+            match newest {
+                Some(timestamp) if wants_newest => timestamp,
+                _ => i64::MIN,
+            }
         };
         let mut found = None;
         min_ts = min_ts.max(newest_of(&log.entries));

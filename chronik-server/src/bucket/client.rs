@@ -246,10 +246,14 @@ fn connector(settings: &config::ObjectStore) -> Result<Connector, SetupError> {
     let endpoint = settings.endpoint.as_ref();
     let is_plain = endpoint.is_some_and(|url| url.0.starts_with("http://"));
     // A machine without the system's CAs can still use an endpoint in plain text.
-    let tls = (!is_plain || settings.ca.is_some()).then(|| TlsFiles {
-        ca: settings.ca.clone(),
-        ..TlsFiles::default()
-    });
+    let tls = if !is_plain || settings.ca.is_some() {
+        Some(TlsFiles {
+            ca: settings.ca.clone(),
+            ..TlsFiles::default()
+        })
+    } else {
+        None
+    };
     let builder = chronik_security::http::async_client_builder(tls.as_ref())?;
     let builder = builder
         .user_agent(concat!("chronik/", env!("CARGO_PKG_VERSION")))
@@ -289,7 +293,11 @@ pub(super) fn parse_credentials<K: FromStr>(text: &str) -> Result<Vec<(K, String
                 let key: K = key.trim().to_ascii_lowercase().parse().ok()?;
                 let value = value.trim().trim_matches('"');
                 let is_printable = value.bytes().all(|byte| byte.is_ascii_graphic());
-                is_printable.then(|| (key, value.to_owned()))
+                if is_printable {
+                    Some((key, value.to_owned()))
+                } else {
+                    None
+                }
             });
             let problem = || format!("line {} is not KEY = VALUE with a known key", index + 1);
             pairs.push(pair.ok_or_else(problem)?);

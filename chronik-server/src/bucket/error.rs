@@ -91,7 +91,7 @@ fn with_causes(error: &dyn Error) -> String {
 fn error_code(body: &str) -> Option<&str> {
     let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
     let is_word = code.len() <= 64 && code.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    is_word.then_some(code)
+    if is_word { Some(code) } else { None }
 }
 
 /// The query of a URL may hold a token.

@@ -28,9 +28,12 @@ impl Bucket {
         cluster_id: &str,
         marker: Option<u64>,
     ) -> Result<(), BucketError> {
-        let Some(marker) = marker.filter(|_| !self.0.has_marker.load(Ordering::Relaxed)) else {
+        let Some(marker) = marker else {
             return Ok(());
         };
+        if self.0.has_marker.load(Ordering::Relaxed) {
+            return Ok(());
+        }
 
         let key = key(cluster_id, marker);
         match self.get(&key, 0..1).await {

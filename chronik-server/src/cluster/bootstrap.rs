@@ -130,7 +130,11 @@ impl<'a> Bootstrapper<'a> {
             None
         };
         let voter_ids = expected.map(|nodes| first..=first + u64::from(nodes) - 1);
-        let restored_for = identity.awaits_rejoin().then_some(&identity.cluster_id);
+        let restored_for = if identity.awaits_rejoin() {
+            Some(&identity.cluster_id)
+        } else {
+            None
+        };
         let own_cluster = cluster.id.as_ref().or(restored_for);
 
         // An outdated record may lead to another cluster, whose nodes have the same ids.
@@ -398,7 +402,13 @@ impl<'a> Bootstrapper<'a> {
         match cluster.bootstrap {
             Bootstrap::All => Some("`cluster.bootstrap` is \"all\""),
             // A missing node may belong to a cluster with this id, and the two could not be told apart.
-            Bootstrap::Majority => cluster.id.is_some().then_some("`cluster.id` is set"),
+            Bootstrap::Majority => {
+                if cluster.id.is_some() {
+                    Some("`cluster.id` is set")
+                } else {
+                    None
+                }
+            }
         }
     }
 

@@ -39,20 +39,24 @@ pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let factor = config.cluster.replication_factor();
     let was_chosen = config.cluster.default_replication_factor.is_some();
-    let even = (was_chosen && factor.is_multiple_of(2)).then(|| {
-        format!(
+    let even = if was_chosen && factor.is_multiple_of(2) {
+        Some(format!(
             "`cluster.default_replication_factor` = {factor} survives no more failures than {} would",
             factor - 1
-        )
-    });
+        ))
+    } else {
+        None
+    };
 
     let minimum = config.cluster.in_sync_minimum();
-    let no_tolerance = (factor > 2 && minimum == factor).then(|| {
-        format!(
+    let no_tolerance = if factor > 2 && minimum == factor {
+        Some(format!(
             "`cluster.min_insync_replicas` = {minimum} is every replica: \
              while one node is down, produce requests with acks=all are rejected"
-        )
-    });
+        ))
+    } else {
+        None
+    };
 
     even.into_iter()
         .chain(no_tolerance)
@@ -72,12 +76,14 @@ const BLOCK_BYTES: u64 = 4096;
 fn too_few_nodes(config: &Config) -> Option<String> {
     let factor = config.cluster.replication_factor();
     let nodes = config.cluster.nodes();
-    (usize::from(factor) > nodes && !config.cluster.uses_seeds()).then(|| {
-        format!(
+    if usize::from(factor) > nodes && !config.cluster.uses_seeds() {
+        Some(format!(
             "`cluster.default_replication_factor` = {factor} exceeds the configured nodes ({nodes}): \
              topics cannot be created with it until the cluster has {factor}"
-        )
-    })
+        ))
+    } else {
+        None
+    }
 }
 
 fn in_sync_replicas(config: &Config) -> Option<Violation> {
@@ -87,49 +93,59 @@ fn in_sync_replicas(config: &Config) -> Option<Violation> {
         .default_replication_factor
         .unwrap_or(REPLICATION_FACTOR);
 
-    (minimum > factor).then(|| {
-        let message = format!(
-            "`cluster.min_insync_replicas` = {minimum} exceeds `cluster.default_replication_factor` = {factor}: \
+    if minimum <= factor {
+        return None;
+    }
+
+    let message = format!(
+        "`cluster.min_insync_replicas` = {minimum} exceeds `cluster.default_replication_factor` = {factor}: \
              no record could ever be acknowledged; write at most {factor}"
-        );
-        ("cluster.min_insync_replicas", message)
-    })
+    );
+    Some(("cluster.min_insync_replicas", message))
 }
 
 fn metadata_replicas(config: &Config) -> Option<Violation> {
     let replicas = config.cluster.metadata_replicas;
-    replicas.is_multiple_of(2).then(|| {
-        let message = format!("`cluster.metadata_replicas` = {replicas} survives no more failures than 3 would; write 3 or 5");
-        ("cluster.metadata_replicas", message)
-    })
+    if !replicas.is_multiple_of(2) {
+        return None;
+    }
+
+    let message = format!(
+        "`cluster.metadata_replicas` = {replicas} survives no more failures than 3 would; write 3 or 5"
+    );
+    Some(("cluster.metadata_replicas", message))
 }
 
 fn election_timeout(config: &Config) -> Option<Violation> {
     let raft = &config.raft;
     let least = raft.heartbeat_ticks.saturating_mul(4);
-    (raft.election_ticks < least).then(|| {
-        let message = format!(
-            "`raft.election_ticks` = {} is less than four times `raft.heartbeat_ticks` = {}: \
+    if raft.election_ticks >= least {
+        return None;
+    }
+
+    let message = format!(
+        "`raft.election_ticks` = {} is less than four times `raft.heartbeat_ticks` = {}: \
              one late heartbeat would trigger an election; write at least {least}",
-            raft.election_ticks, raft.heartbeat_ticks
-        );
-        ("raft.election_ticks", message)
-    })
+        raft.election_ticks, raft.heartbeat_ticks
+    );
+    Some(("raft.election_ticks", message))
 }
 
 fn failure_timeout(config: &Config) -> Option<Violation> {
     let peer = &config.peer;
     let least = peer.heartbeat_interval * 3;
-    (peer.failure_timeout < least).then(|| {
-        let message = format!(
-            "`peer.failure_timeout` = {:?} is less than three times `peer.heartbeat_interval` = {:?}: \
+    if peer.failure_timeout >= least {
+        return None;
+    }
+
+    let message = format!(
+        "`peer.failure_timeout` = {:?} is less than three times `peer.heartbeat_interval` = {:?}: \
              one late heartbeat would trigger a failover; write at least {}ms",
-            peer.failure_timeout,
-            peer.heartbeat_interval,
-            least.as_millis()
-        );
-        ("peer.failure_timeout", message)
-    })
+        peer.failure_timeout,
+        peer.heartbeat_interval,
+        least.as_millis()
+    );
+    Some(("peer.failure_timeout", message))
 }
 
 fn remote_failure_timeout(config: &Config) -> Option<Violation> {
@@ -153,13 +169,15 @@ fn remote_failure_timeout(config: &Config) -> Option<Violation> {
 
 fn request_memory(config: &Config) -> Option<Violation> {
     let limits = &config.limits;
-    (limits.queued_request_bytes < limits.max_request_bytes).then(|| {
-        let message = format!(
-            "`limits.queued_request_bytes` = {} cannot hold one request of `limits.max_request_bytes` = {}",
-            limits.queued_request_bytes, limits.max_request_bytes
-        );
-        ("limits.queued_request_bytes", message)
-    })
+    if limits.queued_request_bytes >= limits.max_request_bytes {
+        return None;
+    }
+
+    let message = format!(
+        "`limits.queued_request_bytes` = {} cannot hold one request of `limits.max_request_bytes` = {}",
+        limits.queued_request_bytes, limits.max_request_bytes
+    );
+    Some(("limits.queued_request_bytes", message))
 }
 
 fn segment_alignment(config: &Config) -> Option<Violation> {
@@ -179,11 +197,13 @@ fn segment_alignment(config: &Config) -> Option<Violation> {
 
 fn segment_size(config: &Config) -> Option<Violation> {
     let wal = &config.wal;
-    (wal.segment_size.bytes() < 2 * wal.frame_max.bytes()).then(|| {
-        let message = format!(
-            "`wal.segment_size` = {} must hold at least two frames of `wal.frame_max` = {}",
-            wal.segment_size, wal.frame_max
-        );
-        ("wal.segment_size", message)
-    })
+    if wal.segment_size.bytes() >= 2 * wal.frame_max.bytes() {
+        return None;
+    }
+
+    let message = format!(
+        "`wal.segment_size` = {} must hold at least two frames of `wal.frame_max` = {}",
+        wal.segment_size, wal.frame_max
+    );
+    Some(("wal.segment_size", message))
 }

@@ -97,15 +97,19 @@ impl Config {
     /// All Kafka listeners, at least one: `default` first unless it is disabled, then the others by name.
     pub fn kafka_listeners(&self) -> Vec<KafkaListener> {
         let kafka = &self.kafka;
-        let default = kafka.enabled.then(|| KafkaListener {
-            name: DEFAULT_LISTENER.into(),
-            listen: kafka.listen.clone(),
-            advertised: kafka.advertised.clone(),
-            protocol: kafka.protocol,
-            mechanisms: kafka.mechanisms.clone(),
-            client_auth: kafka.client_auth,
-            tls: self.tls_files(&None, &None, &None),
-        });
+        let default = if kafka.enabled {
+            Some(KafkaListener {
+                name: DEFAULT_LISTENER.into(),
+                listen: kafka.listen.clone(),
+                advertised: kafka.advertised.clone(),
+                protocol: kafka.protocol,
+                mechanisms: kafka.mechanisms.clone(),
+                client_auth: kafka.client_auth,
+                tls: self.tls_files(&None, &None, &None),
+            })
+        } else {
+            None
+        };
 
         let named = self.listeners.iter().filter_map(|(name, section)| {
             Some(KafkaListener {
@@ -140,13 +144,21 @@ impl Config {
     /// The files of the peer port, unless its TLS is off.
     pub fn peer_tls_files(&self) -> Option<TlsFiles> {
         let files = self.tls_files(&self.peer.cert, &self.peer.key, &self.peer.ca);
-        files.filter(|_| self.peer_tls() != TlsMode::Off)
+        if self.peer_tls() == TlsMode::Off {
+            None
+        } else {
+            files
+        }
     }
 
     /// The files of the admin port, unless its TLS is off.
     pub fn admin_tls_files(&self) -> Option<TlsFiles> {
         let files = self.tls_files(&self.admin.cert, &self.admin.key, &self.admin.ca);
-        files.filter(|_| self.admin_tls() != TlsMode::Off)
+        if self.admin_tls() == TlsMode::Off {
+            None
+        } else {
+            files
+        }
     }
 
     /// The ports that lack TLS or authentication, on loopback or not.
@@ -170,11 +182,13 @@ impl Config {
                 "is an administrator",
             ),
         ] {
-            ports.extend((mode != TlsMode::Require).then(|| UnsecuredPort {
-                name: name.to_owned(),
-                listen: listen.clone(),
-                reason: format!("`{name}.tls` is \"{mode}\", so any caller {consequence}"),
-            }));
+            if mode != TlsMode::Require {
+                ports.push(UnsecuredPort {
+                    name: name.to_owned(),
+                    listen: listen.clone(),
+                    reason: format!("`{name}.tls` is \"{mode}\", so any caller {consequence}"),
+                });
+            }
         }
 
         ports
@@ -304,8 +318,11 @@ impl Value for PeerTls {
     const KIND: Kind = TlsMode::KIND;
 
     fn parse(text: &str) -> Result<Self, ValueError> {
-        let mode = (text != "auto").then(|| TlsMode::parse(text));
-        mode.transpose().map(Self)
+        if text == "auto" {
+            return Ok(Self(None));
+        }
+
+        Ok(Self(Some(TlsMode::parse(text)?)))
     }
 }
 

@@ -410,8 +410,11 @@ impl Value for String {
     fn parse(text: &str) -> Result<Self, ValueError> {
         let expected = "text of at most 255 visible characters without spaces";
         let fits = text.len() <= 255 && text.bytes().all(|byte| byte.is_ascii_graphic());
-        fits.then(|| text.to_owned())
-            .ok_or(ValueError::Syntax { expected })
+        if fits {
+            Ok(text.to_owned())
+        } else {
+            Err(ValueError::Syntax { expected })
+        }
     }
 }
 
@@ -424,9 +427,13 @@ impl Value for PathBuf {
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let fits = !text.is_empty() && !text.contains('\0');
-        fits.then(|| text.into()).ok_or(ValueError::Syntax {
-            expected: "a path like /var/lib/chronik",
-        })
+        if fits {
+            Ok(text.into())
+        } else {
+            Err(ValueError::Syntax {
+                expected: "a path like /var/lib/chronik",
+            })
+        }
     }
 }
 
@@ -548,11 +555,13 @@ impl Value for LogFilter {
     fn parse(text: &str) -> Result<Self, ValueError> {
         let expected = "a severity (error, warn, info, debug, trace, off) or directives such as info,chronik_server=debug";
         let understood = text.split(',').all(is_log_directive) && text.parse::<Targets>().is_ok();
-        understood
-            .then_some(Self {
+        if understood {
+            Ok(Self {
                 text: text.to_owned(),
             })
-            .ok_or(ValueError::Syntax { expected })
+        } else {
+            Err(ValueError::Syntax { expected })
+        }
     }
 }
 
@@ -627,7 +636,7 @@ fn plain_host(host: &str) -> Option<String> {
         && host
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'));
-    fits.then(|| host.to_owned())
+    if fits { Some(host.to_owned()) } else { None }
 }
 
 /// A bare word must be a severity, because the log library would take a misspelt one for a module's name.

@@ -104,9 +104,11 @@ impl<'a> Access<'a> {
         let identity = self.context.identity();
         let is_allowed =
             self.covers_all || auth.authorize(&self.view, identity, operation, resource);
-        is_allowed
-            .then_some(())
-            .ok_or(Denied(resource.resource_type))
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Denied(resource.resource_type))
+        }
     }
 
     /// Checks for the rule's operation on the cluster, or else for the one on at least one resource of a type.
@@ -116,9 +118,11 @@ impl<'a> Access<'a> {
         let on_any = self.operation_on(resource_type)?;
         let is_allowed = self.has_on_cluster(self.operation_on(ResourceType::Cluster)?)
             || auth.authorize_any(&self.view, identity, on_any, resource_type);
-        is_allowed
-            .then_some(())
-            .ok_or(Denied(ResourceType::Cluster))
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Denied(ResourceType::Cluster))
+        }
     }
 
     /// Like [`Self::check`] without auditing: to leave out of a listing what the client did not ask for by name.

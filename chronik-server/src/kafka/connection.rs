@@ -287,7 +287,11 @@ impl ConnectionState {
     ) -> Self {
         let has_logged_in = client.listener.settings().protocol.has_sasl();
         ConnectionState {
-            busy: has_logged_in.then(|| activity.mark_busy()),
+            busy: if has_logged_in {
+                Some(activity.mark_busy())
+            } else {
+                None
+            },
             gate: Gate::new(kafka.quota_usage(), client.identity.principal().clone()),
             kafka,
             client: Arc::new(client),

@@ -92,7 +92,13 @@ impl RequestContext {
     pub(super) fn address_of<'a>(&'a self, node: &'a Node) -> Option<(&'a str, u16)> {
         let listener = &self.client.listener;
         // This node may not have registered the listener yet.
-        let own = || (node.id == self.broker().settings().node).then(|| listener.advertised());
+        let own = || {
+            if node.id == self.broker().settings().node {
+                Some(listener.advertised())
+            } else {
+                None
+            }
+        };
         node.kafka_address(&listener.settings().name).or_else(own)
     }
 

@@ -155,11 +155,19 @@ impl Rule {
     }
 
     pub fn required_on_cluster(&self) -> Option<Operation> {
-        self.cluster.filter(|_| self.resources.is_empty())
+        if self.resources.is_empty() {
+            self.cluster
+        } else {
+            None
+        }
     }
 
     pub fn alternative_on_cluster(&self) -> Option<Operation> {
-        self.cluster.filter(|_| !self.resources.is_empty())
+        if self.resources.is_empty() {
+            None
+        } else {
+            self.cluster
+        }
     }
 }
 

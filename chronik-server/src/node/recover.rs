@@ -317,7 +317,12 @@ fn apply_plan(
         data_dir.write_identity(&identity)?;
     }
 
-    log.rewrite((!is_applied).then_some(&plan.snapshot), &deleted)?;
+    let snapshot = if is_applied {
+        None
+    } else {
+        Some(&plan.snapshot)
+    };
+    log.rewrite(snapshot, &deleted)?;
     let outcome = if is_applied {
         "was already applied"
     } else {

@@ -231,7 +231,7 @@ impl NodeIdentity {
     pub(super) fn foreign_cluster(&self, own: &NodeIdentity) -> Option<&Arc<str>> {
         let theirs = self.cluster_id.as_ref()?;
         let ours = own.cluster_id.as_ref()?;
-        (theirs != ours).then_some(theirs)
+        if theirs == ours { None } else { Some(theirs) }
     }
 
     /// Returns the code under which a mismatch with `own` is logged, if it has one.

@@ -146,7 +146,11 @@ impl FailureDetector {
         self.failed_dials = 0;
         let known = self.state == State::Alive { boot };
         self.state = State::Alive { boot };
-        (!known).then_some(Liveness::Alive {
+        if known {
+            return None;
+        }
+
+        Some(Liveness::Alive {
             node: self.node,
             boot,
         })
@@ -156,7 +160,11 @@ impl FailureDetector {
     fn suspect(&mut self, why: SuspectReason) -> Option<Liveness> {
         let known = self.state == State::Suspect(why);
         self.state = State::Suspect(why);
-        (!known).then_some(Liveness::Suspect {
+        if known {
+            return None;
+        }
+
+        Some(Liveness::Suspect {
             node: self.node,
             why,
         })

@@ -149,7 +149,7 @@ impl Shared {
     pub(super) fn member_link(&self, sender: &NodeIdentity) -> Option<Arc<Link>> {
         let link = self.link(sender.node)?;
         let belongs = sender.belongs_with(&self.identity(), link.dialed_boot());
-        belongs.then_some(link)
+        if belongs { Some(link) } else { None }
     }
 
     /// Registers an incoming stream of this peer. The returned receiver is notified when another stream replaces it.

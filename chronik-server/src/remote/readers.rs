@@ -381,11 +381,14 @@ impl Reader {
         if read.max_bytes == 0 {
             return Ok(Progress::Pending);
         }
-        let Some(absent) = absent.filter(|_| entries.is_empty()) else {
-            return Ok(Progress::Ready {
-                entries,
-                next_offset: self.offset,
-            });
+        let absent = match absent {
+            Some(absent) if entries.is_empty() => absent,
+            _ => {
+                return Ok(Progress::Ready {
+                    entries,
+                    next_offset: self.offset,
+                });
+            }
         };
         if let Some(Content::Failed { error, retry_at }) = cache.get(&absent)
             && now < *retry_at

@@ -311,7 +311,13 @@ impl Drop for OpenSpan {
         let end = Instant::now();
         let details = self.details.get_mut();
         let details = std::mem::take(details.unwrap_or_else(PoisonError::into_inner));
-        let cancelled = || details.is_running.then(|| "CANCELLED".to_owned());
+        let cancelled = || {
+            if details.is_running {
+                Some("CANCELLED".to_owned())
+            } else {
+                None
+            }
+        };
         self.scope.tracer.submit(FinishedSpan {
             context: self.scope.context,
             timeline: self.scope.timeline,

@@ -172,7 +172,11 @@ impl Tls {
         let fingerprint = port.settings.files.fingerprint();
         let has_changed = fingerprint != port.current.borrow().set.fingerprint();
         // Refused files are tried every time: a certificate may become valid without changing.
-        let loaded = has_changed.then(|| port.settings.load()).transpose();
+        let loaded = if has_changed {
+            port.settings.load().map(Some)
+        } else {
+            Ok(None)
+        };
         let refused = loaded
             .as_ref()
             .err()

@@ -36,10 +36,12 @@ impl NodeNames {
     }
 
     pub(super) fn name_of(&self, node: u32) -> String {
-        node_name(
-            (self.identity == PeerIdentity::Node).then_some(node),
-            &self.cluster,
-        )
+        let named_node = if self.identity == PeerIdentity::Node {
+            Some(node)
+        } else {
+            None
+        };
+        node_name(named_node, &self.cluster)
     }
 
     /// Returns the name of this node, or without an id of any node, if the certificate has it. A wildcard does not count.

@@ -76,9 +76,11 @@ impl Port {
         metrics: Arc<Metrics>,
     ) -> Port {
         Port(Some(Arc::new(SecuredPort {
-            runtime: Handle::try_current()
-                .ok()
-                .filter(|_| settings.kind == Listener::Peer),
+            runtime: if settings.kind == Listener::Peer {
+                Handle::try_current().ok()
+            } else {
+                None
+            },
             settings,
             current,
             handshakes: Semaphore::new(HANDSHAKES),
@@ -126,8 +128,9 @@ impl Port {
         tcp: TcpStream,
         node: Option<u32>,
     ) -> io::Result<(AsyncStream, Trust)> {
-        let Some(port) = self.0.as_ref().filter(|_| self.dials_tls()) else {
-            return Ok((AsyncStream::Plain(tcp), Trust::default()));
+        let port = match &self.0 {
+            Some(port) if self.dials_tls() => port,
+            _ => return Ok((AsyncStream::Plain(tcp), Trust::default())),
         };
 
         let names = &port.settings.node_names;
@@ -183,7 +186,8 @@ impl SecuredPort {
         let handshake = timeout_at(deadline, self.shake_hands(tcp)).await;
         let (error, tcp) =
             match handshake.unwrap_or_else(|_| Err((io::ErrorKind::TimedOut.into(), None))) {
-                Ok(accepted) => return self.may_connect(&accepted.0, client).then_some(accepted),
+                Ok(accepted) if self.may_connect(&accepted.0, client) => return Some(accepted),
+                Ok(_) => return None,
                 Err(failure) => failure,
             };
         self.report_failure(&error, client);
@@ -293,13 +297,15 @@ impl Trust {
         reloads: watch::Receiver<Arc<Certificates>>,
     ) -> Trust {
         let chain = stream.peer_certificates().to_vec();
-        Trust((!chain.is_empty()).then(|| {
-            Box::new(Presented {
-                chain,
-                server,
-                reloads,
-            })
-        }))
+        if chain.is_empty() {
+            return Trust(None);
+        }
+
+        Trust(Some(Box::new(Presented {
+            chain,
+            server,
+            reloads,
+        })))
     }
 
     /// Completes, with the reason, when the certificate does not verify after a reload; then close the connection. It never

@@ -136,14 +136,14 @@ fn show(target: &str, (status, response): (u16, Bytes)) -> Verdict {
 fn query(fields: &[(&str, &str)]) -> String {
     let escaped = |text: &str| -> String {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-        let one = |byte: u8| {
+        let encode_byte = |byte: u8| {
             if plain(byte) {
                 char::from(byte).to_string()
             } else {
                 format!("%{byte:02X}")
             }
         };
-        text.bytes().map(one).collect()
+        text.bytes().map(encode_byte).collect()
     };
 
     let pairs = fields.iter();

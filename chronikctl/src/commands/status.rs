@@ -287,8 +287,10 @@ fn balance(view: &ClusterView) -> String {
         .map(|share| share.map_or_else(|| "-".to_owned(), |leaders| leaders.to_string()))
         .collect();
     let known = || shares.iter().flatten();
-    let skew = known().max().zip(known().min());
-    let skew = skew.map_or(0, |(most, least)| most - least);
+    let skew = match (known().max(), known().min()) {
+        (Some(most), Some(least)) => most - least,
+        _ => 0,
+    };
     let lag = match &view.worst_lag {
         Some(lag) => format!(
             "max lag: node {} is {} behind on {} ({})",

@@ -74,7 +74,11 @@ impl Access {
         let mut copy = self.clone();
         let fields = copy.fields().into_iter();
         let set = fields.filter_map(|(key, value)| Some((key, value.take()?)));
-        let tls = self.tls.then(|| ("tls", "true".to_owned()));
+        let tls = if self.tls {
+            Some(("tls", "true".to_owned()))
+        } else {
+            None
+        };
         tls.into_iter().chain(set).collect()
     }
 
@@ -150,7 +154,11 @@ impl Access {
             key: file(&self.tls_key).or(file(&self.tls_cert)),
             crl: None,
         };
-        (self.tls || files != TlsFiles::default()).then_some(files)
+        if self.tls || files != TlsFiles::default() {
+            Some(files)
+        } else {
+            None
+        }
     }
 
     /// The source of the token, or else of the password.

@@ -144,13 +144,11 @@ impl Login {
         let Credentials { tls, sasl } = connector.credentials();
         let protocol = self.kafka_protocol.as_deref().unwrap_or("sasl_ssl");
         // An API token is valid only on the admin port.
-        let sasl = sasl
-            .as_ref()
-            .filter(|_| protocol.starts_with("sasl"))
-            .filter(|sasl| match sasl {
-                Sasl::Token(token) => !token.expose().starts_with(api_token::PREFIX),
-                Sasl::Password { .. } => true,
-            });
+        let sasl = match sasl {
+            Some(Sasl::Token(token)) if token.expose().starts_with(api_token::PREFIX) => None,
+            Some(sasl) if protocol.starts_with("sasl") => Some(sasl),
+            _ => None,
+        };
 
         match (tls.is_none() || protocol.ends_with("ssl"), sasl) {
             (true, Some(_)) => Ok(connector.clone()),
@@ -263,8 +261,8 @@ mod tests {
         ));
         Login::new(Access {
             sasl_user: user.map(str::to_owned),
-            password_from: source.clone().filter(|_| user.is_some()),
-            token_from: source.filter(|_| user.is_none()),
+            password_from: if user.is_some() { source.clone() } else { None },
+            token_from: if user.is_none() { source } else { None },
             ..Access::default()
         })
     }

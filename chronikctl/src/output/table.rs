@@ -141,7 +141,11 @@ impl Table {
             .rows
             .iter()
             .map(|row| shown.iter().map(|index| row[*index].clone()).collect());
-        let lines: Vec<Vec<Cell>> = headers.then_some(heads).into_iter().chain(rows).collect();
+        let mut lines: Vec<Vec<Cell>> = Vec::new();
+        if headers {
+            lines.push(heads);
+        }
+        lines.extend(rows);
         let widest = |column: usize| {
             let widths = lines.iter().map(|line| line[column].text.chars().count());
             widths.max().unwrap_or(0)
@@ -187,7 +191,8 @@ impl Table {
             .collect();
         let plain = |cell: &Cell| cell.text.replace(['\t', '\n', '\r'], " ");
         let rows = self.rows.iter().map(|row| row.iter().map(plain).collect());
-        let lines = headers.then_some(heads).into_iter().chain(rows);
+        let heading = if headers { Some(heads) } else { None };
+        let lines = heading.into_iter().chain(rows);
         lines
             .map(|line: Vec<String>| format!("{}\n", line.join("\t")))
             .collect()

@@ -224,15 +224,23 @@ pub(super) fn all_actions(state: &State) -> Vec<Choice> {
 
 /// The form that changes a topic's setting, filled in with the selected one.
 pub(super) fn setting_form(state: &State, topic: &str) -> Form {
-    let id = state
-        .selected_id()
-        .filter(|_| state.page().screen == Screen::Config);
+    let id = if state.page().screen == Screen::Config {
+        state.selected_id()
+    } else {
+        None
+    };
     let detail = state.detail().and_then(|detail| detail.value.as_ref());
     let mut settings = detail.into_iter().flat_map(|detail| &detail.settings);
     let selected = settings.find(|setting| Some(&setting.name) == id.as_ref());
     let purpose = Purpose::AlterTopic(topic.to_owned());
     match selected {
-        Some(it) => Form::new(purpose, &[&it.name, &readable_value(&it.name, &it.value)]),
+        Some(setting) => Form::new(
+            purpose,
+            &[
+                &setting.name,
+                &readable_value(&setting.name, &setting.value),
+            ],
+        ),
         None => Form::new(purpose, &[]),
     }
 }

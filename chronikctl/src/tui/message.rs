@@ -222,7 +222,11 @@ fn as_text(data: &[u8], is_cut: bool) -> Option<&str> {
         Err(_) => return None,
     };
     // Integers and Avro records are often valid UTF-8 by accident.
-    (!text.contains('\0')).then_some(text)
+    if text.contains('\0') {
+        None
+    } else {
+        Some(text)
+    }
 }
 
 fn is_json(text: &str, is_cut: bool) -> bool {

@@ -113,7 +113,11 @@ impl State {
             Some(Overlay::Menu { title, choices, at }) => self.on_menu_key(title, choices, at, key),
             Some(waiting @ Overlay::Waiting(..)) => {
                 // If the user stops waiting, planning continues in the background.
-                self.overlay = (key.code != KeyCode::Esc).then_some(waiting);
+                self.overlay = if key.code == KeyCode::Esc {
+                    None
+                } else {
+                    Some(waiting)
+                };
                 Vec::new()
             }
             Some(Overlay::Confirm {
@@ -189,8 +193,11 @@ impl State {
             KeyCommand::Open | KeyCommand::Json => {
                 self.select(|at, _| at);
                 let is_selected = self.selected_id().is_some();
-                self.overlay =
-                    is_selected.then(|| Overlay::Reading(Reading::Message, Cell::new(0)));
+                self.overlay = if is_selected {
+                    Some(Overlay::Reading(Reading::Message, Cell::new(0)))
+                } else {
+                    None
+                };
             }
             KeyCommand::Sort
             | KeyCommand::Invert

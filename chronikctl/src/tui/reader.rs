@@ -288,7 +288,7 @@ impl Cursor {
 
         let backlog = (depth >> self.haste).max(1);
         for (partition, next) in &mut self.next {
-            let Some((&start, &end)) = start.get(partition).zip(end.get(partition)) else {
+            let (Some(&start), Some(&end)) = (start.get(partition), end.get(partition)) else {
                 continue;
             };
 
@@ -374,7 +374,11 @@ impl Cursor {
 fn free_space(page: &MessagePage) -> Option<(usize, usize)> {
     let bytes = PAGE_BYTES.saturating_sub(page.messages.iter().map(Message::footprint).sum());
     let messages = PAGE_MESSAGES.saturating_sub(page.messages.len());
-    (messages > 0 && bytes > 0).then_some((messages, bytes))
+    if messages > 0 && bytes > 0 {
+        Some((messages, bytes))
+    } else {
+        None
+    }
 }
 
 impl Filter {
@@ -439,7 +443,9 @@ mod tests {
         let filter = Filter::parse(filter);
         let mut offsets = Vec::new();
         visit_records(&batch.build(), &mut 0, |record| {
-            offsets.extend(filter.matches(record).then_some(record.offset));
+            if filter.matches(record) {
+                offsets.push(record.offset);
+            }
             true
         })
         .unwrap();

@@ -83,7 +83,10 @@ impl Player {
     pub(super) fn next(&mut self) -> Option<(u64, Update)> {
         let mut line = self.read().ok().flatten()?;
         if let Update::Polled(data) = &mut line.update {
-            if let Some(last) = self.last.take().filter(|_| line.is_difference) {
+            let last = self.last.take();
+            if line.is_difference
+                && let Some(last) = last
+            {
                 complete(data, last);
             }
             self.last = Some((**data).clone());

@@ -143,7 +143,12 @@ fn nodes(state: &State, data: &Data) -> Grid {
 
 fn node_row(state: &State, row: &NodeRow) -> Row {
     let id = format!("node {}", row.node_id);
-    let Some(status) = row.status.as_ref().filter(|_| !state.is_stale()) else {
+    let status = if state.is_stale() {
+        None
+    } else {
+        row.status.as_ref()
+    };
+    let Some(status) = status else {
         let word = if state.is_stale() {
             "unknown"
         } else {
@@ -315,37 +320,40 @@ fn reassignments(data: &Data) -> Grid {
     ]);
 
     for operation in &data.operations.operations {
-        for one in &operation.reassignments {
+        for reassignment in &operation.reassignments {
             grid.rows
-                .push(reassignment_row(operation.operation_id, one));
+                .push(reassignment_row(operation.operation_id, reassignment));
         }
     }
     grid
 }
 
-fn reassignment_row(operation: u64, one: &ReassignmentProgress) -> Row {
-    let copied = one.entries_done.zip(one.entries_total);
+fn reassignment_row(operation: u64, reassignment: &ReassignmentProgress) -> Row {
+    let copied = match (reassignment.entries_done, reassignment.entries_total) {
+        (Some(done), Some(total)) => Some((done, total)),
+        _ => None,
+    };
     let share = copied.map(|(done, total)| done as f64 / total.max(1) as f64);
     let cells = vec![
         Cell::number(operation),
-        Cell::text(&one.group),
-        Cell::text(listed(one.from.iter().copied())),
-        Cell::text(listed(one.to.iter().copied())),
+        Cell::text(&reassignment.group),
+        Cell::text(listed(reassignment.from.iter().copied())),
+        Cell::text(listed(reassignment.to.iter().copied())),
         share.map_or_else(Cell::none, |share| {
             Cell::quantity(Unit::Percent, Some((share * 100.0).floor())).toned(Tone::Accent)
         }),
         copied.map_or_else(Cell::none, |(done, total)| {
             Cell::measured(done as f64, format!("{done}/{total}"))
         }),
-        match one.waiting_for.as_str() {
+        match reassignment.waiting_for.as_str() {
             "" => Cell::none(),
             why => Cell::text(why).toned(Tone::Warn),
         },
     ];
 
     Row {
-        is_problem: !one.waiting_for.is_empty(),
-        ..Row::new(&one.group, cells)
+        is_problem: !reassignment.waiting_for.is_empty(),
+        ..Row::new(&reassignment.group, cells)
     }
 }
 

@@ -234,8 +234,10 @@ impl History {
 
     /// The time between the oldest and the newest sample.
     pub(crate) fn span_ms(&self) -> u64 {
-        let ends = self.times.front().zip(self.times.back());
-        ends.map_or(0, |(oldest, newest)| newest - oldest)
+        match (self.times.front(), self.times.back()) {
+            (Some(oldest), Some(newest)) => newest - oldest,
+            _ => 0,
+        }
     }
 }
 

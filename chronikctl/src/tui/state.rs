@@ -283,11 +283,11 @@ impl State {
 
     /// Opens or closes the message browser with its page, and requests the messages that it needs.
     fn advance_browser(&mut self) -> Option<PageRequest> {
-        let scope = self
-            .page()
-            .scope
-            .clone()
-            .filter(|_| !self.options.is_replay);
+        let scope = if self.options.is_replay {
+            None
+        } else {
+            self.page().scope.clone()
+        };
         let Some(Scope::Records {
             topic,
             partition,
@@ -315,7 +315,11 @@ impl State {
             self.invalidate(|_| true);
         }
 
-        let selected = (!self.is_following()).then(|| self.selected_position().unwrap_or(0));
+        let selected = if self.is_following() {
+            None
+        } else {
+            Some(self.selected_position().unwrap_or(0))
+        };
         self.browser.as_mut()?.request_page(selected)
     }
 

@@ -122,7 +122,10 @@ pub(super) fn partitions(state: &State, topic: &str) -> Grid {
         let mut cells = partition_cells(group);
         let problems = cells.swap_remove(6);
         cells.truncate(4);
-        let records = start.zip(end).map(|(start, end)| end - start);
+        let records = match (start, end) {
+            (Some(start), Some(end)) => Some(end - start),
+            _ => None,
+        };
         cells.extend([
             offset_cell(start),
             offset_cell(end),
@@ -189,9 +192,11 @@ pub(super) fn group_grid<'a>(
 }
 
 fn consumer_group_row(group: &GroupLag, trend: Option<&GroupTrend>) -> Row {
-    let rates = trend
-        .and_then(GroupTrend::rates)
-        .filter(|_| group.unknown == 0);
+    let rates = if group.unknown == 0 {
+        trend.and_then(GroupTrend::rates)
+    } else {
+        None
+    };
     let growth = rates.map(|(_, growth)| growth);
     let is_stalled =
         group.lag > 0 && group.members > 0 && trend.is_some_and(GroupTrend::is_stalled);

@@ -90,7 +90,8 @@ impl Trends {
 impl TopicTrend {
     fn record(&mut self, counters: Option<TopicUsage>, seconds: f64) {
         let before = std::mem::replace(&mut self.counters, counters);
-        let measured = before.zip(counters).and_then(|(before, now)| {
+        let measured = before.and_then(|before| {
+            let now = counters?;
             // A counter decreases when a node restarts.
             let rate = |before, now: u64| Some(now.checked_sub(before)? as f64 / seconds);
             Some(Rates {

@@ -27,8 +27,9 @@ pub(in crate::admin) fn check_bucket(
     health.bucket_snapshot_age_ms = ages.min();
     health.warnings.extend(find_failed_uploads(&buckets));
     health.warnings.extend(find_unshared(&buckets, has_records));
-    let hold = deletion_hold(catalog).filter(|_| has_records);
-    health.warnings.extend(hold.map(describe_hold));
+    if has_records && let Some(hold) = deletion_hold(catalog) {
+        health.warnings.push(describe_hold(hold));
+    }
 }
 
 /// Names the reason for a hold. That of a restore comes first, because its objects may be a living cluster's.

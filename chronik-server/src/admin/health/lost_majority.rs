@@ -79,9 +79,11 @@ pub(in crate::admin) fn find_node_that_reaches(
 ) -> Option<NodeId> {
     reports.iter().find_map(|(other, report)| {
         let mut peers = report.ok()?.status.as_ref()?.peers.iter();
-        peers
-            .any(|peer| peer.node_id == node.0 && peer.alive)
-            .then_some(*other)
+        if peers.any(|peer| peer.node_id == node.0 && peer.alive) {
+            Some(*other)
+        } else {
+            None
+        }
     })
 }
 

@@ -18,7 +18,11 @@ pub(in crate::admin) fn check_replication(catalog: &Catalog, health: &mut Health
     let (single, low): (Vec<_>, Vec<_>) =
         low.partition(|topic| topic.internal && fewest_replicas(topic) == 1);
 
-    let meta = (catalog.meta_voters.len() == 1).then_some(META);
+    let meta = if catalog.meta_voters.len() == 1 {
+        Some(META)
+    } else {
+        None
+    };
     let names: Vec<&str> = meta
         .into_iter()
         .chain(single.iter().map(|topic| &*topic.name))

@@ -68,7 +68,11 @@ pub(super) async fn bounds_local(broker: &Broker, request: &OffsetBoundsRequest)
             let bounds = partitions.get(&position.group_id)?;
             let next = position.offset.max(bounds.start);
             let unconsumed = (GroupUid(position.group_id), next.unsigned_abs());
-            (next < bounds.end).then_some((*position, unconsumed))
+            if next < bounds.end {
+                Some((*position, unconsumed))
+            } else {
+                None
+            }
         })
         .unzip();
     let timestamps = broker.offsets().timestamps_at(unconsumed).await;

@@ -211,7 +211,7 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
         let distinct: BTreeSet<Option<&String>> = values
             .values()
             .filter(counts)
-            .map(|value| (!is_path(value)).then_some(value))
+            .map(|value| if is_path(value) { None } else { Some(value) })
             .collect();
         let is_everywhere = values.len() == configs.len();
         let is_per_node = key.is_some_and(|key| PER_NODE_KEYS.contains(&key.path));

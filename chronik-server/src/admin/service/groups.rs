@@ -526,7 +526,7 @@ fn parse_target(text: &str) -> Result<SeekTarget, AdminError> {
 
 /// Returns the target offset, clamped to the partition's offset bounds, which must be known.
 fn resolve_target(offset: &GroupOffset, target: SeekTarget) -> Result<i64, AdminError> {
-    let Some((start, end)) = offset.start.zip(offset.end) else {
+    let (Some(start), Some(end)) = (offset.start, offset.end) else {
         let name = format!("{}/{}", offset.topic, offset.partition);
         return Err(
             AdminError::new(Code::NoLeader, format!("{name} has no reachable leader"))

@@ -278,56 +278,68 @@ impl AdminServices {
         Ok(match request {
             Request::Report(_) => Response::Report(self.fanout.local_report().await?),
             Request::AdminEndpoint(_) => Response::AdminEndpoint(local.admin_endpoint()),
-            Request::Security(it) => Response::Security(match it.reload_for {
+            Request::Security(request) => Response::Security(match request.reload_for {
                 Some(caller) => self.security.reload_for(caller).await?,
                 None => self.security.status(),
             }),
             Request::Config(_) => Response::Config(local.config()),
             Request::System(_) => Response::System(local.system().await),
             Request::Clock(_) => Response::Clock(local.clock()),
-            Request::LogDigest(it) => Response::LogDigest(local.log_digest(&it)),
-            Request::SetLogLevel(it) => Response::LogLevel(local.set_log_level(&it)?),
+            Request::LogDigest(request) => Response::LogDigest(local.log_digest(&request)),
+            Request::SetLogLevel(request) => Response::LogLevel(local.set_log_level(&request)?),
             Request::History(_) => Response::History(raft.history_local().await?),
-            Request::StepDown(it) => Response::Transfer(raft.step_down_local(&it).await?),
-            Request::Transfer(it) => Response::Transfer(raft.transfer_local(&it).await?),
-            Request::LeaderHold(it) => Response::LeaderHold(raft.hold_local(&it)),
-            Request::Producers(it) => Response::Producers(topics.producers_local(&it).await?),
+            Request::StepDown(request) => Response::Transfer(raft.step_down_local(&request).await?),
+            Request::Transfer(request) => Response::Transfer(raft.transfer_local(&request).await?),
+            Request::LeaderHold(request) => Response::LeaderHold(raft.hold_local(&request)),
+            Request::Producers(request) => {
+                Response::Producers(topics.producers_local(&request).await?)
+            }
             Request::Usage(_) => Response::Usage(topics.usage_local()),
-            Request::Skip(it) => Response::Skipped(self.storage.skip_local(&it).await?),
-            Request::Backup(it) => Response::Backup(self.backup.report_local(it).await?),
-            Request::Trim(it) => Response::Trimmed(topics.trim_local(&it).await?),
-            Request::OffsetBounds(it) => {
-                Response::OffsetBounds(bounds::bounds_local(&self.broker, &it).await)
+            Request::Skip(request) => Response::Skipped(self.storage.skip_local(&request).await?),
+            Request::Backup(request) => Response::Backup(self.backup.report_local(request).await?),
+            Request::Trim(request) => Response::Trimmed(topics.trim_local(&request).await?),
+            Request::OffsetBounds(request) => {
+                Response::OffsetBounds(bounds::bounds_local(&self.broker, &request).await)
             }
             Request::Groups(_) => Response::Groups(groups.list_local().await?),
-            Request::Group(it) => Response::Group(groups.describe_local(&it.group).await?),
-            Request::Seek(it) => Response::Group(groups.seek_local(&it).await?),
-            Request::DeleteGroup(it) => Response::GroupDeleted(groups.delete_local(&it).await?),
-            Request::Transactions(it) => {
-                Response::Transactions(transactions.list_local(&it).await?)
+            Request::Group(request) => {
+                Response::Group(groups.describe_local(&request.group).await?)
             }
-            Request::Transaction(it) => {
-                Response::Transaction(transactions.describe_local(&it.transactional_id).await?)
+            Request::Seek(request) => Response::Group(groups.seek_local(&request).await?),
+            Request::DeleteGroup(request) => {
+                Response::GroupDeleted(groups.delete_local(&request).await?)
             }
-            Request::AbortTransaction(it) => {
-                Response::TransactionAborted(transactions.abort_local(&it).await?)
+            Request::Transactions(request) => {
+                Response::Transactions(transactions.list_local(&request).await?)
+            }
+            Request::Transaction(request) => Response::Transaction(
+                transactions
+                    .describe_local(&request.transactional_id)
+                    .await?,
+            ),
+            Request::AbortTransaction(request) => {
+                Response::TransactionAborted(transactions.abort_local(&request).await?)
             }
             Request::Storage(_) => Response::Storage(self.storage.status_local().await?),
-            Request::Scrub(it) => Response::Storage(self.storage.scrub_local(&it).await?),
-            Request::BucketProbe(it) => Response::BucketCheck(self.storage.probe_local(&it).await?),
+            Request::Scrub(request) => Response::Storage(self.storage.scrub_local(&request).await?),
+            Request::BucketProbe(request) => {
+                Response::BucketCheck(self.storage.probe_local(&request).await?)
+            }
             Request::ListSnapshots(_) => Response::Snapshots(snapshots.list_local(None)),
-            Request::CreateSnapshot(it) => Response::Snapshots(snapshots.create_local(&it)?),
-            Request::InspectSnapshot(it) => {
-                Response::SnapshotContent(snapshots.inspect_local(it.snapshot_id).await?)
+            Request::CreateSnapshot(request) => {
+                Response::Snapshots(snapshots.create_local(&request)?)
             }
-            Request::VerifySnapshot(it) => {
-                Response::SnapshotVerification(snapshots.verify_local(it.snapshot_id).await?)
+            Request::InspectSnapshot(request) => {
+                Response::SnapshotContent(snapshots.inspect_local(request.snapshot_id).await?)
             }
-            Request::SnapshotChunk(it) => {
-                Response::SnapshotChunk(snapshots.read_chunk_local(&it).await?)
+            Request::VerifySnapshot(request) => {
+                Response::SnapshotVerification(snapshots.verify_local(request.snapshot_id).await?)
             }
-            Request::DeleteSnapshot(it) => {
-                Response::SnapshotDeleted(snapshots.delete_local(&it).await?)
+            Request::SnapshotChunk(request) => {
+                Response::SnapshotChunk(snapshots.read_chunk_local(&request).await?)
+            }
+            Request::DeleteSnapshot(request) => {
+                Response::SnapshotDeleted(snapshots.delete_local(&request).await?)
             }
         })
     }

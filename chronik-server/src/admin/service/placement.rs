@@ -418,8 +418,10 @@ pub(super) async fn submit_reassignments(
         .start_plan(order, PROPOSE_TIMEOUT)
         .await;
     let topics = result.map_err(propose_error)?.map_err(catalog_error)?;
-    let last = topics.last().zip(last);
-    Ok(last.map_or(0, |(topic, number)| topic.partitions[number].reassigned_at))
+    let (Some(topic), Some(number)) = (topics.last(), last) else {
+        return Ok(0);
+    };
+    Ok(topic.partitions[number].reassigned_at)
 }
 
 /// A rate near zero is rejected, since that would be a pause.

@@ -201,7 +201,11 @@ impl Rebalancer {
         let copies: usize = changes.iter().map(Change::copies).sum();
         let sets_throttle = copies > 0 && catalog.throttle.is_none();
         let plan = ReassignmentPlan {
-            throttle: sets_throttle.then_some(Some(self.settings.throttle.bytes())),
+            throttle: if sets_throttle {
+                Some(Some(self.settings.throttle.bytes()))
+            } else {
+                None
+            },
             ..to_plan(catalog, &changes)
         };
 

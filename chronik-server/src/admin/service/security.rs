@@ -149,13 +149,17 @@ impl<'a> SecurityService<'a> {
         let is_target = |node: NodeId| request.node_id.is_none_or(|wanted| wanted == node.0);
         let caller = &self.call.caller().identity;
         let local_id = self.fanout.local_id();
-        let reload_for = (!request.dry_run).then(|| ForwardedCaller {
-            principal: caller.principal().to_string(),
-            mechanism: caller.method().name().to_owned(),
-            address: caller.address().to_string(),
-            request_id: self.call.request_id(&request.request_id).to_owned(),
-            node_id: local_id.0,
-        });
+        let reload_for = if request.dry_run {
+            None
+        } else {
+            Some(ForwardedCaller {
+                principal: caller.principal().to_string(),
+                mechanism: caller.method().name().to_owned(),
+                address: caller.address().to_string(),
+                request_id: self.call.request_id(&request.request_id).to_owned(),
+                node_id: local_id.0,
+            })
+        };
 
         let others = self
             .fanout
@@ -375,8 +379,12 @@ impl<'a> SecurityService<'a> {
 
     /// A place for lines that only the result of a change reveals; none for a dry run.
     fn reserve_audit(&self, dry_run: bool) -> Result<Option<Change>, AdminError> {
-        let reserve = || self.local.auth().audit().begin_changes(Vec::new());
-        (!dry_run).then(reserve).transpose().map_err(audit_full)
+        if dry_run {
+            return Ok(None);
+        }
+
+        let change = self.local.auth().audit().begin_changes(Vec::new());
+        change.map(Some).map_err(audit_full)
     }
 
     /// Audits each ACL, since the line of the request has room for only a few, and knows only the filters of a deletion.
@@ -520,7 +528,11 @@ impl<'a> SecurityService<'a> {
         let mode = parse(&request.mode)?;
         let previous = self.state()?.mode();
         let caller = &self.call.caller().identity;
-        let caller = (!caller.is_anonymous()).then(|| caller.principal().clone());
+        let caller = if caller.is_anonymous() {
+            None
+        } else {
+            Some(caller.principal().clone())
+        };
         changes
             .set_mode(mode, self.local.auth().has_super_users(), caller)
             .await

@@ -45,7 +45,11 @@ impl SnapshotService {
     ) -> Result<SnapshotList, AdminError> {
         let only = request.node_id.map(NodeId);
         let is_target = |node: NodeId| only.is_none_or(|only| only == node);
-        let local = is_target(self.fanout.local_id()).then(|| self.list_local(None));
+        let local = if is_target(self.fanout.local_id()) {
+            Some(self.list_local(None))
+        } else {
+            None
+        };
         let remote = self.fanout.broadcast_to(request, QUERY_TIMEOUT, is_target);
         let list = self.merge_lists(local, remote.await?);
         match only {
@@ -125,7 +129,8 @@ impl SnapshotService {
                 let chunk = service.read_chunk(&request, offset).await?;
                 let next = offset + chunk.data.len() as u64;
                 let is_last = chunk.data.len() < limits::SNAPSHOT_CHUNK_BYTES;
-                Ok(Some((chunk, (service, (!is_last).then_some(next)))))
+                let next_offset = if is_last { None } else { Some(next) };
+                Ok(Some((chunk, (service, next_offset))))
             },
         )
     }
@@ -180,8 +185,11 @@ impl SnapshotService {
         }
 
         let is_target = |node: NodeId| targets.contains(&node);
-        let local = is_target(self.fanout.local_id()).then(|| self.create_local(&request));
-        let local = local.transpose()?;
+        let local = if is_target(self.fanout.local_id()) {
+            Some(self.create_local(&request)?)
+        } else {
+            None
+        };
         let remote = self
             .fanout
             .broadcast_to(request, FORWARD_TIMEOUT, is_target);

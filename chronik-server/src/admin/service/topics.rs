@@ -58,7 +58,11 @@ impl TopicService {
         let view = self.broker.view();
         let topics = view.catalog.topics.values().filter_map(|topic| {
             let usage = statistics::local_usage(&view, topic);
-            (usage != TopicUsage::default()).then(|| (topic.id.to_string(), usage))
+            if usage == TopicUsage::default() {
+                None
+            } else {
+                Some((topic.id.to_string(), usage))
+            }
         });
         NodeUsage {
             topics: topics.collect(),

@@ -168,9 +168,11 @@ impl TransactionService {
     }
 
     fn summarize(&self, description: &Description) -> Transaction {
-        let started_at_ms = description
-            .started_ms
-            .filter(|_| UNFINISHED.contains(&description.phase));
+        let started_at_ms = if UNFINISHED.contains(&description.phase) {
+            description.started_ms
+        } else {
+            None
+        };
         let now_ms = clock::wall_ms().unsigned_abs();
         Transaction {
             transactional_id: description.id.clone(),

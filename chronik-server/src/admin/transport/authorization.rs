@@ -28,6 +28,7 @@ use crate::limits;
 /// Header with the request id under which a call is logged. The caller may supply one; every response carries it.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const MAX_REQUEST_ID_BYTES: usize = 128;
+const EXPECTED_HEADER: &str = "expected one Authorization header, with Basic or Bearer";
 
 /// The other side of one connection.
 pub(super) struct Client {
@@ -140,22 +141,19 @@ impl Client {
                     .refuse_header("credentials are accepted only over TLS, and these were sent in plain text")
                     .hint("use https, or remove the Authorization header; consider replacing the credentials"));
             }
-            (Some(value), second) => match Login::parse(value.as_bytes())
-                .filter(|_| second.is_none())
-            {
+            (Some(_), Some(_)) => return Err(self.refuse_header(EXPECTED_HEADER)),
+            (Some(value), None) => match Login::parse(value.as_bytes()) {
                 Some(Login::Basic { user, password }) => {
                     auth.log_in_with_password(connection, &user, &password)
                         .await
                 }
                 Some(Login::Bearer(token)) => {
-                    let is_api_token = token.expose().starts_with(api_token::PREFIX);
-                    token_hash = is_api_token.then(|| api_token::hash(&token));
+                    if token.expose().starts_with(api_token::PREFIX) {
+                        token_hash = Some(api_token::hash(&token));
+                    }
                     auth.log_in_with_token(connection, &token).await
                 }
-                None => {
-                    return Err(self
-                        .refuse_header("expected one Authorization header, with Basic or Bearer"));
-                }
+                None => return Err(self.refuse_header(EXPECTED_HEADER)),
             },
         };
 
@@ -195,10 +193,11 @@ impl Login {
             return Some(Login::Bearer(rest.into()));
         }
 
-        let pair = STANDARD
-            .decode(rest)
-            .ok()
-            .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+
+        let pair = STANDARD.decode(rest).ok()?;
         let pair = Secret::new(String::from_utf8(pair).ok()?);
         let (user, password) = pair.expose().split_once(':')?;
         Some(Login::Basic {

@@ -19,7 +19,7 @@ impl CrossSitePolicy {
     pub(super) fn new(is_loopback: bool, address: &str) -> CrossSitePolicy {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         CrossSitePolicy {
-            loopback_host: is_loopback.then(|| host.into()),
+            loopback_host: if is_loopback { Some(host.into()) } else { None },
         }
     }
 

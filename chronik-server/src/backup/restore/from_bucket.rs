@@ -270,7 +270,11 @@ impl PartitionSource<'_> {
             transactions.infer_openings();
         }
 
-        Ok((!objects.is_empty()).then_some(Records {
+        if objects.is_empty() {
+            return Ok(None);
+        }
+
+        Ok(Some(Records {
             plan,
             objects,
             transactions,
@@ -323,8 +327,9 @@ impl PartitionSource<'_> {
 
     /// Returns the objects that a entry stands for. A missing page stays one entry, which is reported as missing.
     fn resolve_page(&mut self, entry: &Object) -> Result<Vec<Object>, RestoreRejected> {
-        let Some(page) = self.find(entry.name)?.filter(|_| entry.is_page()) else {
-            return Ok(vec![*entry]);
+        let page = match self.find(entry.name)? {
+            Some(page) if entry.is_page() => page,
+            _ => return Ok(vec![*entry]),
         };
         for _ in 0..DOWNLOADS {
             let bytes = self.backup.bucket.get(&page.key, 0..page.size).wait()?;

@@ -29,13 +29,15 @@ fn join(config: &Config) -> Option<Violation> {
 
     let remote = join.iter().find(|address| !address.is_loopback())?;
     let own = config.advertised_peer_address(config.peer.listen.port());
-    own.is_loopback().then(|| {
-        let message = format!(
-            "`cluster.join` names \"{remote}\", but other machines cannot reach this node at \"{own}\"; \
+    if !own.is_loopback() {
+        return None;
+    }
+
+    let message = format!(
+        "`cluster.join` names \"{remote}\", but other machines cannot reach this node at \"{own}\"; \
              set `peer.listen` or `peer.advertised` to an address that they can reach"
-        );
-        ("cluster.join", message)
-    })
+    );
+    Some(("cluster.join", message))
 }
 
 fn mode(config: &Config) -> Option<Violation> {
@@ -43,7 +45,11 @@ fn mode(config: &Config) -> Option<Violation> {
     if cluster.discovery == DiscoveryMode::Dns {
         let message = "`cluster.discovery` = \"dns\" needs `cluster.dns_service`, like \"_peer._tcp.chronik.example\"";
         let is_missing = cluster.dns_service.is_none();
-        return is_missing.then(|| ("cluster.discovery", message.to_owned()));
+        return if is_missing {
+            Some(("cluster.discovery", message.to_owned()))
+        } else {
+            None
+        };
     }
 
     let keys = [
@@ -59,12 +65,14 @@ fn mode(config: &Config) -> Option<Violation> {
 fn advertised(config: &Config) -> Option<Violation> {
     let own = config.advertised_peer_address(config.peer.listen.port());
     let is_derived = config.peer_address().is_wildcard();
-    (config.cluster.discovery == DiscoveryMode::Dns && is_derived && own.is_loopback()).then(|| {
+    if config.cluster.discovery == DiscoveryMode::Dns && is_derived && own.is_loopback() {
         let message = format!(
             "the nodes in DNS cannot reach this node at \"{own}\"; set `peer.advertised` to an address that they can reach"
         );
-        ("cluster.discovery", message)
-    })
+        Some(("cluster.discovery", message))
+    } else {
+        None
+    }
 }
 
 fn service(config: &Config) -> Option<Violation> {
@@ -76,10 +84,12 @@ fn service(config: &Config) -> Option<Violation> {
 
 fn server(config: &Config) -> Option<Violation> {
     let server = config.cluster.dns_server.as_ref()?;
-    (server.socket_address().is_none() || server.port() == 0).then(|| {
+    if server.socket_address().is_none() || server.port() == 0 {
         let message = format!(
             "`cluster.dns_server` = \"{server}\" needs an IP address and a port, like \"10.0.0.2:53\""
         );
-        ("cluster.dns_server", message)
-    })
+        Some(("cluster.dns_server", message))
+    } else {
+        None
+    }
 }

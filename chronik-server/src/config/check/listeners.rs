@@ -79,15 +79,17 @@ fn advertised(path: String, address: &Option<Endpoint>) -> Option<Violation<Stri
 fn wildcard(listener: &KafkaListener) -> Option<Violation<String>> {
     let path = listener.path("listen");
     let listen = &listener.listen;
-    (listener.advertised.is_none() && listen.is_wildcard()).then(|| {
+    if listener.advertised.is_none() && listen.is_wildcard() {
         let message = format!(
             "`{path}` = \"{listen}\" listens on every address, so one of them must be advertised to clients: \
              set `{}`, like \"broker-1.example:{}\"",
             listener.path("advertised"),
             listen.port()
         );
-        (path, message)
-    })
+        Some((path, message))
+    } else {
+        None
+    }
 }
 
 fn collisions(config: &Config, listeners: &[KafkaListener]) -> Vec<Violation<String>> {

@@ -138,14 +138,16 @@ fn loopback_only(config: &Config) -> Option<Violation> {
         && listen.is_loopback()
         && !own.endpoint.is_loopback();
 
-    unreachable.then(|| {
-        let message = format!(
-            "`peer.listen` = \"{listen}\" accepts connections from this machine only, \
+    if !unreachable {
+        return None;
+    }
+
+    let message = format!(
+        "`peer.listen` = \"{listen}\" accepts connections from this machine only, \
              but `cluster.peers` advertises \"{own}\"; write `peer.listen` = \"{}\"",
-            listen.on_every_address()
-        );
-        ("peer.listen", message)
-    })
+        listen.on_every_address()
+    );
+    Some(("peer.listen", message))
 }
 
 fn list(message: String) -> Option<Violation> {

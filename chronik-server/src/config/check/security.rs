@@ -147,12 +147,14 @@ fn peer_port(config: &Config) -> Option<Violation> {
 
 fn admin_port(config: &Config) -> Option<Violation> {
     let mode = config.admin_tls();
-    (mode != TlsMode::Off && config.admin_tls_files().is_none()).then(|| {
-        (
+    if mode != TlsMode::Off && config.admin_tls_files().is_none() {
+        Some((
             "admin.tls",
             format!("`admin.tls` = \"{mode}\" needs a certificate: {SET_CERTIFICATE}"),
-        )
-    })
+        ))
+    } else {
+        None
+    }
 }
 
 /// Without an issuer and an audience, a token that the provider gave to any other application would be accepted.
@@ -184,12 +186,14 @@ fn cluster_name(config: &Config) -> Option<Violation> {
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
         && name.trim_matches('-') == name;
 
-    (!is_label).then(|| {
-        let message = format!(
-            "`cluster.name` = \"{name}\" cannot be part of a DNS name; use at most 63 lowercase letters, digits and inner `-`"
-        );
-        ("cluster.name", message)
-    })
+    if is_label {
+        return None;
+    }
+
+    let message = format!(
+        "`cluster.name` = \"{name}\" cannot be part of a DNS name; use at most 63 lowercase letters, digits and inner `-`"
+    );
+    Some(("cluster.name", message))
 }
 
 fn mapping_rules(config: &Config) -> Option<Violation> {
@@ -205,9 +209,11 @@ fn mapping_rules(config: &Config) -> Option<Violation> {
 
 fn administrator(config: &Config) -> Option<Violation> {
     let is_enforced = config.security.initial_authorization == InitialAuthorization::Enforce;
-    (is_enforced && !config.has_administrator()).then(|| {
+    if is_enforced && !config.has_administrator() {
         let message = "`security.initial_authorization` = \"enforce\" would lock out every client; \
                        set `security.super_users` or `security.bootstrap_user_file`";
-        ("security.initial_authorization", message.to_owned())
-    })
+        Some(("security.initial_authorization", message.to_owned()))
+    } else {
+        None
+    }
 }

@@ -430,7 +430,11 @@ impl<M: StateMachine> Serving<M> {
         let snapshot = self.snapshot.as_ref()?;
         let oldest = self.submitted.front();
         let is_committed = oldest.is_none_or(|oldest| oldest.batch > snapshot.last_batch);
-        is_committed.then_some(snapshot.save_at_ms)
+        if is_committed {
+            Some(snapshot.save_at_ms)
+        } else {
+            None
+        }
     }
 
     fn submit_batch(

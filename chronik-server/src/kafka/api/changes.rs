@@ -48,7 +48,11 @@ pub(super) async fn begin(
 /// Takes one error code for each event. Error messages are not recorded, because they may quote the request.
 pub(super) fn finish(change: Change, errors: impl IntoIterator<Item = ErrorCode>) {
     let result = |error: ErrorCode| {
-        let name = (error != ErrorCode::None).then(|| ErrorName(&error).to_string());
+        let name = if error == ErrorCode::None {
+            None
+        } else {
+            Some(ErrorName(&error).to_string())
+        };
         (outcome(error), name)
     };
     change.finish_each(errors.into_iter().map(result));

@@ -124,7 +124,7 @@ fn parse_entries(entries: &[EntryData]) -> Vec<Result<QuotaChange, SecurityError
             return Err(SecurityError::Invalid(message));
         }
         let values = entry.ops.iter();
-        let values = values.map(|op| (&*op.key, (!op.remove).then_some(op.value)));
+        let values = values.map(|op| (&*op.key, if op.remove { None } else { Some(op.value) }));
         QuotaChange::new(entity, values)
     });
     changes.collect()

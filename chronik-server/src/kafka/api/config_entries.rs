@@ -270,12 +270,17 @@ fn entry(
     detail: Detail,
 ) -> DescribeConfigsResourceResult {
     let (_, value, source) = &values[0];
+    let documentation = if detail.documentation {
+        Some(text(documentation))
+    } else {
+        None
+    };
     let entry = DescribeConfigsResourceResult::default()
         .with_name(text(name))
         .with_value(Some(text(value)))
         .with_config_source(source.number())
         .with_config_type(type_number(kind))
-        .with_documentation(detail.documentation.then(|| text(documentation)));
+        .with_documentation(documentation);
 
     if detail.synonyms {
         entry.with_synonyms(values.into_iter().map(synonym).collect())

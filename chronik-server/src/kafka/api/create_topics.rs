@@ -287,7 +287,11 @@ fn notices(
         .filter(|row| spec.configs.iter().any(|(name, _)| name == row.name));
     let ignored = ignored.map(|row| format!("{}: {}", row.name, row.description));
     let notices = Vec::from_iter(raised.into_iter().chain(ignored));
-    (!notices.is_empty()).then(|| notices.join("; "))
+    if notices.is_empty() {
+        None
+    } else {
+        Some(notices.join("; "))
+    }
 }
 
 /// `notice` goes into the message field of a successful result.

@@ -165,7 +165,11 @@ fn by_id(access: &Access<'_>, id: TopicId) -> RequestedTopic {
             .is_ok();
 
     RequestedTopic {
-        name: may_know_name.then(|| topic_name(&topic.name)),
+        name: if may_know_name {
+            Some(topic_name(&topic.name))
+        } else {
+            None
+        },
         id,
         found: checked.and_then(|()| deletable(id, topic.internal)),
     }

@@ -42,7 +42,11 @@ pub(in crate::kafka) async fn handle(
     let brokers = view.catalog.nodes.values().filter_map(|node| {
         let is_fenced = !advertised.contains(&node.id);
         let is_listed = !is_fenced || request.include_fenced_brokers;
-        let broker = broker(context, node).filter(|_| is_listed)?;
+        if !is_listed {
+            return None;
+        }
+
+        let broker = broker(context, node)?;
         Some(broker.with_is_fenced(is_fenced))
     });
 

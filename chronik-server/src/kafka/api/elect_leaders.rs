@@ -133,9 +133,10 @@ fn every_partition(view: &View) -> Vec<(TopicName, Vec<i32>)> {
 
 fn decide(view: &View, topic: Option<&Topic>, index: i32, kind: i8) -> Decision {
     let index = usize::try_from(index).ok();
-    let partition = index
-        .zip(topic)
-        .and_then(|(index, topic)| topic.partitions.get(index));
+    let partition = match (topic, index) {
+        (Some(topic), Some(index)) => topic.partitions.get(index),
+        _ => None,
+    };
     let Some(partition) = partition else {
         return Decision::Known(ErrorCode::UnknownTopicOrPartition);
     };

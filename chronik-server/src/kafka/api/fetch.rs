@@ -87,7 +87,11 @@ pub(in crate::kafka) async fn handle(
         *slot = FetchSession::open(&context, &request);
     }
 
-    let mut session = slot.as_deref_mut().filter(|_| epoch != FINAL_EPOCH);
+    let mut session = if epoch == FINAL_EPOCH {
+        None
+    } else {
+        slot.as_deref_mut()
+    };
     let session_id = session.as_deref().map_or(NO_SESSION, FetchSession::id);
     let Some(quota_bytes) = quota_bytes else {
         // Java expects a throttle time in a response without partitions. The ready partitions of a session stay so.

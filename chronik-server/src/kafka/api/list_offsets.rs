@@ -60,7 +60,11 @@ pub(in crate::kafka) async fn handle(
     let read_committed = request.isolation_level == READ_COMMITTED;
 
     // From version 10 on, the client limits the wait for the bucket.
-    let limit = (request.timeout_ms > 0).then(|| timeout(request.timeout_ms));
+    let limit = if request.timeout_ms > 0 {
+        Some(timeout(request.timeout_ms))
+    } else {
+        None
+    };
     let deadline = limit.map(|limit| context.arrived_at() + limit);
     let mut topics = Vec::with_capacity(request.topics.len());
     for requested in request.topics {
@@ -121,8 +125,11 @@ async fn locate(
     read_committed: bool,
 ) -> Result<Position, ErrorCode> {
     let broker = context.broker();
-    let expected_epoch =
-        (requested.current_leader_epoch >= 0).then_some(requested.current_leader_epoch);
+    let expected_epoch = if requested.current_leader_epoch >= 0 {
+        Some(requested.current_leader_epoch)
+    } else {
+        None
+    };
     let error = |error: ReadError| match ErrorCode::from(&error) {
         ErrorCode::OffsetNotAvailable if context.version() < NOT_AVAILABLE_FROM => {
             ErrorCode::LeaderNotAvailable

@@ -59,24 +59,30 @@ async fn list(
     let states = &request.state_filters;
     let is_wanted = |phase: &Phase| states.iter().any(|name| name.as_str() == phase.name());
     let filter = Filter {
-        phases: (!states.is_empty()).then(|| Phase::ALL.into_iter().filter(is_wanted).collect()),
+        phases: if states.is_empty() {
+            None
+        } else {
+            Some(Phase::ALL.into_iter().filter(is_wanted).collect())
+        },
         producer_ids: request.producer_id_filters.iter().map(|id| id.0).collect(),
         open_longer_than_ms: u64::try_from(request.duration_filter).ok(),
     };
     let all = context.transactions().list(filter).await;
     let mut listed = Vec::new();
 
-    for one in all.map_err(|error| ErrorCode::of_transaction(error, true))? {
+    for transaction in all.map_err(|error| ErrorCode::of_transaction(error, true))? {
         // There may be millions, and a pattern takes long on a long one.
-        if pattern.is_some() && one.id.len() > LONG_ID_BYTES {
+        if pattern.is_some() && transaction.id.len() > LONG_ID_BYTES {
             tokio::task::yield_now().await;
         } else {
             tokio::task::consume_budget().await;
         }
-        if access.allows(authorization::transactional_id(&one.id))
-            && pattern.as_ref().is_none_or(|regex| regex.is_match(&one.id))
+        if access.allows(authorization::transactional_id(&transaction.id))
+            && pattern
+                .as_ref()
+                .is_none_or(|regex| regex.is_match(&transaction.id))
         {
-            listed.push(one);
+            listed.push(transaction);
         }
     }
 

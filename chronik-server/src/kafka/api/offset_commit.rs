@@ -87,7 +87,11 @@ impl Requested {
                     .iter()
                     .map(|partition| partition.partition)
                     .collect();
-                let known = access.view().catalog.topic(topic).filter(|_| right.is_ok());
+                let known = if right.is_ok() {
+                    access.view().catalog.topic(topic)
+                } else {
+                    None
+                };
                 let count = known.map_or(0, |known| known.partitions.len());
                 partitions.retain(|partition| (0..count as i32).contains(&partition.partition));
                 (topic_name(topic), indexes, right)

@@ -46,7 +46,11 @@ async fn delete_allowed(
 
     let event = changes::event(context, format_args!("group:{group}"));
     let event = event.detail(format_args!("{topics:?}"));
-    let events = Vec::from_iter((!topics.is_empty()).then_some(event));
+    let events = if topics.is_empty() {
+        Vec::new()
+    } else {
+        vec![event]
+    };
     let change = changes::begin(context, events)
         .await
         .map_err(|(error, _)| error)?;

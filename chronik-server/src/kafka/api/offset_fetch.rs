@@ -96,12 +96,14 @@ async fn one_of_many(
             .map(|topics| topics.into_iter().map(topic).collect()),
         stability,
         // A client outside the group sends neither; some send an empty id.
-        member: (group.member_epoch >= 0).then(|| {
-            (
+        member: if group.member_epoch >= 0 {
+            Some((
                 group.member_id.unwrap_or_default().to_string(),
                 group.member_epoch,
-            )
-        }),
+            ))
+        } else {
+            None
+        },
     };
 
     let response = OffsetFetchResponseGroup::default().with_group_id(GroupId(group_id));

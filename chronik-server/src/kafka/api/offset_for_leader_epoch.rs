@@ -42,8 +42,11 @@ async fn end_of(
     requested: &OffsetForLeaderPartition,
 ) -> Result<Option<EpochEnd>, ErrorCode> {
     let group = group_of(topic?, requested.partition)?;
-    let expected_epoch =
-        (requested.current_leader_epoch >= 0).then_some(requested.current_leader_epoch);
+    let expected_epoch = if requested.current_leader_epoch >= 0 {
+        Some(requested.current_leader_epoch)
+    } else {
+        None
+    };
     let end = context
         .broker()
         .offsets()

@@ -305,7 +305,11 @@ fn rejection(request: &ProduceRequest) -> Option<(ErrorCode, &'static str)> {
     let is_too_long =
         id_bytes > i16::MAX as usize || (id_bytes > LONG_ID_BYTES && batches > LONG_ID_BATCHES);
     let message = "the transactional id is too long for a request with this many batches";
-    is_too_long.then_some((ErrorCode::InvalidRequest, message))
+    if is_too_long {
+        Some((ErrorCode::InvalidRequest, message))
+    } else {
+        None
+    }
 }
 
 impl RequestParameters {

@@ -92,7 +92,11 @@ async fn abort(
     };
 
     // Admin clients retry this error.
-    is_done.then_some(()).ok_or(ErrorCode::NotLeaderOrFollower)
+    if is_done {
+        Ok(())
+    } else {
+        Err(ErrorCode::NotLeaderOrFollower)
+    }
 }
 
 /// Takes the errors in the order of the request's partitions.

@@ -116,7 +116,11 @@ impl Usage {
         if self.metadata_changes_per_s == 0 {
             return 0;
         }
-        let address = identity.is_anonymous().then(|| identity.address());
+        let address = if identity.is_anonymous() {
+            Some(identity.address())
+        } else {
+            None
+        };
         let key = (identity.principal().clone(), address);
         let rate = self.metadata_changes_per_s.into();
         lock(&self.metadata_changes).charge(&key, rate, 1.0, self.now_ms())

@@ -119,7 +119,11 @@ impl Throttle {
         let fetch_at_ms = *state.fetch_at_ms.get_or_insert_with(first_turn);
         let wait_ms = fetch_at_ms.saturating_sub(now_ms);
         self.mute(QuotaKind::ConsumerByteRate, wait_ms.min(SHORT_WAIT_MS));
-        (wait_ms == 0).then(|| (quota.rate * FETCH_SECONDS).ceil() as usize)
+        if wait_ms == 0 {
+            Some((quota.rate * FETCH_SECONDS).ceil() as usize)
+        } else {
+            None
+        }
     }
 
     pub(in crate::kafka) fn charge_fetch(&self, record_bytes: usize) {
@@ -208,7 +212,11 @@ impl Throttle {
         self: &Arc<Self>,
         job: F,
     ) -> impl FnOnce() -> T + use<T, F> {
-        let timed = self.is_timed.load(Relaxed).then(|| self.clone());
+        let timed = if self.is_timed.load(Relaxed) {
+            Some(self.clone())
+        } else {
+            None
+        };
         move || {
             let started_at = Instant::now();
             let result = job();
@@ -245,7 +253,7 @@ impl Throttle {
         self.muted_until_ms.store(0, Relaxed);
         state.quotas = quotas;
         state.fetch_at_ms = None;
-        state.busy_since = is_timed.then(Instant::now);
+        state.busy_since = if is_timed { Some(Instant::now()) } else { None };
     }
 
     pub(super) fn has_quotas(&self) -> bool {
@@ -281,7 +289,11 @@ impl Throttle {
     }
 
     fn state_with_quotas(&self) -> Option<MutexGuard<'_, State>> {
-        self.has_quotas().then(|| lock(&self.state))
+        if self.has_quotas() {
+            Some(lock(&self.state))
+        } else {
+            None
+        }
     }
 
     fn mute(&self, kind: QuotaKind, wait_ms: u64) {

@@ -100,10 +100,11 @@ impl DirectoryIdentity {
             Ok(found) => found.is_none() && has_log(directory),
             Err(error) => matches!(error, DataDirError::Damaged { .. }),
         };
-        match is_lost.then(|| Self::read_file(directory, COPY)) {
-            Some(Ok(Some(copy))) => Ok(Some(copy)),
-            _ => first,
+        if is_lost && let Ok(Some(copy)) = Self::read_file(directory, COPY) {
+            return Ok(Some(copy));
         }
+
+        first
     }
 
     /// Rewrites both files unless they have this identity. A failure costs only the redundancy.
@@ -112,8 +113,8 @@ impl DirectoryIdentity {
             warn!(file = %file.display(), "healed a damaged file; check the disk");
         }
         let has = |name| Self::read_file(directory, name).ok().flatten();
-        let is_intact = has(FILE).as_ref() == Some(self)
-            && has(COPY).as_ref() == self.is_member().then_some(self);
+        let expected_copy = if self.is_member() { Some(self) } else { None };
+        let is_intact = has(FILE).as_ref() == Some(self) && has(COPY).as_ref() == expected_copy;
         if !is_intact && let Err(error) = self.write(directory) {
             warn!(%error, "cannot write both copies of the identity; the next start tries again");
         }
@@ -189,7 +190,12 @@ impl DirectoryIdentity {
     pub(super) fn write(&self, directory: &Path) -> Result<(), DataDirError> {
         let text = with_checksum(&self.text());
         replace_file(directory, FILE, &text)?;
-        replace_copy(directory, COPY, self.is_member().then_some(&text))
+        let copy = if self.is_member() {
+            Some(text.as_str())
+        } else {
+            None
+        };
+        replace_copy(directory, COPY, copy)
     }
 
     fn text(&self) -> String {

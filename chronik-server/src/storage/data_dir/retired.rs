@@ -20,9 +20,13 @@ pub(super) fn read(directory: &Path) -> Result<RetiredAddresses, DataDirError> {
     };
     let read = read.or_else(|error| {
         let copy = fs::read_to_string(directory.join(COPY)).and_then(|text| parse(&text));
+        let Ok(retired) = copy else {
+            return Err(error);
+        };
+
         // If it cannot be healed now, the next start reads the copy again.
-        copy.inspect(|retired| _ = write(directory, retired))
-            .map_err(|_| error)
+        _ = write(directory, &retired);
+        Ok(retired)
     });
 
     read.map_err(|source| DataDirError::Io {

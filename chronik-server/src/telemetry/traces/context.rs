@@ -20,7 +20,11 @@ impl TraceContext {
         let [flags] = parse_hex(fields.next()?)?;
         // Later versions may add fields.
         let is_valid = version != 0xff && (version > 0 || fields.next().is_none());
-        is_valid.then_some((context, flags & 1 == 1))
+        if is_valid {
+            Some((context, flags & 1 == 1))
+        } else {
+            None
+        }
     }
 
     /// Returns the context at the start of `bytes`, and the rest.
@@ -47,10 +51,14 @@ impl TraceContext {
 
     /// Ids of only zeros are invalid.
     fn new(trace_id: [u8; 16], span_id: [u8; 8]) -> Option<TraceContext> {
-        (trace_id != [0; 16] && span_id != [0; 8]).then(|| TraceContext {
-            trace_id: TraceId::from_bytes(trace_id),
-            span_id: SpanId::from_bytes(span_id),
-        })
+        if trace_id != [0; 16] && span_id != [0; 8] {
+            Some(TraceContext {
+                trace_id: TraceId::from_bytes(trace_id),
+                span_id: SpanId::from_bytes(span_id),
+            })
+        } else {
+            None
+        }
     }
 }
 

@@ -185,10 +185,11 @@ impl ExportLoop {
 /// Every option is explicit, so that the library takes only `OTEL_EXPORTER_OTLP_HEADERS` from the environment. Those
 /// headers hold credentials, and go neither to a proxy nor to the target of a redirect.
 fn build_exporter(endpoint: &CollectorUrl) -> Result<SpanExporter, Box<dyn Error>> {
-    let system_roots = endpoint
-        .to_string()
-        .starts_with("https:")
-        .then(TlsFiles::default);
+    let system_roots = if endpoint.to_string().starts_with("https:") {
+        Some(TlsFiles::default())
+    } else {
+        None
+    };
     let client = chronik_security::http::client_builder(system_roots.as_ref())?
         .redirect(reqwest::redirect::Policy::none())
         .timeout(EXPORT_TIMEOUT)

@@ -216,7 +216,7 @@ impl Backlog {
             "{} of {} uploaded, {} left{}",
             total - self.0.len() as u64,
             plural(total, "partition"),
-            bytes(latest().map(|it| it.missing_bytes).sum()),
+            bytes(latest().map(|partition| partition.missing_bytes).sum()),
             problem.unwrap_or_default()
         )
     }

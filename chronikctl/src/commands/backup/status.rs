@@ -103,7 +103,7 @@ fn summarize_records(status: &BackupStatus) -> (Tone, String) {
     let mut line = format!(
         "not in the bucket: {} ({}) of {}",
         plural(offsets.map(i64::unsigned_abs).sum(), "offset"),
-        bytes(known.iter().map(|it| it.missing_bytes).sum()),
+        bytes(known.iter().map(|partition| partition.missing_bytes).sum()),
         plural(known.len() as u64, "partition")
     );
 

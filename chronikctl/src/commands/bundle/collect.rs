@@ -71,7 +71,9 @@ fn cluster_routes(since_ms: u64, is_large: bool) -> Vec<(&'static str, String)> 
     routes.push(("raft-history.json", history));
 
     // The last request, which shows what changed since the first status.
-    routes.extend((!is_large).then(|| (LATER_STATUS, status.to_owned())));
+    if !is_large {
+        routes.push((LATER_STATUS, status.to_owned()));
+    }
     routes
 }
 

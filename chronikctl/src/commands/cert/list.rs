@@ -68,15 +68,16 @@ pub(super) fn run(directory: &Directory) -> Result<Report, Failure> {
     }
 
     let mut table = Table::new(&COLUMNS);
-    for one in &certificates {
+    for certificate in &certificates {
         table.row(vec![
-            one.file.display().into(),
-            one.kind.as_str().into(),
-            one.subject.as_str().into(),
-            one.issuer.as_str().into(),
-            Cell::maybe(Some(one.names.join(",")).filter(|names| !names.is_empty())),
-            one.expires_at.as_str().into(),
-            one.problem
+            certificate.file.display().into(),
+            certificate.kind.as_str().into(),
+            certificate.subject.as_str().into(),
+            certificate.issuer.as_str().into(),
+            Cell::maybe(Some(certificate.names.join(",")).filter(|names| !names.is_empty())),
+            certificate.expires_at.as_str().into(),
+            certificate
+                .problem
                 .as_ref()
                 .map_or(Cell::none(), |problem| Cell::toned(Tone::Bad, problem)),
         ]);
@@ -103,22 +104,26 @@ pub(super) fn run(directory: &Directory) -> Result<Report, Failure> {
 
 fn find_problem<'a>(
     file: &Path,
-    one: &Description,
+    description: &Description,
     mut issuers: impl Iterator<Item = &'a Description>,
 ) -> Option<String> {
-    if one.validity.not_after < certificate::now() {
+    if description.validity.not_after < certificate::now() {
         return Some("expired".to_owned());
     }
-    if !issuers.any(|issuer| issuer.subject == one.issuer) {
+    if !issuers.any(|issuer| issuer.subject == description.issuer) {
         return Some("its CA is not in ca.crt".to_owned());
     }
 
     let key = file.with_extension("key");
-    let is_paired = one.kind != Kind::Ca && key.exists();
-    let pair = is_paired.then(|| TlsFiles {
+    let is_paired = description.kind != Kind::Ca && key.exists();
+    if !is_paired {
+        return None;
+    }
+
+    let pair = TlsFiles {
         cert: Some(file.to_owned()),
         key: Some(key),
         ..TlsFiles::default()
-    })?;
+    };
     pair.load().err().map(|error| error.to_string())
 }

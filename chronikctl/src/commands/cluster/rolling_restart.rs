@@ -207,7 +207,11 @@ async fn restart_all(
             let (_, groups) = status::fetch(session, "", true).await?;
             let risk = restart_check::find_passing_risk(id, &groups);
             let lasting = restart_check::find_lasting_risk(id, &groups);
-            let risk = risk.or(lasting.filter(|_| !args.consent.force_unsafe));
+            let risk = if args.consent.force_unsafe {
+                risk
+            } else {
+                risk.or(lasting)
+            };
             Ok(risk.map(|(check, message)| format!("not safe to stop: {check}: {message}")))
         })
         .await?;

@@ -82,10 +82,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
     let program = local::server_program(session, args.program.as_deref())?;
     let mut options = ChronikOptions::with_server_defaults(program, &directory);
-    let security = is_secure
-        .then(|| secure::open(&directory))
-        .transpose()
-        .map_err(start_failure)?;
+    let security = if is_secure {
+        Some(secure::open(&directory).map_err(start_failure)?)
+    } else {
+        None
+    };
     if let Some(security) = &security {
         options = options.secured(security);
     }

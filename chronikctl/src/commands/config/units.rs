@@ -73,7 +73,11 @@ fn unlimited_value(name: &str) -> i64 {
 fn whole_ms(text: &str) -> Option<u64> {
     let time = duration(text).ok()?;
     let ms = u64::try_from(time.as_millis()).ok()?;
-    time.subsec_nanos().is_multiple_of(1_000_000).then_some(ms)
+    if time.subsec_nanos().is_multiple_of(1_000_000) {
+        Some(ms)
+    } else {
+        None
+    }
 }
 
 fn exact_duration(mut ms: u64) -> String {

@@ -247,7 +247,7 @@ fn use_context(session: &Session, name: &str) -> Result<Report, Failure> {
 }
 
 fn described(context: context::Context, known: &context::ContextFile) -> Report {
-    let one = NamedContext {
+    let named = NamedContext {
         name: context.name.clone(),
         current: known.current.as_ref() == Some(&context.name),
         context,
@@ -255,18 +255,18 @@ fn described(context: context::Context, known: &context::ContextFile) -> Report 
     };
 
     let mut table = Table::new(&COLUMNS);
-    table.row(row(&one));
-    let mut report = Report::of("Context", "", &one);
+    table.row(row(&named));
+    let mut report = Report::of("Context", "", &named);
     report.tables.push(table);
     report
 }
 
-fn row(one: &NamedContext) -> Vec<Cell> {
-    let context = &one.context;
-    let name = if one.current {
-        Cell::toned(Tone::Good, format!("{} *", one.name))
+fn row(named: &NamedContext) -> Vec<Cell> {
+    let context = &named.context;
+    let name = if named.current {
+        Cell::toned(Tone::Good, format!("{} *", named.name))
     } else {
-        Cell::from(&one.name)
+        Cell::from(&named.name)
     };
     let list = |addresses: &[String]| {
         if addresses.is_empty() {

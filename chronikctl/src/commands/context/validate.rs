@@ -68,11 +68,11 @@ pub(super) async fn run(session: &Session) -> Report {
         .iter()
         .find_map(|address| address.cluster_id.clone());
     let cluster_id = context.cluster_id.clone().or(found);
-    for one in &mut addresses {
-        if let (Some(expected), Some(present)) = (&cluster_id, &one.cluster_id)
+    for checked_address in &mut addresses {
+        if let (Some(expected), Some(present)) = (&cluster_id, &checked_address.cluster_id)
             && expected != present
         {
-            one.error = Some(format!("belongs to another cluster: {present}"));
+            checked_address.error = Some(format!("belongs to another cluster: {present}"));
         }
     }
 
@@ -148,16 +148,16 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
         Column::text("cluster").wide(),
     ];
     let mut table = Table::new(&columns);
-    for one in &checked.addresses {
-        let verdict = match &one.error {
+    for address in &checked.addresses {
+        let verdict = match &address.error {
             None => Cell::toned(Tone::Good, "ok"),
             Some(error) => Cell::toned(Tone::Bad, format!("FAILED: {error}")),
         };
         table.row(vec![
-            one.listener.into(),
-            one.address.as_str().into(),
+            address.listener.into(),
+            address.address.as_str().into(),
             verdict,
-            Cell::maybe(one.cluster_id.as_ref()),
+            Cell::maybe(address.cluster_id.as_ref()),
         ]);
     }
 

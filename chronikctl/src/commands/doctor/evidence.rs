@@ -82,7 +82,11 @@ impl NodeEvidence {
         let lines = self.metrics.lines().filter_map(|line| {
             let rest = line.strip_prefix(name)?;
             let is_match = rest.starts_with(['{', ' ']);
-            is_match.then(|| rest.rsplit_once(' '))?
+            if is_match {
+                rest.rsplit_once(' ')
+            } else {
+                None
+            }
         });
         let values = lines.filter_map(|(_, value)| value.parse::<f64>().ok());
         values.sum()

@@ -226,7 +226,10 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
         .filter(|group| group.views.len() == 2 && group.name.contains('/'))
         .collect();
 
-    let Some(first) = found.first().filter(|_| of.view.nodes.len() > 2) else {
+    if of.view.nodes.len() <= 2 {
+        return Vec::new();
+    }
+    let Some(first) = found.first() else {
         return Vec::new();
     };
 
@@ -284,7 +287,8 @@ fn check_invariants(of: &Evidence) -> Vec<Cause> {
 
 /// Finds a reachable replica that has not seen a term that began long ago.
 fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
-    let (since_ms, newest_term) = leader.since_ms.zip(leader.term)?;
+    let since_ms = leader.since_ms?;
+    let newest_term = leader.term?;
     if since_ms < TERM_PROPAGATION_MS {
         return None;
     }
@@ -316,7 +320,8 @@ fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Caus
         return None;
     }
 
-    let (term, last) = new.term.zip(new.last)?;
+    let term = new.term?;
+    let last = new.last?;
     let views = before.views.iter();
     let committed = views.filter_map(|view| Some((view.commit?, view.node_id)));
     let (commit, node) = committed.max().filter(|(commit, _)| *commit > last)?;
@@ -450,12 +455,16 @@ fn find_nodes_without_join_address(of: &Evidence) -> Vec<Cause> {
         let others = of.view.nodes.iter();
         let others = others.filter(|row| row.node_id != node && !row.peer_address.is_empty());
         let addresses: Vec<&String> = others.map(|row| &row.peer_address).collect();
-        (peers < 2 && !has_seeds && !addresses.is_empty()).then(|| {
-            let message = format!("node {node} would form a new, empty cluster if it lost its data directory");
-            Cause::new(FindingCode::NoJoinAddress, message)
+        if peers < 2 && !has_seeds && !addresses.is_empty() {
+            let message = format!(
+                "node {node} would form a new, empty cluster if it lost its data directory"
+            );
+            Some(Cause::new(FindingCode::NoJoinAddress, message)
                 .with(["its configuration names no other node".to_owned()])
-                .advise(format!("add to the [cluster] section of node {node} and restart it: join = {addresses:?}"))
-        })
+                .advise(format!("add to the [cluster] section of node {node} and restart it: join = {addresses:?}")))
+        } else {
+            None
+        }
     };
     let nodes = of.view.nodes.iter().map(|row| row.node_id);
     nodes.filter_map(cause).collect()
@@ -646,11 +655,15 @@ fn summarize_past_events(of: &Evidence) -> Option<Cause> {
         }
     }
 
+    if lines.is_empty() {
+        return None;
+    }
+
     let cause = Cause::new(
         FindingCode::PastEvents,
         "the nodes recorded earlier failovers, warnings or timeouts",
     );
-    (!lines.is_empty()).then(|| cause.with(lines).next("chronikctl raft history"))
+    Some(cause.with(lines).next("chronikctl raft history"))
 }
 
 /// Unlike the other timeouts, these are not caused by a client or by another node's failure.

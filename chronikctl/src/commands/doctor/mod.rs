@@ -11,7 +11,7 @@ mod security;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronik_admin::Severity;
+use chronik_admin::{FindingCode, Severity};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -102,7 +102,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     // The findings include the unreachable nodes.
     report
         .warnings
-        .retain(|warning| warning.code != "NODE_UNREACHABLE");
+        .retain(|warning| warning.code != FindingCode::NodeUnreachable.name());
     Ok(report)
 }
 

@@ -27,7 +27,11 @@ pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
         FindingCode::InsecurePort,
         "open to other hosts without TLS or authentication",
         |port| {
-            (!port.secured && !port.loopback).then(|| format!("{} is {}", port.address, port.mode))
+            if !port.secured && !port.loopback {
+                Some(format!("{} is {}", port.address, port.mode))
+            } else {
+                None
+            }
         },
     );
 
@@ -79,8 +83,11 @@ fn report_ports(
     }
 
     let message = format!("{} {problem}", plural(lines.len() as u64, "port"));
-    (!lines.is_empty())
-        .then(|| Cause::new(code, message).with(lines.into_iter().take(MAX_EXAMPLES)))
+    if lines.is_empty() {
+        None
+    } else {
+        Some(Cause::new(code, message).with(lines.into_iter().take(MAX_EXAMPLES)))
+    }
 }
 
 /// ACLs are of use only where a Kafka listener authenticates its clients.
@@ -92,13 +99,17 @@ fn check_authorization_mode(of: &Evidence) -> Option<Cause> {
 
     let mode = &of.security.authorization_mode;
     let mut ports = of.security.nodes.iter().flat_map(|node| &node.ports);
-    (mode != "enforce" && ports.any(|port| port.kind == "kafka" && port.secured)).then(|| {
+    if mode != "enforce" && ports.any(|port| port.kind == "kafka" && port.secured) {
         let message = format!(
             "the authorization mode is {mode}: every Kafka client that logs in may do everything"
         );
-        Cause::new(FindingCode::AclsNotEnforced, message)
-            .next("chronikctl security mode enforce --dry-run")
-    })
+        Some(
+            Cause::new(FindingCode::AclsNotEnforced, message)
+                .next("chronikctl security mode enforce --dry-run"),
+        )
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

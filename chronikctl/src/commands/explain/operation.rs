@@ -37,22 +37,31 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 }
 
 /// Explains why a partition's reassignment is still in progress.
-pub(super) fn reassignment_cause(operation: u64, one: &ReassignmentProgress) -> Cause {
-    let from = listed(&one.from);
-    let to = listed(&one.to);
+pub(super) fn reassignment_cause(operation: u64, reassignment: &ReassignmentProgress) -> Cause {
+    let from = listed(&reassignment.from);
+    let to = listed(&reassignment.to);
     let mut evidence = Vec::new();
-    let copied = one.entries_done.zip(one.entries_total);
-    if let Some((done, total)) = copied.filter(|_| !one.adding.is_empty()) {
-        let nodes = listed(&one.adding);
+    if !reassignment.adding.is_empty()
+        && let Some(done) = reassignment.entries_done
+        && let Some(total) = reassignment.entries_total
+    {
+        let nodes = listed(&reassignment.adding);
         evidence.push(format!("node {nodes} has copied {done} of {total} entries"));
     }
 
-    if !one.waiting_for.is_empty() {
-        evidence.push(format!("waiting for: {}", one.waiting_for));
+    if !reassignment.waiting_for.is_empty() {
+        evidence.push(format!("waiting for: {}", reassignment.waiting_for));
     }
-    let message = format!("{} is being reassigned from {from} to {to}", one.group);
+    let message = format!(
+        "{} is being reassigned from {from} to {to}",
+        reassignment.group
+    );
     let cause = Cause::new(FindingCode::Reassigning, message).with(evidence);
-    add_next_step(cause, operation, WaitCode::from_name(&one.waiting_code))
+    add_next_step(
+        cause,
+        operation,
+        WaitCode::from_name(&reassignment.waiting_code),
+    )
 }
 
 /// Waiting does not end a pause, nor a throttle that is lower than the write rate.

@@ -91,8 +91,11 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         own.map(|reassignment| operation::reassignment_cause(operation.operation_id, reassignment))
     });
 
-    let metadata =
-        lost_metadata_majority(view).filter(|_| group.leader.is_none() && group.name != META);
+    let metadata = if group.leader.is_none() && group.name != META {
+        lost_metadata_majority(view)
+    } else {
+        None
+    };
     problems
         .chain(metadata)
         .chain(unreachable)

@@ -196,7 +196,10 @@ fn rates(before: &GroupDescription, after: &GroupDescription, between: Duration)
         let Some(was) = previous.get(&key(now)) else {
             continue;
         };
-        let appended = was.end.zip(now.end).map_or(0, |(was, now)| now - was);
+        let appended = match (was.end, now.end) {
+            (Some(before), Some(after)) => after - before,
+            _ => 0,
+        };
         let read = match (was.committed.or(was.start), now.committed) {
             (Some(was), Some(now)) => now - was,
             _ => 0,

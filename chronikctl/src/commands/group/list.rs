@@ -116,7 +116,11 @@ async fn add_lags(kafka: &mut Kafka, groups: &mut [GroupSummary]) -> Option<Warn
         group.lag = Some(lags.into_iter().flatten().sum());
     }
 
-    (!incomplete.is_empty()).then(|| Warning {
+    if incomplete.is_empty() {
+        return None;
+    }
+
+    Some(Warning {
         code: "LAG_INCOMPLETE".to_owned(),
         message: format!(
             "a leader or coordinator is unreachable, so the lag of these groups is missing or too low: {}",

@@ -72,10 +72,14 @@ pub(super) async fn read(cluster: &mut Cluster) -> Result<Option<BTreeSet<Acl>>,
 pub(super) fn translate(acls: BTreeSet<Acl>, selection: &Selection) -> BTreeSet<Acl> {
     let translate = |acl: Acl| {
         if acl.resource_type == TOPIC && acl.name != "*" {
-            (acl.is_prefixed || selection.includes(&acl.name)).then(|| Acl {
-                name: selection.copy_name(&acl.name),
-                ..acl
-            })
+            if acl.is_prefixed || selection.includes(&acl.name) {
+                Some(Acl {
+                    name: selection.copy_name(&acl.name),
+                    ..acl
+                })
+            } else {
+                None
+            }
         } else {
             Some(acl)
         }

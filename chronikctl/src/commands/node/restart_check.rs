@@ -152,7 +152,11 @@ fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
         let mut voters = group.views.iter().flat_map(|view| &view.voters);
         let takes_part = voters.any(|voter| *voter == node);
         let message = format!("{name} has no leader, and may need this node to elect one");
-        return takes_part.then_some(("LEADERLESS", message));
+        return if takes_part {
+            Some(("LEADERLESS", message))
+        } else {
+            None
+        };
     };
     if !leader.voters.contains(&node) {
         return None;
@@ -175,11 +179,13 @@ fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
     let others = leader.voters.iter().filter(|voter| **voter != node);
     let alive = others.filter(|voter| is_in_sync(voter)).count();
     let needed = leader.voters.len() / 2 + 1;
-    (alive < needed).then(|| {
-        let message =
-            format!("{name} would have {alive} of the {needed} in-sync voters that a quorum needs");
-        ("WOULD_LOSE_QUORUM", message)
-    })
+    if alive >= needed {
+        return None;
+    }
+
+    let message =
+        format!("{name} would have {alive} of the {needed} in-sync voters that a quorum needs");
+    Some(("WOULD_LOSE_QUORUM", message))
 }
 
 fn render(cluster_id: &str, checked: &RestartCheck) -> Report {

@@ -135,7 +135,8 @@ async fn act(
     } else {
         "in progress"
     };
-    let item = Item::accepted(&name, error.filter(|_| !args.no_wait));
+    let error = if args.no_wait { None } else { error };
+    let item = Item::accepted(&name, error);
     Ok(items(cluster_id, "partition", done, vec![item]))
 }
 
@@ -145,7 +146,11 @@ async fn stale_assignment(kafka: &mut Kafka, args: &Args) -> Result<Option<Strin
     let topics = std::slice::from_ref(topic);
     let is_elsewhere = |known: &MetadataResponseTopic| {
         let now = replicas_of(known, *number)?;
-        (now != args.to).then(|| format!("replicas are on {now:?}"))
+        if now == args.to {
+            None
+        } else {
+            Some(format!("replicas are on {now:?}"))
+        }
     };
     let mut pending = verify::poll_topics(kafka, topics, is_elsewhere).await?;
     Ok(pending.remove(topic))
@@ -170,7 +175,10 @@ async fn operation_of(
         reassignments.any(|reassignment| reassignment.group == group && reassignment.to == to)
     };
     let mut found = list.operations.into_iter().filter(is_match);
-    Ok(found.next().filter(|_| list.cluster_id == cluster_id))
+    if list.cluster_id != cluster_id {
+        return Ok(None);
+    }
+    Ok(found.next())
 }
 
 async fn submit(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Result<(), Failure> {

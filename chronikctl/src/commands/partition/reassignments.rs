@@ -46,13 +46,13 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
     };
 
     let mut table = Table::new(&COLUMNS);
-    for one in &reassignments {
+    for reassignment in &reassignments {
         table.row(vec![
-            one.topic.as_str().into(),
-            one.partition.into(),
-            list(&one.replicas).into(),
-            list(&one.adding).into(),
-            list(&one.removing).into(),
+            reassignment.topic.as_str().into(),
+            reassignment.partition.into(),
+            list(&reassignment.replicas).into(),
+            list(&reassignment.adding).into(),
+            list(&reassignment.removing).into(),
         ]);
     }
 

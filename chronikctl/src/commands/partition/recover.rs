@@ -72,10 +72,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         .for_each(|recovery| plan.change(describe(recovery)));
     plan.change(STOP_WARNING);
 
-    for one in planned.iter().filter(|recovery| recovery.damaged) {
+    for recovery in planned.iter().filter(|recovery| recovery.damaged) {
         let message = format!(
             "the replica of {} on node {} is damaged, and the others would be deleted; see docs/recovery.md",
-            one.partition, one.node_id
+            recovery.partition, recovery.node_id
         );
         plan.check("DAMAGED", false, message);
     }

@@ -104,8 +104,11 @@ impl<'a, R: Read> Input<'a, R> {
             _ => "included",
         };
         let records = plural(self.uncommitted_lines, "record");
-        (self.uncommitted_lines > 0)
-            .then(|| format!("{action} {records} not known to be committed"))
+        if self.uncommitted_lines > 0 {
+            Some(format!("{action} {records} not known to be committed"))
+        } else {
+            None
+        }
     }
 
     /// Returns the records available now, up to a limit, or none at the end of the input. Does not wait for another

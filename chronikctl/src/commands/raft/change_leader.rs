@@ -210,10 +210,10 @@ async fn act(
         took_ms: took.as_millis() as u64,
         leaderless_ms,
         verified: is_verified,
-        further_elections: after
-            .term
-            .zip(settled_term)
-            .map_or(0, |(now, then)| now.saturating_sub(then)),
+        further_elections: match (after.term, settled_term) {
+            (Some(current), Some(settled)) => current.saturating_sub(settled),
+            _ => 0,
+        },
         views: after.views.iter().map(view).collect(),
     };
 

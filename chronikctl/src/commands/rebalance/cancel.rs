@@ -21,8 +21,12 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
         "{} partitions that are already reassigned keep their new replicas",
         present.done
     ));
-    for one in &present.reassignments {
-        plan.change(format!("{}: back to {}", one.group, listed(&one.from)));
+    for reassignment in &present.reassignments {
+        plan.change(format!(
+            "{}: back to {}",
+            reassignment.group,
+            listed(&reassignment.from)
+        ));
     }
 
     let request = operation_request(args.operation, &plan);

@@ -98,7 +98,7 @@ pub(crate) fn render(
     let mut differences: Vec<Difference> = found.reassignments.iter().filter_map(moved).collect();
     let applicable = differences.is_empty();
     // If partitions have moved, the layout differs, and a fresh plan would say nothing about this one.
-    if let Some(fresh) = fresh.filter(|_| applicable) {
+    if applicable && let Some(fresh) = fresh {
         differences.extend(compare_plans(plan, fresh));
     }
 
@@ -137,15 +137,19 @@ pub(crate) fn render(
 }
 
 /// Returns a difference if the partition is not where the plan found it.
-fn moved(one: &ReassignmentCheck) -> Option<Difference> {
-    let is_unchanged = one.current == one.from && one.operation_id.is_none();
-    (!is_unchanged).then(|| Difference {
-        group: one.group.clone(),
+fn moved(check: &ReassignmentCheck) -> Option<Difference> {
+    let is_unchanged = check.current == check.from && check.operation_id.is_none();
+    if is_unchanged {
+        return None;
+    }
+
+    Some(Difference {
+        group: check.group.clone(),
         kind: Kind::Moved,
-        from: one.from.clone(),
-        to: one.to.clone(),
-        current: one.current.clone(),
-        message: one.message.clone(),
+        from: check.from.clone(),
+        to: check.to.clone(),
+        current: check.current.clone(),
+        message: check.message.clone(),
     })
 }
 
@@ -200,19 +204,19 @@ fn compare_plans(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference>
     kept.chain(more).collect()
 }
 
-fn row(one: &Difference) -> Vec<Cell> {
-    let kind = match one.kind {
+fn row(difference: &Difference) -> Vec<Cell> {
+    let kind = match difference.kind {
         Kind::Moved => Cell::toned(Tone::Bad, "moved"),
         Kind::Unnecessary => Cell::toned(Tone::Warn, "unnecessary"),
         Kind::Different => Cell::toned(Tone::Warn, "different"),
         Kind::Missing => Cell::toned(Tone::Warn, "missing"),
     };
     vec![
-        one.group.as_str().into(),
+        difference.group.as_str().into(),
         kind,
-        listed(&one.from).into(),
-        listed(&one.to).into(),
-        listed(&one.current).into(),
-        one.message.as_str().into(),
+        listed(&difference.from).into(),
+        listed(&difference.to).into(),
+        listed(&difference.current).into(),
+        difference.message.as_str().into(),
     ]
 }

@@ -175,12 +175,15 @@ pub(crate) fn listed(nodes: &[u64]) -> String {
     numbers.join(",")
 }
 
-fn row(one: &Reassignment) -> Vec<Cell> {
-    let copies = one.to.iter().filter(|node| !one.from.contains(node));
+fn row(reassignment: &Reassignment) -> Vec<Cell> {
+    let copies = reassignment
+        .to
+        .iter()
+        .filter(|node| !reassignment.from.contains(node));
     vec![
-        one.group.as_str().into(),
-        listed(&one.from).into(),
-        listed(&one.to).into(),
+        reassignment.group.as_str().into(),
+        listed(&reassignment.from).into(),
+        listed(&reassignment.to).into(),
         copies.count().into(),
     ]
 }

@@ -132,16 +132,19 @@ fn copy_progress(operation: &Operation) -> String {
     line
 }
 
-fn row(id: u64, one: &ReassignmentProgress) -> Vec<Cell> {
-    let copied = one.bytes_done.zip(one.bytes_total);
+fn row(id: u64, reassignment: &ReassignmentProgress) -> Vec<Cell> {
+    let copied = match (reassignment.bytes_done, reassignment.bytes_total) {
+        (Some(done), Some(total)) => Some(format!("{}/{}", bytes(done), bytes(total))),
+        _ => None,
+    };
     vec![
         id.into(),
-        one.group.as_str().into(),
-        listed(&one.from).into(),
-        listed(&one.to).into(),
-        listed(&one.adding).into(),
-        Cell::maybe(copied.map(|(done, total)| format!("{}/{}", bytes(done), bytes(total)))),
-        match one.waiting_for.as_str() {
+        reassignment.group.as_str().into(),
+        listed(&reassignment.from).into(),
+        listed(&reassignment.to).into(),
+        listed(&reassignment.adding).into(),
+        Cell::maybe(copied),
+        match reassignment.waiting_for.as_str() {
             "" => Cell::none(),
             why => Cell::toned(Tone::Warn, why),
         },

@@ -46,15 +46,17 @@ impl RateTracker {
         }
 
         // If a partition's leader is unreachable, keep the last known progress.
-        for one in &operation.reassignments {
-            if let Some((entries, entries_total)) = one.entries_done.zip(one.entries_total) {
+        for reassignment in &operation.reassignments {
+            if let Some(entries) = reassignment.entries_done
+                && let Some(entries_total) = reassignment.entries_total
+            {
                 let copied = Copied {
                     entries,
                     entries_total,
-                    bytes: one.bytes_done.unwrap_or(0),
-                    bytes_total: one.bytes_total.unwrap_or(0),
+                    bytes: reassignment.bytes_done.unwrap_or(0),
+                    bytes_total: reassignment.bytes_total.unwrap_or(0),
                 };
-                self.seen.insert(one.group.clone(), copied);
+                self.seen.insert(reassignment.group.clone(), copied);
             }
         }
 
@@ -108,7 +110,11 @@ impl RateTracker {
     pub(crate) fn stalled(&self) -> Option<Duration> {
         let (now, _) = self.samples.back()?;
         let idle = now.saturating_sub(self.advanced_at?);
-        (idle >= STALLED_AFTER).then_some(idle)
+        if idle >= STALLED_AFTER {
+            Some(idle)
+        } else {
+            None
+        }
     }
 
     /// Returns one line with progress, rate, remaining time and any blocker.
@@ -161,7 +167,7 @@ mod tests {
     use super::*;
 
     fn operation(done: u64, entries_done: u64, waiting_for: &str) -> Operation {
-        let one = ReassignmentProgress {
+        let reassignment = ReassignmentProgress {
             group: "orders/0".to_owned(),
             entries_total: Some(1000),
             entries_done: Some(entries_done),
@@ -174,7 +180,7 @@ mod tests {
             operation_id: 7,
             partitions: 2,
             done,
-            reassignments: vec![one],
+            reassignments: vec![reassignment],
             ..Operation::default()
         }
     }

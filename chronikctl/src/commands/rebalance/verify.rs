@@ -83,18 +83,18 @@ pub(crate) fn render(found: &Verification) -> Report {
     report
 }
 
-fn row(one: &ReassignmentCheck) -> Vec<Cell> {
-    let tone = match one.state.as_str() {
+fn row(check: &ReassignmentCheck) -> Vec<Cell> {
+    let tone = match check.state.as_str() {
         "done" => Tone::Good,
         "pending" => Tone::Warn,
         _ => Tone::Bad,
     };
     vec![
-        one.group.as_str().into(),
-        Cell::toned(tone, one.state.as_str()),
-        listed(&one.from).into(),
-        listed(&one.to).into(),
-        listed(&one.current).into(),
-        one.message.as_str().into(),
+        check.group.as_str().into(),
+        Cell::toned(tone, check.state.as_str()),
+        listed(&check.from).into(),
+        listed(&check.to).into(),
+        listed(&check.current).into(),
+        check.message.as_str().into(),
     ]
 }

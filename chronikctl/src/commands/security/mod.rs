@@ -71,9 +71,15 @@ fn with_table(mut report: Report, field: &'static str, table: Table, if_empty: &
 }
 
 fn warn_unless_enforced(mode: &str) -> Option<Warning> {
-    (mode != "enforce").then(|| Warning {
+    if mode == "enforce" {
+        return None;
+    }
+
+    Some(Warning {
         code: "ACLS_NOT_ENFORCED".to_owned(),
-        message: format!("the authorization mode is {mode}, so every Kafka request is allowed; see chronikctl security mode enforce --dry-run"),
+        message: format!(
+            "the authorization mode is {mode}, so every Kafka request is allowed; see chronikctl security mode enforce --dry-run"
+        ),
     })
 }
 

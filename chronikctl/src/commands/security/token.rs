@@ -143,10 +143,12 @@ async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure>
             report.tables.push(table);
         }
         report.footers.push((Tone::Plain, format!("API token {name} was created; it cannot be shown again")));
-        report.warnings.extend(role.is_none().then(|| Warning {
-            code: "NO_ROLE".to_owned(),
-            message: format!("the token has no access until its principal has a role: chronikctl role set {} viewer", quoted(principal)),
-        }));
+        if role.is_none() {
+            report.warnings.push(Warning {
+                code: "NO_ROLE".to_owned(),
+                message: format!("the token has no access until its principal has a role: chronikctl role set {} viewer", quoted(principal)),
+            });
+        }
     });
     let mut report = executed.await?;
 

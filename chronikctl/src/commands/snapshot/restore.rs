@@ -117,7 +117,7 @@ impl Args {
         let own = self.node?.to_string();
         peers.find_map(|peer| {
             let (id, address) = peer.trim().split_once('@')?;
-            (id == own).then_some(address)
+            if id == own { Some(address) } else { None }
         })
     }
 }

@@ -191,10 +191,10 @@ fn confirm(status: &StorageStatus, is_cancel: bool) -> Report {
 /// A pass counts only if it is the one that was started: another request may have replaced it.
 fn judge(begun: &StorageStatus, ended: &StorageStatus) -> Report {
     let is_complete = |(begun, ended): (&NodeStorage, &NodeStorage)| {
-        let passes = requested_pass(begun).zip(requested_pass(ended));
-        passes.is_some_and(|(begun, ended)| {
-            ended.started_at_ms == begun.started_at_ms && ended.state == "complete"
-        })
+        let (Some(begun), Some(ended)) = (requested_pass(begun), requested_pass(ended)) else {
+            return false;
+        };
+        ended.started_at_ms == begun.started_at_ms && ended.state == "complete"
     };
 
     let mut report = status::render(ended);

@@ -137,8 +137,16 @@ fn node_row(node: &NodeStorage) -> Vec<Cell> {
         bytes(node.cold_bytes).into(),
         node.cold_files.into(),
         node.compaction_backlog.into(),
-        Cell::maybe(node.tiering.as_ref().map(|it| bytes(it.remote_bytes))),
-        Cell::maybe(node.tiering.as_ref().map(|it| bytes(it.backlog_bytes))),
+        Cell::maybe(
+            node.tiering
+                .as_ref()
+                .map(|tiering| bytes(tiering.remote_bytes)),
+        ),
+        Cell::maybe(
+            node.tiering
+                .as_ref()
+                .map(|tiering| bytes(tiering.backlog_bytes)),
+        ),
         progress.as_deref().unwrap_or("idle").into(),
         Cell::maybe(scrub.completed_at_ms.map(clock::rfc3339)),
         clock::rfc3339(scrub.next_at_ms).into(),
@@ -146,7 +154,10 @@ fn node_row(node: &NodeStorage) -> Vec<Cell> {
 }
 
 fn damage_row(node: u64, group: &str, range: DamagedRange) -> Vec<Cell> {
-    let offsets = range.first_offset.zip(range.last_offset);
+    let offsets = match (range.first_offset, range.last_offset) {
+        (Some(first), Some(last)) => Some(format!("{first} to {last}")),
+        _ => None,
+    };
     let (tone, next) = match (range.state.as_str(), range.waiting_for.first()) {
         ("repairing" | "rebuilding", _) => (Tone::Warn, None),
         ("waiting", Some(peer)) => (Tone::Bad, Some(format!("explain node {peer}"))),
@@ -161,7 +172,7 @@ fn damage_row(node: u64, group: &str, range: DamagedRange) -> Vec<Cell> {
     vec![
         node.into(),
         group.into(),
-        Cell::maybe(offsets.map(|(first, last)| format!("{first} to {last}"))),
+        Cell::maybe(offsets),
         Cell::toned(tone, range.state),
         Cell::maybe(next.map(|next| format!("chronikctl {next}"))),
         range.file.into(),

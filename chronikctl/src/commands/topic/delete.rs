@@ -50,7 +50,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let act = async {
         let outcomes = delete(&mut kafka, &topics).await?;
         let still_exists = |topic: &MetadataResponseTopic| {
-            (topic.error_code != UNKNOWN_TOPIC).then(|| "still exists".to_owned())
+            if topic.error_code == UNKNOWN_TOPIC {
+                None
+            } else {
+                Some("still exists".to_owned())
+            }
         };
         let deleted = verified(&mut kafka, outcomes, still_exists).await?;
         Ok(items(&cluster_id, "topic", "deleted", deleted))

@@ -111,7 +111,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let start = offsets(&mut kafka, &args.topic, &leaders, EARLIEST).await;
     let sizes = trim::sizes(&mut kafka, &args.topic).await;
     let needs_rates = args.sort == Order::Rate || session.settings.printer.shows(RATE);
-    let sample = needs_rates.then_some(args.sampling.sample);
+    let sample = if needs_rates {
+        Some(args.sampling.sample)
+    } else {
+        None
+    };
     let ((end, rates), (mut measured, usage_warning)) = tokio::join!(
         sample_ends(&mut kafka, &args.topic, &leaders, sample),
         usage::measure(session, sample, &["topic size", "topic traffic"])
@@ -372,7 +376,10 @@ fn table(topic: &TopicDescription) -> Table {
             replicas = format!("{replicas} (observers {})", list(&partition.observers));
         }
 
-        let records = partition.start_offset.zip(partition.end_offset);
+        let records = match (partition.start_offset, partition.end_offset) {
+            (Some(start), Some(end)) => Some(end - start),
+            _ => None,
+        };
         table.row(vec![
             partition.partition.into(),
             leader,
@@ -381,7 +388,7 @@ fn table(topic: &TopicDescription) -> Table {
             in_sync,
             Cell::maybe(partition.start_offset),
             Cell::maybe(partition.end_offset),
-            Cell::maybe(records.map(|(start, end)| end - start)),
+            Cell::maybe(records),
             Cell::maybe(partition.size_bytes.map(bytes)),
             Cell::maybe(partition.records_in_per_second),
             Cell::maybe(partition.lag_entries),

@@ -185,7 +185,11 @@ async fn add_usage(session: &Session, args: &Args, topics: &mut [TopicSummary]) 
         return None;
     }
 
-    let sample = (needs_rates && !topics.is_empty()).then_some(args.sampling.sample);
+    let sample = if needs_rates && !topics.is_empty() {
+        Some(args.sampling.sample)
+    } else {
+        None
+    };
     let (mut measured, warning) = usage::measure(session, sample, &columns).await;
     for topic in topics {
         topic.usage = measured.remove(&topic.name).unwrap_or_default();

@@ -23,8 +23,10 @@ impl Retention {
     fn from_settings<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Retention {
         let policy = value("cleanup.policy").unwrap_or("delete");
         let limit = |name: &str| {
-            let limit = value(name).filter(|_| policy.contains("delete"));
-            limit
+            if !policy.contains("delete") {
+                return u64::MAX;
+            }
+            value(name)
                 .and_then(|limit| limit.parse().ok())
                 .unwrap_or(u64::MAX)
         };
@@ -105,9 +107,10 @@ async fn describe_expired(
         counted += 1;
         all += end - start;
         records += found.at - start;
-        bytes = bytes
-            .zip(estimate_bytes(&found, size))
-            .map(|(sum, more)| sum + more);
+        bytes = match (bytes, estimate_bytes(&found, size)) {
+            (Some(sum), Some(more)) => Some(sum + more),
+            _ => None,
+        };
     }
 
     let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(counted));

@@ -49,9 +49,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let current = status::operations(session, None)
             .await?
             .throttle_bytes_per_second;
-        throttle = current.is_none().then_some(Limit {
-            bytes_per_second: Some(DEFAULT_BYTES_PER_SECOND),
-        });
+        throttle = if current.is_none() {
+            Some(Limit {
+                bytes_per_second: Some(DEFAULT_BYTES_PER_SECOND),
+            })
+        } else {
+            None
+        };
     }
 
     if throttle.is_some_and(|limit| limit.bytes_per_second.is_some()) {

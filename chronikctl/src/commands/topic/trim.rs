@@ -79,7 +79,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             found.at
         ));
         all_records += records;
-        all_bytes = all_bytes.zip(size).map(|(sum, more)| sum + more);
+        all_bytes = match (all_bytes, size) {
+            (Some(sum), Some(more)) => Some(sum + more),
+            _ => None,
+        };
     }
 
     if positions.len() > 1 {
@@ -233,17 +236,18 @@ fn render(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Report {
     ];
     let mut table = Table::new(&columns);
 
-    for one in &partitions {
+    for partition in &partitions {
         table.row(vec![
-            one.partition.into(),
-            one.start_before.into(),
-            one.start_after.into(),
-            one.records.into(),
+            partition.partition.into(),
+            partition.start_before.into(),
+            partition.start_after.into(),
+            partition.records.into(),
             Cell::maybe(
-                one.bytes
+                partition
+                    .bytes
                     .map(|size_text| format!("about {}", bytes(size_text))),
             ),
-            outcome(one.verdict, "trimmed", one.error.as_ref()),
+            outcome(partition.verdict, "trimmed", partition.error.as_ref()),
         ]);
     }
 

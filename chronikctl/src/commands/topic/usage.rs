@@ -45,7 +45,10 @@ pub(super) async fn measure(
 ) -> (BTreeMap<String, Usage>, Option<Warning>) {
     let samples = async {
         let first = fetch_counters(session).await?;
-        let Some(sample) = sample.filter(|_| !first.topics.is_empty()) else {
+        if first.topics.is_empty() {
+            return Ok((None, first));
+        }
+        let Some(sample) = sample else {
             return Ok((None, first));
         };
         let started = Instant::now();
@@ -63,13 +66,17 @@ pub(super) async fn measure(
     };
     let missing = latest.unreachable_nodes.iter().map(u64::to_string);
     let missing: Vec<String> = missing.collect();
-    let warning = (!missing.is_empty()).then(|| Warning {
-        code: "SIZES_INCOMPLETE".to_owned(),
-        message: format!(
-            "the sizes and rates lack the nodes that did not report: {}",
-            missing.join(", ")
-        ),
-    });
+    let warning = if missing.is_empty() {
+        None
+    } else {
+        Some(Warning {
+            code: "SIZES_INCOMPLETE".to_owned(),
+            message: format!(
+                "the sizes and rates lack the nodes that did not report: {}",
+                missing.join(", ")
+            ),
+        })
+    };
     (compare_samples(earlier, latest), warning)
 }
 

@@ -60,8 +60,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let has_finished = |now: &Transaction| now.started_at_ms != planned.started_at_ms;
         let fetch = async || describe::fetch(&client, &args.id).await;
         let last = poll_until(VERIFY_TIMEOUT, has_finished, fetch).await?;
-        let mismatch = (!has_finished(&last))
-            .then(|| "it is aborted, but a partition lacks its marker".to_owned());
+        let mismatch = if has_finished(&last) {
+            None
+        } else {
+            Some("it is aborted, but a partition lacks its marker".to_owned())
+        };
         Ok(items(
             cluster_id,
             "id",

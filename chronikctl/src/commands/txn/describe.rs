@@ -33,13 +33,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let mut table = Table::new(&COLUMNS);
     for partition in &transaction.partitions {
-        let offsets = partition.last_stable_offset.zip(partition.high_watermark);
+        let held_back = match (partition.last_stable_offset, partition.high_watermark) {
+            (Some(stable), Some(end)) => Some(end.saturating_sub(stable)),
+            _ => None,
+        };
         table.row(vec![
             partition.partition.as_str().into(),
             Cell::maybe(partition.leader),
             Cell::maybe(partition.last_stable_offset),
             Cell::maybe(partition.high_watermark),
-            Cell::maybe(offsets.map(|(stable, end)| end.saturating_sub(stable))),
+            Cell::maybe(held_back),
         ]);
     }
 

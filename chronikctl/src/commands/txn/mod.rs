@@ -47,8 +47,10 @@ pub(crate) fn is_old(transaction: &Transaction) -> bool {
 
 /// The time until the coordinator aborts a transaction that has no outcome yet.
 pub(crate) fn time_left_ms(transaction: &Transaction) -> Option<u64> {
-    let age_ms = transaction
-        .age_ms
-        .filter(|_| transaction.state == ONGOING)?;
+    if transaction.state != ONGOING {
+        return None;
+    }
+
+    let age_ms = transaction.age_ms?;
     Some(transaction.timeout_ms.saturating_sub(age_ms))
 }

@@ -49,7 +49,11 @@ fn node(id: u64, is_reachable: bool) -> NodeRow {
         reachable: is_reachable,
         response_time_ms: is_reachable.then_some(0),
         kafka_address: format!("127.0.0.1:909{id}"),
-        error: (!is_reachable).then(|| "it is not connected".to_owned()),
+        error: if is_reachable {
+            None
+        } else {
+            Some("it is not connected".to_owned())
+        },
         status: is_reachable.then_some(status),
         ..NodeRow::default()
     }
@@ -80,7 +84,7 @@ fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
             reachable,
             role: role.to_owned(),
             term: reachable.then_some(7),
-            leader: leader.filter(|_| reachable),
+            leader: if reachable { leader } else { None },
             commit: reachable.then_some(1_000 + number),
             first: reachable.then_some(1),
             last: reachable.then_some(1_000 + number),

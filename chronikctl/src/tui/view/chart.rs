@@ -90,9 +90,15 @@ fn resample(chart: &Chart<'_>, window_ms: u64, count: usize) -> Vec<f64> {
         let since_ms = samples
             .peek()
             .map_or(at_ms.saturating_sub(1000), |(at_ms, _)| *at_ms);
+        if value.is_nan() {
+            continue;
+        }
+
         let covered = slice_of(at_ms)..slice_of(since_ms).max(slice_of(at_ms) + 1);
-        for (sum, weight, max) in slices[covered].iter_mut().filter(|_| !value.is_nan()) {
-            (*sum, *weight, *max) = (*sum + value, *weight + 1.0, value.max(*max));
+        for (sum, weight, max) in &mut slices[covered] {
+            *sum += value;
+            *weight += 1.0;
+            *max = value.max(*max);
         }
     }
 
@@ -114,9 +120,10 @@ fn braille(pair: &[f64], top: f64, rows: u16, row: u16) -> char {
             .sum::<u32>();
     }
 
-    char::from_u32(0x2800 + bits)
-        .filter(|_| bits > 0)
-        .unwrap_or(' ')
+    if bits == 0 {
+        return ' ';
+    }
+    char::from_u32(0x2800 + bits).unwrap_or(' ')
 }
 
 /// Returns a round number for the top of an axis.

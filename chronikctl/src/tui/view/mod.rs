@@ -246,7 +246,11 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         width: area.width - line_width(&always),
         ..area
     };
-    let back = (state.pages().len() > 1).then_some("esc back");
+    let back = if state.pages().len() > 1 {
+        Some("esc back")
+    } else {
+        None
+    };
     for pieces in back.into_iter().chain(keys.split('|')).map(describe) {
         if line_width(&pieces) > rest.width {
             break;

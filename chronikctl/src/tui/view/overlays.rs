@@ -113,12 +113,9 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
 
 fn read<'a>(state: &State, reading: &Reading, from: &'a Cell<usize>, space: usize) -> Dialog<'a> {
     let mut hint = "j k scroll, esc closes";
-    let (title, lines) = match (
-        reading,
-        state.browser.as_ref().zip(state.selected_message()),
-    ) {
-        (Reading::Text(title, lines), _) => (title.clone(), wrap(lines, space)),
-        (Reading::Message, Some((browser, message))) => {
+    let (title, lines) = match (reading, &state.browser, state.selected_message()) {
+        (Reading::Text(title, lines), _, _) => (title.clone(), wrap(lines, space)),
+        (Reading::Message, Some(browser), Some(message)) => {
             hint = "j k scroll, v changes the format, esc closes";
             (
                 message.title(),
@@ -155,7 +152,7 @@ fn menu(
     hint: &'static str,
 ) -> Dialog<'static> {
     let mut lines: Vec<Piece> = titles.map(|title| (Tone::Plain, title)).collect();
-    let selected = (!lines.is_empty()).then_some(at);
+    let selected = if lines.is_empty() { None } else { Some(at) };
     if lines.is_empty() {
         lines.push((Tone::Dim, "no matches".to_owned()));
     }
@@ -204,17 +201,13 @@ fn fill(form: &Form, command: Option<Piece>) -> Dialog<'static> {
 }
 
 fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog<'_>, space: usize) {
-    let all = dialog
-        .lines
-        .iter()
-        .chain(&dialog.footer)
-        .filter(|_| dialog.selected.is_none());
-    let columns = all
-        .map(|(_, line)| width(line))
-        .max()
-        .unwrap_or(0)
-        .max(INPUT_WIDTH)
-        .min(space);
+    let widest = if dialog.selected.is_none() {
+        let all = dialog.lines.iter().chain(&dialog.footer);
+        all.map(|(_, line)| width(line)).max().unwrap_or(0)
+    } else {
+        0
+    };
+    let columns = widest.max(INPUT_WIDTH).min(space);
     let mut footer = wrap(&dialog.footer, columns);
     footer.truncate(usize::from(area.height) / 2);
     if !footer.is_empty() {

@@ -185,8 +185,11 @@ pub(super) fn draw_absence(
     let lines = match (status.unwrap_or(main), main) {
         (Status::Failed(why), _) | (Status::Loading, Status::Failed(why)) => {
             // The overview gives the cause once, in its first panel.
-            let details =
-                (state.page().screen != Screen::Overview).then(|| (Tone::Plain, why.to_owned()));
+            let details = if state.page().screen == Screen::Overview {
+                None
+            } else {
+                Some((Tone::Plain, why.to_owned()))
+            };
             let heading = if state.failure.is_some() {
                 "Unreachable; retrying"
             } else {
@@ -310,9 +313,12 @@ pub(super) fn describe_missing_groups(state: &State) -> Vec<Piece> {
 }
 
 fn describe_missing(nodes: &[u64]) -> Vec<Piece> {
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+
     let ids: Vec<String> = nodes.iter().map(u64::to_string).collect();
-    let note = (Tone::Dim, format!("without node {}", ids.join(", ")));
-    (!nodes.is_empty()).then_some(note).into_iter().collect()
+    vec![(Tone::Dim, format!("without node {}", ids.join(", ")))]
 }
 
 fn draw_detail(

@@ -57,8 +57,16 @@ impl Credentials {
         };
 
         Ok(Self {
-            tls: has_tls.then(|| parse_tls(&values)).transpose()?,
-            sasl: has_sasl.then(|| parse_sasl(&values, token)).transpose()?,
+            tls: if has_tls {
+                Some(parse_tls(&values)?)
+            } else {
+                None
+            },
+            sasl: if has_sasl {
+                Some(parse_sasl(&values, token)?)
+            } else {
+                None
+            },
         })
     }
 

@@ -92,7 +92,11 @@ fn format_oid(encoded: &[u8]) -> Option<String> {
 /// such a value is printed in hex here.
 fn as_text<'a>(value: &Any<'a>) -> Option<&'a str> {
     let is_string = value.class() == Class::Universal && STRING_TAGS.contains(&value.tag());
-    str::from_utf8(value.data).ok().filter(|_| is_string)
+    if is_string {
+        str::from_utf8(value.data).ok()
+    } else {
+        None
+    }
 }
 
 fn escape(text: &str) -> String {

@@ -216,7 +216,11 @@ impl ServerSignature {
         }
         let [signature] = parse_attributes(to_text(server_final, MAX_MESSAGE_BYTES)?, ["v"])?;
         let is_equal: bool = decode(signature)?.ct_eq(&self.0).into();
-        is_equal.then_some(()).ok_or(Error::WrongServerSignature)
+        if is_equal {
+            Ok(())
+        } else {
+            Err(Error::WrongServerSignature)
+        }
     }
 }
 

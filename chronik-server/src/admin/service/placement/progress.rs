@@ -71,11 +71,13 @@ fn add_progress(operation: &mut Operation, state: ReassignmentProgress) {
 /// Estimates the remaining time at the current rate.
 fn estimate_remaining_ms(operation: &Operation) -> Option<u64> {
     let remaining = operation.bytes_total.saturating_sub(operation.bytes_done);
-    let is_copying = !operation.paused && remaining > 0;
-    let ms = remaining
+    if operation.paused || remaining == 0 {
+        return None;
+    }
+
+    remaining
         .saturating_mul(1000)
-        .checked_div(operation.bytes_per_second);
-    ms.filter(|_| is_copying)
+        .checked_div(operation.bytes_per_second)
 }
 
 /// Returns the nodes that are sending data to replicas under reassignment.
@@ -85,7 +87,11 @@ pub(super) fn senders(reports: &Reports<'_>) -> Vec<Sender> {
         let sends: Vec<&CatchUp> = replicas
             .filter_map(|replica| replica.catch_up.as_ref())
             .collect();
-        (!sends.is_empty()).then(|| Sender {
+        if sends.is_empty() {
+            return None;
+        }
+
+        Some(Sender {
             node_id: node.0,
             bytes_per_second: sends.iter().map(|catch_up| catch_up.bytes_per_second).sum(),
         })
@@ -112,9 +118,10 @@ fn progress_of(
     explain_wait(&mut state, &adding, leader, reports);
 
     let view = leader.and_then(|leader| leader.view.as_ref());
-    let Some((view, (first, last))) =
-        view.and_then(|view| Some((view, view.first.zip(view.last)?)))
-    else {
+    let Some(view) = view else {
+        return state;
+    };
+    let (Some(first), Some(last)) = (view.first, view.last) else {
         return state;
     };
 

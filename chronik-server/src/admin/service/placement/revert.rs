@@ -54,7 +54,9 @@ pub(super) fn plan_rollback(
         let removed = previous
             .iter()
             .find(|node| !catalog.nodes.contains_key(*node));
-        if let Some(node) = removed.filter(|_| !partition.is_reassigning()) {
+        if let Some(node) = removed
+            && !partition.is_reassigning()
+        {
             let message = format!("{group} was on node {node}, which has left the cluster");
             return Err(blocked("NODE_REMOVED", message).hint("chronikctl rebalance plan"));
         }

@@ -68,7 +68,11 @@ pub(super) fn user_to_proto(
         mechanism: credential.mechanism.to_string(),
         iterations: credential.iterations,
     };
-    (!credentials.is_empty()).then(|| v1::User {
+    if credentials.is_empty() {
+        return None;
+    }
+
+    Some(v1::User {
         name: name.to_owned(),
         credentials: credentials.iter().map(describe).collect(),
         role: state

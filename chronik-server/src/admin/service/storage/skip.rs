@@ -94,7 +94,7 @@ fn plan(group: &RaftGroup, request: &SkipRequest) -> Result<Skipped, AdminError>
     }
 
     let mut lost: Vec<_> = ranges
-        .filter_map(|range| range.first_offset.zip(range.last_offset))
+        .filter_map(|range| Some((range.first_offset?, range.last_offset?)))
         .collect();
     lost.sort_unstable();
 

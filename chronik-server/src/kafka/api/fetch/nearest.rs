@@ -36,7 +36,11 @@ pub(super) fn replica(
 /// Returns the leader to which `own` sends back a client of its own rack that it cannot serve.
 pub(super) fn leader(view: &View, group: GroupUid, own: NodeId, rack: &str) -> Option<NodeId> {
     let leader = view.reachable_leader(group).node?;
-    (leader != own && is_in(view, own, rack)).then_some(leader)
+    if leader != own && is_in(view, own, rack) {
+        Some(leader)
+    } else {
+        None
+    }
 }
 
 fn is_in(view: &View, node: NodeId, rack: &str) -> bool {

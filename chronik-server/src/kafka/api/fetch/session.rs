@@ -80,7 +80,11 @@ impl FetchSession {
         });
         metrics.fetch.sessions.add(1);
         let fits = session.try_update(budget, &request.topics, &[]);
-        (fits && session.state.partition_count() > 0).then_some(session)
+        if fits && session.state.partition_count() > 0 {
+            Some(session)
+        } else {
+            None
+        }
     }
 
     /// Applies an incremental fetch to the connection's session. It is closed if it outgrows the budget or, as in Kafka,
@@ -102,7 +106,11 @@ impl FetchSession {
         if !fits || session.state.partition_count() == 0 {
             *slot = None;
         }
-        fits.then_some(()).ok_or(SessionError::NotFound)
+        if fits {
+            Ok(())
+        } else {
+            Err(SessionError::NotFound)
+        }
     }
 
     pub(super) fn id(&self) -> i32 {
@@ -211,8 +219,12 @@ impl fmt::Debug for FetchSession {
 }
 
 fn served(row: &PartitionResponse, read_committed: bool) -> Option<Served> {
+    if row.error != ErrorCode::None {
+        return None;
+    }
+
     Some(Served {
-        group: row.group.filter(|_| row.error == ErrorCode::None)?,
+        group: row.group?,
         offsets: Offsets {
             log_start: row.log_start_offset,
             last_stable: row.last_stable_offset,

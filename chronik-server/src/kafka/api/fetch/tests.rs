@@ -44,7 +44,11 @@ fn requests_are_read_in_every_version() {
             leader_epoch: if version >= 9 { 6 } else { -1 },
         };
         assert_eq!((partition.index, partition.position), (3, position));
-        let forgotten = (version >= 7).then(|| (key(version), vec![1, 2]));
+        let forgotten = if version >= 7 {
+            Some((key(version), vec![1, 2]))
+        } else {
+            None
+        };
         assert_eq!(request.forgotten, Vec::from_iter(forgotten));
     }
 }

@@ -97,8 +97,11 @@ impl Subscriber {
     /// produced, so the lag returns to zero in every cycle.
     pub(super) fn capacity_at(&self, seconds: f64) -> Option<f64> {
         let share = 1.2 - 0.8 * (TAU * seconds / LAG_CYCLE).sin();
-        self.is_slow
-            .then(|| share * self.stream.rate_at(seconds) / self.members as f64)
+        if self.is_slow {
+            Some(share * self.stream.rate_at(seconds) / self.members as f64)
+        } else {
+            None
+        }
     }
 }
 

@@ -95,9 +95,15 @@ pub(super) async fn in_order(
 
     loop {
         // Before its first record, the source may have deleted any number.
-        let skipped = copy.filter(|_| comparison.equal > 0 || !source_retention.has_deleted);
+        let skipped = if comparison.equal > 0 || !source_retention.has_deleted {
+            copy
+        } else {
+            None
+        };
         let Some(record) = original else {
-            skipped.inspect(|copy| comparison.add(Difference::Appended, copy));
+            if let Some(copy) = skipped {
+                comparison.add(Difference::Appended, &copy);
+            }
             return Ok(comparison);
         };
 

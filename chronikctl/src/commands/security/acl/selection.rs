@@ -210,12 +210,11 @@ impl Selection {
             .into_iter()
             .flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.as_str())));
 
-        named
-            .chain(
-                self.cluster
-                    .then_some((ResourceType::Cluster, "kafka-cluster")),
-            )
-            .collect()
+        let mut resources: Vec<_> = named.collect();
+        if self.cluster {
+            resources.push((ResourceType::Cluster, "kafka-cluster"));
+        }
+        resources
     }
 
     /// The shortcuts stand for what they do in kafka-acls.sh.
@@ -286,12 +285,8 @@ impl Filter {
         subjects.extend(self.principals.iter().map(|name| (name.as_str(), None)));
 
         if resources.is_empty() {
-            return Ok(all.combine(
-                &subjects,
-                None,
-                &all.operations,
-                all.prefixed.then_some("prefixed"),
-            ));
+            let pattern_type = if all.prefixed { Some("prefixed") } else { None };
+            return Ok(all.combine(&subjects, None, &all.operations, pattern_type));
         }
 
         let mut filters = Vec::new();
@@ -314,10 +309,8 @@ impl Filter {
 }
 
 fn each_or_any<T>(values: &[T]) -> impl Iterator<Item = Option<&T>> {
-    values
-        .iter()
-        .map(Some)
-        .chain(values.is_empty().then_some(None))
+    let any = if values.is_empty() { Some(None) } else { None };
+    values.iter().map(Some).chain(any)
 }
 
 #[cfg(test)]
