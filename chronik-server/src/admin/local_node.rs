@@ -287,17 +287,17 @@ pub(super) fn levels_to_proto(levels: LevelRange) -> FeatureLevels {
 }
 
 pub(super) fn tiering_to_proto(status: &event::TierStatus) -> Option<Tiering> {
-    let (error, failing_for) = status.failure.clone().unzip();
     if *status == event::TierStatus::default() {
         return None;
     }
 
+    let failure = status.failure.as_ref();
     Some(Tiering {
         remote_bytes: status.remote_bytes,
         objects: status.objects,
         backlog_bytes: status.backlog_bytes,
-        error,
-        failing_ms: failing_for.unwrap_or_default().as_millis() as u64,
+        error: failure.map(|failure| failure.reason.clone()),
+        failing_ms: failure.map_or(0, |failure| failure.duration.as_millis() as u64),
         growth_bytes_per_second: status.growth_bytes_per_second,
         lost_objects: status.lost_objects.clone(),
     })

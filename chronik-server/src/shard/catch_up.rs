@@ -247,7 +247,9 @@ mod tests {
         assert_eq!(meter.rate(at(0)), 0);
         meter.record(at(0), 500);
         assert_eq!(meter.rate(at(0)), 500, "a message is spread over a second");
-        (1..=100).for_each(|step| meter.record(at(step * 100), 100));
+        for step in 1..=100 {
+            meter.record(at(step * 100), 100);
+        }
         assert!((980..=1040).contains(&meter.rate(at(10_000))));
         assert!(meter.samples.len() <= 21);
         assert_eq!(meter.rate(at(16_000)), 0);

@@ -35,8 +35,8 @@ pub(crate) use catalog::{
     Caller, CatalogCopy, CatalogUpdate, Membership, MetaBootstrap, TopicCreation,
 };
 pub(crate) use inspection::{
-    Captured, CatchUp, GroupView, Inspection, NodeLiveness, Progress, Role, TierStatus, Transfer,
-    TransferError, Transferring,
+    Captured, CatchUp, GroupView, Inspection, NodeLiveness, Progress, Role, TierFailure,
+    TierStatus, Transfer, TransferError, Transferring,
 };
 pub(crate) use log::{FinishedPass, Installed, PassError, Token};
 pub(crate) use read::{Data, Find, Found, Position, Read, ReadReply};

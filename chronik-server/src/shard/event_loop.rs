@@ -816,7 +816,7 @@ impl Shard {
             self.unsettled.remove(&group);
             if let Some(replica) = self.replicas.get(group) {
                 gauges::publish_replica(replica, &self.replicas, self.log.index());
-                self.tiering.review(replica);
+                self.tiering.track_if_it_has_objects(replica);
                 if membership::is_unsettled(replica, &self.replicas, &self.is_alive()) {
                     self.unsettled.insert(group);
                 }

@@ -15,6 +15,12 @@
 //!
 //! A partition that has nothing to do stays out of the queue until the next check. One that has more work goes to the
 //! end of the queue, so that partitions take turns.
+//!
+//! Two things are called a trim. The uploader's is Kafka's retention: the leader proposes a new log start offset, and
+//! the records below it are gone. A *local* trim, which a check makes, only frees this replica's disk of records that
+//! consumers can still fetch from the bucket.
+//!
+//! A *backup* is a request to upload all that a partition has committed, at once and even if its topic does not upload.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -34,7 +40,9 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::{error, warn};
 
 use super::damage::DamagedReplicas;
-use super::event::{Backup, Location, TierEvent, TierJob, TierOptions, TierStatus, UploadState};
+use super::event::{
+    Backup, Location, TierEvent, TierFailure, TierJob, TierOptions, TierStatus, UploadState,
+};
 use super::log_io::LogIo;
 use super::maintenance::TopicPass;
 use super::replica::{Replica, ReplicaKey, ReplicaTable};
@@ -45,13 +53,13 @@ use crate::telemetry::metrics::{Metrics, Visit};
 pub(crate) struct Tiering {
     options: TierOptions,
     next_check_at: Instant,
-    /// The progress of the running check.
+    /// The partitions that the running check has yet to visit.
     check: TopicPass,
     /// The local replicas that upload, have a manifest, or were asked for a backup.
     partitions: FxHashMap<GroupUid, TieredPartition>,
     /// The partitions that may have a next step. It holds each at most once.
     queue: VecDeque<GroupUid>,
-    jobs: mpsc::Sender<TierJob>,
+    job_sender: mpsc::Sender<TierJob>,
     running_jobs: usize,
     /// When the node's newest snapshot in the bucket was taken.
     snapshot_ms: i64,
@@ -111,6 +119,7 @@ struct Totals {
     backlog_bytes: u64,
     remote_bytes: u64,
     objects: u64,
+    /// The objects in the deletion queues, which the metrics call obsolete.
     pending_deletions: usize,
     longest_wait_ms: i64,
     /// Why the last job of one of the partitions failed.
@@ -124,7 +133,7 @@ const MAX_LOST_OBJECTS: usize = 64;
 impl Tiering {
     pub(crate) fn new(
         options: TierOptions,
-        jobs: mpsc::Sender<TierJob>,
+        job_sender: mpsc::Sender<TierJob>,
         metrics: Arc<Metrics>,
     ) -> Tiering {
         Tiering {
@@ -133,7 +142,7 @@ impl Tiering {
             check: TopicPass::default(),
             partitions: FxHashMap::default(),
             queue: VecDeque::new(),
-            jobs,
+            job_sender,
             running_jobs: 0,
             snapshot_ms: 0,
             wants_snapshot: false,
@@ -156,7 +165,7 @@ impl Tiering {
         &mut self,
         now: Instant,
         replicas: &mut ReplicaTable,
-        log: &mut LogIo,
+        wal: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
         // An outdated catalog may show configs that allow trimming or deleting more than the current ones do.
@@ -167,15 +176,15 @@ impl Tiering {
                 self.begin_check(replicas);
             }
 
-            self.continue_check(replicas, log, damaged);
+            self.continue_check(replicas, wal, damaged);
 
             let has_check_ended = !self.check.is_running();
             if has_check_ended {
-                self.publish_status(replicas, log.index());
+                self.publish_status(replicas, wal.index());
             }
         }
 
-        self.start_steps(replicas, log.index());
+        self.start_steps(replicas, wal.index());
     }
 
     pub(crate) fn on_event(
@@ -194,19 +203,25 @@ impl Tiering {
                     self.on_damaged_object(replica, &object);
                 }
             }
-            TierEvent::SnapshotStored { taken_at_ms, reply } => {
+            TierEvent::PollSnapshotDemand { taken_at_ms, reply } => {
                 // A new snapshot satisfies the partitions that were waiting for one.
                 if taken_at_ms != self.snapshot_ms {
                     self.wants_snapshot = false;
                 }
                 self.snapshot_ms = taken_at_ms;
+
+                // Each demand is reported once. A partition that still waits renews it in its next step.
                 _ = reply.send(std::mem::take(&mut self.wants_snapshot));
             }
             TierEvent::RequestBackup { groups, reply } => {
-                let mut groups: Vec<GroupUid> =
-                    groups.unwrap_or_else(|| replicas.iter().map(Replica::uid).collect());
-                groups.retain(|group| self.request_backup(*group, replicas));
-                _ = reply.send(groups);
+                let groups = groups.unwrap_or_else(|| replicas.iter().map(Replica::uid).collect());
+                let mut led_here = Vec::new();
+                for group in groups {
+                    if self.request_backup(group, replicas) {
+                        led_here.push(group);
+                    }
+                }
+                _ = reply.send(led_here);
             }
             TierEvent::AwaitBackups(reply) => {
                 self.backup_waiters.retain(|waiter| !waiter.is_closed());
@@ -237,13 +252,15 @@ impl Tiering {
         self.start_steps(replicas, index);
     }
 
-    /// Ends a pending backup, which only a leader can complete.
+    /// Gives up a pending backup, which only a leader can complete. The waiters stop waiting for this partition, and then
+    /// learn from `describe_uploads` that it is no longer led here, or has no request in its new term.
     pub(crate) fn on_leader_change(&mut self, group: GroupUid) {
         self.pending_backups.remove(&group);
     }
 
-    /// Includes a partition in the checks if it has objects, also when its topic does not upload.
-    pub(crate) fn review(&mut self, replica: &Replica) {
+    /// Includes a partition in the checks if it has objects, also when its topic does not upload: objects from an earlier
+    /// backup or config still have to expire and be deleted.
+    pub(crate) fn track_if_it_has_objects(&mut self, replica: &Replica) {
         if log_of(replica).is_some_and(|log| !log.manifest().is_unused()) {
             self.partitions.entry(replica.uid()).or_default();
         }
@@ -272,7 +289,7 @@ impl Tiering {
     fn continue_check(
         &mut self,
         replicas: &mut ReplicaTable,
-        log: &mut LogIo,
+        wal: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
         let now_ms = clock::wall_ms();
@@ -289,7 +306,8 @@ impl Tiering {
             let config = TierConfig::of(topic);
             let trims_locally = config.trims_locally() && self.can_all_nodes_read_bucket(catalog);
 
-            // A new replica of a tiered partition copies only the records after the manifest's end.
+            // If replicas may drop what the bucket has, a new replica need not copy it either. The Raft snapshot that this
+            // replica would send as the leader then lets the new log begin at the manifest's end.
             if let Some(partition) = replicas.partition_mut(group) {
                 partition.core_mut().set_tiered(trims_locally);
             }
@@ -299,12 +317,17 @@ impl Tiering {
             }
             self.enqueue(group);
 
-            if trims_locally
-                && let Some(replica) = replicas.get(group)
-                && !self.must_upload_again(replica)
-                && let Some(local) = plan_local_trim(replica, &config, log.index(), damaged, now_ms)
-            {
-                log.write_trim(replica, local.trim, local.next_offset);
+            if !trims_locally {
+                continue;
+            }
+            let Some(replica) = replicas.get(group) else {
+                continue;
+            };
+            if self.must_upload_again(replica) {
+                continue;
+            }
+            if let Some(local) = plan_local_trim(replica, &config, wal.index(), damaged, now_ms) {
+                wal.write_trim(replica, local.trim, local.next_offset);
             }
         }
     }
@@ -350,7 +373,8 @@ impl Tiering {
         }
     }
 
-    /// Starts the partition's next job, or returns its next proposal.
+    /// Takes the partition's next step. A job is sent to a tier thread here. A proposal is returned for the caller to
+    /// make, so `None` means that a job has started or that there is nothing to do.
     fn start_step(
         &mut self,
         group: GroupUid,
@@ -376,13 +400,14 @@ impl Tiering {
             self.pending_backups.remove(&group);
         }
 
-        tiered.is_busy = step.is_some();
-        match step? {
+        let step = step?;
+        tiered.is_busy = true;
+        match step {
             Step::Propose(proposal) => Some(proposal),
             Step::Run(job) => {
                 self.running_jobs += 1;
                 // The channel has room for all running jobs, and closes only when the node stops.
-                _ = self.jobs.try_send(TierJob {
+                _ = self.job_sender.try_send(TierJob {
                     replica: replica.key(),
                     name: replica.name(),
                     location,
@@ -455,16 +480,19 @@ impl Tiering {
             return;
         };
 
-        // The reader may have used an older manifest, and the object been merged or expired since. If a page covers its
-        // offsets, the object is assumed to be in that page.
+        // The fetch or job that reports the object may have used an older manifest, and the object may have been merged
+        // or expired since. If a page covers its offsets, the object is assumed to be in that page.
         let entry = log.manifest().entries_from(object.first_offset()).first();
-        let is_named = entry.is_some_and(|entry| entry.name == object.name || entry.is_page());
-        if !is_named || object.next_offset <= log.start_offset() {
+        let is_in_manifest =
+            entry.is_some_and(|entry| entry.name == object.name || entry.is_page());
+        let has_expired = object.next_offset <= log.start_offset();
+        if !is_in_manifest || has_expired {
             return;
         }
 
         let first_offset = object.first_offset().max(log.start_offset());
-        if first_offset >= log.first_entry_offset() {
+        let local_start = log.first_entry_offset();
+        if first_offset >= local_start {
             self.schedule_reupload(replica, object.name);
         } else {
             self.report_lost_object(replica, object, first_offset);
@@ -560,7 +588,7 @@ impl Tiering {
             ..TierStatus::default()
         };
 
-        if let Some(error) = totals.error {
+        if let Some(reason) = totals.error {
             let outage = self.outage.get_or_insert(Outage {
                 since: Instant::now(),
                 backlog_bytes: totals.all_backlog_bytes,
@@ -569,7 +597,7 @@ impl Tiering {
             let growth_bytes = totals
                 .all_backlog_bytes
                 .saturating_sub(outage.backlog_bytes);
-            status.failure = Some((error, duration));
+            status.failure = Some(TierFailure { reason, duration });
             status.growth_bytes_per_second = growth_bytes / duration.as_secs().max(1);
         } else {
             self.outage = None;
@@ -646,8 +674,9 @@ impl TieredPartition {
         // the uploader cannot write again: pages, objects inside pages, and objects whose records have left the disk.
         let log = context.log;
         let entries = log.manifest().entries();
+        let local_start = log.first_entry_offset();
         self.damaged_objects.retain(|name| {
-            let is_local = log.first_entry_offset() <= name.first_offset.max(log.start_offset());
+            let is_local = local_start <= name.first_offset.max(log.start_offset());
             let is_entry = entries.iter().any(|entry| entry.name == *name);
             is_local && is_entry && !name.is_page
         });
@@ -767,8 +796,9 @@ fn plan_local_trim(
     let raft = replica.group();
     let log = log_of(replica)?;
 
-    // Damaged entries are normally repaired from another replica, which may have trimmed them if they are uploaded. They
-    // need no repair then: trimming everything that the bucket has gets rid of the damage.
+    // Damage on this disk is normally repaired with entries from another replica. But entries that are in the bucket may
+    // have left the disks of all other replicas. This replica does not need them either, so it gets rid of the damage by
+    // trimming everything that the bucket has, regardless of `local.retention.*`.
     let uploaded = log.manifest().end();
     let has_uploaded_damage = damaged
         .files(replica.uid())
@@ -785,20 +815,21 @@ fn plan_local_trim(
         });
     }
 
-    let local = local_retention(raft, log, config, now_ms)?;
+    // The core says which limits apply, and the WAL's index finds the last entry that they allow to drop.
+    let retention = local_retention(raft, log, config, now_ms)?;
     let limits = Retention {
-        bytes: local.bytes,
-        oldest_ts: local.oldest_ts,
+        bytes: retention.bytes,
+        oldest_ts: retention.oldest_ts,
         below_offset: None,
-        limit_index: local.limit_index,
+        limit_index: retention.limit_index,
     };
-    let start = index.offset_to_keep(replica.uid().0, limits)?;
+    let trim_point = index.offset_to_keep(replica.uid().0, limits)?;
 
     Some(LocalTrim {
         trim: Trim {
-            index: start.index,
-            term: start.term,
+            index: trim_point.index,
+            term: trim_point.term,
         },
-        next_offset: start.offset as i64,
+        next_offset: trim_point.offset as i64,
     })
 }

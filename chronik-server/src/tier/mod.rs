@@ -155,7 +155,7 @@ impl TierService {
             let taken_at_ms = self.newest_snapshot_ms(snapshots);
             let responses = self
                 .shard
-                .call_tiering(|reply| TierEvent::SnapshotStored { taken_at_ms, reply })
+                .call_tiering(|reply| TierEvent::PollSnapshotDemand { taken_at_ms, reply })
                 .await;
             let partitions_wait = responses.is_some_and(|responses| responses.contains(&true));
             let deleted_topics_wait = snapshot_requests.try_recv().is_ok();

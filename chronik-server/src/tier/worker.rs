@@ -48,6 +48,8 @@ pub(super) enum JobError {
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Page(#[from] DamagedPage),
+    /// The job has become pointless or has nothing to write: this node no longer leads the partition, the entries are not
+    /// on its disk, or the topic was deleted.
     #[error("the leadership or the log of the partition changed during the upload")]
     Interrupted,
     #[error("a cluster of several nodes needs a bucket that all can read; set `object_store.url`")]
@@ -58,8 +60,9 @@ impl Worker<'_> {
     pub(super) fn run(
         service: &TierService,
         runtime: &Handle,
-        job: TierJob,
+        request: TierJob,
     ) -> Result<Done, JobError> {
+        // A private bucket is a directory of this node, which the other nodes could not read.
         if service.options.is_private && service.broker.view().catalog.nodes.len() > 1 {
             return Err(JobError::PrivateBucket);
         }
@@ -67,21 +70,23 @@ impl Worker<'_> {
         let worker = Worker {
             service,
             runtime,
-            group: job.replica.group,
-            location: &job.location,
-            job: &job.job,
+            group: request.replica.group,
+            location: &request.location,
+            job: &request.job,
         };
+
+        // Make sure that this node sees the cluster's bucket, and not an empty directory or another bucket.
         runtime.block_on(service.check_bucket())?;
-        let done = worker.perform_work(&job)?;
+        let done = worker.perform_work(&request)?;
 
         // A bucket that is a directory may have been unmounted during the job.
         runtime.block_on(service.check_bucket())?;
         Ok(done)
     }
 
-    fn perform_work(&self, job: &TierJob) -> Result<Done, JobError> {
+    fn perform_work(&self, request: &TierJob) -> Result<Done, JobError> {
         let metrics = &self.service.broker.metrics().tier;
-        match &job.job.work {
+        match &self.job.work {
             Work::Upload(span) => {
                 let object = self.upload_object(*span)?;
                 metrics.uploads.increment();
@@ -90,7 +95,7 @@ impl Worker<'_> {
             }
             Work::Rewrite(span) => {
                 let objects = self.upload_whole_span(*span)?;
-                debug!(partition = %job.name, first_offset = span.first_offset, objects = objects.len(), "uploaded a part of the log again");
+                debug!(partition = %request.name, first_offset = span.first_offset, objects = objects.len(), "uploaded a part of the log again");
                 metrics.reuploads.increment();
                 metrics.uploads.add(objects.len() as u64);
                 metrics.uploaded.add(total_len(&objects));
@@ -108,7 +113,7 @@ impl Worker<'_> {
                 Ok(Done::Deleted)
             }
             Work::Sweep(sweep) => {
-                let sweep = self.sweep_prefixes(sweep.clone(), &job.entries)?;
+                let sweep = self.sweep_prefixes(sweep.clone(), &request.entries)?;
                 metrics.sweeps.increment();
                 Ok(Done::Swept(sweep))
             }
@@ -120,8 +125,13 @@ impl Worker<'_> {
         let mut builder = self.begin_object(span.first_index, span.first_offset)?;
         while !builder.is_full() && builder.next_index() <= span.last_index {
             let index = builder.next_index();
-            let request = self.service.shard.stored_log(self.group, index, PLAN_BYTES);
-            let Some(log) = self.runtime.block_on(request).flatten() else {
+            let query = self.service.shard.stored_log(self.group, index, PLAN_BYTES);
+            let Some(response) = self.runtime.block_on(query) else {
+                // The shard has stopped.
+                return Err(JobError::Interrupted);
+            };
+            let Some(log) = response else {
+                // The replica was removed from this node.
                 return Err(JobError::Interrupted);
             };
             if !log.is_leader {
@@ -139,6 +149,7 @@ impl Worker<'_> {
         self.put_object(builder)
     }
 
+    /// Uploads a span in as many objects as it takes. The loop ends, because an object without entries is an error.
     fn upload_whole_span(&self, mut span: Span) -> Result<Vec<Object>, JobError> {
         let mut objects = Vec::new();
         while span.first_index <= span.last_index {
@@ -194,32 +205,41 @@ impl Worker<'_> {
         };
 
         let paged = edit.apply(self.job, &old_page, random())?;
+
+        // There is no new page if the edit has taken the last objects out of the old one.
         if let Some((name, bytes)) = paged.put {
             self.put_bytes(name, bytes)?;
         }
         Ok(paged.entries)
     }
 
+    /// Deletes objects of the manifest's deletion queue, and the objects that the expired pages among them list.
     fn delete_pending(&self, deletions: &[PendingDeletion]) -> Result<(), JobError> {
-        // The contents go first: if the job fails in between, the next attempt can still read the page.
-        for page in deletions.iter().filter(|pending| pending.with_contents) {
-            // The objects of a page that is missing or damaged are left to the next sweep.
-            match self.get_page(&page.object) {
-                Ok(bytes) => {
-                    let objects = page.object.read_page(&bytes).unwrap_or_default();
-                    self.delete_objects(objects.iter().map(|object| object.name).collect())?;
-                }
-                Err(BucketError::NotFound(_) | BucketError::OutOfRange(_)) => {}
-                Err(error) => return Err(error.into()),
+        // A page is deleted after the objects that it lists. If the job fails in between, the next attempt can still read
+        // the page.
+        for pending in deletions {
+            if pending.with_contents {
+                self.delete_objects_of_page(&pending.object)?;
             }
         }
 
-        self.delete_objects(
-            deletions
-                .iter()
-                .map(|pending| pending.object.name)
-                .collect(),
-        )
+        let names = deletions.iter().map(|pending| pending.object.name);
+        self.delete_objects(names.collect())
+    }
+
+    /// Deletes the objects that a page lists. If the page is missing, truncated or damaged, their names are unknown. They
+    /// become orphans then, which the next sweep finds.
+    fn delete_objects_of_page(&self, page: &Object) -> Result<(), JobError> {
+        let bytes = match self.get_page(page) {
+            Ok(bytes) => bytes,
+            Err(BucketError::NotFound(_) | BucketError::OutOfRange(_)) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+        let Ok(objects) = page.read_page(&bytes) else {
+            return Ok(());
+        };
+
+        self.delete_objects(objects.iter().map(|object| object.name).collect())
     }
 
     fn delete_objects(&self, names: Vec<ObjectName>) -> Result<(), JobError> {
@@ -237,33 +257,34 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Compares the manifest with the bucket's listing in both directions. The returned sweep has the objects that only
-    /// the bucket knows, and those that only the manifest knows are reported as damaged.
+    /// Compares the manifest with the bucket's listing in both directions. An object that is listed but not in the manifest
+    /// is an orphan, and is noted in the returned sweep. An object of the manifest that is not listed, or is listed with
+    /// another size, may be lost, and is probed.
     fn sweep_prefixes(&self, mut sweep: Sweep, entries: &[Object]) -> Result<Sweep, JobError> {
-        let mut named = entries.to_vec();
+        let mut manifest_objects = entries.to_vec();
         for page in sweep.pages() {
             let bytes = self.get_page(&page)?;
             sweep.add_page(&page, &bytes)?;
-            named.extend(page.read_page(&bytes)?);
+            manifest_objects.extend(page.read_page(&bytes)?);
         }
 
         let origins = sweep.origins();
-        let mut listed_lens = HashSet::new();
+        let mut listed_names_and_sizes = HashSet::new();
         for origin in &origins {
             let prefix = self.location.prefix(*origin);
             for listed in self.service.bucket.list(prefix).wait()? {
                 let name = listed.key.strip_prefix(prefix).unwrap_or_default();
                 if let Some(name) = ObjectName::parse(*origin, name.trim_start_matches('/')) {
                     sweep.add_listed(name);
-                    listed_lens.insert((name, listed.size));
+                    listed_names_and_sizes.insert((name, listed.size));
                 }
             }
         }
 
-        let unlisted = named
+        let unlisted = manifest_objects
             .iter()
             .filter(|object| origins.contains(&object.name.origin))
-            .filter(|object| !listed_lens.contains(&(object.name, object.len)));
+            .filter(|object| !listed_names_and_sizes.contains(&(object.name, object.len)));
         for object in unlisted.take(MAX_MISSING) {
             self.probe_object(object);
         }
@@ -286,6 +307,7 @@ impl Worker<'_> {
         ObjectBuilder::new(group, first_index, first_offset, max_bytes, is_uncompressed)
     }
 
+    /// Finishes an object and stores it under a new name. Fails if it has no entry.
     fn put_object(&self, builder: ObjectBuilder) -> Result<Object, JobError> {
         let (bytes, summary) = builder.finish().ok_or(JobError::Interrupted)?;
         let name = self.job.name(summary.first_offset as i64, random());
@@ -296,10 +318,10 @@ impl Worker<'_> {
     fn put_bytes(&self, name: ObjectName, bytes: Bytes) -> Result<(), JobError> {
         let TierService { bucket, broker, .. } = self.service;
         let key = self.location.key(name);
-        let stored = bucket.put(&key, bytes).wait();
+        let put_result = bucket.put(&key, bytes).wait();
 
         // If the topic was deleted during the job, its prefix may have been emptied already, and no sweep will ever find
-        // this object. A PUT that reports an error may have succeeded too.
+        // this object. A PUT that reports an error may have succeeded too, so this check comes before that of its result.
         let topic_exists = broker
             .view()
             .catalog
@@ -313,7 +335,7 @@ impl Worker<'_> {
         if injected!(ManifestBeforePut) {
             Ok(())
         } else {
-            Ok(stored?)
+            Ok(put_result?)
         }
     }
 
@@ -340,6 +362,8 @@ fn total_len(objects: &[Object]) -> u64 {
 
 /// Whether an entry is a batch that the producer did not compress. Only such entries are worth compressing in an object.
 fn is_uncompressed(row: &Row, stored: &[u8]) -> bool {
-    let codec = BatchHeader::read(stored).map(|header| header.compression());
-    row.record_count > 0 && matches!(codec, Ok(Ok(Compression::None)))
+    let Ok(header) = BatchHeader::read(stored) else {
+        return false;
+    };
+    row.record_count > 0 && matches!(header.compression(), Ok(Compression::None))
 }

@@ -35,7 +35,7 @@ impl Inspection {
         tier.lost_objects.extend(more.lost_objects);
 
         let failures = tier.failure.take().into_iter().chain(more.failure);
-        tier.failure = failures.max_by_key(|(_, lasted)| *lasted);
+        tier.failure = failures.max_by_key(|failure| failure.duration);
         self
     }
 }
@@ -46,11 +46,17 @@ pub(crate) struct TierStatus {
     pub(crate) remote_bytes: u64,
     pub(crate) objects: u64,
     pub(crate) backlog_bytes: u64,
-    /// Why work on the bucket fails, and for how long it has.
-    pub(crate) failure: Option<(String, Duration)>,
-    /// The growth of the backlog of all local replicas since then.
+    pub(crate) failure: Option<TierFailure>,
+    /// The growth of the backlog of all local replicas since the failure began.
     pub(crate) growth_bytes_per_second: u64,
     pub(crate) lost_objects: Vec<String>,
+}
+
+/// Why work on the bucket fails, and for how long it has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TierFailure {
+    pub(crate) reason: String,
+    pub(crate) duration: Duration,
 }
 
 /// The liveness of another node, as this node sees it.

@@ -43,8 +43,9 @@ pub(crate) enum TierEvent {
         group: GroupUid,
         object: Box<Object>,
     },
-    /// When the node's newest stored snapshot was taken. The response is whether deletions wait for a newer one.
-    SnapshotStored {
+    /// Sent every `tier.check_interval`. It tells when the node's newest stored snapshot was taken, and asks whether
+    /// deletions wait for a newer one.
+    PollSnapshotDemand {
         taken_at_ms: i64,
         reply: oneshot::Sender<bool>,
     },
@@ -53,8 +54,10 @@ pub(crate) enum TierEvent {
         groups: Option<Vec<GroupUid>>,
         reply: oneshot::Sender<Vec<GroupUid>>,
     },
-    /// Responds once no backup is pending.
+    /// Responds once no backup is pending. That is no proof of success, because a change of leader also ends a backup.
+    /// `Uploads` tells the outcome.
     AwaitBackups(oneshot::Sender<()>),
+    /// Describes how far each partition that is led here is uploaded.
     Uploads(oneshot::Sender<Vec<UploadState>>),
 }
 

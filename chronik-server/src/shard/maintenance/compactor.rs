@@ -1,13 +1,19 @@
 //! Schedules the key compaction of the partitions that this shard holds.
 //!
-//! A periodic *check* goes through the compacted partitions and asks each one's [`Schedule`] whether it is due. Only
-//! cold files can be rewritten, so a partition whose dirty entries are still in the WAL first has them moved. Then it
-//! is queued, and a compaction thread runs a *pass* over it ([`pass`]). The result comes back as an event.
+//! A periodic *check* goes through the compacted partitions and asks each one's [`Schedule`] whether it is due. A WAL
+//! segment holds the entries of many partitions, so only cold files, which belong to one, can be rewritten. A partition
+//! whose *dirty* entries, those not yet compacted, are still in segments therefore first has the WAL *move* them to cold
+//! files. Then it is queued, and a compaction thread runs a *pass* over it ([`pass`]). The result comes back as an event.
 //!
 //! Each replica compacts on its own. Its *clean offset* says how far it has got. The replicas only have to agree on
 //! when tombstones and transaction markers may go: if one replica dropped a tombstone while another still had the older
 //! value, that value would come back after a leader change. So they broadcast their clean offsets ([`CleanLog`]), and a
-//! tombstone is removed only below the lowest of them.
+//! tombstone is removed only below the lowest of them. A pass removes a tombstone or a marker when all of this holds:
+//!
+//! 1. It is below the clean offset of every replica and of the objects in the bucket (`clean_offset_of_all_copies`).
+//! 2. If the log has transaction markers, the leader has announced that offset in a [`Control::Settled`] entry. The
+//!    result of both limits is called `erasable_below` in the partition, and `tombstones_below` in a pass.
+//! 3. It has been kept for `delete.retention.ms`.
 
 mod cleaner;
 mod pass;
@@ -27,7 +33,7 @@ use chronik_core::compaction::{
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Control;
 use chronik_inbox::Sender;
-use chronik_wal::{ColdPiece, ColdStore, From, Index, Reader};
+use chronik_wal::{ColdStore, Index, Reader};
 use tracing::{info, warn};
 
 use super::passes::TopicPass;
@@ -72,7 +78,7 @@ pub(crate) struct Compactor {
 
 struct CompactedLog {
     schedule: Schedule,
-    /// The next pass waits until this entry is in a cold file.
+    /// Set while a move is under way: the next pass waits until the Raft entry with this index is in a cold file.
     awaited_index: Option<u64>,
     is_queued: bool,
 }
@@ -111,6 +117,7 @@ impl Compactor {
         })
     }
 
+    /// When `check_next_logs` is due. During a check that is a time in the past, so that every tick continues it.
     pub(crate) fn next_deadline(&self) -> Instant {
         if self.check.is_running() {
             self.last_check
@@ -125,11 +132,12 @@ impl Compactor {
         &mut self,
         now: Instant,
         replicas: &mut ReplicaTable,
-        log: &LogIo,
+        wal: &LogIo,
         damaged: &DamagedReplicas,
     ) {
-        // The entries to move must have reached the writer; the next tick tries again.
-        if log.has_unsubmitted() {
+        // The WAL can move only entries that it has received, and the shard still holds some back. The next tick tries
+        // again.
+        if wal.has_unsubmitted() {
             return;
         }
 
@@ -151,28 +159,37 @@ impl Compactor {
         }
 
         for group in self.check.step(replicas) {
-            if let Some(control) = self.check_log(group, now_ms, replicas, log.index(), damaged) {
+            if let Some(control) = self.check_log(group, now_ms, replicas, wal.index(), damaged) {
                 replicas.propose_control(group, Ticket::Unawaited, control, None);
             }
         }
 
         if !self.check.is_running() && !self.moving.is_empty() {
-            let moves = self
-                .moving
-                .drain(..)
-                .filter_map(|group| Some((group.0, self.logs.get(&group)?.awaited_index?)))
-                .collect();
-            // The next check repeats a request that was rejected.
-            _ = log.writer().move_to_cold(moves);
+            self.request_moves(wal);
         }
 
-        self.start_passes(replicas, log.index(), damaged);
+        self.start_passes(replicas, wal.index(), damaged);
+    }
+
+    /// Asks the WAL to move the entries that the logs in `moving` wait for to cold files.
+    fn request_moves(&mut self, wal: &LogIo) {
+        let mut moves = Vec::new();
+        for group in self.moving.drain(..) {
+            if let Some(compacted) = self.logs.get(&group)
+                && let Some(last_index) = compacted.awaited_index
+            {
+                moves.push((group.0, last_index));
+            }
+        }
+
+        // The next check repeats a request that was rejected.
+        _ = wal.writer().move_to_cold(moves);
     }
 
     /// Checks one log, and queues it for a pass or a move if it is due.
     ///
-    /// On the leader it may return a control entry to propose, which tells all replicas how far every one of them has
-    /// compacted, so that they can forget the transactions below that offset.
+    /// On the leader it may return a [`Control::Settled`] to propose. That entry tells all replicas how far every one of
+    /// them has compacted, so that they can forget the aborted transactions below that offset and remove their markers.
     fn check_log(
         &mut self,
         group: GroupUid,
@@ -181,6 +198,7 @@ impl Compactor {
         index: &Index,
         damaged: &DamagedReplicas,
     ) -> Option<Control> {
+        // The log's state is taken out of the map and put back below, unless the replica is gone or no longer compacted.
         let known = self.logs.remove(&group);
         let replica = replicas.visit(group, Visit::Maintenance)?;
         let config = replicas
@@ -204,12 +222,12 @@ impl Compactor {
         if !is_busy && damaged.local(group).is_none() {
             let files = cold_files(group, index);
             let state = self.log_state(replica, &files, index);
+            // A log has one move at a time. A move covers the entries up to Raft's applied index, which are committed.
             let can_move = compacted.awaited_index.is_none();
-            match compacted
-                .schedule
-                .next_step(&state, &config, can_move, now_ms)
-            {
-                Some(Step::Move) => compacted.awaited_index = Some(replica.group().trimmable()),
+            let applied_index = replica.group().trimmable();
+            let schedule = &mut compacted.schedule;
+            match schedule.next_step(&state, &config, can_move, now_ms) {
+                Some(Step::Move) => compacted.awaited_index = Some(applied_index),
                 Some(Step::Pass) => is_due = true,
                 None => {}
             }
@@ -230,8 +248,8 @@ impl Compactor {
         if !replica.group().is_serving() {
             return None;
         }
-        let below = self.tombstones_below(replica, index);
-        replica.partition()?.log().plan_settled(below)
+        let all_clean_below = self.clean_offset_of_all_copies(replica, index);
+        replica.partition()?.log().plan_settled(all_clean_below)
     }
 
     /// The cold files of these groups have changed: starts the passes that waited for a move.
@@ -290,14 +308,16 @@ impl Compactor {
         reports: Vec<CleanLog>,
         replicas: &ReplicaTable,
     ) {
-        let is_from_sender = |report: &CleanLog| ReplicaId(report.replica).node() == from;
         for report in reports {
             // Accept only reports about the sender's own replicas, for groups with a replica on this node.
-            if is_from_sender(&report) && replicas.contains(report.group) {
-                let known = self.reported.entry(report.group).or_default();
-                known.retain(|earlier| !is_from_sender(earlier));
-                known.push(report);
+            if ReplicaId(report.replica).node() != from || !replicas.contains(report.group) {
+                continue;
             }
+
+            // The report replaces the previous one of that node.
+            let known = self.reported.entry(report.group).or_default();
+            known.retain(|earlier| ReplicaId(earlier.replica).node() != from);
+            known.push(report);
         }
     }
 
@@ -355,8 +375,9 @@ impl Compactor {
                 continue;
             };
 
-            // The pass erases records only on disk. Drop the copies in memory too, or a consumer or a new replica could
-            // get an erased record from a log that counts as clean.
+            // The pass erases records only on disk. Drop the copies in memory too: the cache of batches that serves
+            // fetches, and Raft's cache of entries that serves followers. Otherwise a consumer or a new replica could get
+            // an erased record from a log that counts as clean.
             if let Some(partition) = replicas.partition_mut(group) {
                 let cold_index = index.cold_index(group.0);
                 partition.cache_mut().remove_through(cold_index);
@@ -369,6 +390,8 @@ impl Compactor {
                 is_cancelled: job.is_cancelled.clone(),
                 since: Instant::now(),
             };
+
+            // An idle thread's channel is empty, so this fails only if the thread has exited. It is not used again then.
             if running.thread.try_send(job).is_ok() {
                 self.running.insert(group, running);
             }
@@ -392,19 +415,23 @@ impl Compactor {
         let now_ms = clock::wall_ms();
         let dirty_from = schedule.dirty_from(&state);
         let core = replica.partition()?.core();
-        let transactions = core.transaction_view(self.tombstones_below(replica, index));
+        let all_clean_below = self.clean_offset_of_all_copies(replica, index);
+        let transactions = core.transaction_view(all_clean_below);
+
+        let first_dirty = chronik_wal::From::Offset(dirty_from as u64);
+        let dirty_entries = index.plan(group.0, first_dirty, usize::MAX);
 
         Some(Job {
             group,
             files: index.cold_files(group.0).collect(),
-            dirty: Some(index.plan(group.0, From::Offset(dirty_from as u64), usize::MAX)),
+            dirty: Some(dirty_entries),
             dirty_from,
             config,
             now_ms,
             tombstones_below: transactions.erasable_below(),
             transactions,
             may_remove_tombstones: schedule.may_remove_tombstones(&state, now_ms),
-            producers: producer_batches(replica),
+            producer_batches: producer_batches(replica),
             is_cancelled: Arc::default(),
         })
     }
@@ -430,11 +457,13 @@ impl Compactor {
             Err(error) => {
                 warn!(%partition, %error, "a compaction pass failed; it is retried in a minute");
                 metrics.failures.increment();
-                return schedule.on_failure(now_ms);
+                schedule.on_failure(now_ms);
+                return;
             }
         };
         schedule.on_pass(&report, &running.config, now_ms);
 
+        // A pass that found no new keys and no tombstones to remove has rewritten nothing, and reports no size.
         let clean_offset = report.clean_offset;
         if let Some(bytes) = report.clean_bytes {
             let took_ms = running.since.elapsed().as_millis() as u64;
@@ -443,12 +472,14 @@ impl Compactor {
         }
 
         match report.end {
-            // The map had no room for all dirty keys, so another pass continues where this one ended.
+            // The dedupe buffer had no room for all dirty keys, so another pass continues where this one ended.
             PassEnd::MapFull => self.enqueue(group),
             PassEnd::CorruptBatch => {
                 warn!(%partition, offset = clean_offset, "a batch fails its checksum; the replica is not compacted beyond it");
                 metrics.failures.increment();
             }
+            // The pass got as far as it may: to the end of the cold files, to `min.compaction.lag.ms`, or to the last
+            // stable offset.
             PassEnd::ColdFilesEnd | PassEnd::TooYoung | PassEnd::Unstable => {}
         }
     }
@@ -461,27 +492,30 @@ impl Compactor {
         index: &Index,
     ) -> LogState<'a> {
         let log = replica.partition().map(|partition| partition.log());
-        let below = self.tombstones_below(replica, index);
+        let all_clean_below = self.clean_offset_of_all_copies(replica, index);
         LogState {
             files,
             bytes: index.bytes(replica.uid().0),
             start_offset: log.map_or(0, |log| log.start_offset()),
-            high_watermark: log.map_or(0, |log| log.last_stable_offset()),
+            last_stable_offset: log.map_or(0, |log| log.last_stable_offset()),
             clean_offset: index.clean_offset(replica.uid().0) as i64,
-            tombstones_below: log.map_or(0, |log| log.erasable_below(below)),
+            tombstones_below: log.map_or(0, |log| log.erasable_below(all_clean_below)),
         }
     }
 
     /// Returns the offset below which a tombstone no longer hides an older record anywhere: the lowest clean offset of
     /// all members and of the objects in the bucket. It is 0 while the members are changing, or one has not reported
     /// yet.
-    fn tombstones_below(&self, replica: &Replica, index: &Index) -> i64 {
+    fn clean_offset_of_all_copies(&self, replica: &Replica, index: &Index) -> i64 {
         let members = replica.group().members();
         if members.is_joint() {
             return 0;
         }
 
         let own = clean_log(replica, index);
+
+        // A report counts only if its replica knew the same membership as this one. `members_as_of` is the Raft index up to
+        // which a replica has applied membership changes.
         let report_of = |member: u64| {
             let others = self.reported.get(&own.group).into_iter().flatten();
             let mut reports = std::iter::once(&own).chain(others);
@@ -492,10 +526,14 @@ impl Compactor {
             })
         };
 
-        let all = members.voters.iter().chain(&members.learners).copied();
+        let all_members = members.voters.iter().chain(&members.learners).copied();
+        let replicas_clean_below = tombstones_below(all_members, own.members_as_of, report_of);
+
+        // This is `i64::MAX` for a partition without objects, so the bucket then holds no tombstone back.
         let partition = replica.partition();
-        let bucket = partition.map_or(0, |partition| partition.log().manifest().clean_offset());
-        tombstones_below(all, own.members_as_of, report_of).min(bucket)
+        let bucket_clean_below =
+            partition.map_or(0, |partition| partition.log().manifest().clean_offset());
+        replicas_clean_below.min(bucket_clean_below)
     }
 }
 
@@ -514,18 +552,24 @@ fn compaction_config(topic: &Topic) -> Option<CompactionConfig> {
     if topic.internal {
         return None;
     }
-    LogConfig::of(topic, 1).compaction
+
+    // The node's default for `min.insync.replicas` does not affect compaction, so any value will do.
+    let min_insync_replicas = 1;
+    LogConfig::of(topic, min_insync_replicas).compaction
 }
 
 fn cold_files(group: GroupUid, index: &Index) -> Vec<ColdFile> {
-    let file = |piece: ColdPiece| ColdFile {
-        first_offset: piece.first_offset as i64,
-        next_offset: piece.next_offset as i64,
-        bytes: piece.bytes,
-    };
-    index.cold_files(group.0).map(file).collect()
+    index
+        .cold_files(group.0)
+        .map(|piece| ColdFile {
+            first_offset: piece.first_offset as i64,
+            next_offset: piece.next_offset as i64,
+            bytes: piece.bytes,
+        })
+        .collect()
 }
 
+/// Returns this replica's report of its clean offset.
 fn clean_log(replica: &Replica, index: &Index) -> CleanLog {
     CleanLog {
         group: replica.uid(),
@@ -535,10 +579,14 @@ fn clean_log(replica: &Replica, index: &Index) -> CleanLog {
     }
 }
 
-/// Returns the base offsets of the batches from which the state of producers is recovered.
+/// Returns the base offsets of each producer's latest batches. A replica recovers the sequence numbers of idempotent
+/// producers from their headers, so a pass keeps such a batch as an empty one even if it removes all of its records.
 fn producer_batches(replica: &Replica) -> HashSet<i64> {
-    let partition = replica.partition().into_iter();
-    let producers = partition.flat_map(|partition| partition.log().producers().iter());
+    let Some(partition) = replica.partition() else {
+        return HashSet::new();
+    };
+
+    let producers = partition.log().producers().iter();
     let batches = producers.flat_map(|(_, producer)| &producer.batches);
     batches.map(|batch| batch.base_offset).collect()
 }

@@ -16,7 +16,7 @@ pub(crate) struct FullPass {
     last: Option<GroupUid>,
 }
 
-/// A pass over the replicas of some topics.
+/// A pass over the replicas of some topics. It is only a cursor, and unrelated to a compaction pass over one log.
 #[derive(Default)]
 pub(crate) struct TopicPass {
     /// The version of the catalog from which `selected` was taken.

@@ -66,12 +66,12 @@ impl Retention {
         &mut self,
         now: Instant,
         replicas: &mut ReplicaTable,
-        log: &mut LogIo,
+        wal: &mut LogIo,
     ) {
         if !self.pass.is_running() {
             self.last_run = now;
         }
-        let count = if log.is_disk_full() {
+        let count = if wal.is_disk_full() {
             FULL_DISK_STEP
         } else {
             STEP
@@ -90,12 +90,12 @@ impl Retention {
                     .retention_ms
                     .map(|ms| now_ms.saturating_sub_unsigned(ms));
                 if config.deletes && (max_bytes.is_some() || oldest_ts.is_some()) {
-                    trim_partition(group, max_bytes, oldest_ts, replicas, log);
+                    trim_partition(group, max_bytes, oldest_ts, replicas, wal);
                 }
             }
 
             // Expiring producers frees no disk space, so it must not use the reserve of a full disk.
-            if !log.is_disk_full()
+            if !wal.is_disk_full()
                 && let Some(control) = self.plan_expiry(group, replicas, now_ms)
             {
                 replicas.propose_control(group, Ticket::Unawaited, control, None);
@@ -130,11 +130,11 @@ fn trim_partition(
     bytes: Option<u64>,
     oldest_ts: Option<i64>,
     replicas: &mut ReplicaTable,
-    log: &mut LogIo,
+    wal: &mut LogIo,
 ) {
     // On a full disk every replica trims its own log without waiting for the leader, whose control entry may be stuck
     // behind records for which the followers have no space. That is safe only with the topic's current settings.
-    let trims_locally = log.is_disk_full() && replicas.is_catalog_current();
+    let trims_locally = wal.is_disk_full() && replicas.is_catalog_current();
     let Some(replica) = replicas.get(group) else {
         return;
     };
@@ -153,13 +153,13 @@ fn trim_partition(
         limit_index: replica.group().trimmable(),
     };
 
-    let Some(start) = log.index().offset_to_keep(group.0, limits) else {
+    let Some(trim_point) = wal.index().offset_to_keep(group.0, limits) else {
         return;
     };
 
-    let offset = start.offset as i64;
+    let offset = trim_point.offset as i64;
     if trims_locally {
-        log.trim_below(replica, offset);
+        wal.trim_below(replica, offset);
     }
 
     // If the log begins with records that are only in the bucket, those must expire first, and the partition's uploader

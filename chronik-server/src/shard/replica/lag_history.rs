@@ -84,7 +84,9 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut history = LagHistory::default();
-        (0..10_000).for_each(|second| history.record(at(second), second + 1));
+        for second in 0..10_000 {
+            history.record(at(second), second + 1);
+        }
         assert!(history.samples.len() <= MAX_SAMPLES);
         assert_eq!(history.lag(at(10_000), 0), Duration::from_secs(10_000));
     }

@@ -24,8 +24,8 @@ pub struct LogState<'a> {
     /// Bytes in the files and in the WAL.
     pub bytes: u64,
     pub start_offset: i64,
-    /// With open transactions, the last stable offset.
-    pub high_watermark: i64,
+    /// Compaction stops here. Without open transactions, this is the high watermark.
+    pub last_stable_offset: i64,
     /// The clean offset that is on disk.
     pub clean_offset: i64,
     /// See [`tombstones_below`].
@@ -78,9 +78,9 @@ pub struct Schedule {
     created_ms: i64,
     /// The dirty records date from this time on; 0 if it is unknown.
     oldest_ms: i64,
-    /// The high watermark at the last check.
-    high_watermark: i64,
-    /// The time of the check that first saw this high watermark, which estimates the age of the newest record.
+    /// The last stable offset at the latest check.
+    newest_offset: i64,
+    /// The time of the check that first saw `newest_offset`, which estimates the age of the newest record.
     newest_ms: i64,
     /// As of the last pass, which may not be on disk yet.
     clean_offset: i64,
@@ -97,7 +97,7 @@ impl Schedule {
         Schedule {
             created_ms: now_ms,
             oldest_ms: 0,
-            high_watermark: 0,
+            newest_offset: 0,
             newest_ms: now_ms,
             clean_offset: 0,
             clean_bytes: 0,
@@ -116,11 +116,11 @@ impl Schedule {
         now_ms: i64,
     ) -> Option<Step> {
         let dirty_from = self.dirty_from(log);
-        if self.high_watermark != log.high_watermark {
-            self.high_watermark = log.high_watermark;
+        if self.newest_offset != log.last_stable_offset {
+            self.newest_offset = log.last_stable_offset;
             self.newest_ms = now_ms;
         }
-        if log.high_watermark <= dirty_from {
+        if log.last_stable_offset <= dirty_from {
             self.oldest_ms = now_ms;
         }
 
@@ -142,18 +142,14 @@ impl Schedule {
         let is_worth_moving = is_late
             || log.bytes.saturating_sub(cold_bytes) >= MIN_MOVE_BYTES
             || now_ms.saturating_sub(self.oldest_ms.max(self.created_ms)) >= MAX_MOVE_WAIT_MS;
-        let is_wal_dirty = log.high_watermark > dirty_from.max(cold_end);
+        let is_wal_dirty = log.last_stable_offset > dirty_from.max(cold_end);
         if can_move && is_wal_dirty && is_worth_moving && is_due_up_to(log.bytes) {
             return Some(Step::Move);
         }
 
         let has_tombstones = !log.files.is_empty() && self.may_remove_tombstones(log, now_ms);
-        let is_cold_dirty = cold_end.min(log.high_watermark) > dirty_from;
-        if has_tombstones || (is_cold_dirty && is_due_up_to(cold_bytes)) {
-            Some(Step::Pass)
-        } else {
-            None
-        }
+        let is_cold_dirty = cold_end.min(log.last_stable_offset) > dirty_from;
+        (has_tombstones || (is_cold_dirty && is_due_up_to(cold_bytes))).then_some(Step::Pass)
     }
 
     /// The offset from which the next pass scans keys.

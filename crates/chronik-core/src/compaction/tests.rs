@@ -457,7 +457,7 @@ fn check(
         files: &[file],
         bytes: file.bytes + wal,
         start_offset: 0,
-        high_watermark: file.next_offset + wal as i64,
+        last_stable_offset: file.next_offset + wal as i64,
         clean_offset: 100,
         tombstones_below: 100,
     };
@@ -554,7 +554,7 @@ fn a_pass_after_a_repair_scans_all_keys_again() {
         files: &[],
         bytes: MIB,
         start_offset: 0,
-        high_watermark: PASS.clean_offset,
+        last_stable_offset: PASS.clean_offset,
         clean_offset: 0,
         tombstones_below: 0,
     };

@@ -109,7 +109,7 @@ impl PageEdit {
         self.source.as_ref()
     }
 
-    /// Builds the new page from the downloaded bytes of the old one.
+    /// Builds the new page from the downloaded bytes of the old one. `random` goes into its name: see [`Job::name`].
     pub fn apply(&self, job: &Job, source: &[u8], random: u64) -> Result<Paged, DamagedPage> {
         let mut entries = match &self.source {
             Some(page) => page.read_page(source)?,

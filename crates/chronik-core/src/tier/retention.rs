@@ -14,7 +14,9 @@ use crate::raft::RaftGroup;
 /// The limits by which a replica trims its own disk. The log start offset does not move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalRetention {
+    /// The size to which the local log is trimmed.
     pub bytes: Option<u64>,
+    /// Records with an earlier timestamp are trimmed.
     pub oldest_ts: Option<i64>,
     /// No Raft entry above this one is trimmed.
     pub limit_index: u64,

@@ -359,7 +359,7 @@ fn the_catalog_remembers_prefixes_until_they_may_be_emptied() {
     }
 
     let mut restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
-    let markers = [&catalog, &restored].map(|it| it.bucket.marker());
+    let markers = [&catalog, &restored].map(|cluster| cluster.bucket.marker());
     assert_eq!(markers, [Some(7), None]);
     let clusters = [0, 1, 2].map(|origin| restored.cluster_of(origin));
     assert_eq!(clusters, [Some("old"), Some("new"), None]);
@@ -393,7 +393,8 @@ proptest! {
         let entries = [object(0, 10), object(10, 20)];
         let (page, bytes) = Object::write_page(ObjectName::default(), &entries).unwrap();
         let damaged = damage(&bytes, &flips);
-        prop_assert_eq!(page.read_page(&damaged).ok(), (damaged == bytes).then(|| entries.to_vec()));
+        let expected = if damaged == bytes { Some(entries.to_vec()) } else { None };
+        prop_assert_eq!(page.read_page(&damaged).ok(), expected);
         let forged = Object { checksum: checksum(&damaged), ..page };
         let _ = forged.read_page(&damaged);
 

@@ -1,5 +1,10 @@
 //! Decides what the leader of a partition does next in the bucket.
 //!
+//! The bucket holds a partition's log as *objects*, each an immutable copy of consecutive Raft entries. The replicated
+//! manifest lists them. A *manifest entry* is either one such object, which is then called *inline*, or a *page* that
+//! lists many older ones. An object that leaves the manifest waits in the manifest's *deletion queue*, because running
+//! fetches may still read it, and because the snapshots in the bucket contain older manifests that a restore would use.
+//!
 //! A partition does one thing at a time, in a cycle of three calls:
 //!
 //! 1. [`Uploader::next_step`] returns a [`Job`], which the caller runs against the bucket.
@@ -11,7 +16,7 @@
 //!
 //! # Compacted topics
 //!
-//! The bucket holds only a backup of a compacted topic; the whole log stays on the local disks. Compaction changes the
+//! A compacted topic keeps its whole log on the local disks, and its objects are only a backup. Compaction changes the
 //! local log and not the objects, which would keep superseded records for ever. So the leader runs *refreshes*: a refresh
 //! picks the local log's clean offset as its target, and rewrites every *stale* object, one whose own clean offset is
 //! below that target, from the local log.
@@ -48,7 +53,8 @@ pub struct UploadContext<'a> {
     /// The offset after the replica's last cold file. Compaction reads only cold files, so every record that has caused
     /// the removal of an older one is below this offset.
     pub cold_end: i64,
-    /// When the capture of this node's newest snapshot in the bucket began.
+    /// When the capture of this node's newest snapshot in the bucket began. An object is deleted only if it had left the
+    /// manifest by then, so that a restore from that snapshot does not need it.
     pub snapshot_ms: i64,
     pub now_ms: i64,
 }
@@ -81,7 +87,8 @@ pub struct Uploader {
     /// The earliest time for the next refresh.
     next_refresh_ms: i64,
     pending_rewrite: Option<Box<PendingRewrite>>,
-    /// A missing or damaged object, which is to be uploaded again.
+    /// A missing or damaged object, which is to be uploaded again. This is never cleared: the new object has another
+    /// name, so the old one then matches no manifest entry.
     damaged: Option<ObjectName>,
     deletion_delay: DeletionDelay,
     /// `None` until the first decision.
@@ -127,7 +134,8 @@ struct PlannedJob {
     work: Work,
     /// The manifest entries that the job's result replaces.
     replaced: Vec<Object>,
-    /// For a deletion, the argument of the [`Change::Forgotten`] that records it.
+    /// For a deletion, the position in the deletion queue after the job's last object. Positions count all objects that
+    /// have ever entered the queue. [`Change::Forgotten`] removes those below this one from it.
     forgotten_below: u64,
 }
 
@@ -142,6 +150,7 @@ struct RunningJob {
     clean_offset: i64,
     /// For an upload, the last Raft entry that could be uploaded when it started.
     backlog_last_index: Option<u64>,
+    /// See [`PlannedJob::forgotten_below`].
     forgotten_below: u64,
 }
 
@@ -162,6 +171,10 @@ struct Backoff {
 const MAX_DELETIONS_PER_JOB: u64 = 256;
 const FIRST_BACKOFF_MS: i64 = 1000;
 const MAX_BACKOFF_MS: i64 = 60_000;
+/// Enough to reach [`MAX_BACKOFF_MS`]. The limit keeps the shift from overflowing.
+const MAX_BACKOFF_DOUBLINGS: u32 = 6;
+/// While stale objects wait for their rewrite, the manifest may have this many inline objects.
+const MAX_INLINE_OBJECTS_DURING_REFRESH: usize = 4 * MAX_INLINE_OBJECTS;
 /// After this many failures in a row, a new page is begun instead of extending the last one.
 const MAX_PAGE_EXTENSION_FAILURES: u32 = 3;
 
@@ -184,6 +197,7 @@ impl Uploader {
             return None;
         }
 
+        // Retention comes first. It moves the log start offset, which queues the objects below that for deletion.
         if let Some(offset) = plan_trim_offset(context) {
             let proposal = self.begin_proposal(Control::Trim { offset }, context);
             return Some(Step::Propose(proposal));
@@ -193,6 +207,7 @@ impl Uploader {
         }
 
         self.schedule_refresh(context);
+
         let first_turn = self.next_turn;
         for turn in first_turn..first_turn + JOB_KINDS.len() {
             let kind = JOB_KINDS[turn % JOB_KINDS.len()];
@@ -212,27 +227,31 @@ impl Uploader {
             return None;
         }
 
+        // `None` means that the job has failed, or that its result cannot be used.
         let change = match (job.kind, done) {
+            (_, Done::Failed) => None,
             (JobKind::Delete, Done::Deleted) => Some(Change::Forgotten {
                 below: job.forgotten_below,
             }),
             (JobKind::Sweep, Done::Swept(sweep)) => {
                 let orphans = self.finish_sweep(sweep, context);
                 if orphans.is_empty() {
+                    // The sweep has succeeded, and there is nothing to record.
                     return None;
                 }
                 Some(Change::Orphaned(orphans))
             }
-            (JobKind::Delete | JobKind::Sweep, _) => None,
+            // The result belongs to another kind of job.
+            (JobKind::Delete | JobKind::Sweep, _) | (_, Done::Deleted | Done::Swept(_)) => None,
             (_, Done::Written(objects)) => self.finish_write(&job, objects, context),
-            _ => None,
         };
         let Some(change) = change else {
             self.back_off(job.kind, context);
             return None;
         };
 
-        // Compaction may have run while the job read the local log.
+        // Compaction may have run while the job read the local log, and dropped records in favor of later ones that are
+        // not in the bucket yet. A rewrite would remove the old values from the bucket too, so it waits for that upload.
         let has_read_local_log = matches!(job.kind, JobKind::Upload | JobKind::Rewrite);
         if has_read_local_log && context.config.is_compacted {
             self.back_up_superseding_records(context);
@@ -259,7 +278,8 @@ impl Uploader {
 
     /// Whether the bucket has all records that a backup was requested for.
     pub fn is_backed_up(&self, log: &Log) -> bool {
-        log.backlog().start >= self.backup_target
+        let first_missing_offset = log.backlog().start;
+        first_missing_offset >= self.backup_target
     }
 
     /// An object is missing or damaged. It is written again if no page lists it and its records are still local.
@@ -321,9 +341,10 @@ impl Uploader {
 
         let delay = &mut self.deletion_delay;
         let deletable_below = delay.deletable_below(total, delay_ms, snapshot_ms, context.now_ms);
-        deletable_below
-            .min(total)
-            .saturating_sub(manifest.forgotten())
+
+        // The delay counts all objects that have ever entered the queue, including those that have left it since.
+        let already_deleted = manifest.forgotten();
+        deletable_below.min(total).saturating_sub(already_deleted)
     }
 
     /// Proposes the rewrite that was waiting, once the bucket has the records that it waited for.
@@ -344,12 +365,15 @@ impl Uploader {
     /// Ends the running refresh when no object is stale, and begins the next one when the local log has become cleaner.
     fn schedule_refresh(&mut self, context: &UploadContext<'_>) {
         // Objects can be rewritten only from a replica that has all records on its disk.
-        let has_whole_log = context.log.first_entry_offset() <= context.log.start_offset();
+        let local_start = context.log.first_entry_offset();
+        let has_whole_log = local_start <= context.log.start_offset();
         let local_clean_offset = if context.config.is_compacted && has_whole_log {
             context.clean_offset
         } else {
             0
         };
+
+        // This is `i64::MAX` for an empty manifest, which therefore needs no refresh.
         let remote_clean_offset = context.log.manifest().clean_offset_of_entries();
 
         // A rewrite cannot make an object cleaner than the local log is.
@@ -372,6 +396,7 @@ impl Uploader {
     /// Compaction drops a record when a later one has the same key. The later records must be uploaded before an object
     /// is replaced with its compacted form; otherwise a restore would have no value for that key.
     fn back_up_superseding_records(&mut self, context: &UploadContext<'_>) {
+        // A log that has no cold file at the moment has a `cold_end` of 0, although it may have been compacted.
         let compacted_end = context.cold_end.max(context.clean_offset);
         let target = compacted_end.min(context.log.last_stable_offset());
         self.backup_target = self.backup_target.max(target);
@@ -434,7 +459,7 @@ impl Uploader {
         // Stale objects were taken out of a page to be rewritten, and must not go straight back. If the rewrites keep
         // failing, the size of the manifest matters more.
         if has_stale_object(entries, self.refresh_target)
-            && count_inline_objects(entries) <= 4 * MAX_INLINE_OBJECTS
+            && count_inline_objects(entries) <= MAX_INLINE_OBJECTS_DURING_REFRESH
         {
             return None;
         }
@@ -468,20 +493,24 @@ impl Uploader {
     /// Plans the deletion of the objects at the front of the deletion queue that have waited long enough.
     ///
     /// A restored cluster inherits objects from the cluster that wrote the backup, which may still be using them. Those
-    /// leave the queue without being deleted. If the operator later adopts them, sweeps find them again.
+    /// leave the queue without being deleted. If the operator later *adopts* them, which declares that cluster gone,
+    /// sweeps find them again.
     fn plan_deletion(&mut self, context: &UploadContext<'_>) -> Option<PlannedJob> {
         let deletable = self.advance_deletion_delay(context);
         let count = deletable.min(MAX_DELETIONS_PER_JOB);
-        if count == 0 || context.bucket.hold().is_some() {
+        let are_deletions_on_hold = context.bucket.hold().is_some();
+        if count == 0 || are_deletions_on_hold {
             return None;
         }
 
         let manifest = context.log.manifest();
         debug_assert!(count as usize <= manifest.pending_deletion().len());
 
-        // A page that this cluster wrote may list inherited objects.
-        let owns_all_origins =
-            (0..context.bucket.origin()).all(|origin| may_delete_from(context, origin));
+        // An expired page is deleted `with_contents`: together with the objects that it lists. Those may be inherited even
+        // if this cluster wrote the page, so they are deleted only if all predecessors are adopted.
+        let mut predecessors = 0..context.bucket.origin();
+        let owns_all_origins = predecessors.all(|origin| may_delete_from(context, origin));
+
         let mut deletions = Vec::new();
         for pending in manifest.pending_deletion().iter().take(count as usize) {
             if may_delete_from(context, pending.object.name.origin) {
@@ -503,7 +532,8 @@ impl Uploader {
         let manifest = context.log.manifest();
         let is_due = self.next_sweep_ms? <= context.now_ms;
         let uses_bucket = context.config.uploads || !manifest.is_unused();
-        if !is_due || !uses_bucket || context.bucket.hold().is_some() {
+        let are_deletions_on_hold = context.bucket.hold().is_some();
+        if !is_due || !uses_bucket || are_deletions_on_hold {
             return None;
         }
 
@@ -511,6 +541,8 @@ impl Uploader {
         if self.pending_rewrite.is_some() {
             return None;
         }
+
+        // The deletion queue must have room for all orphans that the sweep may find.
         if manifest.pending_deletion().len() + MAX_ORPHANS > MAX_PENDING_DELETIONS {
             return None;
         }
@@ -532,6 +564,7 @@ impl Uploader {
         }
 
         // An object never changes, so it holds only committed entries, and none of a transaction that is still open.
+        // `trimmable` is Raft's applied index.
         let group = context.group;
         let last_index = if injected!(UploadAboveCommit) {
             group.last_index()
@@ -541,10 +574,11 @@ impl Uploader {
 
         // Retention may have trimmed the local log beyond the manifest's end.
         let uploaded = context.log.manifest().end();
+        let local_start = context.log.first_entry_offset();
         let span = Span {
             first_index: uploaded.index.max(group.trim().index) + 1,
             last_index,
-            first_offset: uploaded.offset.max(context.log.first_entry_offset()),
+            first_offset: uploaded.offset.max(local_start),
         };
         if span.first_index > span.last_index {
             return None;
@@ -622,8 +656,11 @@ impl Uploader {
             return Some(Change::Paged { old, new });
         }
 
-        // An object that holds only control entries has no offsets. It cannot be an entry, and is left to a sweep.
+        // An object without records, only with control entries, has no offsets by which the manifest could list it. It is
+        // left to a sweep.
         new.retain(|object| object.first_offset() < object.next_offset);
+
+        // An object holds no record below its first offset, so it is clean at least up to there.
         for object in &mut new {
             object.clean_offset = job.clean_offset.max(object.first_offset());
         }
@@ -631,14 +668,16 @@ impl Uploader {
             return Some(Change::Replaced { old, new });
         }
 
-        // Tombstones are kept for as long as the manifest has objects with records that they supersede. An empty manifest
-        // keeps none, so a compaction during the first upload may have removed a tombstone that this object needs.
+        // Compaction keeps a tombstone as long as an object in the manifest may hold the value that it deletes. During the
+        // first upload the manifest is empty, so nothing holds compaction back. This object may then have a value whose
+        // tombstone is gone, and a restore would bring the deleted key back. So the upload is repeated.
         let was_compacted_meanwhile = context.clean_offset != job.clean_offset;
         if context.log.manifest().entries().is_empty() && was_compacted_meanwhile {
             return None;
         }
 
-        // If the object holds the whole backlog of the job's start, the records that still wait have arrived since.
+        // If the object holds the whole backlog of the job's start, the records that still wait have arrived since, and
+        // their wait counts from then. Otherwise old records are left, and the next upload stays due.
         let object = *new.first()?;
         if job.backlog_last_index == Some(object.last_index) {
             self.waiting_since_ms = Some(job.started_ms);
@@ -649,7 +688,8 @@ impl Uploader {
     /// Pauses a kind of job after a failure. The pause doubles with every failure in a row.
     fn back_off(&mut self, kind: JobKind, context: &UploadContext<'_>) {
         let backoff = &mut self.backoffs[kind as usize];
-        let pause_ms = (FIRST_BACKOFF_MS << backoff.failures.min(6)).min(MAX_BACKOFF_MS);
+        let doublings = backoff.failures.min(MAX_BACKOFF_DOUBLINGS);
+        let pause_ms = (FIRST_BACKOFF_MS << doublings).min(MAX_BACKOFF_MS);
         backoff.failures = backoff.failures.saturating_add(1);
         backoff.until_ms = context.now_ms.saturating_add(pause_ms);
     }
@@ -665,11 +705,13 @@ impl Uploader {
         let log = context.log;
         let manifest = log.manifest();
 
-        // The local log normally begins at or before the manifest's end. On a full disk, however, a replica applies the
-        // topic's retention by itself, and may count on an upload that then never commits. The records between the two
-        // are gone, so the log has to start after them.
-        let start_offset = if log.first_entry_offset() > manifest.end().offset {
-            log.start_offset().max(log.first_entry_offset())
+        // Every change carries a log start offset. Normally that is the current one, because the local log begins at or
+        // before the manifest's end. But on a full disk a replica applies retention by itself, and an upload of the trimmed
+        // records that was proposed at that time may never commit. The records from the manifest's end to the local start
+        // are then neither in the bucket nor on this disk, so the log has to start after them.
+        let local_start = log.first_entry_offset();
+        let start_offset = if local_start > manifest.end().offset {
+            log.start_offset().max(local_start)
         } else {
             log.start_offset()
         };
@@ -679,6 +721,8 @@ impl Uploader {
         }
 
         self.backoffs[kind as usize] = Backoff::default();
+
+        // As in Kafka, the log start offset never passes the high watermark.
         let control = Control::Manifest {
             start_offset: start_offset.min(log.high_watermark()),
             change: Box::new(change),

@@ -17,12 +17,15 @@ use crate::limits::{BLOCK_BYTES, SEGMENT_MAX_BYTES};
 use crate::maintenance::remove_if_exists;
 use crate::options::Options;
 
+/// The first LSN of a segment whose header is damaged and could not be replaced. Real LSNs begin at 1.
+pub(super) const UNKNOWN_LSN: u64 = 0;
+
 /// A segment file as found on disk.
 pub(super) struct SegmentFile {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
     /// The table of contents of its index file; `None` if that is missing or damaged.
-    pub(super) directory: Option<Directory>,
+    pub(super) index_file: Option<Directory>,
     pub(super) flaw: Option<Flaw>,
 }
 
@@ -72,7 +75,7 @@ pub(super) fn list_segments(
         if is_segment {
             match read_segment_file(segment, options, salvage) {
                 Ok(file) => found.extend(file),
-                Err(error) => salvage.tolerate(error)?,
+                Err(error) => salvage.fail_unless_read_only(error)?,
             }
         }
     }
@@ -102,7 +105,7 @@ fn read_segment_file(
         salt: directory.as_ref().map_or(0, |directory| directory.salt),
         first_lsn: directory
             .as_ref()
-            .map_or(0, |directory| directory.first_lsn),
+            .map_or(UNKNOWN_LSN, |directory| directory.first_lsn),
         segment_bytes: whole_block_bytes.min(SEGMENT_MAX_BYTES),
     };
 
@@ -138,7 +141,7 @@ fn read_segment_file(
     Ok(Some(SegmentFile {
         path,
         header,
-        directory,
+        index_file: directory,
         flaw,
     }))
 }

@@ -51,10 +51,10 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
     let found = SegmentFile {
         path: PathBuf::from("fuzz.seg"),
         header,
-        directory: None,
+        index_file: None,
         flaw: None,
     };
-    replay.register_segment(&found, u64::MAX, false);
+    replay.register_unsealed_segment(&found);
     if let Ok(end) = replay.replay_frames(&mut scan, header.number, header.first_lsn) {
         // Only checks that it returns.
         let _ = scan.find_frame_after(end.position, end.next_lsn);

@@ -65,7 +65,7 @@ pub fn open_read_only(
         }
         // A log that still has its first segment can be replayed without one.
         Err(error) => {
-            salvage.tolerate(error)?;
+            salvage.fail_unless_read_only(error)?;
             Checkpoint::default()
         }
     };
@@ -74,7 +74,7 @@ pub fn open_read_only(
     let files = list_segments(&layout, options, &mut salvage)?;
     let mut unscanned = Vec::new();
     for file in &files {
-        if let Some(directory) = &file.directory
+        if let Some(directory) = &file.index_file
             && directory.last_lsn <= checkpoint.lsn
         {
             unscanned.push(UnscannedSegment {
@@ -166,9 +166,10 @@ impl ReadOnlyLog {
     pub fn check_cold(&self) -> impl ExactSizeIterator<Item = Result<(), OpenError>> + '_ {
         self.cold_files.iter().map(|(group, file)| {
             let reader = self.cold_directory.reader(*group, *file);
-            let damage = match reader.verify(&mut Verification::default(), &mut |_| {
+            let verified = reader.verify(&mut Verification::default(), &mut |_| {
                 ControlFlow::Continue(())
-            }) {
+            });
+            let damage = match verified {
                 Ok(ranges) => ranges
                     .into_iter()
                     .flatten()

@@ -1,4 +1,9 @@
-//! Rebuilds the manifest and the index from the segment files, oldest segment first.
+//! Rebuilds the WAL's state in memory from the segment files, oldest segment first.
+//!
+//! That state has two parts. The [`LogManifest`] has the state of each Raft group, and knows which segments still hold
+//! live entries. The [`Index`] tells readers where each entry is. A sealed segment also has an *index file* on disk, with
+//! one row for each of its entries. A segment without live entries is *recycled*: its file is used again under a new
+//! number and with a new *salt*, a random number in every checksum, so that the old frames in it are no longer valid.
 //!
 //! The checkpoint has the state of every group as of one LSN, but not the locations of their entries. A frame up to that
 //! LSN is *covered*: only the locations of its entries are needed. A newer frame is replayed in full. So there are three
@@ -16,6 +21,9 @@
 //! - If it is covered, only the bytes of its entries are lost. They get placeholders (see `lost`).
 //! - Anywhere else the start fails. The frame may have held a vote or an acknowledged entry of any group.
 //!
+//! The offline tools run the same code as a *read-only* replay, to inspect or rescue a log with which a node cannot
+//! start. It writes nothing, and where a start would fail, it notes the damage and goes on (see `salvage`).
+//!
 //! This file handles whole segments, and `records` what is in them.
 
 mod records;
@@ -28,7 +36,7 @@ use std::sync::Arc;
 
 use chronik_fault::injected;
 
-use super::files::{Flaw, SegmentFile};
+use super::files::{Flaw, SegmentFile, UNKNOWN_LSN};
 use super::header;
 use super::lost::{FilePosition, Losses, LostEntries, NO_SEGMENT};
 use super::salvage::Salvage;
@@ -52,10 +60,11 @@ use crate::write::manifest::LogManifest;
 
 /// The state of a recovery. The caller reads the results from the fields that it can see.
 pub(super) struct Replay<'a> {
+    /// The owner of the records, which rebuilds its own state from them and knows the terms of checkpointed entries.
     visitor: &'a mut dyn Visitor,
     /// Whether segments are read with direct I/O.
     direct: bool,
-    /// Decides whether damage ends the replay.
+    /// Whether this is a read-only replay, and the damage that it has found.
     pub(super) salvage: Salvage,
     /// The last frame that the checkpoint covers.
     pub(super) checkpoint_lsn: u64,
@@ -74,6 +83,8 @@ pub(super) struct Replay<'a> {
     pub(super) unsealed: Vec<Unsealed>,
     pub(super) lost: Vec<LostEntries>,
 
+    /// Whether each group's log has been cut to the first and last index that the checkpoint gives for it. That happens
+    /// once, between the last covered frame and the first newer one.
     has_applied_checkpoint_bounds: bool,
     /// Where the valid frames end in the last segment that was scanned. Errors point there.
     last_scan_end: Option<FilePosition>,
@@ -172,7 +183,8 @@ impl<'a> Replay<'a> {
     /// Loads all segments, which are in the order of their numbers, and checks that the log is complete.
     pub(super) fn replay_segments(&mut self, files: Vec<SegmentFile>) -> Result<(), OpenError> {
         if let Some(first) = files.first() {
-            self.register_placeholder_segment(first.path.with_file_name("0000000000.seg"));
+            let name = format!("{NO_SEGMENT:010}.seg");
+            self.register_placeholder_segment(first.path.with_file_name(name));
         }
 
         let mut previous: Option<PreviousSegment> = None;
@@ -181,19 +193,18 @@ impl<'a> Replay<'a> {
             let next = files.peek().map(|next| next.header);
 
             if let Err(error) = self.check_file(&mut file, previous, next.is_none()) {
-                self.salvage.tolerate(error)?;
+                self.salvage.fail_unless_read_only(error)?;
 
-                // Without its header the salt is unknown, and no frame can be verified.
-                let is_header_lost = file.header.first_lsn == 0;
-                if is_header_lost {
+                // Only a read-only replay gets here. Without the header it lacks the salt, and can verify no frame.
+                if file.header.first_lsn == UNKNOWN_LSN {
                     continue;
                 }
             }
             if let Err(error) = self.check_continuity(&file, previous) {
-                self.salvage.tolerate(error)?;
+                self.salvage.fail_unless_read_only(error)?;
             }
             if let Err(error) = self.load_segment(&file, next) {
-                self.salvage.tolerate(error)?;
+                self.salvage.fail_unless_read_only(error)?;
             }
 
             self.next_number = file.header.number + 1;
@@ -204,6 +215,7 @@ impl<'a> Replay<'a> {
             });
         }
 
+        // This has happened already, unless the log has no frame after the checkpoint.
         self.apply_checkpoint_bounds();
         self.check_completeness()?;
         if !self.salvage.is_read_only() {
@@ -221,15 +233,17 @@ impl<'a> Replay<'a> {
     ) -> Result<(), OpenError> {
         // A covered segment with an index file is loaded without reading it. If it is cut short or missing, the node can
         // still start; reads of its entries fail, and they are repaired from other replicas.
-        let directory = file.directory.as_ref();
-        let has_index_file = directory.is_some();
-        let is_covered = directory.is_some_and(|found| found.last_lsn <= self.checkpoint_lsn);
+        let index_file = file.index_file.as_ref();
+        let has_index_file = index_file.is_some();
+        let is_covered =
+            index_file.is_some_and(|index_file| index_file.last_lsn <= self.checkpoint_lsn);
         let can_repair_later = is_covered && !self.salvage.is_read_only();
 
         match file.flaw.take() {
             Some(Flaw::Header(error)) => {
+                // If there is an index file, `list_segments` has already filled the header from it.
                 if !has_index_file && !self.derive_header(file, previous, is_newest) {
-                    file.header.first_lsn = 0;
+                    file.header.first_lsn = UNKNOWN_LSN;
                     return Err(error);
                 }
                 self.salvage.healed.push(error);
@@ -242,6 +256,7 @@ impl<'a> Replay<'a> {
             Some(Flaw::Missing) if !can_repair_later => {
                 return Err(corrupt(&file.path, 0, "the file is missing"));
             }
+            // There is no flaw, or one that the node can start with. `add_indexed_entries` looks at it again.
             flaw => file.flaw = flaw,
         }
 
@@ -259,8 +274,9 @@ impl<'a> Replay<'a> {
         previous: Option<PreviousSegment>,
         is_newest: bool,
     ) -> bool {
-        // The segment's own frames are newer than the start of the previous one. The newest segment also reaches the
-        // checkpoint. Older frames are left over from an earlier use of the file.
+        // A recycled file also holds frames of its earlier use, and without the salt only their LSNs tell them apart. The
+        // segment's own frames are newer than the start of the previous segment. If it is the newest segment, they also
+        // reach the checkpoint.
         let mut min_lsn = previous.map_or(0, |previous| previous.first_lsn);
         if is_newest {
             min_lsn = min_lsn.max(self.checkpoint_lsn);
@@ -305,21 +321,21 @@ impl<'a> Replay<'a> {
         file: &SegmentFile,
         next: Option<SegmentHeader>,
     ) -> Result<(), OpenError> {
-        if let Some(directory) = &file.directory
-            && directory.last_lsn <= self.checkpoint_lsn
+        if let Some(index_file) = &file.index_file
+            && index_file.last_lsn <= self.checkpoint_lsn
         {
-            let segment = self.register_segment(file, directory.last_lsn, true);
+            let segment = self.register_sealed_segment(file, index_file.last_lsn);
             if !self.salvage.is_read_only() {
-                segment.set_sealed(directory.first_lsn, directory.last_lsn);
+                segment.set_sealed(index_file.first_lsn, index_file.last_lsn);
             }
-            self.add_indexed_entries(file, directory);
+            self.add_indexed_entries(file, index_file);
             return Ok(());
         }
 
-        // Without an index file, the start of the next segment shows whether this one is covered. A first LSN of 0 stands
-        // for a damaged header, which shows nothing.
+        // Without an index file, the start of the next segment shows whether this one is covered.
         if let Some(next) = next
-            && (1..=self.checkpoint_lsn + 1).contains(&next.first_lsn)
+            && next.first_lsn != UNKNOWN_LSN
+            && next.first_lsn <= self.checkpoint_lsn + 1
         {
             let known_last_lsn = if next.number == file.header.number + 1 {
                 Some(next.first_lsn - 1)
@@ -342,7 +358,7 @@ impl<'a> Replay<'a> {
                 self.checkpoint_lsn
             );
             self.salvage
-                .tolerate(corrupt(&end.path, end.position, &reason))?;
+                .fail_unless_read_only(corrupt(&end.path, end.position, &reason))?;
         }
 
         self.lost = self.losses.take_live(&self.index)?;
@@ -359,7 +375,7 @@ impl<'a> Replay<'a> {
             && let Some((group, first, last)) = self.manifest.missing_entries()
         {
             let missing = OpenError::MissingEntries { group, first, last };
-            self.salvage.tolerate(missing)?;
+            self.salvage.fail_unless_read_only(missing)?;
         }
         Ok(())
     }
@@ -373,17 +389,33 @@ impl<'a> Replay<'a> {
         for (path, header) in self.rebuilt_headers.drain(..) {
             header::rewrite_header(&path, &header);
         }
-        for (segment, rows) in self.rebuilt_index_files.drain(..) {
-            // On a full disk the rows stay in memory, and the next start rebuilds them again.
-            replace_file(&segment.rows_path(), &rows)
-                .or_else(|_| segment.keep_rows_in_memory(&rows))
-                .map_err(|source| io_error("write", &segment.rows_path(), source))?;
+        for (segment, bytes) in self.rebuilt_index_files.drain(..) {
+            let index_path = segment.rows_path();
+            if replace_file(&index_path, &bytes).is_err() {
+                // The disk may be full. The index file then stays in memory, and the next start rebuilds it again.
+                segment
+                    .keep_rows_in_memory(&bytes)
+                    .map_err(|source| io_error("write", &index_path, source))?;
+            }
         }
         Ok(())
     }
 
+    /// Registers a segment whose entries are loaded from an index file, stored or rebuilt.
+    fn register_sealed_segment(&mut self, file: &SegmentFile, last_lsn: u64) -> Arc<Segment> {
+        let sealed = true;
+        self.register_segment(file, last_lsn, sealed)
+    }
+
+    /// Registers a segment that is about to be replayed frame by frame. Its last LSN is not known yet.
+    pub(super) fn register_unsealed_segment(&mut self, file: &SegmentFile) -> Arc<Segment> {
+        let last_lsn = u64::MAX;
+        let sealed = false;
+        self.register_segment(file, last_lsn, sealed)
+    }
+
     /// Adds a segment, still without entries, to the manifest and the index.
-    pub(super) fn register_segment(
+    fn register_segment(
         &mut self,
         file: &SegmentFile,
         last_lsn: u64,
@@ -396,7 +428,8 @@ impl<'a> Replay<'a> {
             Arc::clone(&self.files),
             self.jobs.clone(),
         ));
-        // Nothing in the file will change, unless the start makes it the active segment again.
+
+        // Tell readers that all bytes of the file are final. That holds unless the WAL goes on writing to this segment.
         segment.set_written(u64::MAX);
 
         let file_bytes = file.header.segment_bytes;
@@ -411,11 +444,16 @@ impl<'a> Replay<'a> {
         let files = Arc::clone(&self.files);
         let jobs = self.jobs.clone();
         let segment = Arc::new(Segment::new(NO_SEGMENT, 0, path, files, jobs));
-        self.manifest.add_segment(Arc::clone(&segment), 0, true, 0);
+
+        let last_lsn = 0;
+        let sealed = true;
+        let file_bytes = 0;
+        self.manifest
+            .add_segment(Arc::clone(&segment), last_lsn, sealed, file_bytes);
         self.index.add_segment(segment);
     }
 
-    /// Adds the entries that the index file of a covered segment lists.
+    /// Adds the entries that the index file of a covered segment lists. `directory` is that file's table of contents.
     fn add_indexed_entries(&mut self, file: &SegmentFile, directory: &Directory) {
         let number = file.header.number;
         for range in &directory.ranges {
@@ -423,7 +461,7 @@ impl<'a> Replay<'a> {
         }
 
         if matches!(file.flaw, Some(Flaw::Missing)) {
-            // The index file has the terms of the entries.
+            // The entries become placeholders. Raft needs their terms, and the index file has those.
             let has_terms = true;
             for range in &directory.ranges {
                 self.note_lost_range(number, range, has_terms);
@@ -441,7 +479,7 @@ impl<'a> Replay<'a> {
     ) -> Result<(), OpenError> {
         let rebuilt = self.rebuild_index_file(file, known_last_lsn)?;
         let directory = rebuilt.directory;
-        let segment = self.register_segment(file, directory.last_lsn, true);
+        let segment = self.register_sealed_segment(file, directory.last_lsn);
 
         // An index file that omits lost entries would hide the damage from the next start, so it stays in memory.
         if rebuilt.are_all_frames_intact && !self.salvage.is_read_only() {
@@ -480,12 +518,14 @@ impl<'a> Replay<'a> {
             events.extend(seal_event(&row_at(&view.header, number, position), view));
             Ok(())
         };
-        let first_end = scan
+
+        // The scan stops at the end of the frames or at the first invalid one, and is then resumed as often as possible.
+        let first_stop = scan
             .read_frames(first_lsn, &mut collect_event)
             .map_err(|error| scan_error(&file.path, error))?;
 
         let covered_lsn = known_last_lsn.unwrap_or(self.checkpoint_lsn);
-        let mut end = first_end;
+        let mut end = first_stop;
         while let Some(next_end) = scan
             .resume_after_covered_damage(&end, covered_lsn, &mut collect_event)
             .map_err(|error| scan_error(&file.path, error))?
@@ -493,18 +533,21 @@ impl<'a> Replay<'a> {
             end = next_end;
         }
 
-        let last_lsn = known_last_lsn
-            .unwrap_or(0)
-            .max(end.next_lsn.saturating_sub(1));
-        let are_all_frames_intact = first_end.next_lsn > last_lsn && first_end.torn_bytes == 0;
+        let last_scanned_lsn = end.next_lsn.saturating_sub(1);
+        let last_lsn = last_scanned_lsn.max(known_last_lsn.unwrap_or(0));
+
+        // If the scan first stopped before the segment's last frame, it stopped at damage.
+        let are_all_frames_intact = first_stop.next_lsn > last_lsn && first_stop.torn_bytes == 0;
         if !are_all_frames_intact {
             if self.salvage.is_read_only() {
                 self.salvage
-                    .tolerate(invalid_frame(&file.path, &first_end))?;
+                    .fail_unless_read_only(invalid_frame(&file.path, &first_stop))?;
             } else {
-                self.losses.invalid_frame = Some(FilePosition::new(&file.path, first_end.position));
+                self.losses.invalid_frame =
+                    Some(FilePosition::new(&file.path, first_stop.position));
 
-                // A lost frame may have replaced entries that were found. The checkpoint knows the terms of the live ones.
+                // A lost frame may have held entries of a new leader, which overwrote some of those that were found. So
+                // keep only the entries whose terms match the checkpoint's.
                 events.retain(|(group, event)| match event {
                     SealEvent::Entry(row) => self.visitor.term(*group, row.index) == Some(row.term),
                     SealEvent::Install => true,
@@ -536,22 +579,23 @@ impl<'a> Replay<'a> {
             segment_bytes,
             ..
         } = file.header;
-        let segment = self.register_segment(file, u64::MAX, false);
+        let segment = self.register_unsealed_segment(file);
         let opened = self.open_for_scan(&file.path)?;
         let mut read = |position: u64, out: &mut [u8]| opened.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
         self.next_lsn = first_lsn;
         self.scanned_segment = number;
 
-        let first_end = self
+        let first_stop = self
             .replay_frames(&mut scan, number, first_lsn)
             .map_err(|error| scan_error(&file.path, error))?;
         let end = if self.salvage.is_read_only() {
-            self.replay_past_any_damage(&mut scan, file, first_end)?
+            self.replay_past_any_damage(&mut scan, file, first_stop)?
         } else {
-            self.replay_past_covered_damage(&mut scan, file, first_end)?
+            self.replay_past_covered_damage(&mut scan, file, first_stop)?
         };
 
+        // All covered frames are loaded now. If a newer record followed them, this has happened already.
         if end.next_lsn > self.checkpoint_lsn {
             self.apply_checkpoint_bounds();
         }
@@ -569,10 +613,10 @@ impl<'a> Replay<'a> {
             return Ok(());
         }
 
-        // The start seals these segments, except the newest, which it goes on writing.
+        // `Recovered::start` has the replayed segments sealed, except the newest, to which the WAL goes on writing.
         let last_lsn = end.next_lsn - 1;
-        if !is_newest && let Some(used) = self.manifest.segment_mut(number) {
-            used.last_lsn = last_lsn;
+        if !is_newest && let Some(registered) = self.manifest.segment_mut(number) {
+            registered.last_lsn = last_lsn;
         }
         self.unsealed.push(Unsealed {
             segment,
@@ -606,6 +650,8 @@ impl<'a> Replay<'a> {
     ) -> Result<ScanEnd, OpenError> {
         let number = file.header.number;
         let covered_lsn = self.checkpoint_lsn;
+
+        // The checkpoint proves that the frames up to its LSN were written, so an earlier end counts as an invalid frame.
         while end.next_lsn <= covered_lsn {
             self.losses.invalid_frame = Some(FilePosition::new(&file.path, end.position));
             let resumed =
@@ -637,14 +683,16 @@ impl<'a> Replay<'a> {
                 return Ok(end);
             };
 
-            self.salvage.tolerate(invalid_frame(&file.path, &end))?;
+            self.salvage
+                .fail_unless_read_only(invalid_frame(&file.path, &end))?;
             end = next_end;
         }
     }
 
     fn open_for_scan(&self, path: &Path) -> Result<File, OpenError> {
         let opened = if self.salvage.is_read_only() {
-            open_read(path, false)
+            let direct = false;
+            open_read(path, direct)
         } else {
             open_synced(path, self.direct)
         };
@@ -655,7 +703,8 @@ impl<'a> Replay<'a> {
 /// Checks that the newest segment really ends at `end`, so that what is there may be treated as a torn write.
 ///
 /// A frame is written only after the previous one is durable. So an invalid frame with a newer one after it was once
-/// complete and acknowledged, and so may be a frame that the disk cannot read.
+/// complete and acknowledged, and is not a torn write. If the disk reports a read error there, the frame may have been
+/// acknowledged too. In both cases the start fails.
 fn check_is_end_of_log(scan: &mut Scan<'_>, end: &ScanEnd, path: &Path) -> Result<(), OpenError> {
     let lsn = end.next_lsn;
     if scan.has_unreadable_block(end) {
@@ -698,7 +747,8 @@ pub(super) fn row_at(header: &RecordHeader, number: u32, position: u64) -> Row {
     header.row(number, position)
 }
 
-/// Returns what the index file of a segment needs to know about a record, if anything.
+/// Returns what the index file of a segment needs to know about a record, if anything. Both a Raft snapshot and the
+/// creation of a group begin its log anew, so the index file must omit the group's earlier entries.
 pub(super) fn seal_event(row: &Row, view: &RecordView<'_>) -> Option<(GroupUid, SealEvent)> {
     match view.header.kind {
         Kind::Entry => Some((view.header.group, SealEvent::Entry(*row))),

@@ -45,8 +45,9 @@ impl Salvage {
         self.replayed_lsn = checkpoint_lsn;
     }
 
-    /// Notes damage, or returns it if the replay must not go on.
-    pub(super) fn tolerate(&mut self, error: OpenError) -> Result<(), OpenError> {
+    /// Returns the error, which fails the start of a node. A read-only replay instead notes it in `problems` and goes on,
+    /// unless the error is not damage.
+    pub(super) fn fail_unless_read_only(&mut self, error: OpenError) -> Result<(), OpenError> {
         let is_damage = match &error {
             OpenError::Corrupt { .. }
             | OpenError::ForeignNode { .. }

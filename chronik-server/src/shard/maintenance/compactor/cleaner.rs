@@ -22,7 +22,7 @@ pub(super) struct Cleaner {
     /// that a consumer can still advance to this offset.
     end_offset: i64,
     /// The base offsets of the batches from which the state of producers is recovered.
-    producers: HashSet<i64>,
+    producer_batches: HashSet<i64>,
     /// When the first retained tombstone may be removed.
     tombstones_until_ms: i64,
     kept_bytes: u64,
@@ -61,11 +61,11 @@ impl Content {
 }
 
 impl Cleaner {
-    pub(super) fn new(pass: Pass, end_offset: i64, producers: HashSet<i64>) -> Cleaner {
+    pub(super) fn new(pass: Pass, end_offset: i64, producer_batches: HashSet<i64>) -> Cleaner {
         Cleaner {
             pass,
             end_offset,
-            producers,
+            producer_batches,
             tombstones_until_ms: i64::MAX,
             kept_bytes: 0,
         }
@@ -117,7 +117,7 @@ impl Cleaner {
 
         match retained {
             Retained::Unchanged => Rewritten::Unchanged,
-            Retained::Nothing if !self.needs_placeholder(&header) => Rewritten::Erased,
+            Retained::Nothing if !self.must_keep_empty_batch(&header) => Rewritten::Erased,
             Retained::Nothing if header.record_count == 0 => Rewritten::Unchanged,
             Retained::Nothing => replacement(&without_records(&header), &[]),
             Retained::Records(header, records) => match header.compression() {
@@ -129,8 +129,9 @@ impl Cleaner {
     }
 
     /// Whether an empty batch must be kept: to mark the end of the log, or to detect its producer's duplicates.
-    fn needs_placeholder(&self, header: &BatchHeader) -> bool {
-        header.next_offset() >= self.end_offset || self.producers.contains(&header.base_offset)
+    fn must_keep_empty_batch(&self, header: &BatchHeader) -> bool {
+        header.next_offset() >= self.end_offset
+            || self.producer_batches.contains(&header.base_offset)
     }
 }
 

@@ -45,10 +45,11 @@ pub(super) struct Job {
     pub(super) now_ms: i64,
     /// Tombstones below this offset hide no record on any replica, and may be removed once they are old enough.
     pub(super) tombstones_below: i64,
+    /// Some tombstones may be old enough, so the files are worth rewriting even if the scan finds no new keys.
     pub(super) may_remove_tombstones: bool,
     pub(super) transactions: TransactionView,
     /// The base offsets of the batches from which the state of producers is recovered.
-    pub(super) producers: HashSet<i64>,
+    pub(super) producer_batches: HashSet<i64>,
     pub(super) is_cancelled: Arc<AtomicBool>,
 }
 
@@ -143,7 +144,11 @@ impl Worker {
             tombstones_below: job.tombstones_below,
             transactions: std::mem::take(&mut job.transactions),
         };
-        let mut cleaner = Cleaner::new(pass, scan.end_offset, std::mem::take(&mut job.producers));
+        let mut cleaner = Cleaner::new(
+            pass,
+            scan.end_offset,
+            std::mem::take(&mut job.producer_batches),
+        );
 
         // The files are replaced oldest first. After a crash in between, every erased record then still has the later
         // record that superseded it.
