@@ -27,9 +27,9 @@ const INCONCLUSIVE: i32 = 4;
 /// A command of a runbook.
 pub(crate) struct Step {
     /// The node on whose host it is typed.
-    node: Option<usize>,
-    line: String,
-    exit: i32,
+    pub(crate) node: Option<usize>,
+    pub(crate) line: String,
+    pub(crate) exit: i32,
     /// Expected output, each on its own line, in this order.
     pub(crate) shown: Vec<String>,
 }

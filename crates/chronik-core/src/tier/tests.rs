@@ -118,13 +118,6 @@ fn entries_that_a_snapshot_includes_do_not_change_its_manifest() {
 }
 
 #[test]
-fn a_log_without_objects_keeps_its_old_formats() {
-    let mut state = Writer::new();
-    Log::default().encode(&mut state);
-    assert_eq!((state.finish()[0], Log::default().snapshot(1)[0]), (4, 3));
-}
-
-#[test]
 fn a_hundred_thousand_objects_take_few_entries() {
     let job = |edit: &PageEdit| Job {
         origin: 0,

@@ -3,6 +3,7 @@
 use crate::catalog::{Catalog, CatalogError, Command, Outcome};
 use crate::feature::{Feature, FeatureLevel};
 use crate::ids::NodeId;
+use crate::wire::WireError;
 
 fn bootstrap(feature_level: FeatureLevel) -> Command {
     Command::Bootstrap {
@@ -41,7 +42,14 @@ fn the_command_of_the_test_level_is_gated_and_an_ordinary_program_cannot_decode_
 
     let error = Command::decode(&Command::TestUpgrade.encode()).unwrap_err();
     assert!(
-        error.to_string().contains("does not know feature level 2"),
+        matches!(
+            error,
+            WireError::Unknown {
+                what: "feature level",
+                value: 2,
+                ..
+            }
+        ),
         "{error}"
     );
 }
