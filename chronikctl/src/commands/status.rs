@@ -197,7 +197,6 @@ pub(crate) async fn probe_unreachable_nodes(
     };
     let probe = |address: &String| {
         let address = address.clone();
-        let timeouts = timeouts;
         async move {
             let connector = session.settings.login.connector(Port::Admin).ok()?;
             let client = Client::connect_with(&address, timeouts, &connector)

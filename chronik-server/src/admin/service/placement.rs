@@ -85,7 +85,6 @@ impl PlacementService {
             moves: plan::to_catalog(&view.catalog, &request.reassignments)?,
             mark,
             throttle,
-            ..ReassignmentPlan::default()
         };
 
         let partitions = request.reassignments.len() as u64;

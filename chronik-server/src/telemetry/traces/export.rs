@@ -151,11 +151,10 @@ impl ExportLoop {
     fn warn_about_losses(&mut self, error: Option<&OTelSdkError>) {
         let total = self.metrics.trace.failed.get() + self.metrics.trace.dropped.get();
         let lost = total - self.warned.map_or(0, |(_, reported)| reported);
-        if lost == 0
-            || !self
-                .warned
-                .is_none_or(|(at, _)| at.elapsed() >= WARNING_INTERVAL)
-        {
+        let has_warned_recently = self
+            .warned
+            .is_some_and(|(at, _)| at.elapsed() < WARNING_INTERVAL);
+        if lost == 0 || has_warned_recently {
             return;
         }
 
