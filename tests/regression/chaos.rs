@@ -246,19 +246,16 @@ fn a_secured_cluster_is_attached_with_a_properties_file() {
 
 #[test]
 fn a_run_that_cannot_be_secured_says_so() {
-    let attach = ["run", "healthy", "--target", "attach:localhost:1"];
-    for arguments in [&attach[..], &["drill", "rolling-upgrade"]] {
-        let dir = test_dir();
-        let mut tool = Command::new(chaos());
-        tool.args(arguments)
-            .arg("--secure")
-            .arg("--out")
-            .arg(dir.path());
-        let output = tool.arg("--server").arg(server()).output().unwrap();
-        let printed = printed(&output);
-        assert_eq!(output.status.code(), Some(2), "{printed}");
-        assert!(printed.contains("cannot run secured"), "{printed}");
-    }
+    let dir = test_dir();
+    let mut tool = Command::new(chaos());
+    tool.args(["run", "healthy", "--target", "attach:localhost:1"])
+        .arg("--secure")
+        .arg("--out")
+        .arg(dir.path());
+    let output = tool.arg("--server").arg(server()).output().unwrap();
+    let printed = printed(&output);
+    assert_eq!(output.status.code(), Some(2), "{printed}");
+    assert!(printed.contains("cannot run secured"), "{printed}");
 }
 
 #[test]

@@ -78,18 +78,14 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
 
     let is_needed = scenario.faults().any(Fault::needs_security);
     scenario.cluster.secure |= options.secure || is_needed;
-    let obstacle = match plan.target {
-        _ if !scenario.cluster.secure => return Ok(plan),
-        TargetKind::Attached(_) => {
-            "chronik-chaos secures only nodes that it starts; give an attached cluster's credentials with --client-config"
-        }
-        _ => return Ok(plan),
-    };
 
-    Err(CommandError::Usage(format!(
-        "{} cannot run secured: {obstacle}",
-        scenario.name
-    )))
+    if scenario.cluster.secure && matches!(plan.target, TargetKind::Attached(_)) {
+        return Err(CommandError::Usage(format!(
+            "{} cannot run secured: chronik-chaos secures only nodes that it starts; give an attached cluster's credentials with --client-config",
+            scenario.name
+        )));
+    }
+    Ok(plan)
 }
 
 /// Runs a plan in a new directory and checks its output.
