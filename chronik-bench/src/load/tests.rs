@@ -108,7 +108,10 @@ fn run_stalled(arguments: &str, rate: u64) -> (Measurement, BenchResult) {
         mock.broker_round_trip_time(1, Duration::ZERO)
             .expect("a fast broker");
         // The load began later than this clock, so this covers all that is due until a second from now.
-        let due = rate * (begun.elapsed().as_secs() + 2);
+        let scheduled = rate * (begun.elapsed().as_secs() + 2);
+        // A closed loop has no schedule, and the messages that it has in flight may be from before the window. Waiting
+        // for more acknowledgements than that makes sure that the window has samples.
+        let due = scheduled.max(running.acked.load(Ordering::SeqCst) + 1_000);
         running.await_that("acknowledgements for all scheduled messages", |running| {
             running.acked.load(Ordering::SeqCst) >= due
         });
