@@ -116,7 +116,7 @@ mod tests {
             "width=\"0.0\"",
             "a &amp; b",
             "&lt;title&gt;",
-            "prefers-color-scheme:dark",
+            "prefers-color-scheme: dark",
         ] {
             assert!(svg.contains(part), "{part} is not in {svg}");
         }

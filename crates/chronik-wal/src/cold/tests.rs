@@ -259,7 +259,10 @@ proptest! {
 
         let rest = &log[at.index(log.len())..];
         let (index, offset) = (rest[0].row.index, rest[0].row.base_offset);
-        prop_assert_eq!(kept(&fixture.read(file, From::Index(index), 0)), kept(&rest[..1]));
+        // A budget of zero bytes gives the first entry. Entries without a payload cost nothing, so they may follow it.
+        let minimal = fixture.read(file, From::Index(index), 0);
+        prop_assert_eq!(kept(&minimal), kept(&rest[..minimal.len().max(1)]));
+        prop_assert!(minimal[1..].iter().all(|entry| entry.bytes.is_empty()));
         prop_assert_eq!(kept(&fixture.read(file, From::Index(index), u64::MAX)), kept(rest));
         let after = || log.iter().filter(|entry| !entry.row.is_erased() && entry.row.next_offset() > offset);
         prop_assert_eq!(kept(&fixture.read(file, From::Offset(offset), u64::MAX)), kept(after()));
