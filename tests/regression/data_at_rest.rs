@@ -131,6 +131,7 @@ fn a_flipped_bit_in_a_committed_offset_returns_no_wrong_offset() {
 }
 
 #[test]
+#[ignore = "full: builds a second server"]
 fn leadership_stays_away_from_a_replica_that_cannot_be_repaired() {
     let dir = test_dir();
     let without_repairs = ChronikOptions::new(chaos_server(), dir.path())
