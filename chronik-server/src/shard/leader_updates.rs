@@ -46,6 +46,8 @@ pub(crate) struct UpdateBroadcaster {
     /// that every slot gets its turn.
     next_slot: usize,
     rounds: u32,
+    /// Whether the node was ready in the previous round.
+    was_ready: bool,
 }
 
 /// The damaged replicas of each shard, because [`NodeUpdate::Damaged`] lists those of the whole node.
@@ -87,6 +89,7 @@ impl UpdateBroadcaster {
             comparison: Comparison::default(),
             next_slot: 0,
             rounds: 0,
+            was_ready: false,
         }
     }
 
@@ -144,7 +147,12 @@ impl UpdateBroadcaster {
             self.send(NodeUpdate::Starting);
         }
 
-        let is_full = self.rounds.is_multiple_of(FULL_ROUND_EVERY);
+        // When the other nodes first hear that this one accepts messages, they visit every group that they lead. That
+        // work belongs to this node's start, so it is not left to the next periodic round, seconds later.
+        let has_become_ready = is_ready && !self.was_ready;
+        self.was_ready = is_ready;
+
+        let is_full = has_become_ready || self.rounds.is_multiple_of(FULL_ROUND_EVERY);
         if is_full {
             if std::mem::take(&mut self.is_any_node_starting) {
                 self.unsent.extend(self.current.keys().map(|key| key.1))
