@@ -41,5 +41,8 @@ pub fn first_at_or_after(
         has_timestamps |= timestamp_ms >= 0;
     }
 
-    Ok(by_append_time.filter(|_| !has_timestamps))
+    if has_timestamps {
+        return Ok(None);
+    }
+    Ok(by_append_time)
 }

@@ -204,11 +204,10 @@ impl Clients {
     /// before.
     pub(crate) fn min_replicas(&self, ticket: Ticket) -> Option<usize> {
         let (client, name) = self.tickets.get(&ticket)?;
-        let is_first = self.all[*client].attempts(*name) == 1;
-        self.required_replicas
-            .get(&ticket)
-            .copied()
-            .filter(|_| is_first)
+        if self.all[*client].attempts(*name) != 1 {
+            return None;
+        }
+        self.required_replicas.get(&ticket).copied()
     }
 
     pub(crate) fn on_response(

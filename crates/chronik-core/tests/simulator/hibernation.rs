@@ -135,7 +135,8 @@ impl Cluster {
     fn health_seen_by(&self, id: u64) -> impl Fn(u64) -> PeerHealth + use<> {
         let cut = self.cut;
         let since = self.suspected_at.map(|at| self.now - at);
-        move |peer| match since.filter(|_| cut == Some(id) || cut == Some(peer)) {
+        move |peer| match since {
+            _ if cut != Some(id) && cut != Some(peer) => PeerHealth::Alive,
             None => PeerHealth::Alive,
             Some(ticks) if ticks < LAG_TICKS => PeerHealth::Down,
             Some(_) => PeerHealth::Lost,

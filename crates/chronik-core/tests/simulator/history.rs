@@ -76,10 +76,14 @@ impl History {
 
     /// The entry that holds the record at an offset, and its term.
     pub(crate) fn place_of(&self, offset: i64) -> Option<(u64, u64)> {
+        if self.is_state {
+            return None;
+        }
+
         let at = self
             .committed
             .partition_point(|entry| entry.end_offset <= offset);
-        let entry = self.committed.get(at).filter(|_| !self.is_state)?;
+        let entry = self.committed.get(at)?;
         Some((at as u64 + 2, entry.term))
     }
 

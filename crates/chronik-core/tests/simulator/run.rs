@@ -152,7 +152,10 @@ fn check_leader_balancing(world: &mut World) {
 fn check_failover(world: &mut World) {
     // Campaigns that earlier vote requests scheduled must expire first: they could split the vote.
     world.run_until(world.now + 20 * world.plan.tick_us);
-    let Some(leader) = world.leader(0).filter(|_| world.assignments[0].len() >= 3) else {
+    if world.assignments[0].len() < 3 {
+        return;
+    }
+    let Some(leader) = world.leader(0) else {
         return;
     };
 

@@ -265,8 +265,11 @@ impl World {
         group: usize,
         act: impl FnOnce(&mut Machine) -> T,
     ) -> Option<T> {
-        let alive = self.nodes[node].is_up && self.nodes[node].boot == boot;
-        let hosted = self.nodes[node].hosted.get_mut(&group).filter(|_| alive)?;
+        if !self.nodes[node].is_up || self.nodes[node].boot != boot {
+            return None;
+        }
+
+        let hosted = self.nodes[node].hosted.get_mut(&group)?;
         let result = act(&mut hosted.replica);
         self.settle(node, group);
         Some(result)
@@ -338,7 +341,11 @@ impl World {
     /// Recreates initial replicas whose creation did not reach the disk, as the catalog would.
     fn recreate_lost_replicas(&mut self, node: usize) {
         let is_initial_voter = node < self.plan.voters;
-        for group in (0..self.plan.groups).filter(|_| is_initial_voter) {
+        if !is_initial_voter {
+            return;
+        }
+
+        for group in 0..self.plan.groups {
             let here = &self.nodes[node];
             if here.hosted.contains_key(&group) || here.left.contains(&group) {
                 continue;

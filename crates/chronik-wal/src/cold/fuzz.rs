@@ -60,8 +60,10 @@ fn copy_object(mut object: Vec<u8>, info: BlockInfo, body: &[u8]) {
     }];
     let compressed_len = body.first_chunk().copied().map(u32::from_le_bytes);
     let is_compressed = object[CODEC_AT] == CODEC_ZSTD;
-    let body_len = compressed_len.filter(|_| is_compressed);
-    let body_len = body_len.unwrap_or(body.len() as u32);
+    let body_len = match compressed_len {
+        Some(len) if is_compressed => len,
+        _ => body.len() as u32,
+    };
     object.extend(Footer::encode(GROUP, 0, &[info], &[body_len], &terms, 0));
     let Ok(footer) = Footer::parse(&object, object.len() as u64) else {
         return;

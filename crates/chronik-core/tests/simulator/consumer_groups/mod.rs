@@ -296,8 +296,8 @@ impl World {
         for caller in self.open.values_mut() {
             caller.take_if(|caller| matches!(caller, Caller::Client(of) if *of == slot));
         }
-        let client = self.clients[slot].take().filter(|_| is_graceful);
-        if let Some(request) = client.and_then(Client::last_request) {
+        let client = self.clients[slot].take();
+        if is_graceful && let Some(request) = client.and_then(Client::last_request) {
             self.send(None, request);
         }
     }
@@ -466,7 +466,8 @@ impl World {
             (Some(Caller::Client(slot)), reply) => {
                 self.check_durable(slot, &reply);
                 let is_lost = self.is_unlucky(60);
-                self.deliver(slot, Some(reply).filter(|_| !is_lost));
+                let reply = if is_lost { None } else { Some(reply) };
+                self.deliver(slot, reply);
             }
             (Some(Caller::Commit { is_valid }), Reply::CommitOffsets(result)) => match result {
                 Ok(_) => assert!(
