@@ -37,8 +37,8 @@ pub(crate) struct Sender {
     pub(crate) pacing: Pacing,
     pub(crate) topics: Vec<String>,
     pub(crate) keys: Keys,
-    /// The number of partitions to write in turn; `None` leaves the choice to the client library.
-    pub(crate) round_robin: Option<u32>,
+    /// For each of `topics`, the number of partitions to write in turn; `None` leaves the choice to the client library.
+    pub(crate) round_robin: Option<Vec<u32>>,
     pub(crate) pool: PayloadPool,
     pub(crate) producer_id: u32,
     pub(crate) incarnation: u32,
@@ -176,13 +176,15 @@ impl Sender {
             intended_ns: slot.intended_ns,
         };
 
-        let topic = &self.topics[progress.seq as usize % self.topics.len()];
+        let topic_index = progress.seq as usize % self.topics.len();
+        let topic = &self.topics[topic_index];
         let payload = self.pool.next_payload(&header);
         let key = self.keys.next_key();
         let turn = progress.seq / self.topics.len() as u64;
         let partition = self
             .round_robin
-            .map(|partitions| (turn % u64::from(partitions)) as i32);
+            .as_ref()
+            .map(|partitions| (turn % u64::from(partitions[topic_index])) as i32);
         self.in_flight.acquire();
 
         loop {

@@ -267,6 +267,16 @@ impl WorkersBuilder<'_> {
         Ok((Arc::new(producer), in_flight))
     }
 
+    /// Returns the number of partitions of each topic of the plan. A topic that already existed has its own.
+    fn partition_counts(&self) -> Vec<u32> {
+        let mut counts = Vec::new();
+        for name in &self.plan.topics {
+            let layout = self.context.topics.iter().find(|topic| topic.name == *name);
+            counts.push(layout.map_or(self.plan.partitions, |topic| topic.partitions));
+        }
+        counts
+    }
+
     fn add_poller(&mut self, producer: &Arc<BaseProducer<Deliveries>>) {
         let producer = Arc::clone(producer);
         let recorder = self.recorder();
@@ -323,7 +333,11 @@ impl WorkersBuilder<'_> {
         let pacing = plan.pacing;
         let key = plan.key.clone();
         let incarnation = plan.incarnation;
-        let round_robin = (key == KeySpec::RoundRobin).then_some(plan.partitions);
+        let round_robin = if key == KeySpec::RoundRobin {
+            Some(self.partition_counts())
+        } else {
+            None
+        };
         let messages = plan
             .messages
             .map(|total| share(total, index, plan.producers));

@@ -66,8 +66,7 @@ pub enum DataDirError {
     /// An earlier version wrote it, in a format that this one does not read.
     #[error(
         "the data directory {} has format {found}, and this version reads only format {known}; \
-         start the version that wrote it, or begin with an empty directory in `node.data_dir` and copy the \
-         topics with `chronikctl migrate`", path.display()
+         start the version that wrote it, and copy the topics to a new cluster as docs/migrating.md describes", path.display()
     )]
     OlderFormat {
         /// The directory.

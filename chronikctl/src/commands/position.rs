@@ -35,9 +35,11 @@ impl LogPosition {
             )
         };
         if let Some(ms) = text.strip_prefix('@') {
-            return args::integer(ms)
-                .map(LogPosition::Time)
-                .ok_or_else(expected);
+            // In ListOffsets, negative timestamps are codes: -1 would mean the end of the log.
+            return match args::integer(ms) {
+                Some(ms) if ms >= 0 => Ok(LogPosition::Time(ms)),
+                _ => Err(expected()),
+            };
         }
 
         match (text, args::integer::<i64>(text)) {
@@ -152,6 +154,12 @@ mod tests {
         };
         assert!((before..=clock::wall_ms()).contains(&(ms.unsigned_abs() + 600_000)));
         assert_eq!(LogPosition::parse("900y"), Ok(LogPosition::Time(0)));
+    }
+
+    #[test]
+    fn a_time_before_1970_is_refused() {
+        assert_eq!(LogPosition::parse("@0"), Ok(LogPosition::Time(0)));
+        assert!(LogPosition::parse("@-1").is_err());
     }
 
     proptest::proptest! {

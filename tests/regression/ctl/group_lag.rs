@@ -18,6 +18,8 @@ use crate::support::{Broker, test_dir};
 
 /// Version 0 of a consumer's assignment, with partition 0 of `orders` and no user data.
 const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\x01\0\0\0\0\0\0\0\0";
+/// Version 0 of a consumer's subscription: the topic `orders`, and no user data.
+const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\0";
 
 #[test]
 fn assigned_partitions_without_a_commit_count_as_lag() {
@@ -64,18 +66,39 @@ fn assigned_partitions_without_a_commit_count_as_lag() {
         })
         .unwrap();
     }
+
+    // A second member starts a rebalance, which waits for the first one to rejoin.
+    let mut second = Wire::connect(&broker);
+    let _waiting = second.send(3, &join_request("classic"));
+    wait::until("the rebalance", Duration::from_secs(30), || {
+        let described = ctl(&["group", "describe", "classic"]);
+        (described["state"] == "PreparingRebalance").then_some(())
+    })
+    .unwrap();
+    let described = ctl(&["group", "describe", "classic"]);
+    assert!(described["total_lag"].is_null(), "{described}");
+    let described = probe::http_ok(admin, "/v1/groups/describe?group=classic").unwrap();
+    let described: serde_json::Value = serde_json::from_str(&described).unwrap();
+    assert_eq!(described["offsets"][0]["lag"], 3, "{described}");
+
+    drop(second);
     broker.finish();
 }
 
-fn join_classic(wire: &mut Wire, group: &str) {
-    let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
-    let join = JoinGroupRequest::default()
+fn join_request(group: &str) -> JoinGroupRequest {
+    let protocol = JoinGroupRequestProtocol::default()
+        .with_name(text("range"))
+        .with_metadata(Bytes::from_static(SUBSCRIPTION));
+    JoinGroupRequest::default()
         .with_group_id(GroupId(text(group)))
         .with_session_timeout_ms(60_000)
         .with_rebalance_timeout_ms(60_000)
         .with_protocol_type(text("consumer"))
-        .with_protocols(vec![protocol]);
-    let joined = wire.call(3, &join);
+        .with_protocols(vec![protocol])
+}
+
+fn join_classic(wire: &mut Wire, group: &str) {
+    let joined = wire.call(3, &join_request(group));
     assert_eq!(joined.error_code, 0);
 
     let assignment = SyncGroupRequestAssignment::default()

@@ -11,7 +11,7 @@ use chronik_core::consumer_group::message::{
     CommitRequest, CommittedPartition, CommittedTopic, FetchRequest, FetchedTopic,
     GroupDescription, GroupState, MemberRef, Stability,
 };
-use chronik_core::consumer_group::{GroupError, assigned_partitions};
+use chronik_core::consumer_group::{GroupError, consumed_partitions};
 use chronik_core::ids::{GroupUid, NodeId};
 use futures_util::{StreamExt, stream};
 use tracing::info;
@@ -413,7 +413,7 @@ fn add_uncommitted_partitions(
         .collect();
 
     let mut uncommitted = Vec::new();
-    for (topic_id, index) in assigned_partitions(description, catalog) {
+    for (topic_id, index) in consumed_partitions(description, catalog) {
         let Some(topic) = catalog.topic_by_id(topic_id) else {
             continue;
         };

@@ -111,7 +111,7 @@ impl Backup {
                     files.push((path, content));
                     parts.extend(more);
                 }
-                Err(source @ FormatError::Newer { .. }) => {
+                Err(source @ (FormatError::Newer { .. } | FormatError::Older { .. })) => {
                     return Err(RestoreRejected::Invalid { path, source });
                 }
                 Err(error) => self.warnings.push(format!(
@@ -121,7 +121,10 @@ impl Backup {
         }
 
         if files.is_empty() {
-            let message = format!("cluster {} has no intact snapshot", self.cluster_id);
+            let mut message = format!("cluster {} has no intact snapshot", self.cluster_id);
+            if let Some(warning) = self.warnings.first() {
+                message += &format!(": {warning}");
+            }
             return Err(RestoreRejected::NoBackup(message));
         }
         Ok((files, parts))

@@ -472,6 +472,11 @@ impl RestoreRejected {
                     "NEWER_FORMAT: ",
                     "use the version that wrote it, or a later one",
                 ),
+                FormatError::Older { .. } => (
+                    Code::Blocked,
+                    "OLDER_FORMAT: ",
+                    "use the version that wrote it",
+                ),
                 _ => (
                     Code::Blocked,
                     "DAMAGED: ",

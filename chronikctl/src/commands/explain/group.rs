@@ -23,6 +23,8 @@ pub(crate) struct Args {
 
 /// Maximum number of partitions named as examples.
 const MAX_EXAMPLES: usize = 5;
+/// The state of a classic group that waits for its members to rejoin.
+const PREPARING_REBALANCE: &str = "PreparingRebalance";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
@@ -35,11 +37,18 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             "{}, {}, lag {}",
             after.state,
             plural(after.members.len() as u64, "member"),
-            plural(after.total_lag.unsigned_abs(), "record"),
+            describe_lag(&after),
         ),
         causes: causes(&before, &after),
     };
     Ok(render(&session.settings, &kafka.cluster_id, explanation))
+}
+
+fn describe_lag(group: &GroupDescription) -> String {
+    match group.total_lag {
+        Some(lag) => plural(lag.unsigned_abs(), "record"),
+        None => "unknown".to_owned(),
+    }
 }
 
 fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
@@ -49,7 +58,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     let name = |position: &PartitionOffset| format!("{}/{}", position.topic, position.partition);
 
     if after.members.is_empty() && !lagging.is_empty() {
-        let records = plural(after.total_lag.unsigned_abs(), "record");
+        let records = describe_lag(after);
         causes.push(
             Cause::new(
                 FindingCode::NoActiveMembers,
@@ -57,6 +66,19 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             )
             .advise("start its consumers"),
         );
+    }
+
+    if after.members.is_empty() && after.partitions.is_empty() {
+        let message =
+            "the group has no active members and no committed offsets, so its lag is unknown";
+        let advice = "start its consumers; one that hangs is removed from the group after its max.poll.interval.ms";
+        causes.push(Cause::new(FindingCode::NoActiveMembers, message.to_owned()).advise(advice));
+    }
+
+    if before.state == PREPARING_REBALANCE && after.state == PREPARING_REBALANCE {
+        let message = "the group was rebalancing in both samples, and waits for a member to rejoin";
+        let advice = "look for a member that has stopped polling; it holds up the rebalance for its max.poll.interval.ms";
+        causes.push(Cause::new(FindingCode::ConsumerStalled, message.to_owned()).advise(advice));
     }
 
     let leaderless = after.partitions.iter().filter(|item| item.end.is_none());

@@ -38,8 +38,8 @@ pub(crate) struct GroupDescription {
     pub(crate) coordinator: i32,
     pub(crate) members: Vec<Member>,
     pub(crate) partitions: Vec<PartitionOffset>,
-    /// Summed over all partitions whose end offset is known.
-    pub(crate) total_lag: i64,
+    /// Summed over all partitions whose end offset is known; none if there is no such partition.
+    pub(crate) total_lag: Option<i64>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -49,6 +49,10 @@ pub(crate) struct Member {
     host: String,
     /// As `TOPIC/PARTITION`.
     assigned: Vec<String>,
+    /// The partitions that a rebalance of the consumer protocol is going to leave it with. One that its previous owner
+    /// has not released yet is assigned to no member.
+    #[serde(skip)]
+    target: Vec<String>,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
@@ -180,7 +184,7 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
         protocol: described.assignor,
         epoch: described.epoch,
         coordinator,
-        total_lag: partitions.iter().filter_map(|position| position.lag).sum(),
+        total_lag: sum_lags(partitions.iter().map(|position| position.lag)),
         members,
         partitions,
     })
@@ -193,7 +197,10 @@ pub(super) fn add_assigned(
     members: &[Member],
 ) -> BTreeMap<String, BTreeMap<i32, Option<i64>>> {
     let mut topics: BTreeMap<String, BTreeMap<i32, Option<i64>>> = BTreeMap::new();
-    for name in members.iter().flat_map(|member| &member.assigned) {
+    let names = members
+        .iter()
+        .flat_map(|member| member.assigned.iter().chain(&member.target));
+    for name in names {
         if let Some((topic, partition)) = name.rsplit_once('/')
             && let Ok(partition) = partition.parse()
         {
@@ -221,6 +228,13 @@ pub(super) fn compute_lag(
 ) -> Option<i64> {
     let next = committed.or(start)?;
     Some((end? - next).max(0))
+}
+
+/// Sums the lags that are known. If none is, the group's lag is unknown rather than zero. That is the case while
+/// the leaders are down, and for a group without commits whose members have left or are in a classic rebalance: the
+/// Kafka protocol does not tell which topics it reads.
+pub(super) fn sum_lags(lags: impl IntoIterator<Item = Option<i64>>) -> Option<i64> {
+    lags.into_iter().flatten().reduce(i64::saturating_add)
 }
 
 pub(crate) async fn coordinator(kafka: &mut Kafka, group: &str) -> Result<i32, Failure> {
@@ -288,18 +302,12 @@ async fn describe_consumer_protocol(
     };
 
     check(described.error_code, &format!("group {group}"), None)?;
-    let member = |member: &consumer_group_describe_response::Member| {
-        let assigned = member.assignment.topic_partitions.iter().flat_map(|topic| {
-            let name = topic.topic_name.as_str();
-            let partitions = topic.partitions.iter();
-            partitions.map(move |partition| format!("{name}/{partition}"))
-        });
-        Member {
-            member_id: member.member_id.to_string(),
-            client_id: member.client_id.to_string(),
-            host: member.client_host.to_string(),
-            assigned: assigned.collect(),
-        }
+    let member = |member: &consumer_group_describe_response::Member| Member {
+        member_id: member.member_id.to_string(),
+        client_id: member.client_id.to_string(),
+        host: member.client_host.to_string(),
+        assigned: name_partitions(&member.assignment),
+        target: name_partitions(&member.target_assignment),
     };
 
     Ok(Some(Membership {
@@ -308,6 +316,16 @@ async fn describe_consumer_protocol(
         assignor: described.assignor_name.to_string(),
         epoch: Some(described.group_epoch),
     }))
+}
+
+fn name_partitions(assignment: &consumer_group_describe_response::Assignment) -> Vec<String> {
+    let mut names = Vec::new();
+    for topic in &assignment.topic_partitions {
+        for partition in &topic.partitions {
+            names.push(format!("{}/{partition}", topic.topic_name.as_str()));
+        }
+    }
+    names
 }
 
 /// Committed offsets by topic and partition.
@@ -362,6 +380,7 @@ fn member(
         client_id: member.client_id.to_string(),
         host: member.client_host.to_string(),
         assigned,
+        target: Vec::new(),
     }
 }
 
@@ -373,7 +392,9 @@ fn report(cluster_id: &str, group: &GroupDescription) -> Report {
         group.group,
         group.state,
         group.members.len(),
-        group.total_lag,
+        group
+            .total_lag
+            .map_or("unknown".to_owned(), |lag| lag.to_string()),
         group.coordinator
     );
 
@@ -439,7 +460,8 @@ mod tests {
             member_id: String::new(),
             client_id: String::new(),
             host: String::new(),
-            assigned: vec!["orders/0".to_owned(), "orders/1".to_owned()],
+            assigned: vec!["orders/0".to_owned()],
+            target: vec!["orders/1".to_owned()],
         };
         let committed = BTreeMap::from([("orders".to_owned(), BTreeMap::from([(0, 70)]))]);
         let topics = add_assigned(committed, &[member]);
@@ -448,5 +470,9 @@ mod tests {
         assert_eq!(compute_lag(Some(70), Some(40), Some(100)), Some(30));
         assert_eq!(compute_lag(None, Some(40), Some(100)), Some(60));
         assert_eq!(compute_lag(None, None, None), None);
+
+        assert_eq!(sum_lags([Some(30), None, Some(60)]), Some(90));
+        assert_eq!(sum_lags([None]), None);
+        assert_eq!(sum_lags([]), None);
     }
 }

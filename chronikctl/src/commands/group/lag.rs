@@ -1,6 +1,6 @@
 //! `chronikctl group lag`: the lag of consumer groups, one row each.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -39,8 +39,8 @@ struct GroupLag {
     state: String,
     members: u64,
     partitions: u64,
-    /// Summed over all partitions whose end offset is known.
-    lag: i64,
+    /// Summed over all partitions whose end offset is known; none if there is no such partition.
+    lag: Option<i64>,
     /// The partition with the largest lag, and that lag.
     max_lag_partition: Option<String>,
     max_lag: i64,
@@ -209,16 +209,15 @@ fn rates(before: &GroupDescription, after: &GroupDescription, between: Duration)
         stalled += u64::from(read == 0 && now.lag.is_some_and(|lag| lag > 0));
     }
 
-    let left = after.total_lag;
-    let trend = match left.cmp(&before.total_lag) {
-        Ordering::Equal => Trend::Steady,
-        Ordering::Greater => Trend::Growing,
-        Ordering::Less => Trend::Shrinking,
+    let trend = match (before.total_lag, after.total_lag) {
+        (Some(before), Some(after)) if after > before => Trend::Growing,
+        (Some(before), Some(after)) if after < before => Trend::Shrinking,
+        _ => Trend::Steady,
     };
     let net_rate = (consumed - produced) as f64 / seconds;
-    let eta_ms = match left {
-        ..=0 => Some(0),
-        left if net_rate > 0.0 => Some((left as f64 / net_rate * 1000.0) as u64),
+    let eta_ms = match after.total_lag {
+        Some(..=0) => Some(0),
+        Some(left) if net_rate > 0.0 => Some((left as f64 / net_rate * 1000.0) as u64),
         _ => None,
     };
 
@@ -250,7 +249,7 @@ fn row(group: &GroupLag) -> Vec<Cell> {
         group.state.as_str().into(),
         group.members.into(),
         group.partitions.into(),
-        group.lag.into(),
+        Cell::maybe(group.lag),
         Cell::maybe(group.max_lag_partition.as_ref()),
         group.max_lag.into(),
         match group.below_start {
@@ -290,7 +289,7 @@ mod tests {
         let partitions: Vec<PartitionOffset> = partitions.collect();
 
         GroupDescription {
-            total_lag: partitions.iter().filter_map(|item| item.lag).sum(),
+            total_lag: describe::sum_lags(partitions.iter().map(|item| item.lag)),
             partitions,
             ..GroupDescription::default()
         }

@@ -113,7 +113,7 @@ async fn add_lags(kafka: &mut Kafka, groups: &mut [GroupSummary]) -> Option<Warn
         if lags.contains(&None) {
             incomplete.push(group.group.clone());
         }
-        group.lag = Some(lags.into_iter().flatten().sum());
+        group.lag = describe::sum_lags(lags);
     }
 
     if incomplete.is_empty() {

@@ -115,6 +115,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     }
 
     let act = async {
+        // A consumer may have run and committed while the operator was reading the plan.
+        let current = committed(&mut kafka, coordinator, &args.group).await?;
+        seek.check_unchanged(&current)?;
+
         commit(&mut kafka, coordinator, &args.group, &wanted).await?;
         let after = committed(&mut kafka, coordinator, &args.group).await?;
         Ok(report(&cluster_id, seek, &after))
@@ -145,6 +149,24 @@ impl Move {
 }
 
 impl Seek {
+    /// Fails if a committed offset is no longer the one that the plan has shown.
+    fn check_unchanged(&self, current: &TopicOffsets) -> Result<(), Failure> {
+        for step in &self.moves {
+            let now = find_offset(current, &step.topic, step.partition);
+            if now != step.from {
+                let message = format!(
+                    "the committed offset of {} has changed from {} to {} since the plan was made; nothing was reset",
+                    step.name(),
+                    describe_offset(step.from),
+                    describe_offset(now)
+                );
+                return Err(Failure::new(Code::Stale, message)
+                    .hint("stop the group's consumers, and run the command again"));
+            }
+        }
+        Ok(())
+    }
+
     /// Plans the change of one partition. `log` has its bounds and, for an absolute target, the resolved offset.
     fn add(
         &mut self,
@@ -347,6 +369,23 @@ mod tests {
             seek("+9223372036854775807", Some(500)),
             (Some(1000), clamped)
         );
+    }
+
+    #[test]
+    fn a_commit_after_the_plan_makes_it_stale() {
+        let log = ResolvedOffset {
+            start: 0,
+            end: 1000,
+            at: 0,
+        };
+        let mut seek = Seek::default();
+        seek.add(Target::Relative(1), "orders", 0, Some(500), log);
+
+        let committed =
+            |offset| TopicOffsets::from([("orders".to_owned(), Offsets::from([(0, offset)]))]);
+        assert!(seek.check_unchanged(&committed(500)).is_ok());
+        assert!(seek.check_unchanged(&committed(900)).is_err());
+        assert!(seek.check_unchanged(&TopicOffsets::new()).is_err());
     }
 
     #[test]

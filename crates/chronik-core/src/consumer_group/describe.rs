@@ -1,5 +1,7 @@
 //! ListGroups and DescribeGroups: which groups exist and what state they are in.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::coordinator::Context;
@@ -66,5 +68,9 @@ fn describe_classic_group(group: &ConsumerGroup) -> GroupDescription {
         protocol_name: stable_protocol.unwrap_or_default().to_owned(),
         members: group.members.iter().map(entry).collect(),
         epochs: None,
+        rebalancing_topics: match group.phase {
+            Phase::Stable => BTreeSet::new(),
+            _ => group.subscribed_topics().unwrap_or_default(),
+        },
     }
 }

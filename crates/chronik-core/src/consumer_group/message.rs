@@ -315,6 +315,8 @@ pub struct GroupDescription {
     pub members: Vec<MemberDescription>,
     /// Set for a group with the consumer protocol.
     pub epochs: Option<GroupEpochs>,
+    /// The subscribed topics of a group that is rebalancing. Some of their partitions have no owner until it is stable.
+    pub rebalancing_topics: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -45,4 +45,4 @@ pub use image::{Image, RestoreError};
 pub use message::{Reply, Request};
 pub use modern::ModernState;
 pub use records::{Record, RecordError};
-pub use subscription::assigned_partitions;
+pub use subscription::consumed_partitions;

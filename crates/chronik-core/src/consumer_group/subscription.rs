@@ -46,10 +46,18 @@ pub(super) fn parse_assignment(mut bytes: &[u8], catalog: &Catalog) -> Option<(P
     Some((partitions, read_i32(&mut bytes).is_some_and(|len| len > 0)))
 }
 
-/// Returns the partitions that are assigned to the members of a group of either protocol. A classic group has none
-/// while it rebalances, or if its members are not consumers.
-pub fn assigned_partitions(group: &GroupDescription, catalog: &Catalog) -> Partitions {
+/// Returns the partitions that a group of either protocol consumes: those of its members, and during a rebalance all
+/// partitions of its subscribed topics. A member that hangs can hold up a rebalance for minutes. A classic group
+/// whose members are not consumers has none.
+pub fn consumed_partitions(group: &GroupDescription, catalog: &Catalog) -> Partitions {
     let mut assigned = Partitions::new();
+    for name in &group.rebalancing_topics {
+        if let Some(topic) = catalog.topic(name) {
+            let indexes = 0..topic.partitions.len() as i32;
+            assigned.extend(indexes.map(|index| (topic.id, index)));
+        }
+    }
+
     for member in &group.members {
         if let Some(details) = &member.details {
             for topic in &details.assigned {

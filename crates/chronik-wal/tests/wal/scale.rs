@@ -127,13 +127,12 @@ fn fill_window(groups: u64, keep_bytes: u64, windows: u64) {
     log.tick_until(|log| log.writer.stats().wal_bytes <= keep_bytes);
     let stats = log.writer.stats();
     let stored = entries * groups * BATCH_BYTES;
-    // A segment that is not a recycled one may be written with zeros first.
-    let zeros = 3 * keep_bytes;
-    let written = stats.frame_bytes + zeros + stats.moved_bytes + 2 * stats.checkpoint_bytes;
-    assert!(
-        written * 10 <= stored * 25,
-        "{written} for {stored}: {stats:#?}"
-    );
+
+    // Every entry is written once to a segment, and at most once to a cold file. How many are still in the window at
+    // the end depends on when the mover's last round began, so each part has a bound of its own.
+    assert!(stats.frame_bytes * 100 <= stored * 106, "{stats:#?}");
+    assert!(stats.moved_bytes * 100 <= stored * 106, "{stats:#?}");
+    assert!(stats.checkpoint_bytes * 100 <= stored * 5, "{stats:#?}");
     assert!(stats.cold_files <= groups && stats.spans <= keep_bytes / BATCH_BYTES);
     assert!(bytes_below(&dir.path().join("cold")) * 10 <= stored * 12);
     log.close();

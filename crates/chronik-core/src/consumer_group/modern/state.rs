@@ -162,9 +162,17 @@ impl ModernState {
                 ..MemberDescription::default()
             }
         };
+
+        let state = self.group_state();
+        let mut rebalancing_topics = BTreeSet::new();
+        if state != GroupState::Stable {
+            rebalancing_topics.extend(self.subscribed_topics().into_iter().map(str::to_owned));
+        }
+
         GroupDescription {
             group: group.to_owned(),
-            state: self.group_state(),
+            state,
+            rebalancing_topics,
             protocol_type: CONSUMER.to_owned(),
             protocol_name: self.assignor().name().to_owned(),
             members: self.members.iter().map(describe).collect(),
