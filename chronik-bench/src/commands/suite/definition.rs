@@ -344,7 +344,10 @@ impl Workload {
         let topic = if self.arguments.contains("--topic ") {
             String::new()
         } else {
-            format!("--topic suite-{number}")
+            // The name shows that the topic is the suite's own. Its records may not: an interrupted run can leave it
+            // empty, and Kafka's tools write no header.
+            let topic = format!("chronik-bench-suite-{number}");
+            format!("--topic {topic} --write-to-existing {topic}")
         };
         let text = format!(
             "chronik-bench --bootstrap-servers {bootstrap} {topic} {}",
