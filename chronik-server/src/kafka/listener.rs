@@ -24,6 +24,8 @@ use crate::tls::{Port, Trust};
 
 /// Maximum time to wait for a client to notice that its connection was closed.
 const LINGER: Duration = Duration::from_secs(1);
+/// Maximum time that a client gets to read the refusal of its login before the connection is closed.
+const REFUSAL_LINGER: Duration = Duration::from_millis(250);
 /// Buffer size for discarding requests that arrive after the close.
 const DISCARDED_BYTES: usize = 4 << 10;
 
@@ -168,6 +170,12 @@ async fn handle(
     metrics.closed.at(closing).increment();
     if let Err(reason) = &served {
         listener.report_close(address, reason);
+    }
+
+    if matches!(served, Err(ConnectionError::LoginRefused(_))) {
+        // A client that receives the refusal and the close together may report only the close, as kafka-python does,
+        // and its user never learns that the password is wrong. So let the client close first.
+        _ = timeout(REFUSAL_LINGER, stream.read(&mut [0])).await;
     }
 
     let has_sent_responses = matches!(served, Ok(_) | Err(ConnectionError::LoginRefused(_)));
