@@ -25,6 +25,7 @@ jobs:
           - { name: simulator, only: "simulator,simulator-mutants,storage-mutants,fuzz" }
           - { name: chaos, only: "cold-start,slow-disk,topic-creation,chaos-pr,chaos-pr-secure,chaos-single" }
           - { name: chaos-long, only: "chaos-nightly,chaos-failover,chaos-transactions,chaos-random" }
+          - { name: chaos-operator, only: chaos-operator }
           - { name: chaos-mutants, only: "chaos-clock,chaos-storage,chaos-mutants" }
           - { name: clients, only: "java-1,java-3,kafka-python-1,kafka-python-3" }
           - { name: librdkafka, only: "librdkafka-1,librdkafka-3,librdkafka-consumer,schemathesis" }

@@ -19,8 +19,16 @@ Examples:
   chronik-chaos run healthy --target attach:broker:9093 --client-config client.properties
   chronik-chaos run soak --duration 1h --resume
   chronik-chaos fuzz --duration 60m
+  chronik-chaos fuzz --profile operator --duration 60m
   chronik-chaos replay .chronik/chaos/kill-random-7 --times 10
   chronik-chaos compare power-loss-spaced --targets chronik,kafka";
+
+const FUZZ_EXAMPLES: &str = "\
+Examples:
+  chronik-chaos fuzz --profile swarm --duration 8h
+  chronik-chaos fuzz --profile operator --duration 1h --server target/chaos/chronik-server
+  chronik-chaos fuzz --profile operator --nodes 5 --keep-going
+  chronik-chaos fuzz --profile operator --seed 7 --duration 0s    # only the schedule with seed 7";
 
 /// Injects faults into a running cluster and checks its guarantees.
 ///
@@ -78,19 +86,8 @@ pub(crate) enum Command {
         options: RunOptions,
     },
     /// Runs random fault schedules until the time is up or a guarantee is violated.
-    Fuzz {
-        #[arg(long, default_value = "10m")]
-        duration: Span,
-        #[arg(long, value_enum, default_value_t = Profile::Safety)]
-        profile: Profile,
-        #[arg(long, default_value_t = 3)]
-        nodes: u32,
-        /// Random seed; 0 picks a new one.
-        #[arg(long, default_value_t = 0)]
-        seed: u64,
-        #[command(flatten)]
-        options: RunOptions,
-    },
+    #[command(after_help = FUZZ_EXAMPLES)]
+    Fuzz(FuzzArguments),
     /// Regenerates the report of a run as one self-contained HTML file.
     Report {
         /// The run's directory, which contains its `report.html`.
@@ -195,6 +192,27 @@ pub(crate) struct RunArguments {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct FuzzArguments {
+    /// Time after which no further schedule is started.
+    #[arg(long, default_value = "10m")]
+    pub(crate) duration: Span,
+    /// What the schedules consist of.
+    #[arg(long, value_enum, default_value_t = Profile::Safety)]
+    pub(crate) profile: Profile,
+    /// Number of nodes; by default 3, and in the profile `operator` 1 to 5, as the seed of each schedule decides.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
+    pub(crate) nodes: Option<u32>,
+    /// Seed of the first schedule, from which those of the others follow; 0 picks a new one.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) seed: u64,
+    /// Goes on to the next schedule after a guarantee has been violated.
+    #[arg(long)]
+    pub(crate) keep_going: bool,
+    #[command(flatten)]
+    pub(crate) options: RunOptions,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct SelftestArguments {
     /// A run with a clean history; without one a history is generated.
     #[arg(long)]
@@ -234,6 +252,9 @@ pub(crate) struct RunOptions {
     /// Path of `chronik-server`; by default the one next to this program, or on the PATH.
     #[arg(long)]
     pub(crate) server: Option<PathBuf>,
+    /// Path of `chronikctl`, for runs with an operator; by default the one next to the server, or next to this program.
+    #[arg(long)]
+    pub(crate) chronikctl: Option<PathBuf>,
     /// Secures the cluster: TLS on all ports, SCRAM, and a workload that has only the ACLs it needs. A replay of a secured
     /// run is secured too.
     #[arg(long)]
@@ -302,6 +323,9 @@ pub(crate) enum Profile {
     Liveness,
     /// A random subset of all faults for each schedule.
     Swarm,
+    /// A careless operator runs `chronikctl` commands, never with a forcing flag, during faults that a cluster should
+    /// tolerate.
+    Operator,
 }
 
 fn parse_shards(text: &str) -> Result<String, &'static str> {

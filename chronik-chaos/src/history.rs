@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use chronik_check::history::{Action, Event, FORMAT, RunInfo, write_line};
+use chronik_check::history::{Action, Event, FORMAT, Invariant, RunInfo, write_line};
 use chronik_check::{Checker, Contract, Finding};
 
 use crate::report::write_json;
@@ -136,6 +136,12 @@ impl Journal {
         };
         // The recorder ends early only when it cannot write; the run notices that at its end.
         let _ = self.queue.send(event);
+    }
+
+    /// Records a violation that the tool has found itself; it counts at once, before the checker has seen it.
+    pub(crate) fn record_violation(&self, violation: Invariant) {
+        self.record(0, Action::Invariant(violation));
+        self.has_violation.store(true, Ordering::Relaxed);
     }
 
     /// Records the start or end of a fault, or any other note that no checker rule reads.

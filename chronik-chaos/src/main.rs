@@ -9,6 +9,7 @@ mod history;
 mod kafka;
 mod nemesis;
 mod net;
+mod operator;
 mod output;
 mod report;
 mod run;
@@ -49,13 +50,7 @@ fn main() -> ExitCode {
             within,
             options,
         } => commands::shrink::shrink(&run, within, &options),
-        Command::Fuzz {
-            duration,
-            profile,
-            nodes,
-            seed,
-            options,
-        } => commands::fuzz::fuzz(duration, profile, nodes, seed, &options),
+        Command::Fuzz(arguments) => commands::fuzz::fuzz(&arguments),
         Command::Report { run } => commands::report::report(&run),
         Command::Trace { run, offset } => commands::trace::trace(&run, &offset),
         Command::Diff { left, right } => commands::diff::diff(&left, &right),

@@ -18,7 +18,8 @@ pub(crate) struct Planned {
     pub(crate) target: FaultTarget,
     pub(crate) lasts: Option<Span>,
     pub(crate) with: Parameters,
-    /// A random fault may hit a node that is already down; that does not invalidate the run.
+    /// A random fault may hit a node that is already down, and an operator skips what the cluster need not tolerate.
+    /// That does not invalidate the run.
     pub(crate) may_miss: bool,
 }
 
@@ -57,6 +58,9 @@ pub(crate) struct Injection {
     pub(crate) nodes: Vec<u32>,
     pub(crate) links: Vec<(u32, u32)>,
     pub(crate) at_ns: u64,
+    /// How much of the time before `at_ns` the schedule stood still, for an operator's commands and checks.
+    #[serde(default)]
+    pub(crate) paused_ns: u64,
     #[serde(default)]
     pub(crate) healed_ns: Option<u64>,
     #[serde(default)]
@@ -76,6 +80,16 @@ pub(crate) struct Injection {
     pub(crate) acked_before: u64,
     #[serde(default)]
     pub(crate) acked_at_heal: Option<u64>,
+}
+
+impl Injection {
+    /// The name of the fault, or of the operator's command.
+    pub(crate) fn describe_fault(&self) -> String {
+        match self.with.command {
+            Some(command) => format!("{command:?}"),
+            None => self.fault.to_string(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,7 +126,7 @@ pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuc
                 target: FaultTarget::Expression(step.target.clone()),
                 lasts: step.lasts,
                 with: step.with.clone(),
-                may_miss: false,
+                may_miss: scenario.has_operator(),
             });
         }
 
@@ -193,6 +207,16 @@ fn weighted(choices: &[Choice], mut drawn: u32) -> Option<&Choice> {
     })
 }
 
+/// Returns the faults at the times at which they were due, in that order. A run records them as they are healed.
+pub(crate) fn in_schedule_time(injections: &[Injection]) -> Vec<Injection> {
+    let mut injections = injections.to_vec();
+    for injection in &mut injections {
+        injection.at_ns -= std::mem::take(&mut injection.paused_ns);
+    }
+    injections.sort_by_key(|injection| injection.at_ns);
+    injections
+}
+
 /// The same faults again, with the same times and targets.
 pub(crate) fn repeat(injections: &[Injection]) -> Vec<Planned> {
     let again = |injection: &Injection| Planned {
@@ -207,7 +231,7 @@ pub(crate) fn repeat(injections: &[Injection]) -> Vec<Planned> {
         with: injection.with.clone(),
         may_miss: true,
     };
-    injections.iter().map(again).collect()
+    in_schedule_time(injections).iter().map(again).collect()
 }
 
 fn parse_after(text: &str, known: &BTreeSet<String>) -> Result<When, NoSuchStep> {

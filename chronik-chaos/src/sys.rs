@@ -277,3 +277,9 @@ pub(crate) fn skip_fsync() -> io::Result<()> {
     }
     Ok(())
 }
+
+/// This machine's wall clock.
+pub(crate) fn now_ms() -> i64 {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
+    now.tv_sec * 1_000 + now.tv_nsec / 1_000_000
+}

@@ -9,7 +9,7 @@ use chronik_local::{ChronikOptions, Security, SecurityLevel, wait};
 use serde_json::Value;
 
 use crate::support::disks::can_inject_disk_faults;
-use crate::support::{chaos, chaos_server, server, test_dir};
+use crate::support::{chaos, chaos_server, chronikctl, server, test_dir};
 
 const NETWORK: &str = r#"
 name = "network"
@@ -73,6 +73,21 @@ step = [
 expect = { acked_min = 1 }
 "#;
 
+/// A single node grows by a spare that finds it through DNS. Two nodes are too few for a fault.
+const OPERATED: &str = r#"
+name = "operated"
+duration = "1s"
+cluster = { nodes = 1, spares = 1, formation = "dns", partitions = 2, rf = 1, min_isr = 0 }
+workload = { rate = 50 }
+step = [
+  { at = "200ms", fault = "command", target = "n1", with = { command = "add" } },
+  { at = "300ms", fault = "command", target = "n1", with = { command = "set_retention" } },
+  { at = "400ms", fault = "kill", target = "n2", for = "100ms" },
+  { at = "600ms", fault = "command", target = "n1", with = { command = "doctor" } },
+]
+expect = { acked_min = 1 }
+"#;
+
 const ATTACHED: &str = r#"
 name = "attached"
 duration = "1s"
@@ -90,6 +105,31 @@ const SAFETY: i32 = 5;
 #[test]
 fn kills_lose_no_acknowledged_record() {
     passes(&["run", "kill-random", "--duration", "14s"]);
+}
+
+#[test]
+fn an_operator_adds_a_node_and_injects_no_fault_that_the_cluster_cannot_tolerate() {
+    let dir = test_dir();
+    let scenario = dir.path().join("operated.toml");
+    fs::write(&scenario, OPERATED).unwrap();
+
+    let mut tool = Command::new(chaos());
+    tool.arg("run").arg(&scenario).args(["--seed", "1"]);
+    tool.arg("--chronikctl").arg(chronikctl());
+    assert_success(&mut tool, dir.path());
+
+    let run = dir.path().join("runs/operated-1");
+    let schedule = fs::read_to_string(run.join("schedule.jsonl")).unwrap();
+    for expected in [
+        "`node add 2 ",
+        "`topic alter ",
+        "skipped",
+        "`doctor` printed",
+    ] {
+        assert!(schedule.contains(expected), "{expected}: {schedule}");
+    }
+    let result = fs::read_to_string(run.join("result.json")).unwrap();
+    assert!(result.contains("lost-before-retention"), "{result}");
 }
 
 #[test]

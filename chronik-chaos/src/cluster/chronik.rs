@@ -30,7 +30,7 @@ pub(super) fn launch(
         None => options.with("security.insecure", "true"),
     };
 
-    if addresses.len() > 1 {
+    if addresses.len() > 1 && cluster.formation.is_none() {
         let peers = addresses
             .iter()
             .zip(1..)

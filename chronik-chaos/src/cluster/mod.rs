@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 mod attach;
 mod chronik;
+mod formation;
 mod kafka;
 mod mutant;
 mod node;
@@ -20,6 +21,7 @@ use chronik_security::credentials::Connector;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use attach::{AttachError, Attachment, read_client_config};
+pub(crate) use formation::configure_join;
 pub(crate) use kafka::NO_DNS;
 pub(crate) use mutant::{Mutant, exec_mutant};
 pub(crate) use node::Node;
@@ -204,7 +206,7 @@ impl Target {
         placement: NodePlacement,
         features: NodeFeatures,
     ) -> Result<Target, TargetError> {
-        let addresses = (1..=cluster.nodes)
+        let addresses = (1..=cluster.hosts())
             .map(|node| placement.addresses(node))
             .collect::<Result<Vec<Addresses>, LocalError>>()?;
         let secrets = if cluster.secure {
@@ -223,7 +225,7 @@ impl Target {
         };
 
         let mut nodes = Vec::new();
-        for number in 1..=cluster.nodes {
+        for number in 1..=cluster.hosts() {
             let dir = run_dir.join("nodes").join(number.to_string());
             fs::create_dir_all(&dir).map_err(|source| TargetError::Dir {
                 path: dir.clone(),
@@ -269,13 +271,14 @@ impl Target {
                 }
             }
 
-            nodes.push(Node::managed(
-                number,
-                launch,
-                own,
-                (&operator, &admin),
-                disk,
-            ));
+            let mut node = Node::managed(number, launch, own, (&operator, &admin), disk);
+            if let Some(formation) = cluster.formation {
+                formation::configure_first_start(&mut node, formation, cluster.nodes);
+            }
+            if number > cluster.nodes {
+                node.hold();
+            }
+            nodes.push(node);
         }
 
         Ok(Target {
@@ -298,7 +301,7 @@ impl Target {
             return Ok(());
         };
 
-        for node in &self.nodes {
+        for node in self.nodes.iter().filter(|node| node.is_running()) {
             let is_confirmed = node.log().map(|log| mutant.is_confirmed(log));
             if !is_confirmed
                 .unwrap_or(Ok(false))

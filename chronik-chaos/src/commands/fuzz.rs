@@ -1,9 +1,10 @@
 //! `fuzz`: runs random fault schedules until the time is up or a guarantee is violated.
 
 use super::campaign::Campaign;
-use super::launch::{plan, show, worst};
+use super::launch::{plan, show, target, worst};
 use super::{CommandError, CommandResult};
-use crate::cli::{Profile, RunOptions};
+use crate::cli::{FuzzArguments, Profile};
+use crate::operator::profile::generate_scenario;
 use crate::output;
 use crate::scenario::{
     Choice, ClusterSpec, Expect, Fault, Parameters, RandomSteps, Scenario, Workload,
@@ -12,6 +13,7 @@ use crate::seed::{self, Rng};
 use crate::span::Span;
 use crate::verdict::Outcome;
 
+const NODES: u32 = 3;
 /// Duration of one fault schedule; many short schedules find more than a long one.
 const SCHEDULE: Span = Span::from_ms(30_000);
 /// Maximum time for two of three nodes to resume service without the third.
@@ -19,14 +21,26 @@ const GAP_MAX: Span = Span::from_ms(15_000);
 /// Limit on consecutive runs without a result: the tool may fail to execute one schedule, but not every one.
 const WITHOUT_RESULT_MAX: u32 = 5;
 
-pub(crate) fn fuzz(
-    duration: Span,
-    profile: Profile,
-    nodes: u32,
-    seed: u64,
-    options: &RunOptions,
-) -> CommandResult {
-    let name = format!("fuzz-{profile:?}-{nodes}-nodes").to_lowercase();
+pub(crate) fn fuzz(arguments: &FuzzArguments) -> CommandResult {
+    let FuzzArguments {
+        duration,
+        profile,
+        nodes,
+        seed,
+        keep_going,
+        ref options,
+    } = *arguments;
+    if profile == Profile::Operator && !target(options)?.has_fault_injection() {
+        output::stderr_line(
+            "wrong clocks will have no effect: they need a --server that was built with `--features chaos`",
+        );
+    }
+
+    let name = match nodes {
+        Some(nodes) => format!("fuzz-{profile:?}-{nodes}-nodes"),
+        None => format!("fuzz-{profile:?}"),
+    };
+    let name = name.to_lowercase();
     let campaign = Campaign::open(&name, options)?;
     let first = campaign.cached("seed", || Ok(if seed == 0 { seed::fresh() } else { seed }))?;
     let mut seeds = Rng::new(first, "fuzz");
@@ -38,7 +52,12 @@ pub(crate) fn fuzz(
             break;
         }
 
-        let seed = seeds.next() >> 16;
+        // The seed that a run prints repeats that run when it is passed as `--seed`.
+        let seed = if number == 1 {
+            first
+        } else {
+            seeds.next() >> 16
+        };
         let ended = campaign.attempt(&format!("schedule-{number}"), || {
             plan(&schedule(seed, profile, nodes), Some(seed), None, options)
         })?;
@@ -64,7 +83,9 @@ pub(crate) fn fuzz(
             output::line(
                 "a guarantee was violated; `chronik-chaos shrink RUN` minimizes the fault schedule",
             );
-            break;
+            if !keep_going {
+                break;
+            }
         }
     }
 
@@ -73,7 +94,12 @@ pub(crate) fn fuzz(
 }
 
 /// Generates a scenario from its seed alone.
-fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
+fn schedule(seed: u64, profile: Profile, nodes: Option<u32>) -> Scenario {
+    if profile == Profile::Operator {
+        return generate_scenario(seed, nodes);
+    }
+
+    let nodes = nodes.unwrap_or(NODES);
     let mut rng = Rng::new(seed, "profile");
     let mut pick: Vec<Choice> = CHOICES.iter().map(choice).collect();
     if profile == Profile::Swarm {
@@ -185,11 +211,16 @@ mod tests {
     #[test]
     fn schedules_are_valid_and_deterministic() {
         for seed in 0..20 {
-            for profile in [Profile::Safety, Profile::Liveness, Profile::Swarm] {
-                let scenario = schedule(seed, profile, 3);
+            for profile in [
+                Profile::Safety,
+                Profile::Liveness,
+                Profile::Swarm,
+                Profile::Operator,
+            ] {
+                let scenario = schedule(seed, profile, None);
                 let text = scenario.to_toml();
                 assert_eq!(Scenario::parse("fuzz", &text).unwrap(), scenario);
-                assert_eq!(schedule(seed, profile, 3), scenario);
+                assert_eq!(schedule(seed, profile, None), scenario);
             }
         }
     }

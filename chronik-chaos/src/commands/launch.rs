@@ -22,6 +22,8 @@ use crate::{output, seed};
 
 /// Exceeds the sum of a run's own timeouts for recovery, the final reads and graceful shutdown.
 const TEARDOWN_MAX: Duration = Duration::from_secs(12 * 60);
+/// The time of an operator's commands and checks comes on top of a scenario's duration.
+const OPERATOR_STEP_MAX: Duration = Duration::from_secs(60);
 
 /// Builds the plan for running a scenario against one target with one seed.
 pub(crate) fn plan(
@@ -42,6 +44,7 @@ pub(crate) fn plan(
         },
         seed,
         target: target(options)?,
+        chronikctl: None,
         schedule,
         net: options.net,
         mutant: options.mutant,
@@ -65,8 +68,8 @@ pub(crate) fn plan(
     apply_options(plan, options)
 }
 
-/// Sets the number of shards, and secures the cluster if the options, the scenario or one of its faults asks for that,
-/// or says why it cannot be.
+/// Sets the number of shards, finds the operator's `chronikctl`, and secures the cluster if the options, the scenario
+/// or one of its faults asks for that, or says why it cannot be.
 pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan, CommandError> {
     let scenario = &mut plan.scenario;
     if let (Some(shards), TargetKind::Chronik { .. }) = (&options.shards, &plan.target) {
@@ -85,7 +88,43 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
             scenario.name
         )));
     }
+
+    if scenario.formation().is_some() && !plan.target.is_chronik() {
+        return Err(CommandError::Usage(format!(
+            "{} needs Chronik nodes that chronik-chaos starts; use --target chronik",
+            scenario.name
+        )));
+    }
+    if let TargetKind::Chronik { server } = &plan.target
+        && scenario.has_operator()
+        && (plan.chronikctl.is_none() || options.chronikctl.is_some())
+    {
+        plan.chronikctl = Some(find_chronikctl(server, options)?);
+    }
     Ok(plan)
+}
+
+fn find_chronikctl(server: &Path, options: &RunOptions) -> Result<PathBuf, CommandError> {
+    let candidates = match &options.chronikctl {
+        Some(given) => vec![given.clone()],
+        None => {
+            let this_program = std::env::current_exe().map_err(CommandError::Processes)?;
+            vec![
+                server.with_file_name("chronikctl"),
+                this_program.with_file_name("chronikctl"),
+            ]
+        }
+    };
+
+    let found = candidates
+        .iter()
+        .find_map(|path| fs::canonicalize(path).ok());
+    found.ok_or_else(|| {
+        CommandError::Usage(format!(
+            "{} not found; pass the path of chronikctl with --chronikctl",
+            candidates[0].display()
+        ))
+    })
 }
 
 /// Runs a plan in a new directory and checks its output.
@@ -131,7 +170,10 @@ fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
         return stage.wait();
     }
 
-    let timeout = plan.scenario.duration.0 + plan.scenario.expect.final_max.0 + TEARDOWN_MAX;
+    let mut timeout = plan.scenario.duration.0 + plan.scenario.expect.final_max.0 + TEARDOWN_MAX;
+    if plan.scenario.has_operator() {
+        timeout += OPERATOR_STEP_MAX * plan.scenario.step.len() as u32;
+    }
     let ended = wait::until("the end of the run", timeout, || {
         stage.try_wait().transpose()
     });

@@ -9,7 +9,7 @@ use super::{CommandError, CommandResult};
 use crate::cli::RunOptions;
 use crate::output;
 use crate::run::Plan;
-use crate::schedule::Injection;
+use crate::schedule::{Injection, in_schedule_time};
 use crate::span::Span;
 use crate::verdict::{Facts, Outcome, compute_verdict};
 
@@ -48,9 +48,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
         Ok(reproduces(&verdict, &first, &wanted).then_some(dir))
     };
 
-    let mut best = Facts::read(run_dir)?.injections;
-    // Faults are recorded in the order in which they were healed.
-    best.sort_by_key(|injection| injection.at_ns);
+    let mut best = in_schedule_time(&Facts::read(run_dir)?.injections);
     let mut hits = 0;
     for _ in 0..SURVEY_RUNS {
         hits += u32::from(try_once(&best)?.is_some());
@@ -92,7 +90,9 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
     for injection in &best {
         output::line(format!(
             "  {} {} n{:?}",
-            injection.id, injection.fault, injection.nodes
+            injection.id,
+            injection.describe_fault(),
+            injection.nodes
         ));
     }
 
@@ -175,6 +175,7 @@ mod tests {
     #[test]
     fn pauses_are_cut_and_what_overlaps_stays_together() {
         let fault = |at_ms: u64, lasts_ms: u64| Injection {
+            paused_ns: 0,
             id: "kill1".into(),
             fault: crate::scenario::Fault::Kill,
             target: "n1".into(),

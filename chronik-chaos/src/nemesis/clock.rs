@@ -8,12 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
-
 use super::{Active, FaultState, NemesisError, Proof, World};
 use crate::cluster::CLOCK_OFFSET;
 use crate::cluster::admin::read_time_ms;
 use crate::scenario::Parameters;
+use crate::sys::now_ms;
 use crate::workload::spawn;
 
 /// An hour: more than any timeout.
@@ -183,11 +182,6 @@ fn verify_offset(world: &World, number: u32, expected_ms: i64) -> Proof {
     Ok(format!(
         "n{number} reports a clock offset of {actual_ms} ms"
     ))
-}
-
-fn now_ms() -> i64 {
-    let now = clock_gettime(ClockId::Realtime);
-    now.tv_sec * 1_000 + now.tv_nsec / 1_000_000
 }
 
 #[cfg(test)]

@@ -17,6 +17,8 @@ const PROBED_FROM: Duration = Duration::from_secs(2);
 const DELAY: Duration = Duration::from_millis(50);
 const PERCENT: f64 = 5.0;
 const BYTES_PER_SECOND: u64 = 256 << 10;
+/// Handshakes and heartbeats pass, but batches of records do not.
+const PACKET_BYTES_MAX: u64 = 1_000;
 
 pub(super) fn change(
     world: &mut World,
@@ -82,7 +84,7 @@ pub(super) fn restore(world: &mut World, active: &Active) -> Option<Proof> {
 
     let (count, what) = match active.fault {
         Fault::Partition => (sum.cut, "cut off"),
-        Fault::Loss => (sum.lost, "lost"),
+        Fault::Loss | Fault::LargePackets => (sum.lost, "lost"),
         Fault::Duplicate => (sum.duplicated, "delivered twice"),
         Fault::Reorder => (sum.reordered, "held back"),
         _ => (sum.delayed, "delayed"),
@@ -111,6 +113,7 @@ fn set_link_fault(link: &Link, fault: Fault, with: &Parameters, is_on: bool) {
             set(&link.jitter_ns, with.jitter.map_or(0, |jitter| jitter.ns()));
         }
         Fault::Loss => set(&link.loss_ppm, ppm),
+        Fault::LargePackets => set(&link.packet_bytes_max, PACKET_BYTES_MAX),
         Fault::Duplicate => set(&link.duplicate_ppm, ppm),
         Fault::Reorder => set(&link.reorder_ppm, ppm),
         Fault::Bandwidth => {

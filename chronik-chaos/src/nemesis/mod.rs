@@ -19,6 +19,7 @@ mod operator;
 mod power;
 mod probe;
 mod process;
+mod resolver;
 mod revoke;
 mod stage;
 mod storm;
@@ -33,11 +34,12 @@ use chronik_local::{LocalError, process_exists};
 
 pub(crate) use bucket::bucket_settings;
 pub(crate) use certificates::EXPIRED_CERTIFICATE_LOADED;
+pub(crate) use operator::empty_directory;
 pub(crate) use revoke::REVOKED_USER_SERVED;
 
 use crate::cluster::{Target, TargetError};
 use crate::contain::{Cgroup, UndoLog};
-use crate::net::{Counts, Network};
+use crate::net::{Counts, NameServer, Network};
 use crate::scenario::{Cut, Fault, Parameters};
 use crate::seed::Rng;
 
@@ -46,6 +48,8 @@ use crate::seed::Rng;
 pub(crate) struct World {
     pub(crate) target: Target,
     pub(crate) network: Option<Network>,
+    /// Only if the nodes know each other by host names.
+    pub(crate) name_server: Option<NameServer>,
     pub(crate) undo: UndoLog,
     /// Distinguishes this run's control groups from another run's.
     pub(crate) run_name: String,
@@ -140,7 +144,7 @@ impl World {
             proof: None,
         };
 
-        if active.victims.nodes.is_empty() && active.victims.links.is_empty() {
+        if active.victims.is_empty() {
             active.proof = Some(Err(
                 "no target: no node matches, or it is already down".into()
             ));
@@ -169,7 +173,11 @@ impl World {
             | Fault::Loss
             | Fault::Duplicate
             | Fault::Reorder
+            | Fault::LargePackets
             | Fault::Bandwidth => link::change(self, &mut active, lasts)?,
+            Fault::SlowResolver => resolver::slow_down(self, &mut active)?,
+            // The run's operator executes it.
+            Fault::Command => {}
             Fault::Storm => storm::start(self, &mut active)?,
             Fault::PowerLoss => power::cut(self, &mut active)?,
             Fault::DiskFull => disk::fill(self, &mut active)?,
@@ -217,7 +225,9 @@ impl World {
             | Fault::Loss
             | Fault::Duplicate
             | Fault::Reorder
+            | Fault::LargePackets
             | Fault::Bandwidth => link::restore(self, &active),
+            Fault::SlowResolver => resolver::restore(self, &active),
             Fault::Storm => storm::end(active)?,
             Fault::PowerLoss => power::restore(self, &active)?,
             Fault::DiskFull => disk::empty(self, &active)?,
@@ -239,7 +249,7 @@ impl World {
             Fault::OpenTransaction => Some(open_transaction::end(self)),
             Fault::Probe => probe::end(self, active),
             Fault::Clock => clock::reset(self, active)?,
-            Fault::RotateCerts | Fault::RevokeUser => None,
+            Fault::RotateCerts | Fault::RevokeUser | Fault::Command => None,
             Fault::ExpiredCert => certificates::renew(self, &active)?,
         };
         Ok(combine_proofs(early, late).unwrap_or_else(|| Err("nothing was observed".into())))
@@ -262,6 +272,13 @@ impl World {
         }
     }
 
+    /// Adds or removes the SRV record of a node, if the run has a name server.
+    pub(crate) fn set_published(&self, node: u32, is_published: bool) {
+        if let Some(name_server) = &self.name_server {
+            name_server.set_published(node, is_published);
+        }
+    }
+
     fn report_violation(&mut self, node: u32, kind: &str, text: String) {
         self.violations.push(Invariant {
             node: Some(node),
@@ -280,7 +297,7 @@ impl World {
 
     /// Excludes nodes that are down: they cannot be killed again, and their disks may be unavailable.
     fn retain_running(&mut self, fault: Fault, victims: Victims) -> Victims {
-        if fault.is_between_hosts() {
+        if fault.is_between_hosts() || fault == Fault::Command {
             return victims;
         }
 
@@ -296,6 +313,12 @@ impl World {
             nodes: nodes.collect(),
             links: victims.links,
         }
+    }
+}
+
+impl Victims {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.nodes.is_empty() && self.links.is_empty()
     }
 }
 

@@ -205,7 +205,7 @@ fn count_rolled_back(data: &Path) -> usize {
 }
 
 /// Removes what the node wrote, and counts it. The directory may be a mount point with hidden files of this tool.
-pub(super) fn empty_directory(directory: &Path) -> io::Result<usize> {
+pub(crate) fn empty_directory(directory: &Path) -> io::Result<usize> {
     let mut removed = 0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

@@ -34,6 +34,8 @@ pub(crate) struct Link {
     pub(crate) duplicate_ppm: AtomicU64,
     pub(crate) reorder_ppm: AtomicU64,
     pub(crate) bytes_per_second: AtomicU64,
+    /// Larger packets are lost; zero means no limit.
+    pub(crate) packet_bytes_max: AtomicU64,
     counts: [AtomicU64; 6],
     /// Set once any packet was seen: an unused link proves nothing.
     used: AtomicBool,
@@ -73,6 +75,11 @@ impl Link {
 
     pub(super) fn is_cut(&self) -> bool {
         self.cuts.load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn is_too_large(&self, packet: &[u8]) -> bool {
+        let limit = self.packet_bytes_max.load(Ordering::Relaxed);
+        limit > 0 && packet.len() as u64 > limit
     }
 
     pub(crate) fn counts(&self) -> Counts {

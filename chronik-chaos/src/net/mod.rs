@@ -2,10 +2,12 @@
 
 mod host;
 mod link;
+mod name_server;
 mod switch;
 
 pub(crate) use host::{Host, address_of};
 pub(crate) use link::{Counts, Link, Links};
+pub(crate) use name_server::{NameServer, PEER_SERVICE, host_name};
 pub(crate) use switch::Switch;
 
 use std::io;

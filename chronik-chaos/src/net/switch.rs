@@ -175,7 +175,10 @@ impl State {
         // Always draw four random numbers per packet, so that enabling one fault does not shift another's random
         // sequence.
         let [lost, doubled, late, jitter] = [(); 4].map(|()| rng.fraction());
-        if happens(lost, &link.loss_ppm) || self.in_flight.len() >= IN_FLIGHT_MAX {
+        if happens(lost, &link.loss_ppm)
+            || link.is_too_large(bytes)
+            || self.in_flight.len() >= IN_FLIGHT_MAX
+        {
             return link.tally(Tally::Lost);
         }
 

@@ -12,6 +12,7 @@ use super::{RunError, Stage, TICK, file};
 use crate::cluster::TargetError;
 use crate::history::Journal;
 use crate::nemesis::{Active, Victims, World, manual};
+use crate::operator::{Operator, Reported};
 use crate::output::{self, Progress as Screen};
 use crate::scenario::{Cluster, Cut, Fault, NodeSet};
 use crate::schedule::{Edge, FaultTarget, Injection, Planned, When};
@@ -21,6 +22,10 @@ use crate::workload::Progress;
 /// State of the fault thread: planned, active and finished faults.
 pub(super) struct Driver<'a> {
     pub(super) stage: &'a mut Stage,
+    pub(super) operator: Option<Operator>,
+    /// How far the schedule is behind the run's clock. It stands still while the operator works, so that the same
+    /// commands meet the same faults on a fast machine, on a slow one, and in a replay.
+    pub(super) paused_ns: u64,
     pub(super) journal: &'a Journal,
     pub(super) progress: &'a Progress,
     pub(super) screen: &'a Screen,
@@ -40,7 +45,12 @@ impl Driver<'_> {
     /// the time is not up before the last step has expired.
     pub(super) fn drive(&mut self, until: &Until, all_steps: bool) -> Result<(), RunError> {
         let mut is_announced = false;
-        while !self.is_decided() {
+        let all_steps = all_steps || self.operator.is_some();
+        let seed = self.seed;
+        self.run_check(|operator, world| operator.prepare_cluster(world, seed));
+        self.resume_schedule_at(0);
+
+        while !self.is_decided() && !self.has_operator_timed_out() {
             let expires = self.active.iter().any(|(_, _, ends_ns)| ends_ns.is_some());
             let awaits_step = all_steps && (expires || !self.planned.is_empty());
             if until.is_over(self.journal.clock.elapsed()) && !awaits_step {
@@ -104,8 +114,54 @@ impl Driver<'_> {
         self.journal.has_violation() && !self.keep_going
     }
 
+    /// After a timeout the operator no longer knows what the cluster should tolerate.
+    fn has_operator_timed_out(&self) -> bool {
+        self.operator.is_some() && !self.stage.world.liveness_failures.is_empty()
+    }
+
+    fn schedule_now_ns(&self) -> u64 {
+        self.journal.clock.now_ns() - self.paused_ns
+    }
+
+    /// Sets the schedule back to the time of the step that has just ended, if the run has an operator.
+    fn resume_schedule_at(&mut self, schedule_ns: u64) {
+        if self.operator.is_some() {
+            self.paused_ns = self.journal.clock.now_ns() - schedule_ns;
+        }
+    }
+
+    /// Lets the operator work, if there is one, and records the violations that it found.
+    fn operate<T>(&mut self, work: impl FnOnce(&mut Operator, &mut World) -> T) -> Option<T> {
+        let result = work(self.operator.as_mut()?, &mut self.stage.world);
+        for violation in self.stage.world.violations.drain(..) {
+            self.journal.record_violation(violation);
+        }
+        Some(result)
+    }
+
+    /// Runs a check of the operator, unless an earlier one has failed. Returns its result if it passed.
+    fn run_check<T>(
+        &mut self,
+        check: impl FnOnce(&mut Operator, &mut World) -> Result<T, Reported>,
+    ) -> Option<T> {
+        if self.is_decided() || self.has_operator_timed_out() {
+            return None;
+        }
+        self.operate(check)?.ok()
+    }
+
+    /// Runs the operator's last checks, and stops its clients.
+    pub(super) fn finish_operator(&mut self) {
+        self.run_check(Operator::check_at_end);
+        // A timeout must not hide a loss.
+        if !self.is_decided() && self.operator.as_ref().is_some_and(Operator::has_data) {
+            self.operate(Operator::check_data);
+        }
+        self.operator = None;
+    }
+
     pub(super) fn inject_due(&mut self) -> Result<(), RunError> {
-        let now = self.journal.clock.elapsed();
+        let now = Duration::from_nanos(self.schedule_now_ns());
         let due = |planned: &Planned| {
             let time = self.time_of(&planned.when).filter(|time| *time <= now);
             // Once every partition has committed without the disks lost so far, the other nodes have all records.
@@ -120,7 +176,16 @@ impl Driver<'_> {
         };
 
         let planned = self.planned.remove(index);
-        let mut victims = self.resolve(&planned);
+        let due_ns = self.time_of(&planned.when).unwrap_or(now).as_nanos() as u64;
+        let is_command = planned.fault == Fault::Command;
+        let is_admitted = is_command
+            || self.operator.is_none()
+            || self.run_check(Operator::admit_fault) == Some(true);
+
+        let mut victims = Victims::default();
+        if is_admitted {
+            victims = self.resolve(&planned);
+        }
         if !planned.fault.is_between_hosts() {
             victims
                 .nodes
@@ -130,8 +195,21 @@ impl Driver<'_> {
         let acked_at_start = self.progress.acked();
         let at_ns = self.journal.clock.now_ns();
         let lasts = planned.lasts.map(|lasts| lasts.0);
-        let active =
+        let mut active =
             self.change_world(|world| world.inject(planned.fault, victims, &planned.with, lasts))?;
+
+        if !is_admitted {
+            let reason = "skipped: the cluster need not tolerate a fault now";
+            active.proof = Some(Err(reason.to_owned()));
+        } else if is_command && let Some(&node) = active.victims.nodes.first() {
+            active.proof =
+                self.operate(|operator, world| operator.run_command(world, node, &planned.with));
+        } else if is_outage(&active) {
+            self.operate(|operator, world| {
+                operator.note_fault(world, active.fault, &active.victims);
+            });
+        }
+        self.resume_schedule_at(due_ns);
 
         // Acknowledgements during the injection do not count, unless the injection is the whole fault.
         let acked_before = if planned.fault.is_instant() {
@@ -149,6 +227,11 @@ impl Driver<'_> {
             nodes: active.victims.nodes.clone(),
             links: active.victims.links.clone(),
             at_ns,
+            paused_ns: if self.operator.is_some() {
+                at_ns - due_ns
+            } else {
+                0
+            },
             healed_ns: None,
             lasts: planned.lasts,
             with: planned.with,
@@ -162,7 +245,7 @@ impl Driver<'_> {
         let text = format!(
             "{} {} {}",
             injection.id,
-            injection.fault,
+            injection.describe_fault(),
             describe_target(&injection)
         );
         self.journal.note("fault_start", &text);
@@ -170,7 +253,7 @@ impl Driver<'_> {
 
         let ends_ns = injection
             .lasts
-            .map(|lasts| self.journal.clock.now_ns() + lasts.ns());
+            .map(|lasts| self.schedule_now_ns() + lasts.ns());
         let ends_ns = if injection.fault.is_instant() {
             Some(0)
         } else {
@@ -259,14 +342,19 @@ impl Driver<'_> {
 
         // Querying unresponsive nodes is slow, so query only if the target depends on cluster state.
         let cluster_for = |is_fixed: bool| {
-            if is_fixed {
+            let mut cluster = if is_fixed {
                 Cluster {
                     nodes: self.stage.nodes(),
                     ..Cluster::default()
                 }
             } else {
                 self.stage.on_client_host(Stage::view)
+            };
+            if let Some(operator) = &self.operator {
+                let nodes = 1..=cluster.nodes;
+                cluster.absent = nodes.filter(|node| !operator.is_member(*node)).collect();
             }
+            cluster
         };
 
         let mut rng = Rng::new(self.seed, &format!("target {}", planned.id));
@@ -296,7 +384,7 @@ impl Driver<'_> {
     }
 
     pub(super) fn heal_due(&mut self) -> Result<(), RunError> {
-        let now_ns = self.journal.clock.now_ns();
+        let now_ns = self.schedule_now_ns();
         let is_due = |world: &World, injection: &Injection, ends_ns: Option<u64>| {
             let is_down = |node: &u32| world.target.nodes[*node as usize - 1].is_held();
             // A repair is awaited once the node runs again.
@@ -318,6 +406,12 @@ impl Driver<'_> {
 
     fn heal(&mut self, index: usize) -> Result<(), RunError> {
         let (mut injection, active, _) = self.active.remove(index);
+        let schedule_ns = self.schedule_now_ns();
+        let ends_outage = is_outage(&active);
+        if ends_outage {
+            self.run_check(Operator::check_during_fault);
+        }
+
         let acked = self.progress.acked();
         match self.change_world(|world| world.heal(active))? {
             Ok(proof) => injection.proof = Some(proof),
@@ -335,6 +429,12 @@ impl Driver<'_> {
         self.journal.note("fault_stop", &text);
         self.screen.log(&text);
         self.done.push(injection);
+
+        if ends_outage {
+            self.operate(|operator, _| operator.note_heal());
+            self.run_check(Operator::check_after_fault);
+        }
+        self.resume_schedule_at(schedule_ns);
         self.write(&[])
     }
 
@@ -452,6 +552,11 @@ impl Driver<'_> {
         });
         fs::write(&self.path, lines.collect::<String>()).map_err(file("write", &self.path))
     }
+}
+
+/// Whether a fault lasts and has a target, so that the operator has to reckon with it.
+fn is_outage(active: &Active) -> bool {
+    !active.fault.is_instant() && !active.victims.is_empty()
 }
 
 fn describe_target(injection: &Injection) -> String {

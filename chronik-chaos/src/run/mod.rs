@@ -27,7 +27,8 @@ use crate::contain::enter::Sharing;
 use crate::history::{Journal, Recorder};
 use crate::kafka::{CoordinatorKey, EXPIRED, Endpoint, Grant};
 use crate::nemesis::{NemesisError, World};
-use crate::net::Network;
+use crate::net::{NameServer, Network};
+use crate::operator::Operator;
 use crate::output::{self, Progress as Screen};
 use crate::scenario::{Cluster, Fault, Scenario};
 use crate::schedule::{self, Injection};
@@ -45,6 +46,9 @@ pub(crate) struct Plan {
     pub(crate) scenario: Scenario,
     pub(crate) seed: u64,
     pub(crate) target: TargetKind,
+    /// Only if the scenario has an operator.
+    #[serde(default)]
+    pub(crate) chronikctl: Option<PathBuf>,
     /// The faults of an earlier run, instead of the scenario's.
     pub(crate) schedule: Option<Vec<Injection>>,
     pub(crate) net: NetChoice,
@@ -99,6 +103,10 @@ pub(crate) enum RunError {
     Undo(#[source] io::Error),
     #[error("cannot throttle the disks; `chronik-chaos doctor` shows what is missing")]
     Throttle(#[source] io::Error),
+    #[error("cannot start the run's name server; it needs a network namespace for each node")]
+    NameServer(#[source] io::Error),
+    #[error("cannot start the operator")]
+    Operator(#[source] io::Error),
     #[error("cannot start a thread")]
     Thread(#[source] io::Error),
     #[error("the workload's user was not created: {0}")]
@@ -203,10 +211,10 @@ impl Stage {
         let network = match plan.net {
             _ if plan.sharing() == Sharing::Processes => None,
             NetChoice::None | NetChoice::Outside => None,
-            NetChoice::Tap => {
-                Some(Network::build(scenario.cluster.nodes, plan.seed).map_err(RunError::Network)?)
-            }
-            NetChoice::Auto => match Network::build(scenario.cluster.nodes, plan.seed) {
+            NetChoice::Tap => Some(
+                Network::build(scenario.cluster.hosts(), plan.seed).map_err(RunError::Network)?,
+            ),
+            NetChoice::Auto => match Network::build(scenario.cluster.hosts(), plan.seed) {
                 Ok(network) => Some(network),
                 Err(error) if scenario.faults().any(Fault::is_between_hosts) => {
                     return Err(RunError::Network(error));
@@ -235,18 +243,31 @@ impl Stage {
 
         let mut cluster = scenario.cluster.clone();
         let uses_transactions = scenario.workload.transactions.is_some();
-        if uses_transactions && plan.target.is_chronik() {
+        cluster.formation = scenario.formation();
+        if scenario.has_operator() {
+            let interval = cluster.settings.entry("retention.check_interval".into());
+            interval.or_insert_with(|| "500ms".into());
+        }
+        if (uses_transactions || scenario.has_operator()) && plan.target.is_chronik() {
             let interval = cluster.settings.entry("compaction.check_interval".into());
             interval.or_insert_with(|| "1s".into());
         }
 
-        if scenario.faults().any(|fault| fault == Fault::BucketOutage) {
+        if scenario.has_operator() || scenario.faults().any(|fault| fault == Fault::BucketOutage) {
             cluster
                 .settings
                 .extend(crate::nemesis::bucket_settings(run_dir));
         }
 
         let target = Target::prepare(plan.target.clone(), &cluster, run_dir, placement, features)?;
+        let mut name_server = None;
+        if cluster.formation.is_some() {
+            let unsupported = || RunError::NameServer(io::ErrorKind::Unsupported.into());
+            let network = network.as_ref().ok_or_else(unsupported)?;
+            let started = NameServer::start(network, target.nodes[0].peer.port(), run_dir);
+            name_server = Some(started.map_err(RunError::NameServer)?);
+        }
+
         let run_name = format!(
             "{:x}",
             plan.seed ^ u64::from(std::process::id()) << 40 ^ run_number(plan.seed) >> 24
@@ -260,6 +281,7 @@ impl Stage {
             world: World {
                 target,
                 network,
+                name_server,
                 undo: crate::contain::UndoLog::of(run_dir),
                 run_name,
                 rng: Rng::new(plan.seed, "nemesis"),
@@ -270,12 +292,18 @@ impl Stage {
     }
 
     fn start_nodes(&mut self) -> Result<(), RunError> {
+        // Spare nodes are held until an operator adds them.
+        for node in &self.world.target.nodes {
+            self.world.set_published(node.number, !node.is_held());
+        }
+
         let network = self.world.network.as_ref();
         let timeout = self.world.target.kind.startup_timeout();
-        for node in &mut self.world.target.nodes {
+        let nodes = &mut self.world.target.nodes;
+        for node in nodes.iter_mut().filter(|node| !node.is_held()) {
             node.start(network).map_err(TargetError::from)?;
         }
-        for node in &mut self.world.target.nodes {
+        for node in nodes.iter_mut().filter(|node| !node.is_held()) {
             node.await_serving(network, timeout)
                 .map_err(TargetError::from)?;
         }
@@ -335,9 +363,17 @@ impl Stage {
             Until::time(scenario.duration.0)
         };
 
+        let mut operator = None;
+        if let Some(chronikctl) = &plan.chronikctl {
+            let started = Operator::start(scenario, chronikctl, run_dir, &self.world, &clients);
+            operator = Some(started.map_err(RunError::Operator)?);
+        }
+
         let stall_monitor = StallMonitor::start().map_err(RunError::Thread)?;
         let mut driver = Driver {
             stage: self,
+            operator,
+            paused_ns: 0,
             journal: &journal,
             progress: &progress,
             screen,
@@ -363,6 +399,7 @@ impl Stage {
             driver.start_stopped_nodes()?;
         }
 
+        driver.finish_operator();
         let recovered = driver.await_recovery(healed_ns, scenario.expect.recover_max.0)?;
         let group_is_back = driver.await_group(healed_ns, scenario.expect.recover_max.0)?;
         driver.monitor_until(|lasted| lasted >= COOL_DOWN)?;
@@ -378,6 +415,7 @@ impl Stage {
         };
         let injections = std::mem::take(&mut driver.done);
         driver.write(&injections)?;
+        drop(driver);
 
         let late = stall_monitor.stop();
         screen.log("stopping the load; reading all partitions back");
@@ -414,6 +452,7 @@ impl Stage {
             scenario: scenario.name.clone(),
             target: plan.target.name().to_owned(),
             secure: scenario.cluster.secure,
+            has_operator: scenario.has_operator(),
             seed: plan.seed,
             injections,
             skipped_faults,

@@ -80,6 +80,8 @@ pub(super) fn run(
         clients.start(scope, identity).map_err(RunError::Thread)?;
         Supervisor {
             driver: Driver {
+                operator: None,
+                paused_ns: 0,
                 stage,
                 journal: &journal,
                 progress: &Progress::new(0),

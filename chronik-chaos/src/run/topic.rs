@@ -27,6 +27,10 @@ const COMPACTED: [(&str, &str); 6] = [
     ("segment.ms", "1000"),
 ];
 
+fn count_brokers(connection: &mut Connection) -> Result<usize, ClientError> {
+    Ok(all_metadata(connection, CALL_TIMEOUT)?.brokers.len())
+}
+
 impl Stage {
     /// Does nothing unless this tool has secured the cluster.
     pub(super) fn create_workload_user(&self, grants: &[Grant]) -> Result<(), RunError> {
@@ -43,7 +47,8 @@ impl Stage {
     pub(super) fn create_topic(&mut self, plan: &Plan) -> Result<(), RunError> {
         let deadline = Instant::now() + CREATED_TIMEOUT;
         let is_managed = !matches!(plan.target, TargetKind::Attached(_));
-        let awaits_all_nodes = is_managed && self.nodes() > plan.scenario.cluster.rf;
+        let cluster = &plan.scenario.cluster;
+        let awaits_all_nodes = is_managed && cluster.nodes > cluster.rf;
         self.on_client_host(|stage| {
             let mut is_created = is_managed;
             let mut last_error = String::new();
@@ -51,7 +56,9 @@ impl Stage {
                 for node in stage.bootstrap.iter() {
                     match node.connect(CALL_TIMEOUT).and_then(|mut connection| {
                         // Otherwise a node that registers late would get no replica.
-                        if awaits_all_nodes && !stage.lists_all_nodes(&mut connection)? {
+                        if awaits_all_nodes
+                            && count_brokers(&mut connection)? < cluster.nodes as usize
+                        {
                             return Ok(error_code::BROKER_NOT_AVAILABLE);
                         }
                         stage.create_on(&mut connection, plan, TOPIC, &[])
@@ -78,10 +85,6 @@ impl Stage {
 
             Err(RunError::Topic(CREATED_TIMEOUT, last_error))
         })
-    }
-
-    fn lists_all_nodes(&self, connection: &mut Connection) -> Result<bool, ClientError> {
-        Ok(all_metadata(connection, CALL_TIMEOUT)?.brokers.len() >= self.bootstrap.len())
     }
 
     /// Creates the topics that the transactions write.
@@ -148,7 +151,7 @@ impl Stage {
 
         // No acknowledged record may expire: anything missing at the end counts as lost.
         let mut configs = vec![("retention.ms", "-1".to_owned())];
-        if replicas > 1 {
+        if replicas > 1 && least_replicas > 0 {
             configs.push(("min.insync.replicas", least_replicas.to_string()));
         }
         configs.extend(

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::OperatorCommand;
 use super::selector::{Cut, NodeSet, SelectorError};
 use crate::span::Span;
 
@@ -49,6 +50,8 @@ faults! {
     Duplicate "duplicate" "duplicates random packets",
     Reorder "reorder" "reorders random packets",
     Bandwidth "bandwidth" "limits bandwidth",
+    LargePackets "large_packets" "drops packets of more than 1,000 bytes, as a wrong MTU does",
+    SlowResolver "slow_resolver" "the name server answers a node after `delay`",
     Storm "storm" "opens many idle connections and resets them",
     PowerLoss "power_loss" "loses all writes that were not fsynced; restarts the node when healed",
     DiskFull "disk_full" "fills the node's file system with a file or a topic",
@@ -74,13 +77,14 @@ faults! {
     RotateCerts "rotate_certs" "replaces node certificates without a restart; with `ca`, all of them and their CA",
     ExpiredCert "expired_cert" "offers a node an expired certificate, or one that runs out after `delay`; renews it when healed",
     RevokeUser "revoke_user" "deletes a user that is connected to every node, through one of the targets",
+    Command "command" "an operator runs the chronikctl `command`, and from then on checks the cluster around every fault",
 }
 
 /// Parameters of a fault; each fault reads those that apply to it and uses defaults for unset ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Parameters {
-    /// Delay of packets, between the starts of a cold start, until a certificate runs out, or until a topic of a
+    /// Delay of packets or lookups, between the starts of a cold start, until a certificate runs out, or until a topic of a
     /// churn is deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delay: Option<Span>,
@@ -128,6 +132,12 @@ pub(crate) struct Parameters {
     /// Whether the CA is replaced along with the certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ca: Option<bool>,
+    /// What the operator does; defaults to `doctor`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) command: Option<OperatorCommand>,
+    /// Decides the arguments of that command, such as its topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) seed: Option<u64>,
 }
 
 /// The request that a probe repeats.
@@ -213,10 +223,10 @@ impl Parameters {
 impl Fault {
     /// Whether its target names cuts between hosts; all others name nodes.
     pub(crate) fn is_between_hosts(self) -> bool {
-        use Fault::{Bandwidth, Delay, Duplicate, Loss, Partition, Reorder};
+        use Fault::{Bandwidth, Delay, Duplicate, LargePackets, Loss, Partition, Reorder};
         matches!(
             self,
-            Partition | Delay | Loss | Duplicate | Reorder | Bandwidth
+            Partition | Delay | Loss | Duplicate | Reorder | Bandwidth | LargePackets
         )
     }
 
@@ -228,10 +238,10 @@ impl Fault {
 
     /// Whether it is over as soon as it has been injected.
     pub(crate) fn is_instant(self) -> bool {
-        use Fault::{ColdStart, DuplicateId, Restart, RevokeUser, RotateCerts, Wipe};
+        use Fault::{ColdStart, Command, DuplicateId, Restart, RevokeUser, RotateCerts, Wipe};
         matches!(
             self,
-            Restart | ColdStart | Wipe | DuplicateId | RotateCerts | RevokeUser
+            Restart | ColdStart | Wipe | DuplicateId | RotateCerts | RevokeUser | Command
         )
     }
 

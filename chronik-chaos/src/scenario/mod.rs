@@ -2,6 +2,7 @@
 
 mod builtin;
 mod fault;
+mod operator;
 mod selector;
 mod soak;
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use builtin::BUILTIN;
 pub(crate) use fault::{Damage, DataFile, Fault, Filler, MoveStage, Parameters, ProbeRequest};
+pub(crate) use operator::{Formation, OperatorCommand};
 pub(crate) use selector::{Cluster, Cut, NodeSet};
 pub(crate) use soak::Soak;
 
@@ -50,8 +52,14 @@ pub(crate) struct Scenario {
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ClusterSpec {
     pub(crate) nodes: u32,
+    /// Further nodes, which run only once an operator adds them.
+    pub(crate) spares: u32,
+    /// If set, the nodes use host names and the server's own defaults for replication.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) formation: Option<Formation>,
     pub(crate) partitions: u32,
     pub(crate) rf: u32,
+    /// 0 leaves `min.insync.replicas` of the topic to the server.
     pub(crate) min_isr: u32,
     /// The same as `--secure`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -60,10 +68,19 @@ pub(crate) struct ClusterSpec {
     pub(crate) settings: BTreeMap<String, String>,
 }
 
+impl ClusterSpec {
+    /// The number of nodes including the spares.
+    pub(crate) fn hosts(&self) -> u32 {
+        self.nodes + self.spares
+    }
+}
+
 impl Default for ClusterSpec {
     fn default() -> Self {
         Self {
             nodes: 3,
+            spares: 0,
+            formation: None,
             partitions: 6,
             rf: 3,
             min_isr: 2,
@@ -320,6 +337,15 @@ impl Scenario {
             return Err("rf must be between 1 and the number of nodes".into());
         }
 
+        if cluster.spares > 9 || (cluster.spares > 0 && !self.has_operator()) {
+            return Err(
+                "`spares` needs a `command` step that adds them, and must be at most 9".into(),
+            );
+        }
+        if self.has_operator() && self.step.iter().any(|step| step.after.is_some()) {
+            return Err("with a `command` step, all steps need `at`; their times do not count how long commands take".into());
+        }
+
         if let Some(soak) = &self.soak {
             if self.faults().next().is_some() || self.workload != Workload::default() {
                 return Err("`soak` cannot be combined with `workload`, `step` or `random`".into());
@@ -356,6 +382,20 @@ impl Scenario {
                 .map_err(|wrong| format!("{fault}: {wrong}"))?;
         }
         Ok(())
+    }
+
+    /// Whether an operator runs commands, and keeps the faults within what the cluster should tolerate.
+    pub(crate) fn has_operator(&self) -> bool {
+        self.faults().any(|fault| fault == Fault::Command)
+    }
+
+    /// How the nodes find each other, if they do so by host names.
+    pub(crate) fn formation(&self) -> Option<Formation> {
+        let mut faults = self.faults();
+        if faults.any(|fault| matches!(fault, Fault::Command | Fault::SlowResolver)) {
+            return self.cluster.formation.or(Some(Formation::Peers));
+        }
+        self.cluster.formation
     }
 
     /// Whether a fault waits for a stage of a move, which needs a server built with the feature `chaos`.

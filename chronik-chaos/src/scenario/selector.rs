@@ -45,6 +45,8 @@ pub(crate) enum Cut {
     /// Between these nodes and the clients.
     Clients(NodeSet),
     OneWay(End, End),
+    /// Between these nodes and one other node, both ways.
+    Link(NodeSet),
     /// Two halves, and a node that sees both.
     Bridge(NodeSet),
     Halves,
@@ -63,12 +65,21 @@ pub(crate) enum End {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cluster {
     pub(crate) nodes: u32,
+    /// Spares and decommissioned nodes, which no set of nodes selects.
+    pub(crate) absent: Vec<u32>,
     /// Leader of each partition, if it has one.
     pub(crate) leaders: Vec<Option<u32>>,
     pub(crate) metadata_leader: Option<u32>,
     pub(crate) coordinator: Option<u32>,
     /// That of the first processor.
     pub(crate) transaction_coordinator: Option<u32>,
+}
+
+impl Cluster {
+    fn list_members(&self) -> Vec<u32> {
+        let nodes = 1..=self.nodes;
+        nodes.filter(|node| !self.absent.contains(node)).collect()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,17 +109,18 @@ impl NodeSet {
 
     /// Returns the nodes that it selects now; empty if no node has the role.
     pub(crate) fn resolve(&self, cluster: &Cluster, rng: &mut Rng) -> BTreeSet<u32> {
-        let all = || (1..=cluster.nodes).collect::<BTreeSet<u32>>();
+        let all = || BTreeSet::from_iter(cluster.list_members());
+        let members = cluster.list_members().len() as u32;
         let some = |count: u32, rng: &mut Rng| {
-            let mut nodes: Vec<u32> = (1..=cluster.nodes).collect();
+            let mut nodes = cluster.list_members();
             rng.shuffle(&mut nodes);
             nodes.into_iter().take(count as usize).collect()
         };
         match self {
             NodeSet::One => some(1, rng),
             NodeSet::All => all(),
-            NodeSet::Majority => some(cluster.nodes / 2 + 1, rng),
-            NodeSet::Minority => some((cluster.nodes - 1) / 2, rng),
+            NodeSet::Majority => some(members / 2 + 1, rng),
+            NodeSet::Minority => some(members.saturating_sub(1) / 2, rng),
             NodeSet::Node(node) => all().into_iter().filter(|known| known == node).collect(),
             NodeSet::Leader(partition) => leader(*partition, cluster, rng).into_iter().collect(),
             NodeSet::Follower(partition) => {
@@ -158,15 +170,17 @@ impl Cut {
         match self {
             Cut::Everywhere | Cut::Halves | Cut::Ring => true,
             Cut::OneWay(from, to) => from.is_fixed() && to.is_fixed(),
-            Cut::Isolate(set) | Cut::IsolateAll(set) | Cut::Clients(set) | Cut::Bridge(set) => {
-                set.is_fixed()
-            }
+            Cut::Isolate(set)
+            | Cut::IsolateAll(set)
+            | Cut::Clients(set)
+            | Cut::Bridge(set)
+            | Cut::Link(set) => set.is_fixed(),
         }
     }
 
     /// Returns the directed links that it selects now.
     pub(crate) fn resolve(&self, cluster: &Cluster, rng: &mut Rng) -> BTreeSet<(u32, u32)> {
-        let nodes = 1..=cluster.nodes;
+        let nodes = cluster.list_members().into_iter();
         let (inside, outside): (BTreeSet<u32>, BTreeSet<u32>) = match self {
             Cut::Everywhere => return links(CLIENTS..=cluster.nodes, CLIENTS..=cluster.nodes),
             Cut::OneWay(from, to) => {
@@ -190,6 +204,11 @@ impl Cut {
                     set.clone(),
                     nodes.filter(|node| !set.contains(node)).collect(),
                 )
+            }
+            Cut::Link(set) => {
+                let set = set.resolve(cluster, rng);
+                let others: Vec<u32> = nodes.filter(|node| !set.contains(node)).collect();
+                (set, rng.pick(&others).copied().into_iter().collect())
             }
             Cut::IsolateAll(set) => {
                 let set = set.resolve(cluster, rng);
@@ -311,6 +330,7 @@ impl FromStr for Cut {
             "isolate" => Cut::Isolate(inner.parse()?),
             "isolate_all" => Cut::IsolateAll(inner.parse()?),
             "clients" => Cut::Clients(inner.parse()?),
+            "link" => Cut::Link(inner.parse()?),
             "bridge" => Cut::Bridge(inner.parse()?),
             "one_way" => {
                 let (from, to) = inner.split_once(',').ok_or_else(invalid)?;
@@ -412,6 +432,7 @@ mod tests {
 
     fn cluster() -> Cluster {
         Cluster {
+            absent: Vec::new(),
             nodes: 5,
             leaders: vec![Some(2), None, Some(4)],
             metadata_leader: Some(3),

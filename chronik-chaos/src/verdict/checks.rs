@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Facts;
 use crate::nemesis::{EXPIRED_CERTIFICATE_LOADED, REVOKED_USER_SERVED};
+use crate::operator::{
+    DOCTOR_COMMAND_FAILS, HEALTH_UNTRUE, LOST_BEFORE_RETENTION, NO_LIVE_MAJORITY,
+};
 use crate::scenario::{Expect, Fault};
 use crate::workload::{HEALTHY_BUT_UNREADABLE, VALID_USER_REFUSED};
 
@@ -364,6 +367,30 @@ pub(super) fn security_checks(report: &Report, coverage: &Coverage, facts: &Fact
     checks.map(|check| check.judge(report))
 }
 
+/// Lists the guarantees that an operator checks; a run without one has none.
+pub(super) fn operator_checks(report: &Report, facts: &Facts) -> Vec<Check> {
+    if !facts.has_operator {
+        return Vec::new();
+    }
+
+    let executed = facts.injections.iter().filter(|step| step.proof.is_some());
+    let (commands, faults): (Vec<_>, Vec<_>) =
+        executed.partition(|step| step.fault == Fault::Command);
+    let basis = format!("{} commands, {} faults", commands.len(), faults.len());
+
+    #[rustfmt::skip]
+    let guarantees = [
+        (LOST_BEFORE_RETENTION, "no acknowledged record or committed offset is lost before its retention"),
+        (NO_LIVE_MAJORITY, "every Raft group keeps a live majority, and accepts writes with it"),
+        (HEALTH_UNTRUE, "`health` does not say healthy while a voter is down or a partition commits nothing"),
+        (DOCTOR_COMMAND_FAILS, "every command that `doctor` prints parses, and succeeds unless it needs a forcing flag"),
+    ];
+    guarantees
+        .into_iter()
+        .map(|(name, guarantee)| Check::new(name, guarantee, Ok(basis.clone())).judge(report))
+        .collect()
+}
+
 /// Lists the liveness conditions. `unreliable` were missed while the tool itself was stalled.
 pub(super) fn liveness_checks(
     facts: &Facts,
@@ -396,15 +423,23 @@ pub(super) fn liveness_checks(
     };
 
     let recover_max = within(Some(expect.recover_max.to_string()));
-    let has_timeout = facts.injections.iter().any(|injection| {
-        use Fault::{
-            ColdStart, DuplicateId, ExpiredCert, Probe, Rollback, RotateCerts, Upgrade, Wipe,
-        };
-        matches!(
-            injection.fault,
-            ColdStart | DuplicateId | ExpiredCert | Probe | Rollback | RotateCerts | Upgrade | Wipe
-        )
-    });
+    let has_timeout = facts.has_operator
+        || facts.injections.iter().any(|injection| {
+            use Fault::{
+                ColdStart, DuplicateId, ExpiredCert, Probe, Rollback, RotateCerts, Upgrade, Wipe,
+            };
+            matches!(
+                injection.fault,
+                ColdStart
+                    | DuplicateId
+                    | ExpiredCert
+                    | Probe
+                    | Rollback
+                    | RotateCerts
+                    | Upgrade
+                    | Wipe
+            )
+        });
 
     let has_group = coverage
         .basis(&[Input::Transactions])

@@ -28,6 +28,8 @@ pub(crate) struct Facts {
     /// The tool secured the cluster.
     #[serde(default)]
     pub(crate) secure: bool,
+    #[serde(default)]
+    pub(crate) has_operator: bool,
     pub(crate) seed: u64,
     pub(crate) injections: Vec<Injection>,
     /// Number of planned faults that were skipped because a violation was found first.
@@ -214,6 +216,7 @@ pub(crate) fn compute_verdict(
     let is_attached = facts.target == ATTACHED;
     let mut checks = checks::safety_checks(&report, &coverage, contract, is_attached);
     checks.extend(checks::security_checks(&report, &coverage, &facts));
+    checks.extend(checks::operator_checks(&report, &facts));
     checks.extend(checks::liveness_checks(
         &facts,
         expect,

@@ -5,8 +5,10 @@ mod black_box;
 mod committed_reader;
 mod finals;
 mod health;
+mod ledger;
 mod member;
 mod offset_prober;
+mod operated;
 mod processor;
 mod producer;
 mod replicas;
@@ -28,6 +30,10 @@ pub(crate) use black_box::{FIRST_BLACK_BOX_PRODUCER, Library};
 pub(crate) use committed_reader::read_final_output;
 pub(crate) use finals::read_final;
 pub(crate) use health::{HEALTHY_BUT_UNREADABLE, ReadOutcome, read_at};
+pub(crate) use ledger::Policy;
+pub(crate) use operated::{
+    Audit, IDLE_GROUP, OPERATED_PARTITIONS, OPERATED_TOPICS, OperatedTopics,
+};
 pub(crate) use processor::{OUTPUT_TOPIC, STATE_TOPIC, TRANSACTIONAL_ID_PREFIX, transactional_id};
 pub(crate) use producer::{attempt_result, is_final};
 pub(crate) use replicas::read_replicas;
@@ -139,6 +145,11 @@ impl Progress {
         batches
             .map(|partition| partition.acked_batches.load(Ordering::Relaxed))
             .sum()
+    }
+
+    /// Whether a partition has acknowledged something that was sent after this.
+    pub(crate) fn has_acked_after(&self, partition: i32, time_ns: u64) -> bool {
+        self.of(partition).acked_invoked_ns.load(Ordering::Relaxed) > time_ns
     }
 
     /// Whether every partition has acknowledged something that was sent after this.

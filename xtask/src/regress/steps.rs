@@ -79,6 +79,11 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("chaos-random", 15, "{bin}/chronik-chaos fuzz --duration {n}s --profile swarm --server {server} --resume --out {out}")
         .scaled(3600, 60)
         .without_rerun(),
+    Step::new("chaos-operator", 45, "{bin}/chronik-chaos fuzz --duration {n}s --profile operator --server {target}/chaos/chronik-server \
+        --chronikctl {bin}/chronikctl --resume --out {out}")
+        .needing(&["build", "build-chaos"])
+        .scaled(3600, 60)
+        .without_rerun(),
     Step::new("chaos-mutants", 90, "{bin}/chronik-chaos selftest --mutants all --sample {share} --server {target}/chaos/chronik-server --resume --out {out}")
         .needing(&["build", "build-chaos"]),
 

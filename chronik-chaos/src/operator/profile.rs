@@ -1,0 +1,203 @@
+//! Generates the scenarios of `fuzz --profile operator`: rounds of commands, each with one fault and more commands.
+
+use std::collections::BTreeMap;
+
+use super::commands::choose;
+use crate::scenario::{
+    ClusterSpec, Expect, Fault, Formation, OperatorCommand, Parameters, Scenario, Step, Workload,
+};
+use crate::seed::Rng;
+use crate::span::Span;
+
+const ROUNDS: u32 = 3;
+const DAY_MS: i64 = 24 * 3_600_000;
+const CLOCK_OFFSETS_MS: [i64; 4] = [30 * DAY_MS, 400 * DAY_MS, 3_600_000, -30 * DAY_MS];
+
+/// A command that is listed twice is drawn twice as often.
+const COMMANDS: [OperatorCommand; 18] = [
+    OperatorCommand::Add,
+    OperatorCommand::Add,
+    OperatorCommand::Drain,
+    OperatorCommand::Decommission,
+    OperatorCommand::Shrink,
+    OperatorCommand::Reassign,
+    OperatorCommand::Reassign,
+    OperatorCommand::SetReplicationFactor,
+    OperatorCommand::SetReplicationFactor,
+    OperatorCommand::RollBack,
+    OperatorCommand::Restart,
+    OperatorCommand::ReplaceDisk,
+    OperatorCommand::SetRetention,
+    OperatorCommand::SetRetention,
+    OperatorCommand::SetCleanupPolicy,
+    OperatorCommand::SetTiering,
+    OperatorCommand::RecreateTopic,
+    OperatorCommand::Doctor,
+];
+
+/// The faults that a cluster of three or more nodes should tolerate, with their targets.
+const FAULTS: [(Fault, &str); 12] = [
+    (Fault::Kill, "one"),
+    (Fault::Kill, "metadata_leader"),
+    (Fault::Stop, "one"),
+    (Fault::Pause, "one"),
+    (Fault::Pause, "metadata_leader"),
+    (Fault::Partition, "link(one)"),
+    (Fault::Partition, "link(metadata_leader)"),
+    (Fault::Partition, "link(leader(any))"),
+    (Fault::LargePackets, "isolate(one)"),
+    (Fault::SlowResolver, "all"),
+    (Fault::Clock, "one"),
+    (Fault::Clock, "leader(any)"),
+];
+
+/// Generates a scenario from its seed alone. Without `nodes`, the seed also decides the size of the cluster.
+pub(crate) fn generate_scenario(seed: u64, nodes: Option<u32>) -> Scenario {
+    let rng = &mut Rng::new(seed, "operator profile");
+    let drawn_nodes = choose(rng, &[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5]);
+    let cluster = generate_cluster(rng, nodes.unwrap_or(drawn_nodes));
+
+    // An operator who uses only a few commands repeats them, and gets to states that a mix of all never reaches.
+    let mut commands = COMMANDS.to_vec();
+    rng.shuffle(&mut commands);
+    commands.truncate(4 + rng.below(10) as usize);
+
+    let mut schedule = Schedule {
+        commands,
+        steps: Vec::new(),
+        now_ms: 1_000,
+    };
+    for _ in 0..ROUNDS {
+        schedule.add_round(rng);
+    }
+
+    Scenario {
+        name: "operator".into(),
+        summary: String::new(),
+        tags: Vec::new(),
+        soak: None,
+        seed,
+        duration: Span::from_ms(schedule.now_ms),
+        cluster,
+        workload: Workload {
+            rate: 20 + rng.below(30) as u32,
+            body_bytes: 600,
+            group: 1,
+            ..Workload::default()
+        },
+        step: schedule.steps,
+        random: Vec::new(),
+        expect: Expect {
+            recover_max: Span::from_ms(90_000),
+            final_max: Span::from_ms(90_000),
+            ..Expect::default()
+        },
+    }
+}
+
+fn generate_cluster(rng: &mut Rng, nodes: u32) -> ClusterSpec {
+    // The server's defaults, or as much replication as the nodes allow.
+    let mut settings = BTreeMap::new();
+    if rng.below(2) == 0 {
+        let key = "cluster.default_replication_factor";
+        settings.insert(key.to_owned(), nodes.to_string());
+    }
+    if rng.below(2) == 0 && nodes >= 5 {
+        settings.insert("cluster.metadata_replicas".to_owned(), "5".to_owned());
+    }
+
+    let formations = [Formation::Peers, Formation::Join, Formation::Dns];
+    ClusterSpec {
+        nodes,
+        spares: 2,
+        formation: Some(choose(rng, &formations)),
+        partitions: 2 + rng.below(3) as u32,
+        rf: nodes.min(3),
+        min_isr: 0,
+        settings,
+        ..ClusterSpec::default()
+    }
+}
+
+/// The steps so far. Their times do not count how long commands and checks take.
+struct Schedule {
+    commands: Vec<OperatorCommand>,
+    steps: Vec<Step>,
+    now_ms: u64,
+}
+
+impl Schedule {
+    fn add_round(&mut self, rng: &mut Rng) {
+        self.add_commands(rng);
+
+        let (fault, target) = choose(rng, &FAULTS);
+        let mut with = Parameters::default();
+        if fault == Fault::Clock {
+            with.offset_ms = Some(choose(rng, &CLOCK_OFFSETS_MS));
+        }
+        let index = self.steps.len();
+        let started_ms = self.now_ms;
+        self.add_step(rng, fault, target, with);
+
+        // The fault outlasts the commands, so that they have time to take effect during it.
+        self.add_commands(rng);
+        self.now_ms += 2_000 + rng.below(10_000);
+        self.steps[index].lasts = Some(Span::from_ms(self.now_ms - started_ms));
+        self.now_ms += 500;
+    }
+
+    fn add_commands(&mut self, rng: &mut Rng) {
+        for _ in 0..2 + rng.below(4) {
+            let with = Parameters {
+                command: Some(choose(rng, &self.commands)),
+                seed: Some(rng.below(1_000_000)),
+                ..Parameters::default()
+            };
+            self.add_step(rng, Fault::Command, "one", with);
+        }
+    }
+
+    fn add_step(&mut self, rng: &mut Rng, fault: Fault, target: &str, with: Parameters) {
+        self.steps.push(Step {
+            id: None,
+            at: Some(Span::from_ms(self.now_ms)),
+            after: None,
+            fault,
+            target: target.to_owned(),
+            lasts: None,
+            repeat: None,
+            every: None,
+            with,
+        });
+        self.now_ms += 50 + rng.below(700);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn faults_come_one_at_a_time() {
+        for seed in 0..200 {
+            let mut healed = Span::default().0;
+            for step in generate_scenario(seed, None).step {
+                if let (Some(at), Some(lasts)) = (step.at, step.lasts) {
+                    assert!(at.0 > healed, "seed {seed}");
+                    healed = at.0 + lasts.0;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn every_size_is_formed_in_every_way() {
+        let clusters: BTreeSet<String> = (0..500)
+            .map(|seed| generate_scenario(seed, None).cluster)
+            .map(|cluster| format!("{} {:?}", cluster.nodes, cluster.formation))
+            .collect();
+        assert_eq!(clusters.len(), 5 * 3);
+    }
+}
