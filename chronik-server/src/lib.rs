@@ -14,6 +14,7 @@ pub mod clock;
 mod cluster;
 pub mod config;
 pub mod coordinator;
+mod deletion;
 pub mod kafka;
 pub mod limits;
 pub mod metadata;

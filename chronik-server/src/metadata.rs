@@ -10,6 +10,7 @@ use chronik_core::hibernation::{Claim, Digest, Digests};
 use chronik_core::ids::{GroupUid, NodeId};
 use imbl::OrdMap;
 
+use crate::deletion::DeletionGuard;
 use crate::telemetry::metrics::Counter;
 
 /// Apache Kafka takes as long to notice that a broker is gone.
@@ -22,6 +23,10 @@ pub struct View {
     /// The catalog is that of a bootstrapped cluster, and has everything that was committed when this process started.
     /// Until then it may lack a user or a revocation. It never becomes false again.
     pub is_caught_up: bool,
+    /// Other nodes follow the metadata log and this one does not, so the catalog may be outdated. The node serves no
+    /// client until it has caught up.
+    pub is_cut_off: bool,
+    pub(crate) deletion_guard: Arc<DeletionGuard>,
     pub groups: OrdMap<GroupUid, Arc<GroupStatus>>,
     pub(crate) tracker: Arc<StatusTracker>,
     /// Nodes that clients cannot reach, as seen from this node, and since when.
@@ -151,7 +156,7 @@ impl View {
     /// a partition if the old one leaves the broker list in the same response. A node that sees no majority is probably
     /// isolated itself and lists all nodes: clients that learned only of it would never find the others.
     pub fn advertised_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
-        let is_isolated = self.is_isolated();
+        let is_isolated = self.is_isolated() || self.is_cut_off;
         let nodes = self.catalog.nodes.values();
         let is_lost = |node| {
             let since = self.unreachable.get(node);

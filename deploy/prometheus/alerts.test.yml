@@ -624,6 +624,20 @@ tests:
           - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
           - { labels: '{cluster="b", instance="b1", severity="warning"}', value: 1 }
 
+  - name: ChronikDeletionsPaused
+    interval: 1m
+    input_series:
+      - { series: 'chronik_deletions_paused{cluster="a", instance="a1", cause="clock"}', values: 1+0x20 }
+      - { series: 'chronik_deletions_paused{cluster="a", instance="a1", cause="catalog"}', values: 0+0x20 }
+    promql_expr_test:
+      - expr: &DeletionsPaused sum without (alertname, alertstate) (ALERTS{alertname="ChronikDeletionsPaused", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: *DeletionsPaused
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{cause="clock", cluster="a", instance="a1", severity="warning"}', value: 1 }
+
   # b and c differ from each other, but not within themselves.
   - name: ChronikMixedVersions
     interval: 15s

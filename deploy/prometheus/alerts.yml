@@ -486,6 +486,18 @@ groups:
             retention. Run `chronikctl check clock`. If this fires for all nodes, check the clock of Prometheus.
           runbook: docs/runbooks/clock-skew.md
 
+      - alert: ChronikDeletionsPaused
+        expr: chronik_deletions_paused == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has paused retention, compaction and expiry
+          description: >-
+            {{ $labels.instance }} deletes nothing because it cannot rely on its {{ $labels.cause }}, so disks fill. Run
+            `chronikctl health`.
+          runbook: docs/monitoring.md#paused-deletions
+
       - alert: ChronikMixedVersions
         expr: count by (cluster) (count by (cluster, version) (chronik_build_info)) > 1
         for: 1h

@@ -63,7 +63,7 @@ const SERVER_LAYERS: Layers = Layers {
     parent: &[],
     layers: &[
         &["chaos", "clock", "config", "limits", "telemetry"],
-        &["accept", "audit", "bucket", "storage", "tls"],
+        &["accept", "audit", "bucket", "deletion", "storage", "tls"],
         &["metadata", "peer", "remote", "rpc"],
         &["shard"],
         &["broker"],
@@ -139,7 +139,14 @@ const CORE_LAYERS: Layers = Layers {
     parent: &[],
     layers: &[
         &["ids", "time", "wire"],
-        &["feature", "lane", "shard", "throttle", "transaction"],
+        &[
+            "deletion",
+            "feature",
+            "lane",
+            "shard",
+            "throttle",
+            "transaction",
+        ],
         &["raft", "security"],
         &["catalog"],
         &["partition"],

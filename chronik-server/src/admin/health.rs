@@ -1,6 +1,7 @@
 //! Diagnoses a cluster from its nodes' reports alone. Nothing here sends requests or waits.
 
 mod bucket;
+mod deletions;
 mod lost_majority;
 mod only_copy;
 mod replication;
@@ -19,6 +20,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use super::history;
 use super::names::{Assignment, node_list, plural};
 pub(super) use bucket::{check_bucket, deletion_hold};
+pub(super) use deletions::{check_deletions, pause_to_proto};
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
 pub(super) use only_copy::{find_only_copy, find_other_cluster};
 pub(super) use replication::check_replication;

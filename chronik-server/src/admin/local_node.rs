@@ -141,6 +141,7 @@ impl LocalNode {
             produce_latency: buckets_to_proto(self.metrics.produce.latency.at(ProducePhase::Total)),
             fetch_latency: buckets_to_proto(self.metrics.fetch.latency.at(FetchPhase::Serve)),
             tiering: tiering_to_proto(&inspection.tier),
+            deletion_pause: inspection.deletion_pause.map(super::health::pause_to_proto),
         }
     }
 

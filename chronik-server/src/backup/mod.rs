@@ -21,8 +21,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::broker::Broker;
 use crate::bucket::Bucket;
-use crate::clock;
 use crate::config::{Config, SnapshotCompression};
+use crate::deletion::DeletionGuard;
 use crate::shard::{ShardRouter, StateLog};
 use crate::storage::snapshot::SnapshotDir;
 use crate::storage::snapshot::format::Cause;
@@ -57,6 +57,7 @@ pub(crate) struct Snapshots {
     registry: watch::Sender<SnapshotRegistry>,
     uploads: watch::Sender<UploadStatus>,
     commands: mpsc::Sender<Command>,
+    deletion_guard: Arc<DeletionGuard>,
 }
 
 /// A request to the snapshot task.
@@ -99,6 +100,7 @@ pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask
             ..UploadStatus::default()
         }),
         commands,
+        deletion_guard: sources.broker.deletion_guard().clone(),
     };
     let task = SnapshotTask::new(settings, sources, snapshots.clone(), inbox);
     (snapshots, task)
@@ -162,7 +164,9 @@ impl Snapshots {
     }
 
     fn reserve(&self, group: Option<(GroupUid, String)>, cause: Cause) -> u64 {
-        let now_ms = clock::wall_ms().unsigned_abs();
+        // An id is a time, and later ids are higher. One from a clock that is ahead would stop the schedule until then,
+        // and would let objects be deleted that the snapshot still names.
+        let now_ms = self.deletion_guard.cluster_time_ms();
         let row = Row {
             group,
             cause,

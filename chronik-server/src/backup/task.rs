@@ -14,7 +14,6 @@ use super::registry::{Row, State};
 use super::schedule::SinceLastSnapshot;
 use super::upload::Uploader;
 use super::{Command, Settings, Snapshots, Sources, blocking};
-use crate::clock;
 use crate::coordinator::{self, LoadError, OFFSETS_TOPIC};
 use crate::storage::snapshot::format::{FormatError, Header};
 use crate::storage::snapshot::{FileInfo, Part, PartialSnapshot, hex, verify};
@@ -83,7 +82,7 @@ impl SnapshotTask {
         SnapshotTask {
             written: (0, 0),
             last_started: Instant::now(),
-            newest_ms: clock::wall_ms().unsigned_abs(),
+            newest_ms: sources.broker.deletion_guard().cluster_time_ms(),
             settings,
             sources,
             snapshots,
@@ -150,7 +149,9 @@ impl SnapshotTask {
 
     async fn create_if_scheduled(&mut self) {
         let (entries, bytes) = self.sources.state_log.written();
-        let now_ms = clock::wall_ms().unsigned_abs();
+        let now_ms = self.sources.broker.deletion_guard().cluster_time_ms();
+        // The node may have started with a clock that was ahead.
+        self.newest_ms = self.newest_ms.min(now_ms);
         let age = Duration::from_millis(now_ms.saturating_sub(self.newest_ms));
         let since = SinceLastSnapshot {
             log_entries: entries - self.written.0,
@@ -209,13 +210,23 @@ impl SnapshotTask {
         };
         self.snapshots.set_state(id, state);
 
+        self.remove_surplus().await;
+        self.update_metrics();
+    }
+
+    /// Removes the snapshots that newer ones replace. While deletions are paused, they stay until a later snapshot.
+    async fn remove_surplus(&self) {
         let surplus = self.snapshots.registry.borrow().surplus(self.settings.keep);
+        let guard = self.sources.broker.deletion_guard();
+        if surplus.is_empty() || guard.await_permit().await.is_err() {
+            return;
+        }
+
         for id in surplus {
             if let Err(error) = self.remove(id).await {
                 warn!(snapshot = id, %error, "cannot delete an expired snapshot");
             }
         }
-        self.update_metrics();
     }
 
     async fn write_snapshot(&self, id: u64, row: &Row) -> Result<FileInfo, CreateError> {

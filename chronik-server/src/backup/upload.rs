@@ -139,6 +139,11 @@ impl Uploader {
         });
         info!(snapshot = id, address = %self.bucket.url().join(&key), "snapshot stored in the bucket");
 
+        // The older copies stay until a later upload. An outdated catalog would not even show a hold.
+        if self.broker.deletion_guard().await_permit().await.is_err() {
+            return Ok(());
+        }
+
         // Another copy of this cluster may be alive, or the older snapshots may have what a recovery gave up.
         if self.broker.view().catalog.bucket.hold().is_some() {
             return Ok(());

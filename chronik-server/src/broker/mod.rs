@@ -52,6 +52,7 @@ pub use topics::{AddPartitionsError, CreateTopicError, TopicSpec, Topics};
 pub use transactions::TransactionCalls;
 pub(crate) use transactions::{TransactionCall, TransactionQueue};
 
+use crate::deletion::DeletionGuard;
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
 
@@ -86,6 +87,7 @@ pub struct Broker {
     settings: Arc<Settings>,
     shard: ShardRouter,
     metadata: MetadataWatch,
+    deletion_guard: Arc<DeletionGuard>,
     metrics: Arc<Metrics>,
     fetcher: Fetcher,
     offsets: Offsets,
@@ -112,6 +114,7 @@ impl Broker {
     ) -> (Broker, TransactionQueue) {
         let node = settings.node;
         let settings = Arc::new(settings);
+        let deletion_guard = view.borrow().deletion_guard.clone();
         let metadata = MetadataWatch::new(view, leader_changes);
         let repair_source = RepairSource::new(shard.clone(), reader.clone());
         let fetcher = Fetcher::new(shard.clone(), reader, remote.clone(), metrics.clone());
@@ -145,6 +148,7 @@ impl Broker {
             settings,
             shard,
             metadata,
+            deletion_guard,
             metrics,
             fetcher,
             proposals,
@@ -216,6 +220,11 @@ impl Broker {
 
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Work that deletes on this node's own authority must get a permit from this first.
+    pub(crate) fn deletion_guard(&self) -> &Arc<DeletionGuard> {
+        &self.deletion_guard
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Instant;
 
 use bytes::Bytes;
+use chronik_core::deletion::PeerReport;
 use chronik_core::ids::NodeId;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -281,6 +283,18 @@ impl Inbox for PeerRequestHandler {
             ..description
         }
         .encode()
+    }
+
+    fn own_report(&self) -> Option<PeerReport> {
+        let services = self.services.get()?;
+        Some(services.broker.deletion_guard().own_report())
+    }
+
+    fn peer_report(&self, from: NodeId, report: PeerReport, sent_at: Instant) {
+        if let Some(services) = self.services.get() {
+            let guard = services.broker.deletion_guard();
+            guard.on_peer_report(from, report, sent_at);
+        }
     }
 
     fn liveness(&self, change: Liveness) {

@@ -114,6 +114,10 @@ macro_rules! apis {
         /// Starts serving a request. Before this returns, a produce is submitted or has paused its connection, and a
         /// fetch is queued: that preserves arrival order.
         pub(super) fn start(context: RequestContext, body: Body, order: &mut RequestOrder, session_expires_at: Option<Instant>) -> Reply {
+            if !has_error_for_cut_off(context.api()) && context.broker().view().is_cut_off {
+                context.span().fail("ISOLATED");
+                return Box::pin(std::future::ready(Outcome::Close(CloseReason::Isolated)));
+            }
             if let Err(denied) = authorization::check_cluster_rule(&context) {
                 return Box::pin(std::future::ready(refuse(&context, &body, denied)));
             }
@@ -225,6 +229,31 @@ impl std::fmt::Debug for Body {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{:?}", self.api())
     }
+}
+
+/// Whether a node that is cut off from the metadata log can respond to this API without relying on its catalog.
+///
+/// Partitions respond with NOT_LEADER_OR_FOLLOWER then, coordinators with NOT_COORDINATOR, and Metadata with
+/// LEADER_NOT_AVAILABLE. The other APIs have no error that sends a client to another node. Closing the connection does.
+fn has_error_for_cut_off(api: ApiKey) -> bool {
+    matches!(
+        api,
+        ApiKey::Produce
+            | ApiKey::Fetch
+            | ApiKey::ListOffsets
+            | ApiKey::OffsetForLeaderEpoch
+            | ApiKey::Metadata
+            | ApiKey::ApiVersions
+            | ApiKey::SaslHandshake
+            | ApiKey::SaslAuthenticate
+            | ApiKey::JoinGroup
+            | ApiKey::SyncGroup
+            | ApiKey::Heartbeat
+            | ApiKey::LeaveGroup
+            | ApiKey::ConsumerGroupHeartbeat
+            | ApiKey::OffsetFetch
+            | ApiKey::EndTxn
+    )
 }
 
 /// Responds in place of the handler to a request that lacks its right on the cluster.

@@ -359,7 +359,15 @@ fn handle_pong(
     if lane == LaneId::CONTROL {
         let round_trip_us = shared.now_us().saturating_sub(heartbeat.echo);
         let round_trips = shared.options().metrics.peer.round_trip.at(link.label());
-        round_trips.observe(Duration::from_micros(round_trip_us));
+        let round_trip = Duration::from_micros(round_trip_us);
+        round_trips.observe(round_trip);
+
+        if let Some(report) = heartbeat.report
+            && let Some(sent_at) = Instant::now().checked_sub(round_trip)
+        {
+            shared.inbox().peer_report(link.node(), report, sent_at);
+        }
+
         link.signal(LivenessSignal::Responded);
         link.signal(LivenessSignal::NodeHeartbeat {
             boot: heartbeat.identity.boot,

@@ -2,9 +2,11 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use chronik_admin::LogCode;
+use chronik_core::deletion::PeerReport;
 use chronik_core::ids::NodeId;
 
 use super::LaneId;
@@ -62,6 +64,8 @@ pub struct NodeHeartbeat {
     pub echo: u64,
     /// Whether the sender's WAL accepts writes.
     pub wal_ok: bool,
+    /// The sender's wall clock and the state of its catalog; `None` while it is starting.
+    pub report: Option<PeerReport>,
     pub identity: NodeIdentity,
 }
 
@@ -91,7 +95,7 @@ impl PeerFrame {
                     .sum::<usize>()
             }
             Self::Ping(heartbeat) | Self::Pong(heartbeat) => {
-                8 + 1 + heartbeat.identity.encoded_len()
+                8 + 1 + REPORT_BYTES + heartbeat.identity.encoded_len()
             }
             Self::Request { payload, .. } => 8 + 1 + payload.body().len(),
             Self::Response { outcome, .. } => {
@@ -286,6 +290,7 @@ impl NodeHeartbeat {
         out.put_u8(kind);
         out.put_u64_le(self.echo);
         out.put_u8(u8::from(self.wal_ok));
+        encode_report(self.report, out);
         self.identity.encode(out);
     }
 }
@@ -336,8 +341,46 @@ fn heartbeat(reader: &mut Reader) -> Result<NodeHeartbeat, WireError> {
     Ok(NodeHeartbeat {
         echo: reader.u64()?,
         wal_ok: reader.bool("the WAL health flag")?,
+        report: report(reader)?,
         identity: identity(reader)?,
     })
+}
+
+/// A flag that says whether there is a report, the wall clock, and the age of the confirmation in milliseconds.
+const REPORT_BYTES: usize = 1 + 8 + 8;
+/// Stands for the age of a confirmation that does not exist.
+const NEVER_CONFIRMED: u64 = u64::MAX;
+
+fn encode_report(report: Option<PeerReport>, out: &mut impl BufMut) {
+    out.put_u8(u8::from(report.is_some()));
+
+    let report = report.unwrap_or_default();
+    let confirmed_ago_ms = report
+        .confirmed_ago
+        .and_then(|ago| u64::try_from(ago.as_millis()).ok());
+    out.put_i64_le(report.wall_ms);
+    out.put_u64_le(confirmed_ago_ms.unwrap_or(NEVER_CONFIRMED));
+}
+
+fn report(reader: &mut Reader) -> Result<Option<PeerReport>, WireError> {
+    let is_present = reader.bool("the report flag")?;
+    let wall_ms = reader.u64()?.cast_signed();
+    let confirmed_ago = match reader.u64()? {
+        NEVER_CONFIRMED => None,
+        ms => Some(Duration::from_millis(ms)),
+    };
+
+    let report = PeerReport {
+        wall_ms,
+        confirmed_ago,
+    };
+    if is_present {
+        Ok(Some(report))
+    } else if report == PeerReport::default() {
+        Ok(None)
+    } else {
+        Err(reader.invalid("the clock of an absent report", wall_ms.cast_unsigned()))
+    }
 }
 
 fn identity(reader: &mut Reader) -> Result<NodeIdentity, WireError> {

@@ -26,9 +26,10 @@ mod wire;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_core::deletion::PeerReport;
 use chronik_core::ids::NodeId;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -146,6 +147,14 @@ pub trait Inbox: Send + Sync + 'static {
     fn describe(&self) -> Bytes {
         Bytes::new()
     }
+
+    /// Returns what this node says about its clock and its catalog in a heartbeat; `None` while it is starting.
+    fn own_report(&self) -> Option<PeerReport> {
+        None
+    }
+
+    /// Takes the same from a member's response to the heartbeat that was sent at `sent_at`.
+    fn peer_report(&self, _from: NodeId, _report: PeerReport, _sent_at: Instant) {}
 
     /// A node became alive or suspected, or messages to it were lost.
     fn liveness(&self, change: Liveness);

@@ -132,6 +132,7 @@ impl Shared {
         NodeHeartbeat {
             echo,
             wal_ok: (self.options.wal_ok)(),
+            report: self.inbox.own_report(),
             identity: self.identity(),
         }
     }

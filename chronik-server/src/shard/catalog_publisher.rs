@@ -8,7 +8,6 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::time::Instant;
 
 use chronik_core::shard::CatalogFeed;
 use chronik_inbox::Sender;
@@ -16,6 +15,7 @@ use tokio::sync::oneshot;
 
 use super::event::{CatalogCopy, CatalogUpdate, ControlEvent, Event, Membership};
 use super::replica::MetadataState;
+use crate::deletion::CatalogState;
 
 pub(crate) struct CatalogPublisher {
     /// The inboxes of the other shards. It is empty on all shards but the first, and on a node with one shard.
@@ -24,6 +24,8 @@ pub(crate) struct CatalogPublisher {
     feed: CatalogFeed<CatalogUpdate>,
     /// The state of the metadata replica that was queued last.
     state: Option<MetadataState>,
+    /// Whether the replica had applied all of its entries then.
+    was_applied: bool,
 }
 
 impl CatalogPublisher {
@@ -32,6 +34,7 @@ impl CatalogPublisher {
             others,
             feed: CatalogFeed::default(),
             state: None,
+            was_applied: false,
         }
     }
 
@@ -51,22 +54,24 @@ impl CatalogPublisher {
         }
     }
 
-    /// Queues the state of the metadata replica, if it has changed.
-    pub(crate) fn set_state(&mut self, state: MetadataState, expiry: Instant) {
-        if self.state != Some(state) {
+    /// Queues the state of the metadata replica, if it has changed. A new confirmation alone waits for
+    /// [`CatalogPublisher::renew_state`].
+    pub(crate) fn set_state(&mut self, state: MetadataState, catalog: CatalogState) {
+        if self.state != Some(state) || self.was_applied != catalog.is_applied {
             self.state = Some(state);
-            self.push(|| CatalogUpdate::State(state, expiry));
+            self.was_applied = catalog.is_applied;
+            self.push(|| CatalogUpdate::State(state, catalog));
         }
     }
 
-    /// Tells the other shards that the state still holds. A shard whose inbox is full misses the renewal, and treats
-    /// its catalog as possibly outdated until the next one.
-    pub(crate) fn renew_state(&self, expiry: Instant) {
+    /// Tells the other shards of the latest confirmation. A shard whose inbox is full misses it, and stops deleting
+    /// when its lease ends.
+    pub(crate) fn renew_state(&self, catalog: CatalogState) {
         if self.is_released()
             && let Some(state) = self.state
         {
             for inbox in &self.others {
-                let renewal = vec![CatalogUpdate::State(state, expiry)];
+                let renewal = vec![CatalogUpdate::State(state, catalog)];
                 _ = inbox.try_send(ControlEvent::Catalog(renewal).into());
             }
         }

@@ -40,7 +40,7 @@ use super::event::{
     CatalogUpdate, ControlEvent, DataEvent, Event, Inspection, LogEvent, NodeUpdate, PeerEvent,
     Query, RepairEvent, Transfer, TransferError, Transferring,
 };
-use super::health::HealthMonitor;
+use super::health::{self, HealthMonitor};
 use super::inspect::{self};
 use super::leader_updates::UpdateBroadcaster;
 use super::log_io::LogIo;
@@ -514,6 +514,7 @@ impl Shard {
                     wal: self.log.writer().stats(),
                     compaction_backlog: self.metrics.compaction.waiting.get().unsigned_abs(),
                     tier: self.tiering.status(),
+                    deletion_pause: replicas.deletion_guard().status().pause,
                 });
             }
             // The other shards have not received this catalog yet, so they may lack groups that it lists. Dropping the
@@ -553,6 +554,13 @@ impl Shard {
             _ = append
                 .reply
                 .send(Err(AppendError::TooLarge { bytes, max_bytes }));
+            return;
+        }
+
+        // The topic may have been deleted, or the producer may have lost its right to write.
+        if self.replicas.is_cut_off() && matches!(append.payload, Payload::Batch { .. }) {
+            let hint = reads::redirect_from_cut_off(append.group, &self.replicas);
+            _ = append.reply.send(Err(AppendError::NotLeader(hint)));
             return;
         }
 
@@ -704,6 +712,7 @@ impl Shard {
             self.serve_read(request);
         }
 
+        self.confirm_catalog(now);
         self.publish_health();
         self.poll_disk();
         let stats = self.log.writer().stats();
@@ -711,7 +720,7 @@ impl Shard {
         self.window
             .update(now, &stats, &self.replicas, &self.metrics);
         self.publish_metadata_state();
-        self.publisher.renew_state(self.state_expiry());
+        self.publisher.renew_state(self.replicas.catalog_state());
 
         self.run_storage_maintenance(now);
         self.transactions
@@ -722,6 +731,29 @@ impl Shard {
         }
         if tick.balance {
             self.step_elections(election::Event::BalanceLeaders);
+        }
+    }
+
+    /// On the first shard: has the metadata leader confirm the catalog, and acts when confirmations stay away or the
+    /// clock is wrong. See [`chronik_core::deletion`].
+    fn confirm_catalog(&mut self, now: Instant) {
+        let replica = self.replicas.get_mut(GroupUid::META);
+        let Some(metadata) = replica.and_then(Replica::metadata_mut) else {
+            return;
+        };
+        if metadata.request_confirmation(now) {
+            self.replicas.touch(GroupUid::META);
+        }
+
+        let guard = self.replicas.deletion_guard();
+        let before = guard.status();
+        let status = guard.tick();
+        health::report_deletion_status(before, status, &self.metrics);
+
+        if status.is_cut_off != before.is_cut_off {
+            self.replicas.set_cut_off(status.is_cut_off);
+            self.publish_view();
+            self.announce_eligibility();
         }
     }
 
@@ -737,10 +769,15 @@ impl Shard {
             self.publisher.release(self.log.has_unsubmitted());
         }
 
+        self.retention
+            .execute_confirmed_trims(&mut self.replicas, &mut self.log);
         if now >= self.retention.next_deadline(self.log.is_disk_full()) {
             self.retention
-                .check_next_replicas(now, &mut self.replicas, &mut self.log);
+                .check_next_replicas(now, &mut self.replicas, &self.log);
         }
+
+        self.compactor
+            .follow_deletion_pause(&mut self.replicas, self.log.index(), &self.damaged);
         if now >= self.compactor.next_deadline() {
             self.compactor
                 .check_next_logs(now, &mut self.replicas, &self.log, &self.damaged);
@@ -858,6 +895,9 @@ impl Shard {
         if self.log.is_disk_full() || !self.log.sync_watch().is_ok() {
             self.step_elections(election::Event::StorageUnwritable);
         }
+        if self.replicas.is_cut_off() {
+            self.step_elections(election::Event::CutOff);
+        }
         for group in self.damaged.local_groups() {
             if let Some(index) = self.damaged.last_damaged_index(group) {
                 self.step_group_election(group, GroupEvent::Damaged { index });
@@ -891,7 +931,9 @@ impl Shard {
 
     /// Announces to the other nodes whether they may transfer leadership to this node.
     fn announce_eligibility(&self) {
-        let is_ineligible = self.log.is_disk_full() || self.elections.is_shutting_down();
+        let is_ineligible = self.log.is_disk_full()
+            || self.elections.is_shutting_down()
+            || self.replicas.is_cut_off();
         let shard = self.replicas.shard();
         if shard.is_first() {
             self.broadcaster

@@ -9,16 +9,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_admin::LogCode;
+use chronik_core::deletion::{Pause, Status};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::shard::ShardId;
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::log_io::LogIo;
 use super::peer_io::PeerIo;
 use super::readiness::Readiness;
 use super::replica::{Replica, ReplicaTable};
 use crate::rpc::LostEntries;
+use crate::telemetry::metrics::{Metrics, PauseCause};
 
 /// The health status reported to operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -111,6 +113,10 @@ impl HealthMonitor {
             None if is_storage_failed => Some(format!(
                 "its storage has failed: an fsync has not completed for {STORAGE_FAILED_AFTER:?}"
             )),
+            None if replicas.is_cut_off() => Some(format!(
+                "it cannot follow the metadata log although other nodes can, so it serves no clients{}",
+                unreachable()
+            )),
             None => None,
         };
 
@@ -145,6 +151,36 @@ impl HealthMonitor {
                 unreachable()
             );
         }
+    }
+}
+
+/// Publishes whether deletions are paused and whether the node is cut off, and logs a change of either.
+pub(crate) fn report_deletion_status(before: Status, status: Status, metrics: &Metrics) {
+    let is_clock = matches!(
+        status.pause,
+        Some(Pause::ClockUnchecked | Pause::ClockDisagrees { .. })
+    );
+    let is_catalog = status.pause == Some(Pause::CatalogUnconfirmed);
+    let paused = &metrics.node.deletions_paused;
+    paused.at(PauseCause::Clock).set(is_clock.into());
+    paused.at(PauseCause::Catalog).set(is_catalog.into());
+
+    match (before.pause, status.pause) {
+        (None, Some(pause)) => warn!(
+            code = LogCode::DeletionsPaused.name(),
+            "this node pauses retention, compaction and expiry, because {pause}"
+        ),
+        (Some(_), None) => info!("this node resumes retention, compaction and expiry"),
+        _ => {}
+    }
+
+    if status.is_cut_off && !before.is_cut_off {
+        warn!(
+            code = LogCode::MetadataCutOff.name(),
+            "this node cannot follow the metadata log although other nodes can; it transfers its leaderships and serves no clients until it reaches the metadata leader again"
+        );
+    } else if before.is_cut_off && !status.is_cut_off {
+        info!("this node is no longer behind the metadata of other nodes; serving clients again");
     }
 }
 

@@ -352,6 +352,8 @@ impl MetadataService {
             self.view.send_replace(Arc::new(View {
                 catalog: metadata.catalog().clone(),
                 is_caught_up,
+                is_cut_off: replicas.is_cut_off(),
+                deletion_guard: replicas.deletion_guard().clone(),
                 groups: self.statuses.clone(),
                 tracker: self.tracker.clone(),
                 unreachable,

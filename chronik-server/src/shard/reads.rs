@@ -18,7 +18,7 @@ use super::event::{
     Read, ReadError, ReadReply, RemoteLog, Source,
 };
 use super::replica::{PartitionReplica, Replica, ReplicaTable};
-use super::request::{GroupError, ReadPartition};
+use super::request::{GroupError, Hint, ReadPartition};
 use crate::rpc::{Quorum, QuorumMember};
 use crate::telemetry::metrics::Metrics;
 
@@ -102,6 +102,11 @@ fn check_fetch<'a>(
     damaged: &DamagedReplicas,
 ) -> Result<&'a PartitionReplica, ReadError> {
     let replica = replicas.get(request.group).ok_or(ReadError::UnknownGroup)?;
+    if replicas.is_cut_off() && source != Source::Own {
+        let hint = redirect_from_cut_off(request.group, replicas);
+        return Err(ReadError::NotLeader(hint));
+    }
+
     let is_damaged = damaged.local(request.group).is_some();
     let partition = check_readable(Some(replica), request.expected_epoch, source, is_damaged)?;
 
@@ -112,6 +117,18 @@ fn check_fetch<'a>(
         return Err(ReadError::NotLeader(replica.leader_hint()));
     }
     Ok(partition)
+}
+
+/// Returns where a node that is cut off from the metadata log sends a client. It never names itself, although it may
+/// still lead the partition.
+pub(crate) fn redirect_from_cut_off(group: GroupUid, replicas: &ReplicaTable) -> Hint {
+    match replicas.get(group) {
+        Some(replica) if !replica.group().is_leader() => replica.leader_hint(),
+        _ => Hint {
+            leader: None,
+            epoch: -1,
+        },
+    }
 }
 
 /// Cuts results down to the size limit of a response, before any bytes are copied or read from disk. When several
@@ -149,6 +166,12 @@ pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes
 /// Responds to an offset query, which only the leader serves.
 pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
     let group = find.group;
+    if replicas.is_cut_off() {
+        let hint = redirect_from_cut_off(group, replicas);
+        let _ = find.reply.send(Err(ReadError::NotLeader(hint)));
+        return;
+    }
+
     let partition = check_readable(
         replicas.get(group),
         find.expected_epoch,

@@ -47,7 +47,6 @@ use super::log_io::LogIo;
 use super::maintenance::TopicPass;
 use super::replica::{Replica, ReplicaKey, ReplicaTable};
 use super::request::Ticket;
-use crate::clock;
 use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Tiering {
@@ -168,7 +167,7 @@ impl Tiering {
         wal: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
-        // An outdated catalog may show configs that allow trimming or deleting more than the current ones do.
+        // An outdated catalog may name topics that no longer upload. Steps that delete also need a permit.
         let is_check_due = now >= self.next_check_at || self.check.is_running();
         if is_check_due && replicas.is_catalog_current() {
             if !self.check.is_running() {
@@ -292,7 +291,7 @@ impl Tiering {
         wal: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
-        let now_ms = clock::wall_ms();
+        let permit = replicas.deletion_permit();
         for group in self.check.step(replicas) {
             let Some(replica) = replicas.visit(group, Visit::Maintenance) else {
                 continue;
@@ -320,13 +319,17 @@ impl Tiering {
             if !trims_locally {
                 continue;
             }
+            let Ok(permit) = permit else {
+                continue;
+            };
             let Some(replica) = replicas.get(group) else {
                 continue;
             };
             if self.must_upload_again(replica) {
                 continue;
             }
-            if let Some(local) = plan_local_trim(replica, &config, wal.index(), damaged, now_ms) {
+            let as_of_ms = permit.confirmed_at_ms;
+            if let Some(local) = plan_local_trim(replica, &config, wal.index(), damaged, as_of_ms) {
                 wal.write_trim(replica, local.trim, local.next_offset);
             }
         }
@@ -358,6 +361,7 @@ impl Tiering {
     /// Lets queued partitions take their next step while a tier thread is free.
     fn start_steps(&mut self, replicas: &mut ReplicaTable, index: &Index) {
         while self.running_jobs < self.options.threads
+            && !self.queue.is_empty()
             && replicas.is_catalog_current()
             && let Some(group) = self.queue.pop_front()
         {
@@ -616,7 +620,7 @@ impl Tiering {
 
     /// Adds up the partitions, and sets the remote size in the status of each replica.
     fn survey_partitions(&self, replicas: &ReplicaTable, index: &Index) -> Totals {
-        let now_ms = clock::wall_ms();
+        let now_ms = replicas.deletion_guard().cluster_time_ms().cast_signed();
         let mut totals = Totals::default();
         for (group, tiered) in &self.partitions {
             let Some(replica) = replicas.visit(*group, Visit::Maintenance) else {
@@ -719,6 +723,8 @@ struct UploadInputs<'a> {
     config: TierConfig,
     options: TierOptions,
     snapshot_ms: i64,
+    now_ms: i64,
+    expire_as_of_ms: Option<i64>,
 }
 
 impl<'a> UploadInputs<'a> {
@@ -731,6 +737,13 @@ impl<'a> UploadInputs<'a> {
     ) -> Option<UploadInputs<'a>> {
         let catalog = replicas.catalog()?;
         let (topic, _) = replicas.topic_of(replica)?;
+
+        let permit = replicas.deletion_permit().ok();
+        let now_ms = match permit {
+            Some(permit) => permit.now_ms,
+            None => replicas.deletion_guard().cluster_time_ms().cast_signed(),
+        };
+
         Some(UploadInputs {
             replica,
             log: log_of(replica)?,
@@ -738,6 +751,8 @@ impl<'a> UploadInputs<'a> {
             config: TierConfig::of(topic),
             options,
             snapshot_ms,
+            now_ms,
+            expire_as_of_ms: permit.map(|permit| permit.confirmed_at_ms),
         })
     }
 
@@ -754,7 +769,8 @@ impl<'a> UploadInputs<'a> {
             clean_offset: index.clean_offset(group.0) as i64,
             cold_end: last_cold_file.map_or(0, |file| file.next_offset as i64),
             snapshot_ms: self.snapshot_ms,
-            now_ms: clock::wall_ms(),
+            now_ms: self.now_ms,
+            expire_as_of_ms: self.expire_as_of_ms,
         }
     }
 }

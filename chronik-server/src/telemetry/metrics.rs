@@ -20,8 +20,8 @@ use kafka_protocol::messages::ApiKey;
 
 pub use label::{
     AbortCause, BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label,
-    Listener, Operation, PeerNode, PeerRefusal, ProducePhase, Queue, QuotaKind, SegmentState,
-    SeriesKind, ShardNumber, TopicPhase, Version, Visit,
+    Listener, Operation, PauseCause, PeerNode, PeerRefusal, ProducePhase, Queue, QuotaKind,
+    SegmentState, SeriesKind, ShardNumber, TopicPhase, Version, Visit,
 };
 pub use sampled::{
     FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
@@ -45,6 +45,8 @@ metrics_table! {
         ready: Gauge = "chronik_ready";
         /// The node's wall clock at the scrape, in seconds since the Unix epoch.
         time: WallClock = "chronik_time_seconds";
+        /// 1 while retention, compaction and expiry are paused, because the node's catalog is not confirmed as current or its clock disagrees with most other nodes.
+        deletions_paused: Family<PauseCause, Gauge> = "chronik_deletions_paused";
         /// Space that the node can still use on the file system of its data directory.
         disk_free: Gauge = "chronik_disk_free_bytes";
         /// Size of the file system of the data directory, without the blocks that are reserved for root.

@@ -22,7 +22,6 @@ use tracing::{debug, info};
 
 use crate::broker::Broker;
 use crate::bucket::{Bucket, BucketError};
-use crate::clock;
 use crate::shard::event::ControlEvent;
 use crate::shard::{ShardRouter, TierEvent, TierJob, TierOptions};
 use worker::Worker;
@@ -174,7 +173,7 @@ impl TierService {
     /// objects; the current time then lets deletions proceed without one.
     fn newest_snapshot_ms(&self, snapshots: &StoredSnapshots) -> i64 {
         if self.options.is_private {
-            clock::wall_ms()
+            self.broker.deletion_guard().cluster_time_ms().cast_signed()
         } else {
             (snapshots.newest_ms)()
         }
@@ -190,10 +189,14 @@ impl TierService {
         let delay_ms = self.options.settings.delete_after_ms;
         loop {
             tokio::time::sleep(self.options.check_interval).await;
+            let Ok(permit) = self.broker.deletion_guard().permit() else {
+                continue;
+            };
+
             let view = self.broker.view();
             let bucket = &view.catalog.bucket;
             let snapshot_ms = self.newest_snapshot_ms(snapshots);
-            let now_ms = clock::wall_ms();
+            let now_ms = permit.now_ms;
 
             // The wait runs on every node, so that a new metadata leader does not begin it again.
             let deletable_below =
@@ -230,8 +233,9 @@ impl TierService {
         let mut objects = 0;
         for prefix in view.catalog.topic_prefixes(topic) {
             for partition in bucket.list_dirs(&prefix).await? {
-                // Deletions may have been put on hold since this loop began.
-                if self.broker.view().catalog.bucket.hold().is_some() {
+                // Deletions may have been put on hold or paused since this loop began.
+                let is_paused = self.broker.deletion_guard().await_permit().await.is_err();
+                if is_paused || self.broker.view().catalog.bucket.hold().is_some() {
                     return Ok(());
                 }
 

@@ -114,6 +114,7 @@ finding_codes! {
     SnapshotUploadFailed = "SNAPSHOT_UPLOAD_FAILED", Warning;
     BucketNotShared = "BUCKET_NOT_SHARED", Warning;
     DeletionsOnHold = "DELETIONS_ON_HOLD", Warning;
+    DeletionsPaused = "DELETIONS_PAUSED", Warning;
 
     // Processes and their logs.
     FilesNearLimit = "FILES_NEAR_LIMIT", Warning, "raise the limit (LimitNOFILE=), and restart the node";

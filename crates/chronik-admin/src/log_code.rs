@@ -60,6 +60,8 @@ log_codes! {
     Leaderless = "LEADERLESS", Transient;
     PartialBootstrap = "PARTIAL_BOOTSTRAP", Transient;
     OtherCluster = "OTHER_CLUSTER", Transient;
+    MetadataCutOff = "METADATA_CUT_OFF", Transient;
+    DeletionsPaused = "DELETIONS_PAUSED", Transient;
     DiskFull = "DISK_FULL", Transient;
     DiskFreed = "DISK_FREED", Transient;
     TlsFilesRefused = "TLS_FILES_REFUSED", Transient;

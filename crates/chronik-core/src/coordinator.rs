@@ -42,6 +42,9 @@ pub trait StateMachine: Send + Sized + 'static {
     /// Shows the current catalog: once after loading, and before requests.
     fn observe_catalog(&mut self, _catalog: &Catalog) {}
 
+    /// Says what may expire: before every [`Event::Tick`].
+    fn observe_expiry(&mut self, expiry: Expiry);
+
     fn step(
         &mut self,
         now_ms: u64,
@@ -69,6 +72,16 @@ pub trait StateMachine: Send + Sized + 'static {
 
     /// Fails every waiting request, because this node no longer leads the partition.
     fn stop(self, out: &mut Vec<Action<Self::Reply>>);
+}
+
+/// Limits the expiry of unused keys, which cannot be undone, to what the node can be sure of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Expiry {
+    /// The node may not delete now; see [`crate::deletion`].
+    pub is_paused: bool,
+    /// When the coordinator's clock was last set; 0 if it never was. Earlier timestamps may come from a wrong clock, so
+    /// no key counts as unused since before this time.
+    pub clock_set_at_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

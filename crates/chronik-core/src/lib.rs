@@ -14,6 +14,7 @@
 //! - [`compaction`]: which records a log keeps of each key.
 //! - [`coordinator`]: the interface of a state machine that is kept in an internal topic.
 //! - [`consumer_group`]: the group coordinator, for the classic and the consumer protocol.
+//! - [`deletion`]: whether a node may delete now, judged by its catalog and its clock.
 //! - [`discovery`]: the addresses of members, and when nodes found through DNS form a cluster.
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
 //! - [`repair`]: how a damaged replica is repaired, and which entries of its peers it may take.
@@ -30,6 +31,7 @@ pub mod catalog;
 pub mod compaction;
 pub mod consumer_group;
 pub mod coordinator;
+pub mod deletion;
 pub mod discovery;
 pub mod election;
 pub mod feature;

@@ -18,6 +18,7 @@ pub(crate) mod home;
 pub(crate) mod idempotent_load;
 pub(crate) mod kcat;
 pub(crate) mod kills;
+pub(crate) mod links;
 pub(crate) mod minio;
 pub(crate) mod partitions;
 pub(crate) mod peer;

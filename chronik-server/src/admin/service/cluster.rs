@@ -127,6 +127,7 @@ impl ClusterService {
         health.warnings.extend(health::check_zones(&view));
         health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);
+        health.warnings.extend(health::check_deletions(&nodes));
 
         let foreign = self.peers.foreign_clusters();
         let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);

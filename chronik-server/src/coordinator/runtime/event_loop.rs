@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::catalog::{Catalog, Topic};
-use chronik_core::coordinator::StateMachine;
+use chronik_core::coordinator::{Expiry, StateMachine};
+use chronik_core::deletion::MAX_CLOCK_OFFSET_MS;
 use chronik_core::ids::GroupUid;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -24,7 +25,6 @@ use super::load::{self, LoadError, Loaded};
 use super::partition::{InFlightBatch, Partition, PendingRequest, StaleImage};
 use super::topic::{self, InternalTopic};
 use crate::broker::{AppendError, Appended, Appends, Broker};
-use crate::clock;
 use crate::telemetry::metrics::Queue;
 
 /// Maximum number of requests handled before their records are submitted to the log.
@@ -65,10 +65,13 @@ struct AppendResult {
     outcome: Result<Appended, AppendError>,
 }
 
-/// Wall time that does not run backwards.
+/// The time of the state machines. It advances with the monotonic clock, so it never runs backwards, and a jump of the
+/// wall clock ends no session. See [`CoordinatorRuntime::follow_cluster_time`] for how it is set.
 struct Clock {
     started_ms: u64,
     started: Instant,
+    /// It has replaced a clock that showed another time.
+    was_set: bool,
 }
 
 impl<M: StateMachine> CoordinatorRuntime<M> {
@@ -80,7 +83,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     ) -> (RuntimeHandle<M>, Self) {
         let (sender, inbox) = mpsc::channel(options.inbox);
         let handle = RuntimeHandle::new(broker.clone(), topic, sender);
-        let started_ms = u64::try_from(clock::wall_ms()).unwrap_or(0);
+        let started_ms = broker.deletion_guard().cluster_time_ms();
         let seen = broker.view().catalog.clone();
         let runtime = CoordinatorRuntime {
             broker,
@@ -97,6 +100,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             clock: Clock {
                 started_ms,
                 started: Instant::now(),
+                was_set: false,
             },
             seen,
         };
@@ -200,6 +204,8 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
 
     /// Reconciles with the catalog and leadership: loads partitions that this node now leads and unloads those it lost.
     fn reconcile(&mut self) {
+        self.follow_cluster_time();
+
         let topic = self.topic.get(&self.broker);
         let groups: Vec<GroupUid> = topic
             .iter()
@@ -228,6 +234,33 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
 
         self.report_deleted_topics();
         self.report_key_count();
+    }
+
+    /// Sets the clock if it is far from the cluster time, for example because the node started before NTP had corrected
+    /// its wall clock. Otherwise its timestamps would make no sense to the next coordinator, nor those in the log to it.
+    ///
+    /// The timers of the state machines refer to the old clock. So all partitions are unloaded, and then loaded again
+    /// as after a failover: members keep their generation and get a new session timeout.
+    fn follow_cluster_time(&mut self) {
+        let cluster_ms = self.broker.deletion_guard().cluster_time_ms();
+        let own_ms = self.clock.now_ms();
+        if cluster_ms.abs_diff(own_ms) <= MAX_CLOCK_OFFSET_MS.unsigned_abs() {
+            return;
+        }
+
+        tracing::info!(
+            topic = self.topic.name,
+            step_ms = cluster_ms.wrapping_sub(own_ms).cast_signed(),
+            "the time has changed; setting the coordinator's clock and loading its partitions again"
+        );
+        for partition in std::mem::take(&mut self.partitions).into_values() {
+            partition.unload(RuntimeError::NotCoordinator);
+        }
+        self.clock = Clock {
+            started_ms: cluster_ms,
+            started: Instant::now(),
+            was_set: true,
+        };
     }
 
     fn report_key_count(&mut self) {
@@ -263,8 +296,9 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     }
 
     fn reconcile_partition(&mut self, group: GroupUid) {
-        let leader = self.broker.view().leader(group);
-        let leads = leader.node == Some(self.broker.settings().node);
+        let view = self.broker.view();
+        let leader = view.leader(group);
+        let leads = leader.node == Some(self.broker.settings().node) && !view.is_cut_off;
         if self
             .partitions
             .get(&group)
@@ -359,8 +393,18 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
 
     fn tick(&mut self) {
         let now_ms = self.clock.now_ms();
+
+        // The permit vouches for the wall clock. This clock may not have followed it yet.
+        let may_expire = self.broker.deletion_guard().permit().is_ok_and(|permit| {
+            permit.now_ms.abs_diff(now_ms.cast_signed()) <= MAX_CLOCK_OFFSET_MS.unsigned_abs()
+        });
+        let expiry = Expiry {
+            is_paused: !may_expire,
+            clock_set_at_ms: self.clock.set_at_ms(),
+        };
+
         for serving in self.partitions.values_mut().filter_map(Partition::serving) {
-            serving.tick_if_due(now_ms);
+            serving.tick_if_due(now_ms, expiry);
         }
     }
 
@@ -442,6 +486,10 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
 impl Clock {
     fn now_ms(&self) -> u64 {
         self.started_ms + self.started.elapsed().as_millis() as u64
+    }
+
+    fn set_at_ms(&self) -> u64 {
+        if self.was_set { self.started_ms } else { 0 }
     }
 
     /// Returns the instant at which this clock reaches `at_ms`, or a distant one if there is no deadline.

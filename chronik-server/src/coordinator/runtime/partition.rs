@@ -6,7 +6,7 @@ use bytes::Bytes;
 use chronik_core::catalog::Catalog;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::coordinator::{
-    Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token,
+    Action, AppendError, Event, Expiry, RawRecord, StateMachine, Ticket, Token,
 };
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::Admission;
@@ -268,7 +268,8 @@ impl<M: StateMachine> Serving<M> {
         self.machine.next_deadline_ms().min(save_at_ms)
     }
 
-    pub(super) fn tick_if_due(&mut self, now_ms: u64) {
+    pub(super) fn tick_if_due(&mut self, now_ms: u64, expiry: Expiry) {
+        self.machine.observe_expiry(expiry);
         if self.machine.next_deadline_ms() <= now_ms {
             self.step(now_ms, Event::Tick);
         }

@@ -71,7 +71,7 @@ pub(in crate::kafka) async fn handle(
         with_operations: request.include_topic_authorized_operations,
     };
 
-    let topics = match topics {
+    let mut topics: Vec<MetadataResponseTopic> = match topics {
         None => view
             .catalog
             .topics
@@ -85,6 +85,10 @@ pub(in crate::kafka) async fn handle(
             .collect(),
     };
 
+    if view.is_cut_off {
+        topics.iter_mut().for_each(withhold_partitions);
+    }
+
     let cluster_operations = request.include_cluster_authorized_operations
         && CLUSTER_OPERATIONS_IN.contains(&context.version());
     MetadataResponse::default()
@@ -97,12 +101,19 @@ pub(in crate::kafka) async fn handle(
         )
 }
 
+/// Replaces what an outdated catalog says about a topic with a retriable error. The response still lists the brokers,
+/// so that the client can ask another one.
+fn withhold_partitions(topic: &mut MetadataResponseTopic) {
+    topic.error_code = ErrorCode::LeaderNotAvailable as i16;
+    topic.partitions.clear();
+}
+
 /// Whether a client is refreshing its metadata from this node while the node is isolated or has not joined a cluster.
 /// librdkafka asks the node that it used last, and would stay with this one although other nodes lead.
 pub(in crate::kafka) fn is_refresh_on_isolated_node(context: &RequestContext) -> bool {
     may_be_refreshing(context) && {
         let view = context.broker().view();
-        view.is_isolated() || view.catalog.nodes.is_empty()
+        view.is_isolated() || view.is_cut_off || view.catalog.nodes.is_empty()
     }
 }
 
@@ -113,6 +124,10 @@ fn may_be_refreshing(context: &RequestContext) -> bool {
 
 /// Returns once the partitions of a node that just failed have new leaders.
 async fn await_failover(context: &RequestContext, requested: Option<&[MetadataRequestTopic]>) {
+    if context.broker().view().is_cut_off {
+        return;
+    }
+
     if may_be_refreshing(context) {
         context
             .broker()
@@ -143,6 +158,7 @@ async fn await_failover(context: &RequestContext, requested: Option<&[MetadataRe
 
 fn may_create(context: &RequestContext, client_wants_it: bool) -> bool {
     context.broker().settings().auto_create_topics
+        && !context.broker().view().is_cut_off
         && (context.version() < CREATION_FLAG_FROM || client_wants_it)
 }
 

@@ -1,6 +1,7 @@
 //! Every frame is read as it was written, and no bytes make the reader panic or take memory they do not justify.
 
 use bytes::{Bytes, BytesMut};
+use chronik_core::deletion::PeerReport;
 use chronik_core::ids::NodeId;
 use chronik_core::raft::eraftpb::{
     ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
@@ -104,6 +105,10 @@ fn every_frame_has_its_golden_bytes() {
     let heartbeat = NodeHeartbeat {
         echo: 5,
         wal_ok: true,
+        report: Some(PeerReport {
+            wall_ms: 6,
+            confirmed_ago: Some(std::time::Duration::from_millis(7)),
+        }),
         identity: sample_identity(1),
     };
     let body = Bytes::from_static(b"body");
@@ -270,10 +275,20 @@ fn any_frame() -> impl Strategy<Value = PeerFrame> {
 }
 
 fn any_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
-    let parts = (any::<u64>(), any::<bool>(), any_identity());
-    parts.prop_map(|(echo, wal_ok, identity)| NodeHeartbeat {
+    let report = any::<(i64, Option<u32>)>().prop_map(|(wall_ms, ago_ms)| PeerReport {
+        wall_ms,
+        confirmed_ago: ago_ms.map(|ms| std::time::Duration::from_millis(ms.into())),
+    });
+    let parts = (
+        any::<u64>(),
+        any::<bool>(),
+        prop::option::of(report),
+        any_identity(),
+    );
+    parts.prop_map(|(echo, wal_ok, report, identity)| NodeHeartbeat {
         echo,
         wal_ok,
+        report,
         identity,
     })
 }

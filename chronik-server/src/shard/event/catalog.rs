@@ -13,6 +13,7 @@ use chronik_core::shard::Round;
 use imbl::OrdMap;
 use tokio::sync::oneshot;
 
+use crate::deletion::CatalogState;
 use crate::metadata::GroupStatus;
 use crate::shard::replica::{Applied, MetadataState};
 use crate::storage::DirectoryId;
@@ -62,8 +63,8 @@ pub(crate) enum CatalogUpdate {
     Replaced(Arc<CatalogCopy>),
     /// A client has created partitions. The receiver holds on to the creation until its own new replicas have leaders.
     AwaitLeaders(Arc<TopicCreation>),
-    /// The state of the metadata replica, and the time until which the receiver may rely on it.
-    State(MetadataState, Instant),
+    /// The state of the metadata replica, and how far the catalog of the earlier updates is confirmed.
+    State(MetadataState, CatalogState),
     /// The first shard has begun a checkpoint, whose catalog includes all updates before this one. The receiver must
     /// now contribute the states of its replicas.
     Checkpoint(Round),

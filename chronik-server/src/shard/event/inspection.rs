@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use chronik_core::deletion::Pause;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::plan::recovery::ReplicaLog;
 use tokio::sync::oneshot;
@@ -19,6 +20,7 @@ pub(crate) struct Inspection {
     /// Partitions that are due for compaction and wait for a thread.
     pub(crate) compaction_backlog: u64,
     pub(crate) tier: TierStatus,
+    pub(crate) deletion_pause: Option<Pause>,
 }
 
 impl Inspection {

@@ -10,7 +10,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
 
 use chronik_core::catalog::{Catalog, Outcome, Topic, TopicOutcome};
 use chronik_core::election::{self, GroupEvent};
@@ -332,9 +331,9 @@ impl Shard {
                 self.metadata
                     .await_leaders(creation, queued_from, &self.replicas)
             }
-            CatalogUpdate::State(state, expiry) => {
+            CatalogUpdate::State(state, catalog) => {
                 let has_changed = self.replicas.metadata_state() != Some(state);
-                self.replicas.set_metadata_state(state, expiry);
+                self.replicas.set_metadata_state(state, catalog);
                 if has_changed {
                     self.check_readiness(GroupUid::META);
                 }
@@ -357,30 +356,30 @@ impl Shard {
         }
     }
 
-    /// On the first shard: tells the other shards if the state of the metadata replica has changed.
+    /// On the first shard: tells the rest of the node if the state of the metadata replica has changed.
     pub(super) fn publish_metadata_state(&mut self) {
+        if !self.replicas.shard().is_first() {
+            return;
+        }
+
+        let catalog = self.replicas.catalog_state();
+        self.replicas.deletion_guard().set_catalog_state(catalog);
         if self.publisher.has_other_shards() {
             let state = self.metadata_state();
-            self.publisher.set_state(state, self.state_expiry());
+            self.publisher.set_state(state, catalog);
         }
     }
 
     pub(super) fn metadata_state(&mut self) -> MetadataState {
         let me = self.metadata.identity();
         MetadataState {
-            is_current: self.replicas.is_catalog_current(),
+            is_cut_off: self.replicas.is_cut_off(),
             is_single_node: self.replicas.is_single_node(),
             missing: self
                 .health
                 .readiness()
                 .missing_in_metadata(me, &self.replicas),
         }
-    }
-
-    /// Returns until when the other shards may rely on the metadata state. The first shard renews it with every tick.
-    /// If it misses that by more than the stall timeout, it may have missed changes of the catalog too.
-    pub(super) fn state_expiry(&self) -> Instant {
-        self.ticker.next_deadline() + self.settings.stall_timeout
     }
 
     /// Publishes the node's health at once if the change of this group has made the shard ready.
@@ -508,6 +507,7 @@ impl Shard {
     /// Every shard calls this once after a batch of entries has been applied.
     fn on_catalog_changed(&mut self) {
         self.catch_up.apply_catalog(&mut self.replicas);
+        self.compactor.cancel_outdated_passes(&self.replicas);
     }
 
     fn on_topic_change(&mut self, outcome: &TopicOutcome, applied: &Applied) {
@@ -602,6 +602,7 @@ impl Shard {
     fn on_catalog_replaced(&mut self) {
         self.destroy_unlisted(GroupUid(u64::MAX));
         self.host_all_partitions();
+        self.compactor.cancel_outdated_passes(&self.replicas);
         self.publish_catalog(CatalogUpdate::Replaced);
         self.publish_view();
     }

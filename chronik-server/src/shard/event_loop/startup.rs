@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use chronik_core::deletion::Timing;
 use chronik_core::election;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::shard::{ShardId, shard_of};
@@ -16,6 +17,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{info, warn};
 
 use super::Shard;
+use crate::deletion::DeletionGuard;
 use crate::metadata::{StatusTracker, View};
 use crate::peer::Peers;
 use crate::shard::catalog_publisher::CatalogPublisher;
@@ -215,7 +217,10 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let (tier_jobs, tier_receiver) = mpsc::channel(tier.threads * count);
     let (questions, question_receiver) = mpsc::channel(QUEUED_CYCLES * count);
     let (health, health_receiver) = NodeHealth::new(count);
+    let timing = Timing::new(start.tick, settings.stall_timeout);
+    let deletion_guard = Arc::new(DeletionGuard::new(timing));
     let (view, view_receiver) = watch::channel(Arc::new(View {
+        deletion_guard: deletion_guard.clone(),
         tracker: Arc::new(StatusTracker::default()),
         ..View::default()
     }));
@@ -298,6 +303,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             settings: settings.clone(),
         };
         shard.replicas.set_shard(id);
+        shard.replicas.set_deletion_guard(deletion_guard.clone());
         shards.push(shard);
     }
 
@@ -382,7 +388,7 @@ fn add_replicas(shards: &mut [Shard], rebuilt: Vec<Rebuilt>) {
     for shard in others.iter_mut() {
         shard
             .replicas
-            .set_metadata_state(state, first.state_expiry());
+            .set_metadata_state(state, first.replicas.catalog_state());
         if let Some(copy) = &copy {
             shard.adopt_catalog(copy);
         }

@@ -37,7 +37,6 @@ use chronik_wal::{ColdStore, Index, Reader};
 use tracing::{info, warn};
 
 use super::passes::TopicPass;
-use crate::clock;
 use crate::rpc::CleanLog;
 use crate::shard::damage::DamagedReplicas;
 use crate::shard::event::{Event, FinishedPass, PassError};
@@ -86,7 +85,8 @@ struct CompactedLog {
 struct RunningPass {
     thread: SyncSender<Job>,
     config: CompactionConfig,
-    /// Set when the replica is destroyed or damaged: the pass's result does not hold for a new or repaired log.
+    /// Set when the pass may no longer delete, or when the replica is destroyed or damaged: the pass's result does not
+    /// hold for a new or repaired log.
     is_cancelled: Arc<AtomicBool>,
     since: Instant,
 }
@@ -141,18 +141,14 @@ impl Compactor {
             return;
         }
 
-        let is_new = !self.check.is_running();
-        if is_new {
-            self.last_check = now;
-        }
-
-        // An outdated catalog may name a topic that is no longer compacted.
-        if !replicas.is_catalog_current() {
+        // While deletions are paused, the check stays due.
+        let Ok(permit) = replicas.deletion_permit() else {
             return;
-        }
+        };
 
-        let now_ms = clock::wall_ms();
-        if is_new {
+        let now_ms = permit.now_ms;
+        if !self.check.is_running() {
+            self.last_check = now;
             let is_compacted = |topic: &Topic| compaction_config(topic).is_some();
             self.check
                 .begin(replicas, is_compacted, self.logs.keys().copied());
@@ -337,6 +333,39 @@ impl Compactor {
         self.cancel_pass(group);
     }
 
+    /// Cancels the running passes whose topics are no longer compacted, or are to keep records for longer.
+    pub(crate) fn cancel_outdated_passes(&self, replicas: &ReplicaTable) {
+        for (group, running) in &self.running {
+            let topic = replicas
+                .get(*group)
+                .and_then(|replica| replicas.topic_of(replica));
+            let config = topic.and_then(|(topic, _)| compaction_config(topic));
+            let is_still_allowed = config.is_some_and(|config| {
+                config.min_lag_ms <= running.config.min_lag_ms
+                    && config.delete_retention_ms <= running.config.delete_retention_ms
+            });
+            if !is_still_allowed {
+                self.cancel_pass(*group);
+            }
+        }
+    }
+
+    /// Runs on every tick. A lasting pause of deletions cancels the running passes, and the queued ones start when a
+    /// pause has ended. A brief pause, as during an election, is not worth losing the work of a long pass.
+    pub(crate) fn follow_deletion_pause(
+        &mut self,
+        replicas: &mut ReplicaTable,
+        index: &Index,
+        damaged: &DamagedReplicas,
+    ) {
+        if !self.running.is_empty() && replicas.deletion_guard().status().pause.is_some() {
+            for group in self.running.keys() {
+                self.cancel_pass(*group);
+            }
+        }
+        self.start_passes(replicas, index, damaged);
+    }
+
     fn cancel_pass(&self, group: GroupUid) {
         if let Some(running) = self.running.get(&group) {
             running.is_cancelled.store(true, Ordering::SeqCst);
@@ -352,7 +381,7 @@ impl Compactor {
         }
     }
 
-    /// Gives queued logs to the idle threads.
+    /// Gives queued logs to the idle threads. While deletions are paused, they stay in the queue.
     fn start_passes(
         &mut self,
         replicas: &mut ReplicaTable,
@@ -360,6 +389,8 @@ impl Compactor {
         damaged: &DamagedReplicas,
     ) {
         while !self.idle_threads.is_empty()
+            && !self.queue.is_empty()
+            && let Ok(permit) = replicas.deletion_permit()
             && let Some(group) = self.queue.pop_front()
         {
             let Some(compacted) = self.logs.get_mut(&group) else {
@@ -371,7 +402,7 @@ impl Compactor {
             if self.running.contains_key(&group) || damaged.local(group).is_some() {
                 continue;
             }
-            let Some(job) = self.plan_pass(group, replicas, index) else {
+            let Some(job) = self.plan_pass(group, permit.now_ms, replicas, index) else {
                 continue;
             };
 
@@ -400,7 +431,13 @@ impl Compactor {
     }
 
     /// Collects what a thread needs for a pass. Returns `None` if the log has no cold file, or is no longer compacted.
-    fn plan_pass(&self, group: GroupUid, replicas: &ReplicaTable, index: &Index) -> Option<Job> {
+    fn plan_pass(
+        &self,
+        group: GroupUid,
+        now_ms: i64,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> Option<Job> {
         let replica = replicas.get(group)?;
         let name = replica.name();
         let (topic, _) = name.topic_partition()?;
@@ -412,7 +449,6 @@ impl Compactor {
         }
 
         let state = self.log_state(replica, &files, index);
-        let now_ms = clock::wall_ms();
         let dirty_from = schedule.dirty_from(&state);
         let core = replica.partition()?.core();
         let all_clean_below = self.clean_offset_of_all_copies(replica, index);
@@ -449,7 +485,7 @@ impl Compactor {
         };
 
         let partition = replicas.name(group);
-        let now_ms = clock::wall_ms();
+        let now_ms = replicas.deletion_guard().cluster_time_ms().cast_signed();
         let metrics = &self.metrics.compaction;
         let report = match result {
             Ok(report) => report,

@@ -3,7 +3,11 @@
 //!
 //! The leader decides, and proposes a *control entry* with the new log start offset. Every replica trims its log when
 //! that entry commits, so all of them start at the same offset. The same periodic pass also expires idle producer ids.
+//!
+//! An operator may have raised a topic's retention a moment ago, without this node knowing yet. So a pass only *plans*
+//! a trim. The trim is executed after the catalog has been confirmed again, and only if the limits are still the same.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,20 +18,39 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::passes::FullPass;
-use crate::clock;
+use crate::deletion::Permit;
 use crate::shard::event::Source;
 use crate::shard::log_io::LogIo;
 use crate::shard::reads::find_partition;
-use crate::shard::replica::ReplicaTable;
+use crate::shard::replica::{Replica, ReplicaKey, ReplicaTable};
 use crate::shard::request::{Ticket, TrimError};
 use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Retention {
     last_run: Instant,
     pass: FullPass,
+    /// The trims that wait for the next confirmation of the catalog.
+    planned: BTreeMap<GroupUid, PlannedTrim>,
+    /// The confirmation that `planned` was last compared with.
+    confirmed_at: Option<Instant>,
     interval: Duration,
     producer_id_expiration: Duration,
     min_insync_replicas: u32,
+}
+
+/// A topic's `retention.ms` and `retention.bytes`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Limits {
+    ms: Option<u64>,
+    bytes: Option<u64>,
+}
+
+struct PlannedTrim {
+    replica: ReplicaKey,
+    /// The new log start offset.
+    offset: i64,
+    limits: Limits,
+    planned_at: Instant,
 }
 
 /// On a full disk, passes run more often and take larger steps, to free space sooner.
@@ -45,6 +68,8 @@ impl Retention {
         Retention {
             last_run: Instant::now(),
             pass: FullPass::default(),
+            planned: BTreeMap::new(),
+            confirmed_at: None,
             interval,
             producer_id_expiration,
             min_insync_replicas,
@@ -61,13 +86,17 @@ impl Retention {
         }
     }
 
-    /// Continues the current pass over all replicas, or begins one.
+    /// Continues the current pass over all replicas, or begins one. While deletions are paused, the pass stays due.
     pub(crate) fn check_next_replicas(
         &mut self,
         now: Instant,
         replicas: &mut ReplicaTable,
-        wal: &mut LogIo,
+        wal: &LogIo,
     ) {
+        let Ok(permit) = replicas.deletion_permit() else {
+            return;
+        };
+
         if !self.pass.is_running() {
             self.last_run = now;
         }
@@ -76,31 +105,69 @@ impl Retention {
         } else {
             STEP
         };
-        let now_ms = clock::wall_ms();
 
         for group in self.pass.step(replicas, count) {
-            let replica = replicas.visit(group, Visit::Maintenance);
-            let topic = replica.and_then(|replica| replicas.topic_of(replica));
-            if let Some((topic, _)) = topic
-                && !topic.internal
+            // An earlier plan stays, or frequent passes could keep replacing it before it is confirmed.
+            if let Some(replica) = replicas.visit(group, Visit::Maintenance)
+                && !self.planned.contains_key(&group)
+                && let Some(limits) = self.limits_of(replica, replicas)
+                && let Some(trim) = plan_trim(replica, limits, permit, wal)
             {
-                let config = LogConfig::of(topic, self.min_insync_replicas);
-                let max_bytes = config.retention_bytes;
-                let oldest_ts = config
-                    .retention_ms
-                    .map(|ms| now_ms.saturating_sub_unsigned(ms));
-                if config.deletes && (max_bytes.is_some() || oldest_ts.is_some()) {
-                    trim_partition(group, max_bytes, oldest_ts, replicas, wal);
-                }
+                self.planned.insert(group, trim);
             }
 
             // Expiring producers frees no disk space, so it must not use the reserve of a full disk.
             if !wal.is_disk_full()
-                && let Some(control) = self.plan_expiry(group, replicas, now_ms)
+                && let Some(control) = self.plan_expiry(group, replicas, permit.now_ms)
             {
                 replicas.propose_control(group, Ticket::Unawaited, control, None);
             }
         }
+    }
+
+    /// Executes the trims that were planned before the latest confirmation of the catalog.
+    pub(crate) fn execute_confirmed_trims(&mut self, replicas: &mut ReplicaTable, wal: &mut LogIo) {
+        if self.planned.is_empty() {
+            return;
+        }
+        let Ok(permit) = replicas.deletion_permit() else {
+            return;
+        };
+        if self.confirmed_at.replace(permit.confirmed_at) == Some(permit.confirmed_at) {
+            return;
+        }
+
+        let confirmed: Vec<PlannedTrim> = self
+            .planned
+            .extract_if(.., |_, trim| trim.planned_at <= permit.confirmed_at)
+            .map(|(_, trim)| trim)
+            .collect();
+        for trim in confirmed {
+            if let Some(replica) = replicas.visit(trim.replica.group, Visit::Maintenance)
+                && replica.key() == trim.replica
+                && self.limits_of(replica, replicas) == Some(trim.limits)
+            {
+                execute_trim(trim.replica.group, trim.offset, replicas, wal);
+            }
+        }
+    }
+
+    /// Returns the limits of a partition's topic, or `None` if retention deletes nothing from it.
+    fn limits_of(&self, replica: &Replica, replicas: &ReplicaTable) -> Option<Limits> {
+        let (topic, _) = replicas.topic_of(replica)?;
+        if topic.internal {
+            return None;
+        }
+
+        let config = LogConfig::of(topic, self.min_insync_replicas);
+        let has_limit = config.retention_ms.is_some() || config.retention_bytes.is_some();
+        if !config.deletes || !has_limit {
+            return None;
+        }
+        Some(Limits {
+            ms: config.retention_ms,
+            bytes: config.retention_bytes,
+        })
     }
 
     /// Returns the entry that expires producers, if the partition is led here and needs one.
@@ -124,40 +191,48 @@ impl Retention {
     }
 }
 
-/// Removes the records of a partition that exceed a size in bytes, or are older than a timestamp.
-fn trim_partition(
-    group: GroupUid,
-    bytes: Option<u64>,
-    oldest_ts: Option<i64>,
-    replicas: &mut ReplicaTable,
-    wal: &mut LogIo,
-) {
+/// Finds the records of a partition that exceed its limits, if this replica is the one to remove them.
+fn plan_trim(
+    replica: &Replica,
+    limits: Limits,
+    permit: Permit,
+    wal: &LogIo,
+) -> Option<PlannedTrim> {
+    if !replica.group().is_serving() && !wal.is_disk_full() {
+        return None;
+    }
+
+    let retention = chronik_wal::Retention {
+        bytes: limits.bytes,
+        oldest_ts: limits
+            .ms
+            .map(|ms| permit.now_ms.saturating_sub_unsigned(ms)),
+        below_offset: None,
+        limit_index: replica.group().trimmable(),
+    };
+    let trim_point = wal.index().offset_to_keep(replica.uid().0, retention)?;
+
+    Some(PlannedTrim {
+        replica: replica.key(),
+        offset: trim_point.offset as i64,
+        limits,
+        planned_at: Instant::now(),
+    })
+}
+
+/// Removes the records of a partition below an offset.
+fn execute_trim(group: GroupUid, offset: i64, replicas: &mut ReplicaTable, wal: &mut LogIo) {
     // On a full disk every replica trims its own log without waiting for the leader, whose control entry may be stuck
-    // behind records for which the followers have no space. That is safe only with the topic's current settings.
-    let trims_locally = wal.is_disk_full() && replicas.is_catalog_current();
+    // behind records for which the followers have no space.
+    let trims_locally = wal.is_disk_full();
     let Some(replica) = replicas.get(group) else {
         return;
     };
     let is_leader = replica.group().is_serving();
-    if !is_leader && !trims_locally {
-        return;
-    }
     let Some(partition) = replica.partition() else {
         return;
     };
 
-    let limits = chronik_wal::Retention {
-        bytes,
-        oldest_ts,
-        below_offset: None,
-        limit_index: replica.group().trimmable(),
-    };
-
-    let Some(trim_point) = wal.index().offset_to_keep(group.0, limits) else {
-        return;
-    };
-
-    let offset = trim_point.offset as i64;
     if trims_locally {
         wal.trim_below(replica, offset);
     }

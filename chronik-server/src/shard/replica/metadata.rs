@@ -4,14 +4,18 @@
 //! action, and the event loop passes each to [`MetadataReplica::apply`]. A follower that is too far behind gets the
 //! encoded catalog as a Raft snapshot.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Command, Origin, Outcome, Proposal};
+use chronik_core::deletion::RECONFIRM_AFTER;
 use chronik_core::ids::NodeId;
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::{Entry, Message};
 use chronik_core::raft::{Install, InvalidMessage, RaftAction, RaftGroup, changes_members};
 use chronik_core::wire::{Reader, WireError, Writer};
 
+use crate::deletion::CatalogState;
 use crate::shard::request::Ticket;
 
 /// The metadata group and the catalog built from its entries.
@@ -22,8 +26,17 @@ pub(crate) struct MetadataReplica {
     applied: u64,
     /// The last index in the log when this process opened the group: an earlier process may have applied it.
     last_index_at_start: u64,
+    /// When the latest completed ReadIndex round was requested. The log has all that was committed by then.
+    confirmed_at: Option<Instant>,
+    pending_confirmation: Option<PendingConfirmation>,
     /// A buffer for Raft's actions, reused to avoid allocations.
     actions: Vec<RaftAction>,
+}
+
+/// A ReadIndex round that has not completed yet. Raft repeats it until it does.
+struct PendingConfirmation {
+    round: u64,
+    requested_at: Instant,
 }
 
 /// The effect of one committed proposal.
@@ -50,8 +63,8 @@ pub(crate) struct Registered {
 /// What the other shards must know of the metadata replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MetadataState {
-    /// The result of [`MetadataReplica::is_current`].
-    pub(crate) is_current: bool,
+    /// See [`crate::metadata::View::is_cut_off`].
+    pub(crate) is_cut_off: bool,
     pub(crate) is_single_node: bool,
     /// Why the metadata replica keeps the node from being ready.
     pub(crate) missing: Option<&'static str>,
@@ -68,6 +81,8 @@ impl MetadataReplica {
             group,
             catalog,
             applied,
+            confirmed_at: None,
+            pending_confirmation: None,
             actions: Vec::new(),
         }
     }
@@ -88,9 +103,41 @@ impl MetadataReplica {
         self.applied
     }
 
+    /// Returns how sure this node can be that its catalog is current; see [`chronik_core::deletion`].
+    pub(crate) fn catalog_state(&self) -> CatalogState {
+        CatalogState {
+            confirmed_at: self.confirmed_at,
+            is_applied: self.is_applied(),
+            is_sole_voter: self.group.is_sole_voter(),
+        }
+    }
+
+    /// Has the leader confirm the catalog again, if that is due. Returns whether the replica must be drained.
+    pub(crate) fn request_confirmation(&mut self, now: Instant) -> bool {
+        // No other replica can have committed anything.
+        if self.group.is_sole_voter() && self.group.is_serving() {
+            self.confirmed_at = Some(now);
+            self.pending_confirmation = None;
+            return false;
+        }
+
+        let is_recent = self
+            .confirmed_at
+            .is_some_and(|confirmed_at| now < confirmed_at + RECONFIRM_AFTER);
+        if is_recent || self.pending_confirmation.is_some() {
+            return false;
+        }
+
+        self.pending_confirmation = Some(PendingConfirmation {
+            round: self.group.read_index(),
+            requested_at: now,
+        });
+        true
+    }
+
     /// Whether the metadata group has a leader, and this node has applied an entry of that leader's term, everything
     /// that was committed when it started, and everything that it has received since.
-    pub(crate) fn is_current(&self) -> bool {
+    fn is_applied(&self) -> bool {
         let leadership = self.group.leadership();
         leadership.leader != 0
             && !self.group.awaits_confirmation()
@@ -209,14 +256,20 @@ impl MetadataReplica {
         Ok((applied, Catalog::decode(input.blob()?)?))
     }
 
-    /// Moves Raft's actions to `out`, and handles those that concern the catalog: it encodes the catalog for a follower
-    /// that needs a snapshot, and decodes a snapshot from the leader. Returns whether it offered a snapshot, in which
-    /// case Raft has more to send and must be drained again.
+    /// Moves Raft's actions to `out`, and handles those that concern the catalog: it notes a confirmation, encodes the
+    /// catalog for a follower that needs a snapshot, and decodes a snapshot from the leader. Returns whether it offered a
+    /// snapshot, in which case Raft has more to send and must be drained again.
     fn forward_actions(&mut self, out: &mut Vec<Action<Ticket>>) -> bool {
         let mut offered_snapshot = false;
         for action in self.actions.drain(..) {
             match action {
                 RaftAction::Committed { .. } => {}
+                RaftAction::ReadConfirmed { round, .. } => {
+                    let pending = &mut self.pending_confirmation;
+                    if let Some(completed) = pending.take_if(|pending| pending.round <= round) {
+                        self.confirmed_at = Some(completed.requested_at);
+                    }
+                }
                 RaftAction::SnapshotWanted => {
                     self.group
                         .offer_snapshot(self.applied, self.catalog.encode());

@@ -9,10 +9,11 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Topic};
+use chronik_core::deletion::Pause;
 use chronik_core::hibernation::Clock;
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::Control;
@@ -24,6 +25,7 @@ use rustc_hash::FxHashMap;
 use super::MetadataState;
 use super::changes::ChangeList;
 use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey, Role};
+use crate::deletion::{CatalogState, DeletionGuard, Permit};
 use crate::shard::request::Ticket;
 use crate::telemetry::metrics::{Label, Metrics, Visit};
 
@@ -35,6 +37,9 @@ pub(crate) struct ReplicaTable {
     /// replica.
     published_catalog: Option<Catalog>,
     published_state: Option<PublishedState>,
+    deletion_guard: Arc<DeletionGuard>,
+    /// On the first shard, see [`crate::metadata::View::is_cut_off`]. The others find it in `published_state`.
+    is_cut_off: bool,
     replicas: FxHashMap<GroupUid, Replica>,
     touched: Vec<GroupUid>,
     clock: Clock,
@@ -45,11 +50,11 @@ pub(crate) struct ReplicaTable {
     visits: Visits,
 }
 
-/// What the first shard has said about its metadata replica, and until when that may be relied on.
+/// What the first shard has said about its metadata replica.
 #[derive(Clone, Copy)]
 struct PublishedState {
     state: MetadataState,
-    expiry: Instant,
+    catalog: CatalogState,
 }
 
 /// The visits that are not in the metrics yet, by cause.
@@ -78,8 +83,8 @@ impl ReplicaTable {
         self.published_catalog = Some(catalog);
     }
 
-    pub(crate) fn set_metadata_state(&mut self, state: MetadataState, expiry: Instant) {
-        self.published_state = Some(PublishedState { state, expiry });
+    pub(crate) fn set_metadata_state(&mut self, state: MetadataState, catalog: CatalogState) {
+        self.published_state = Some(PublishedState { state, catalog });
     }
 
     /// `None` on the first shard, which has the metadata replica itself.
@@ -87,13 +92,43 @@ impl ReplicaTable {
         self.published_state.map(|published| published.state)
     }
 
-    /// Whether the catalog is up to date, as far as this node can tell. Work that deletes data on its own authority
-    /// checks this first, because an outdated catalog may have settings that an operator has since changed.
-    pub(crate) fn is_catalog_current(&self) -> bool {
+    pub(crate) fn set_deletion_guard(&mut self, guard: Arc<DeletionGuard>) {
+        self.deletion_guard = guard;
+    }
+
+    pub(crate) fn deletion_guard(&self) -> &Arc<DeletionGuard> {
+        &self.deletion_guard
+    }
+
+    /// Returns how far this shard's copy of the catalog is confirmed.
+    pub(crate) fn catalog_state(&self) -> CatalogState {
         match self.published_state {
-            Some(PublishedState { state, expiry }) => state.is_current && Instant::now() < expiry,
-            None => self.metadata().is_some_and(MetadataReplica::is_current),
+            Some(published) => published.catalog,
+            None => self
+                .metadata()
+                .map(MetadataReplica::catalog_state)
+                .unwrap_or_default(),
         }
+    }
+
+    /// May this shard delete now? All work that deletes on the node's own authority asks this first.
+    pub(crate) fn deletion_permit(&self) -> Result<Permit, Pause> {
+        self.deletion_guard.permit_for(self.catalog_state())
+    }
+
+    /// Whether the catalog is confirmed as current. That is not enough for deleting, which also depends on the clock.
+    pub(crate) fn is_catalog_current(&self) -> bool {
+        self.deletion_guard.is_catalog_current(self.catalog_state())
+    }
+
+    pub(crate) fn set_cut_off(&mut self, is_cut_off: bool) {
+        self.is_cut_off = is_cut_off;
+    }
+
+    /// See [`crate::metadata::View::is_cut_off`].
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.metadata_state()
+            .map_or(self.is_cut_off, |state| state.is_cut_off)
     }
 
     /// Adds a replica. Its group must not have one yet.

@@ -124,6 +124,14 @@ labels! {
         Network = "network",
     }
 
+    /// Why a node deletes nothing.
+    PauseCause = "cause" {
+        /// Its catalog is not confirmed as current.
+        Catalog = "catalog",
+        /// Its clock disagrees with most other nodes, or cannot be compared with theirs.
+        Clock = "clock",
+    }
+
     /// Why a transaction was aborted.
     AbortCause = "cause" {
         /// Its producer asked for it.

@@ -83,6 +83,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         FindingCode::BucketNotShared,
         FindingCode::UploadsFailing,
         FindingCode::DeletionsOnHold,
+        FindingCode::DeletionsPaused,
         FindingCode::ObjectsLost,
         FindingCode::ZoneLossNotTolerated,
         FindingCode::VotersInObserverZone,

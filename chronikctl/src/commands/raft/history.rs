@@ -86,6 +86,7 @@ pub(super) fn change_reason(change: &LeaderChanged) -> Cell {
         ("leaderless", _) => "no leader".into(),
         ("suspected", Some(node)) => format!("node {node} was unreachable").into(),
         ("reassigned", Some(node)) => format!("replica reassigned away from node {node}").into(),
+        ("cut_off", Some(node)) => format!("node {node} could not follow the metadata log").into(),
         ("stopping", Some(node)) => format!("node {node} shut down").into(),
         ("storage", Some(node)) => format!("node {node} could not write to disk").into(),
         (other, _) => other.into(),

@@ -15,7 +15,7 @@ use super::records::{Record, RecordError};
 use super::transaction::Waiting;
 use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, modern, sync};
 use crate::catalog::Catalog;
-use crate::coordinator::{self, AppendError, RawRecord, StateMachine, Ticket, Token};
+use crate::coordinator::{self, AppendError, Expiry, RawRecord, StateMachine, Ticket, Token};
 use crate::transaction::Outcome;
 
 /// The settings of a coordinator; Kafka's defaults unless a comment says why not.
@@ -55,6 +55,7 @@ pub struct Coordinator {
     appends: Appends,
     waiting: Waiting,
     next_check_ms: u64,
+    expiry: Expiry,
 }
 
 /// The context of a request handler: the time, the state in the log, and the output buffer for actions.
@@ -133,6 +134,7 @@ impl StateMachine for Coordinator {
             appends: Appends::default(),
             waiting: Waiting::default(),
             next_check_ms,
+            expiry: Expiry::default(),
         }
     }
 
@@ -140,6 +142,10 @@ impl StateMachine for Coordinator {
         if catalog.version != self.catalog.version {
             self.catalog = catalog.clone();
         }
+    }
+
+    fn observe_expiry(&mut self, expiry: Expiry) {
+        self.expiry = expiry;
     }
 
     fn step(&mut self, now_ms: u64, event: Event, out: &mut Vec<Action>) {
@@ -282,12 +288,13 @@ impl Coordinator {
             self.next_check_ms = now_ms.saturating_add(self.config.offsets_check_interval_ms);
         }
 
+        let expiry = self.expiry;
         let (mut context, groups) = self.context(now_ms, out);
         for group in groups.due(now_ms) {
             groups.advance(&mut context, &group);
         }
-        if check_is_due {
-            expire::expire(groups, &mut context);
+        if check_is_due && !expiry.is_paused {
+            expire::expire(groups, &mut context, expiry.clock_set_at_ms);
         }
     }
 

@@ -82,6 +82,8 @@ pub enum Event {
     ShuttingDown,
     /// This node's disk is full or its log is stalled.
     StorageUnwritable,
+    /// This node cannot follow the metadata log although other nodes can. The event is repeated while that lasts.
+    CutOff,
 
     /// A node responds; `boot` differs from the last one if its process has restarted.
     NodeAlive { node: NodeId, boot: u64 },
@@ -170,6 +172,8 @@ pub enum Cause {
     Reassigned,
     /// The log of this node stalls, its disk is full, or its replica is damaged.
     Storage,
+    /// This node cannot follow the metadata log.
+    CutOff,
     /// The preferred leader is back.
     Preferred,
     /// This node knew of no leader and campaigned.

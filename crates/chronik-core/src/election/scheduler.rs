@@ -32,6 +32,7 @@ pub struct Scheduler<T> {
     /// Nodes to which messages may have been lost since they last reported that they accept them.
     interrupted: BTreeSet<NodeId>,
     unwritable_until: Option<T>,
+    cut_off_until: Option<T>,
     /// Groups whose leader an operator chose, and until when leadership is not returned to the preferred leader.
     pinned: BTreeMap<GroupUid, T>,
     is_shutting_down: bool,
@@ -52,6 +53,7 @@ impl<T: Time> Scheduler<T> {
             transfers: Slots::new(),
             interrupted: BTreeSet::new(),
             unwritable_until: None,
+            cut_off_until: None,
             pinned: BTreeMap::new(),
             is_shutting_down: false,
             actions: Vec::new(),
@@ -135,6 +137,10 @@ impl<T: Time> Scheduler<T> {
             Event::StorageUnwritable => {
                 self.unwritable_until = Some(now + self.settings.unwritable_for);
                 self.resume_sweep(now, Sweep::HandOff(Cause::Storage), host);
+            }
+            Event::CutOff => {
+                self.cut_off_until = Some(now + self.settings.unwritable_for);
+                self.resume_sweep(now, Sweep::HandOff(Cause::CutOff), host);
             }
             Event::NodeAlive { node, boot } => {
                 self.interrupted.insert(node);
@@ -291,6 +297,7 @@ impl<T: Time> Scheduler<T> {
             Sweep::HandOff(Cause::Storage) => {
                 self.unwritable_until.is_none_or(|until| until <= now)
             }
+            Sweep::HandOff(Cause::CutOff) => self.cut_off_until.is_none_or(|until| until <= now),
             _ => false,
         };
 
@@ -364,6 +371,13 @@ impl<T: Time> Scheduler<T> {
             }
             Sweep::Unreachable(node) => self.notify_leader(replica, node, Command::PeerUnreachable),
             Sweep::Reachable(node) => self.notify_leader(replica, node, Command::PeerRestarted),
+            Sweep::HandOff(Cause::CutOff) => {
+                // Two nodes that are both cut off would pass the leadership back and forth.
+                let to = self.targets(host).best_available(replica);
+                if to.is_some_and(|to| self.liveness.is_eligible(ReplicaId(to).node())) {
+                    self.transfer(now, replica, to, Cause::CutOff);
+                }
+            }
             Sweep::HandOff(cause) => {
                 let to = self.targets(host).best_available(replica);
                 self.transfer(now, replica, to, cause);

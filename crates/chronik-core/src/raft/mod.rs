@@ -1042,7 +1042,7 @@ impl RaftGroup {
     }
 
     /// Returns whether this replica's own vote is a majority.
-    fn is_sole_voter(&self) -> bool {
+    pub fn is_sole_voter(&self) -> bool {
         let voters = self.node.raft.prs().conf().voters();
         voters.contains(self.replica()) && voters.ids().iter().all(|voter| voter == self.replica())
     }

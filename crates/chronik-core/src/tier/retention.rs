@@ -52,6 +52,7 @@ pub fn local_retention(
 /// This covers the records that are only in the bucket. Once there are none, the ordinary retention of the local log
 /// takes over.
 pub(super) fn plan_trim_offset(context: &UploadContext<'_>) -> Option<i64> {
+    let as_of_ms = context.expire_as_of_ms?;
     let log = context.log;
     let log_start = log.start_offset();
     let local_start = log.first_entry_offset();
@@ -61,7 +62,7 @@ pub(super) fn plan_trim_offset(context: &UploadContext<'_>) -> Option<i64> {
     } else if context.config.drops_remote {
         local_start
     } else {
-        find_end_of_expired_objects(context)
+        find_end_of_expired_objects(context, as_of_ms)
     };
     let offset = expired_below.min(log.high_watermark()).max(log_start);
 
@@ -78,13 +79,11 @@ pub(super) fn plan_trim_offset(context: &UploadContext<'_>) -> Option<i64> {
 
 /// Applies the topic's retention to the manifest entries that begin before the local start, oldest first. Returns the
 /// offset after the last expired one. Like a segment in Kafka, an entry expires as a whole.
-fn find_end_of_expired_objects(context: &UploadContext<'_>) -> i64 {
+fn find_end_of_expired_objects(context: &UploadContext<'_>, as_of_ms: i64) -> i64 {
     let manifest = context.log.manifest();
     let limits = context.config.retention;
     let local_start = context.log.first_entry_offset();
-    let oldest_ts = limits
-        .ms
-        .map(|ms| context.now_ms.saturating_sub_unsigned(ms));
+    let oldest_ts = limits.ms.map(|ms| as_of_ms.saturating_sub_unsigned(ms));
 
     let mut remaining_bytes = manifest.bytes().saturating_add(context.backlog_bytes);
     let mut expired_below = 0;

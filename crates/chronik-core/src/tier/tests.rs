@@ -166,6 +166,7 @@ struct Compacted {
     uploader: Uploader,
     now_ms: i64,
     snapshot_ms: i64,
+    may_delete: bool,
 }
 
 impl Compacted {
@@ -191,6 +192,7 @@ impl Compacted {
             uploader: Uploader::default(),
             now_ms: 1,
             snapshot_ms: 0,
+            may_delete: true,
         };
         compacted.replica.group_mut().campaign();
         compacted.settle();
@@ -226,6 +228,7 @@ impl Compacted {
             cold_end: 25,
             snapshot_ms: self.snapshot_ms,
             now_ms: self.now_ms,
+            expire_as_of_ms: self.may_delete.then_some(self.now_ms),
         };
 
         let Step::Run(job) = self.uploader.next_step(&view)? else {
@@ -267,6 +270,28 @@ fn the_backup_of_a_compacted_log_gets_the_new_records_before_it_loses_the_old() 
     log.snapshot_ms = log.now_ms;
     assert!(matches!(log.work(), Some(Work::Delete(pending)) if pending.len() == 1));
     assert_eq!(log.replica.log().manifest().clean_offset(), 20);
+}
+
+#[test]
+fn while_deletions_are_paused_uploads_go_on_and_the_deletion_delay_stands_still() {
+    let delay_ms = Settings::default().delete_after_ms;
+    let mut log = Compacted::new();
+    log.may_delete = false;
+    assert!(matches!(log.work(), Some(Work::Upload(_))));
+    assert!(matches!(log.work(), Some(Work::Rewrite(_))));
+    assert!(log.work().is_none());
+
+    log.now_ms += 10 * delay_ms;
+    log.snapshot_ms = log.now_ms;
+    assert!(log.work().is_none());
+
+    log.may_delete = true;
+    assert!(matches!(log.work(), Some(Work::Sweep(_))));
+    assert!(log.work().is_none());
+
+    log.now_ms += delay_ms;
+    log.snapshot_ms = log.now_ms;
+    assert!(matches!(log.work(), Some(Work::Delete(_))));
 }
 
 #[test]

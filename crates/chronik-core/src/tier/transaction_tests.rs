@@ -26,6 +26,7 @@ fn an_upload_ends_before_the_oldest_open_transaction() {
         cold_end: 0,
         snapshot_ms: 0,
         now_ms: 1,
+        expire_as_of_ms: Some(1),
     });
 
     let Some(tier::Step::Run(tier::Job {

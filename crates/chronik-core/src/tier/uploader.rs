@@ -57,6 +57,9 @@ pub struct UploadContext<'a> {
     /// manifest by then, so that a restore from that snapshot does not need it.
     pub snapshot_ms: i64,
     pub now_ms: i64,
+    /// The time as of which records expire, or `None` while the node may not delete; see [`crate::deletion`]. Uploads
+    /// and merges go on then, because they lose nothing.
+    pub expire_as_of_ms: Option<i64>,
 }
 
 /// What the caller does next for a partition.
@@ -293,6 +296,10 @@ impl Uploader {
             return false;
         }
 
+        if context.expire_as_of_ms.is_none() {
+            return false;
+        }
+
         let delay_ms = context.settings.delete_after_ms;
         self.deletion_delay
             .wants_snapshot(delay_ms, context.snapshot_ms, context.now_ms)
@@ -330,6 +337,11 @@ impl Uploader {
 
     /// Returns how many objects at the front of the deletion queue have waited long enough to be deleted.
     fn advance_deletion_delay(&mut self, context: &UploadContext<'_>) -> u64 {
+        // A wait that began or ended by a wrong clock would be too short.
+        if context.expire_as_of_ms.is_none() {
+            return 0;
+        }
+
         let manifest = context.log.manifest();
         let total = manifest.total_deletions();
         let delay_ms = context.settings.delete_after_ms;
@@ -533,7 +545,8 @@ impl Uploader {
         let is_due = self.next_sweep_ms? <= context.now_ms;
         let uses_bucket = context.config.uploads || !manifest.is_unused();
         let are_deletions_on_hold = context.bucket.hold().is_some();
-        if !is_due || !uses_bucket || are_deletions_on_hold {
+        let may_delete = context.expire_as_of_ms.is_some() && !are_deletions_on_hold;
+        if !is_due || !uses_bucket || !may_delete {
             return None;
         }
 

@@ -17,7 +17,7 @@ use super::message::{
 };
 use super::record;
 use super::rules::{Rules, Step};
-use crate::coordinator::{self, AppendError, RawRecord, StateMachine, Ticket, Token};
+use crate::coordinator::{self, AppendError, Expiry, RawRecord, StateMachine, Ticket, Token};
 use crate::ids::GroupUid;
 use crate::transaction::{Outcome, Serial};
 use crate::wire::{Reader, WireError};
@@ -65,6 +65,7 @@ pub struct Coordinator {
     last_serial: Serial,
     loaded_ms: u64,
     next_expiry_ms: u64,
+    expiry: Expiry,
     effects: Vec<Effect>,
 }
 
@@ -145,10 +146,12 @@ impl StateMachine for Coordinator {
             tokens: 0,
             loaded_ms: now_ms,
             next_expiry_ms: now_ms,
+            expiry: Expiry::default(),
             effects: Vec::new(),
         };
 
         for id in unfinished {
+            coordinator.correct_future_start(now_ms, &id);
             coordinator.follow_committed(now_ms, &id);
             if injected!(MarkersNotResent) {
                 coordinator.effects.clear();
@@ -159,6 +162,10 @@ impl StateMachine for Coordinator {
         }
 
         coordinator
+    }
+
+    fn observe_expiry(&mut self, expiry: Expiry) {
+        self.expiry = expiry;
     }
 
     fn step(&mut self, now_ms: u64, event: Event, out: &mut Vec<Action>) {
@@ -222,6 +229,18 @@ impl Coordinator {
     /// Returns what the driver has to do since the last call.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
+    }
+
+    /// A transaction that began in the future was stamped by a clock that was ahead. Its timeout counts from now, or it
+    /// would block `read_committed` consumers until this clock gets there.
+    fn correct_future_start(&mut self, now_ms: u64, id: &Arc<str>) {
+        if let Some(entry) = self.image.get(id)
+            && entry.started_ms > Some(now_ms)
+        {
+            let mut entry = entry.clone();
+            entry.started_ms = Some(now_ms);
+            self.image.apply(id.clone(), Some(entry));
+        }
     }
 
     fn serve(&mut self, now_ms: u64, pending: Pending, out: &mut Vec<Action>) {
@@ -740,12 +759,17 @@ impl Coordinator {
     fn expiry_due_ms(&self) -> u64 {
         let oldest = self.image.by_update().next();
         let oldest_ms = oldest.map_or(u64::MAX, |(at_ms, _)| *at_ms);
-        let due_ms = oldest_ms.saturating_add(self.config.id_expiration_ms);
+        let unused_since_ms = oldest_ms.max(self.expiry.clock_set_at_ms);
+        let due_ms = unused_since_ms.saturating_add(self.config.id_expiration_ms);
         due_ms.max(self.next_expiry_ms)
     }
 
     fn expire_ids(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         self.next_expiry_ms = now_ms + EXPIRY_INTERVAL_MS;
+        if self.expiry.is_paused {
+            return;
+        }
+
         let expired: Vec<Arc<str>> = self
             .image
             .by_update()

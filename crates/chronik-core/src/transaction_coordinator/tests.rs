@@ -6,7 +6,9 @@ use proptest::prelude::*;
 
 use super::TransactionError::*;
 use super::*;
-use crate::coordinator::{Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token};
+use crate::coordinator::{
+    Action, AppendError, Event, Expiry, RawRecord, StateMachine, Ticket, Token,
+};
 use crate::ids::GroupUid;
 use crate::transaction::Outcome::{self, Abort, Commit};
 use crate::transaction::{ProducerEpoch, Serial};
@@ -388,6 +390,47 @@ fn the_last_epoch_is_followed_by_a_new_producer_id() {
     let newest = world.init(Some(new)).unwrap();
     assert!(newest.id != new.id && newest.epoch == 0);
     assert_eq!(world.init(Some(new)), Ok(newest));
+}
+
+#[test]
+fn a_transaction_that_began_in_the_future_times_out_as_if_it_began_with_the_load() {
+    let mut world = World::new(Config::default());
+    world.now_ms = 1 << 40;
+    let producer = world.init(None).unwrap();
+    world.add(producer).unwrap();
+
+    world.now_ms = 1_000;
+    world.fail_over(0);
+    world.pass(TIMEOUT_MS as u64);
+    world.settle();
+    assert!(matches!(world.sent[..], [(_, Abort, _)]));
+}
+
+#[test]
+fn no_id_expires_while_deletions_are_paused_or_because_the_clock_was_set() {
+    let expiration_ms = Config::default().id_expiration_ms;
+    let mut world = World::new(Config::default());
+    world.init(None).unwrap();
+
+    world.machine.observe_expiry(Expiry {
+        is_paused: true,
+        clock_set_at_ms: 0,
+    });
+    world.pass(2 * expiration_ms);
+    world.settle();
+    assert_eq!(world.machine.key_count(), 1);
+
+    world.machine.observe_expiry(Expiry {
+        is_paused: false,
+        clock_set_at_ms: world.now_ms,
+    });
+    world.pass(expiration_ms - 1);
+    world.settle();
+    assert_eq!(world.machine.key_count(), 1);
+
+    world.pass(1);
+    world.settle();
+    assert_eq!(world.machine.key_count(), 0);
 }
 
 #[test]

@@ -533,6 +533,7 @@ impl Shared {
             cold_end: 0,
             snapshot_ms,
             now_ms: self.now_ms,
+            expire_as_of_ms: Some(self.now_ms),
         }
     }
 }

@@ -167,6 +167,11 @@ impl Worker {
             })?;
             next_index = replacement.last_index().max(through) + 1;
 
+            // Copying takes long, and nothing is lost until the commit.
+            if job.is_cancelled.load(Ordering::SeqCst) {
+                return Err(ReplaceError::Gone.into());
+            }
+
             // The clean offset advances only with the last files.
             let clean_offset = if next_index > scan.last_index {
                 Some(scan.end_offset as u64)

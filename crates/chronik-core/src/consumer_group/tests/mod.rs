@@ -33,6 +33,7 @@ scripts![
     a_transaction_commits_offsets,
     a_group_and_its_offsets_are_deleted,
     unused_offsets_expire,
+    offsets_outlast_a_pause_of_deletions_and_a_step_of_the_clock,
     a_restart_keeps_the_generation,
     the_group_size_is_limited,
     the_memory_of_all_members_is_limited,

@@ -83,6 +83,10 @@ impl Player {
         match command.arguments[0] {
             "config" => self.configure(&command),
             "at" => self.pass_time(command.arguments[1].parse().unwrap()),
+            "expiry" => self.coordinator.observe_expiry(crate::coordinator::Expiry {
+                is_paused: command.arguments[1] == "paused",
+                clock_set_at_ms: command.number("clock-set-at", 0),
+            }),
             "hold" => self.held = Some(VecDeque::new()),
             "append" => self.append(command.arguments[1]),
             "delete-topic" => self.step(Event::TopicDeleted {

@@ -1,0 +1,122 @@
+//! A cluster whose peer connections pass through proxies, so that a test can cut the link between two nodes without
+//! privileges. Clients and the admin API reach every node directly.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use chronik_local::{ChronikOptions, Cluster, Listeners};
+
+/// A hello frame has this magic number, two versions, a lane and the receiver's id, followed by the sender's id.
+const HELLO_MAGIC: &[u8] = b"CHRK";
+const SENDER_AT: usize = HELLO_MAGIC.len() + 2 + 2 + 1 + 8;
+
+#[derive(Clone, Default)]
+pub(crate) struct Links {
+    /// The two nodes that cannot reach each other.
+    cut: Arc<Mutex<Option<[usize; 2]>>>,
+}
+
+impl Links {
+    /// Returns a cluster that has not been started, and its links.
+    pub(crate) fn cluster(options: &ChronikOptions, nodes: usize) -> (Cluster, Links) {
+        let links = Links::default();
+        let listeners: Vec<Listeners> = (0..nodes).map(|_| Listeners::free().unwrap()).collect();
+        let mut cluster = options.cluster_at(&listeners).unwrap();
+
+        let mut peers = Vec::new();
+        for (id, node) in (1..).zip(&listeners) {
+            peers.push(format!("{id}@{}", links.start_proxy(id, node.peer)));
+        }
+        for id in cluster.ids() {
+            cluster.node_mut(id).set("cluster.peers", &peers.join(","));
+        }
+        (cluster, links)
+    }
+
+    /// No byte that either node sends from now on reaches the other.
+    pub(crate) fn cut(&self, first: usize, second: usize) {
+        *self.cut.lock().unwrap() = Some([first, second]);
+    }
+
+    pub(crate) fn heal(&self) {
+        *self.cut.lock().unwrap() = None;
+    }
+
+    fn start_proxy(&self, node: usize, target: SocketAddr) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let links = self.clone();
+        thread::spawn(move || {
+            for dialer in listener.incoming().flatten() {
+                let Ok(receiver) = TcpStream::connect(target) else {
+                    continue;
+                };
+
+                let connection = Connection {
+                    links: links.clone(),
+                    receiver: node,
+                    sender: Arc::default(),
+                };
+                connection.spawn_copy(&dialer, &receiver);
+                connection.spawn_copy(&receiver, &dialer);
+            }
+        });
+        address
+    }
+}
+
+#[derive(Clone)]
+struct Connection {
+    links: Links,
+    receiver: usize,
+    /// The node that has dialed. It is known from the first hello on.
+    sender: Arc<Mutex<Option<usize>>>,
+}
+
+impl Connection {
+    /// Copies one direction, and closes both when the link is cut.
+    fn spawn_copy(&self, from: &TcpStream, to: &TcpStream) {
+        let connection = self.clone();
+        let mut from = from.try_clone().unwrap();
+        let mut to = to.try_clone().unwrap();
+        _ = to.set_nodelay(true);
+
+        thread::spawn(move || {
+            let mut buffer = vec![0; 64 << 10];
+            let mut head = Vec::new();
+            while let Ok(count @ 1..) = from.read(&mut buffer) {
+                let bytes = &buffer[..count];
+                connection.identify_sender(&mut head, bytes);
+                if connection.is_cut() || to.write_all(bytes).is_err() {
+                    break;
+                }
+            }
+            _ = from.shutdown(Shutdown::Both);
+            _ = to.shutdown(Shutdown::Both);
+        });
+    }
+
+    /// `head` collects the bytes of one direction until a hello is complete.
+    fn identify_sender(&self, head: &mut Vec<u8>, bytes: &[u8]) {
+        let mut sender = self.sender.lock().unwrap();
+        if sender.is_some() {
+            return;
+        }
+
+        head.extend_from_slice(bytes);
+        let mut windows = head.windows(SENDER_AT + 1);
+        if let Some(hello) = windows.find(|window| window.starts_with(HELLO_MAGIC)) {
+            *sender = Some(hello[SENDER_AT].into());
+        }
+    }
+
+    fn is_cut(&self) -> bool {
+        let Some(sender) = *self.sender.lock().unwrap() else {
+            return false;
+        };
+        let cut = *self.links.cut.lock().unwrap();
+        cut.is_some_and(|nodes| nodes.contains(&sender) && nodes.contains(&self.receiver))
+    }
+}
