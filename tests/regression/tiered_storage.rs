@@ -102,6 +102,33 @@ fn a_new_replica_copies_only_the_tail_and_a_deleted_topic_leaves_no_object() {
     finish(cluster, &[]);
 }
 
+#[test]
+fn a_sweep_reports_a_damaged_page() {
+    let dir = test_dir();
+    let options = tiering(&dir).with("tier.object_size", "64KiB");
+    let broker = Broker::of(options.start().unwrap(), dir);
+    create_unreplicated_topic(&broker, TOPIC, 1);
+    fill_bucket(&broker);
+    trim_locally(&broker);
+
+    // The damage keeps the size, so that the listing of the bucket does not show it.
+    let objects = list_objects(&broker.data_dir().join("bucket"));
+    let is_page = |path: &&PathBuf| path.to_str().unwrap().ends_with(".page");
+    let pages: Vec<&PathBuf> = objects.iter().filter(is_page).collect();
+    assert!(!pages.is_empty());
+    for page in pages {
+        // A page that was replaced may have been deleted since the listing.
+        if let Ok(bytes) = fs::read(page) {
+            fs::write(page, vec![0; bytes.len()]).unwrap();
+        }
+    }
+
+    wait::until("the report of the page", BOUND, || {
+        (counter(&broker, "chronik_tier_lost_objects") > 0).then_some(())
+    })
+    .unwrap();
+}
+
 fn tiering(dir: &TestDir) -> ChronikOptions {
     small_window(dir)
         .with("retention.check_interval", "200ms")

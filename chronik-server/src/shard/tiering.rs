@@ -32,7 +32,7 @@ use chronik_core::partition::Log;
 use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::raft::Trim;
 use chronik_core::tier::{
-    Done, Proposal, Step, TierConfig, UploadContext, Uploader, local_retention,
+    Done, Proposal, Step, TierConfig, UploadContext, Uploader, Work, local_retention,
 };
 use chronik_wal::{Index, Retention};
 use rustc_hash::FxHashMap;
@@ -83,10 +83,23 @@ struct TieredPartition {
     is_busy: bool,
     /// The term in which a backup was last requested.
     backup_term: Option<u64>,
-    /// Set while its last job has failed.
-    failure: Option<JobFailure>,
+    /// What the running or latest job is for.
+    job_class: JobClass,
+    /// The latest failure of each class of jobs, until that class succeeds.
+    failures: BTreeMap<JobClass, JobFailure>,
     /// Missing or damaged objects that can be uploaded again.
     damaged_objects: Vec<ObjectName>,
+}
+
+/// Jobs whose failures are reported separately. A bucket may accept deletions and listings while it refuses uploads, and
+/// a damaged page fails only sweeps, so the success of one class says nothing about another.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum JobClass {
+    Upload,
+    Sweep,
+    /// The other jobs. One that has failed may never be due again, so any success ends its report.
+    #[default]
+    Upkeep,
 }
 
 struct JobFailure {
@@ -410,6 +423,12 @@ impl Tiering {
             Step::Propose(proposal) => Some(proposal),
             Step::Run(job) => {
                 self.running_jobs += 1;
+                tiered.job_class = match job.work {
+                    Work::Upload(_) => JobClass::Upload,
+                    Work::Sweep(_) => JobClass::Sweep,
+                    _ => JobClass::Upkeep,
+                };
+
                 // The channel has room for all running jobs, and closes only when the node stops.
                 _ = self.job_sender.try_send(TierJob {
                     replica: replica.key(),
@@ -444,21 +463,18 @@ impl Tiering {
 
         let done = match result {
             Ok(done) => {
-                tiered.failure = None;
+                tiered.record_success();
                 done
             }
             // A change of leadership interrupts jobs, which says nothing about the bucket.
             Err(_) if !replica.group().is_serving() => Done::Failed,
             Err(reason) => {
                 self.metrics.tier.failures.increment();
-                let is_first_failure = self.outage.is_none() && tiered.failure.is_none();
+                let is_first_failure = self.outage.is_none() && tiered.failures.is_empty();
                 if is_first_failure {
                     warn!(partition = %replica.name(), reason, "work on the bucket failed; it is retried, and records stay on disk until they are uploaded");
                 }
-                tiered.failure = Some(JobFailure {
-                    reason,
-                    failed_at: Instant::now(),
-                });
+                tiered.record_failure(reason);
                 Done::Failed
             }
         };
@@ -706,12 +722,24 @@ impl TieredPartition {
         }
     }
 
+    fn record_success(&mut self) {
+        self.failures.remove(&self.job_class);
+        self.failures.remove(&JobClass::Upkeep);
+    }
+
+    fn record_failure(&mut self, reason: String) {
+        let failure = JobFailure {
+            reason,
+            failed_at: Instant::now(),
+        };
+        self.failures.insert(self.job_class, failure);
+    }
+
+    /// Returns why jobs fail. A failing upload matters most, and sorts first.
     fn recent_error(&self) -> Option<&String> {
-        let failure = self.failure.as_ref()?;
-        if failure.failed_at.elapsed() >= REPORT_LIFETIME {
-            return None;
-        }
-        Some(&failure.reason)
+        let mut failures = self.failures.values();
+        let recent = failures.find(|failure| failure.failed_at.elapsed() < REPORT_LIFETIME)?;
+        Some(&recent.reason)
     }
 }
 
@@ -848,4 +876,29 @@ fn plan_local_trim(
         },
         next_offset: trim_point.offset as i64,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failing_upload_is_reported_until_an_upload_succeeds() {
+        let mut tiered = TieredPartition {
+            job_class: JobClass::Upload,
+            ..TieredPartition::default()
+        };
+        tiered.record_failure("the quota is exceeded".to_owned());
+
+        for class in [JobClass::Sweep, JobClass::Upkeep] {
+            tiered.job_class = class;
+            tiered.record_failure("a timeout".to_owned());
+            tiered.record_success();
+            assert_eq!(tiered.recent_error().unwrap(), "the quota is exceeded");
+        }
+
+        tiered.job_class = JobClass::Upload;
+        tiered.record_success();
+        assert_eq!(tiered.recent_error(), None);
+    }
 }

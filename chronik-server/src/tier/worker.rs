@@ -48,10 +48,14 @@ pub(super) enum JobError {
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Page(#[from] DamagedPage),
-    /// The job has become pointless or has nothing to write: this node no longer leads the partition, the entries are not
-    /// on its disk, or the topic was deleted.
-    #[error("the leadership or the log of the partition changed during the upload")]
-    Interrupted,
+    #[error("the node is overloaded or shutting down")]
+    ShardUnavailable,
+    #[error("this node no longer leads the partition")]
+    NotLeader,
+    #[error("the entries to upload have not reached this disk yet, or have left it")]
+    NoEntries,
+    #[error("the topic was deleted during the upload")]
+    TopicDeleted,
     #[error("a cluster of several nodes needs a bucket that all can read; set `object_store.url`")]
     PrivateBucket,
 }
@@ -127,15 +131,14 @@ impl Worker<'_> {
             let index = builder.next_index();
             let query = self.service.shard.stored_log(self.group, index, PLAN_BYTES);
             let Some(response) = self.runtime.block_on(query) else {
-                // The shard has stopped.
-                return Err(JobError::Interrupted);
+                return Err(JobError::ShardUnavailable);
             };
             let Some(log) = response else {
                 // The replica was removed from this node.
-                return Err(JobError::Interrupted);
+                return Err(JobError::NotLeader);
             };
             if !log.is_leader {
-                return Err(JobError::Interrupted);
+                return Err(JobError::NotLeader);
             }
 
             builder.add_plan(&self.service.reader, &log.plan, span.last_index)?;
@@ -163,7 +166,7 @@ impl Worker<'_> {
 
     /// Downloads neighboring objects, and uploads their entries again in as few objects as possible.
     fn merge_objects(&self, sources: &[Object]) -> Result<Vec<Object>, JobError> {
-        let first = sources.first().ok_or(JobError::Interrupted)?;
+        let first = sources.first().ok_or(JobError::NoEntries)?;
         let mut builder = self.begin_object(first.first_index, first.first_offset())?;
         let mut merged = Vec::new();
         for source in sources {
@@ -262,8 +265,13 @@ impl Worker<'_> {
     /// another size, may be lost, and is probed.
     fn sweep_prefixes(&self, mut sweep: Sweep, entries: &[Object]) -> Result<Sweep, JobError> {
         let mut manifest_objects = entries.to_vec();
+
+        // Without all pages, orphans cannot be told from the objects that those list. So a damaged page fails the sweep,
+        // and every retry renews its report.
         for page in sweep.pages() {
-            let bytes = self.get_page(&page)?;
+            let bytes = self
+                .get_verified_page(&page)
+                .inspect_err(|error| self.report_if_damaged(&page, error))?;
             sweep.add_page(&page, &bytes)?;
             manifest_objects.extend(page.read_page(&bytes)?);
         }
@@ -309,7 +317,7 @@ impl Worker<'_> {
 
     /// Finishes an object and stores it under a new name. Fails if it has no entry.
     fn put_object(&self, builder: ObjectBuilder) -> Result<Object, JobError> {
-        let (bytes, summary) = builder.finish().ok_or(JobError::Interrupted)?;
+        let (bytes, summary) = builder.finish().ok_or(JobError::NoEntries)?;
         let name = self.job.name(summary.first_offset as i64, random());
         self.put_bytes(name, bytes)?;
         Ok(describe_object(name, &summary))
@@ -329,7 +337,7 @@ impl Worker<'_> {
             .is_some();
         if !topic_exists {
             bucket.delete(&key).wait()?;
-            return Err(JobError::Interrupted);
+            return Err(JobError::TopicDeleted);
         }
 
         if injected!(ManifestBeforePut) {
@@ -342,6 +350,17 @@ impl Worker<'_> {
     fn get_page(&self, page: &Object) -> Result<Bytes, BucketError> {
         let key = self.location.key(page.name);
         self.service.bucket.get(&key, 0..page.len).wait()
+    }
+
+    fn get_verified_page(&self, page: &Object) -> Result<Bytes, RemoteError> {
+        let bytes = self.get_page(page)?;
+        if page.read_page(&bytes).is_err() {
+            return Err(RemoteError::Damaged {
+                key: self.location.key(page.name).into(),
+                reason: "it is not the page that the manifest names",
+            });
+        }
+        Ok(bytes)
     }
 
     fn report_if_damaged(&self, object: &Object, error: &RemoteError) {
