@@ -27,7 +27,9 @@ impl Links {
 
         let mut peers = Vec::new();
         for (id, node) in (1..).zip(&listeners) {
-            peers.push(format!("{id}@{}", links.start_proxy(id, node.peer)));
+            let proxy = links.start_proxy(id, node.peer).to_string();
+            cluster.node_mut(id).set("peer.advertised", &proxy);
+            peers.push(format!("{id}@{proxy}"));
         }
         for id in cluster.ids() {
             cluster.node_mut(id).set("cluster.peers", &peers.join(","));
