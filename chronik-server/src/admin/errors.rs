@@ -103,7 +103,10 @@ pub(super) fn catalog_error(error: CatalogError) -> AdminError {
         CatalogError::NodeHasReplicas { node, .. } => {
             blocked("NODE_HAS_REPLICAS", &error).hint(format!("chronikctl node drain {node}"))
         }
-        CatalogError::VotersChanged => {
+        CatalogError::NoMajorityWithout { .. } => {
+            blocked("WOULD_LOSE_QUORUM", &error).hint("chronikctl node list")
+        }
+        CatalogError::VotersChanged | CatalogError::NodeIsVoter(_) => {
             with_code(Code::Stale).hint("chronikctl raft status --group meta")
         }
         CatalogError::NotReassigning

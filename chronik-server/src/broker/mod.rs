@@ -137,7 +137,7 @@ impl Broker {
                 proposals.clone(),
                 metrics.clone(),
             ),
-            reassignments: Reassignments::new(proposals.clone()),
+            reassignments: Reassignments::new(metadata.clone(), proposals.clone()),
             incarnations: Incarnations::new(
                 node,
                 shard.clone(),

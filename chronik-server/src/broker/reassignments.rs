@@ -1,27 +1,33 @@
-//! Replica reassignment and node removal, each as one proposal.
+//! Replica reassignment, and the removal of nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::zones::Zoning;
 use chronik_core::catalog::{
-    CatalogError, Command, Outcome, PartitionRecovery, Reassignment, ReassignmentPlan, Topic,
-    TopicOutcome,
+    CatalogError, Command, DrainMark, Outcome, PartitionRecovery, Reassignment, ReassignmentPlan,
+    Topic, TopicOutcome,
 };
 use chronik_core::ids::{NodeId, TopicId};
+use chronik_core::plan::membership::plan_voters_without;
+use tokio::time::Instant;
 
-use super::{Proposals, ProposeError};
+use super::{MetadataWatch, Proposals, ProposeError, View};
 use crate::clock;
 
 /// Changes which nodes host replicas.
 #[derive(Clone)]
 pub struct Reassignments {
+    metadata: MetadataWatch,
     proposals: Proposals,
 }
 
 impl Reassignments {
-    pub(super) fn new(proposals: Proposals) -> Self {
-        Reassignments { proposals }
+    pub(super) fn new(metadata: MetadataWatch, proposals: Proposals) -> Self {
+        Reassignments {
+            metadata,
+            proposals,
+        }
     }
 
     /// Reassigns these partitions; each has its own result. Success means that the reassignment has started, and
@@ -134,16 +140,61 @@ impl Reassignments {
         })
     }
 
+    /// Checks that [`Reassignments::remove_node`] would begin now.
+    pub fn check_removal(&self, node: NodeId) -> Result<(), CatalogError> {
+        plan_voters_for_removal(&self.metadata.view(), node).map(drop)
+    }
+
     /// Permanently removes a node that no longer hosts any replica.
+    ///
+    /// A voter of the metadata log loses its vote first, and the metadata leader accepts the removal only when Raft has
+    /// completed that change. After a timeout the node is still a member, and calling this again continues its removal.
     pub async fn remove_node(
         &self,
         node: NodeId,
         timeout: Duration,
     ) -> Result<Result<(), CatalogError>, ProposeError> {
+        let deadline = Instant::now() + timeout;
+        let view = self.metadata.view();
+        let wanted = match plan_voters_for_removal(&view, node) {
+            Ok(wanted) => wanted,
+            Err(error) => return Ok(Err(error)),
+        };
+
+        let present = view.catalog.meta_voters.clone();
+        if wanted != present {
+            // Automatic growth would give the vote back to a node that is not drained.
+            let drain = ReassignmentPlan {
+                mark: Some(DrainMark {
+                    node,
+                    is_drained: true,
+                }),
+                ..ReassignmentPlan::default()
+            };
+            if let Err(error) = self.propose_plan(drain, time_until(deadline)).await? {
+                return Ok(Err(error));
+            }
+            if let Err(error) = self
+                .set_meta_voters(present, wanted, time_until(deadline))
+                .await?
+            {
+                return Ok(Err(error));
+            }
+        }
+
         self.proposals
-            .propose_plain(Command::RemoveNode(node), timeout)
+            .propose_plain(Command::RemoveNode(node), time_until(deadline))
             .await
     }
+}
+
+fn plan_voters_for_removal(view: &View, node: NodeId) -> Result<Vec<NodeId>, CatalogError> {
+    let is_reachable = |other: NodeId| !view.unreachable.contains_key(&other);
+    plan_voters_without(&view.catalog, node, is_reachable)
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
 }
 
 fn result(outcome: TopicOutcome) -> Result<Arc<Topic>, CatalogError> {

@@ -297,6 +297,8 @@ impl From<&CatalogError> for ErrorCode {
             CatalogError::NotReassigning => ErrorCode::NoReassignmentInProgress,
             CatalogError::UnknownNode(_) => ErrorCode::BrokerIdNotRegistered,
             CatalogError::NodeHasReplicas { .. }
+            | CatalogError::NodeIsVoter(_)
+            | CatalogError::NoMajorityWithout { .. }
             | CatalogError::TooManyPartitions { .. }
             | CatalogError::TooManyGroupConfigs(_) => ErrorCode::PolicyViolation,
             // Errors about reassignment plans and operations, which the Kafka protocol does not have.

@@ -22,6 +22,7 @@ use chronik_admin::LogCode;
 use chronik_core::election::{self, Cause, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
+use chronik_core::plan::membership::Step;
 use chronik_core::raft::eraftpb::{Message, MessageType};
 use chronik_core::raft::is_vote_request;
 use chronik_fault::injected;
@@ -499,7 +500,7 @@ impl Shard {
             }
             Query::Inspect { reply } => {
                 let has_slot =
-                    membership::has_free_slot(&self.unsettled, replicas, &self.is_alive());
+                    membership::has_free_slot(&self.unsettled, replicas, index, &self.is_alive());
                 let groups = inspect::describe_groups(
                     replicas,
                     index,
@@ -877,11 +878,15 @@ impl Shard {
         }
 
         self.catch_up.apply_catalog(&mut self.replicas);
-        let steps = membership::plan_changes(&self.unsettled, &self.replicas, &self.is_alive());
-        for (group, changes) in steps {
-            // A leader does not remove itself. It transfers its leadership, and its successor removes it.
-            if !membership::propose_changes(group, changes, &mut self.replicas) {
-                self.step_group_election(group, GroupEvent::Leaving);
+        let index = self.log.index();
+        let steps =
+            membership::plan_changes(&self.unsettled, &self.replicas, index, &self.is_alive());
+        for (group, step) in steps {
+            match step {
+                Step::Propose(changes) => {
+                    membership::propose_changes(group, &changes, &mut self.replicas)
+                }
+                Step::TransferLeadership => self.step_group_election(group, GroupEvent::Leaving),
             }
         }
     }

@@ -141,6 +141,7 @@ impl MetadataService {
             && metadata.group().is_leader()
         {
             check_upgrade(metadata, &proposal.command)?;
+            check_node_removal(metadata, &proposal.command)?;
         }
 
         if replica.group_mut().propose([proposal.encode()]).is_err() {
@@ -498,6 +499,30 @@ pub(super) fn check_upgrade(
         Some(blocker) => Err(ProposeError::UpgradeBlocked(blocker.to_string())),
         None => Ok(()),
     }
+}
+
+/// Nodes close their connections to a node that has left the catalog, so the leader appends `RemoveNode` only once Raft no
+/// longer counts the node's vote. Until then the proposer tries again.
+fn check_node_removal(leader: &MetadataReplica, command: &Command) -> Result<(), ProposeError> {
+    let Command::RemoveNode(node) = command else {
+        return Ok(());
+    };
+
+    // An unapplied entry may give the node a vote.
+    if leader.applied() < leader.group().last_index() {
+        return Err(ProposeError::NotLeader(None));
+    }
+    // There is nothing to wait for: the catalog rejects the command.
+    if leader.catalog().meta_voters.contains(node) {
+        return Ok(());
+    }
+
+    let members = leader.group().members();
+    let mut voters = members.voters.iter().chain(&members.voters_outgoing);
+    if voters.any(|voter| ReplicaId(*voter).node() == *node) {
+        return Err(ProposeError::NotLeader(None));
+    }
+    Ok(())
 }
 
 /// Whether clients could be sent to a leader of this group, which may be this node.

@@ -12,6 +12,7 @@ mod growth;
 mod http_api;
 mod lifecycle;
 mod local;
+mod majorities;
 mod migrate;
 mod operations;
 mod output;

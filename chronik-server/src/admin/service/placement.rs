@@ -22,7 +22,7 @@ use crate::admin::errors::{
 };
 use crate::admin::fanout::{Fanout, reports_of};
 use crate::admin::names;
-use crate::broker::Broker;
+use crate::broker::{Broker, ProposeError};
 
 /// Default timeout for the leadership transfers of `BalanceLeaders`.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -282,15 +282,15 @@ impl PlacementService {
         let view = self.broker.view();
         check_cluster(&view.catalog, request.expect.as_ref())?;
         let node = NodeId(request.node_id);
+        let reassignments = self.broker.reassignments();
         if request.dry_run {
-            validate(&view.catalog, Command::RemoveNode(node))?;
+            reassignments.check_removal(node).map_err(catalog_error)?;
         } else {
-            let result = self
-                .broker
-                .reassignments()
-                .remove_node(node, PROPOSE_TIMEOUT)
-                .await;
-            result.map_err(propose_error)?.map_err(catalog_error)?;
+            match reassignments.remove_node(node, PROPOSE_TIMEOUT).await {
+                Ok(outcome) => outcome.map_err(catalog_error)?,
+                Err(ProposeError::TimedOut) => return Err(unfinished_removal(node)),
+                Err(error) => return Err(propose_error(error)),
+            }
             info!(request = request.request_id, %node, "node removed from the cluster by an operator");
         }
 
@@ -434,6 +434,13 @@ fn check_throttle(bytes_per_second: Option<u64>) -> Result<(), AdminError> {
         }
         _ => Ok(()),
     }
+}
+
+fn unfinished_removal(node: NodeId) -> AdminError {
+    let message = format!(
+        "node {node} is not removed yet, and the metadata log may still need its vote; keep it running, and repeat the command"
+    );
+    AdminError::new(Code::Deadline, message).hint("chronikctl raft status --group meta")
 }
 
 fn unknown_operation(id: u64) -> AdminError {

@@ -9,7 +9,8 @@ use super::convert::{node_id, text};
 use crate::kafka::error_code::{Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// Covers the membership changes that take the vote from a voter of the metadata log.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,

@@ -15,18 +15,13 @@ use std::collections::BTreeSet;
 
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::plan::membership;
+use chronik_core::plan::membership::{self, LeaderView, Step, Target};
 use chronik_core::raft::Change;
+use chronik_wal::Index;
 use tracing::info;
 
 use crate::shard::replica::{Replica, ReplicaTable};
 use crate::telemetry::metrics::Visit;
-
-/// The ids of the replicas that a group should have.
-struct Target {
-    voters: Vec<u64>,
-    learners: Vec<u64>,
-}
 
 /// Maximum number of groups led by one node that have a replica catching up: reassignments wait for each other so that
 /// clients do not wait for reassignments. Each shard has its share.
@@ -63,28 +58,35 @@ pub(crate) fn is_unsettled(
     !has_members(replica, &target)
 }
 
-/// Returns the next membership change of each of these groups that needs one and may make it now.
+/// Returns the next step of each of these groups that needs one and may take it now.
 pub(crate) fn plan_changes(
     unsettled: &BTreeSet<GroupUid>,
     replicas: &ReplicaTable,
+    index: &Index,
     is_alive: &impl Fn(NodeId) -> bool,
-) -> Vec<(GroupUid, Vec<Change>)> {
+) -> Vec<(GroupUid, Step)> {
     let Some(catalog) = replicas.catalog() else {
         return Vec::new();
     };
 
     let is_available = |replica: u64| is_available(replica, replicas, is_alive);
-    let mut used_slots = count_used_slots(unsettled, replicas, is_alive);
+    let mut used_slots = count_used_slots(unsettled, replicas, index, is_alive);
     let mut new_observers = 0;
     let mut steps = Vec::new();
 
     for replica in led_replicas(unsettled, replicas) {
         let may_add_observer = new_observers < MAX_NEW_OBSERVERS;
-        let Some(changes) = plan_next_step(replica, catalog, may_add_observer, is_available) else {
-            continue;
+        let group = replica.group();
+        let changes = match plan_next_step(replica, catalog, index, may_add_observer, is_available)
+        {
+            Some(Step::Propose(changes)) => changes,
+            Some(Step::TransferLeadership) => {
+                steps.push((group.uid(), Step::TransferLeadership));
+                continue;
+            }
+            None => continue,
         };
 
-        let group = replica.group();
         let adds_learner = changes
             .iter()
             .any(|change| matches!(change, Change::Learner(_)));
@@ -93,7 +95,7 @@ pub(crate) fn plan_changes(
         } else if adds_learner && group.uid() != GroupUid::META {
             let adds_unavailable = |change: &Change| matches!(change, Change::Learner(learner) if !is_available(*learner));
             // A group keeps its catch-up slot, even if another replica is to become the learner now.
-            let needs_slot = !uses_slot(replica, replicas, is_alive);
+            let needs_slot = !uses_slot(replica, replicas, index, is_alive);
             if (needs_slot && used_slots >= replicas.shard().share(CATCH_UP_SLOTS))
                 || changes.iter().any(adds_unavailable)
             {
@@ -104,27 +106,27 @@ pub(crate) fn plan_changes(
             }
         }
 
-        steps.push((group.uid(), changes));
+        steps.push((group.uid(), Step::Propose(changes)));
     }
 
     steps
 }
 
-/// Returns the changes that take one group a step closer to its target, if it can take one now.
+/// Returns the step that takes one group closer to its target, if it can take one now.
 fn plan_next_step(
     replica: &Replica,
     catalog: &Catalog,
+    index: &Index,
     may_add_observer: bool,
     is_available: impl Fn(u64) -> bool,
-) -> Option<Vec<Change>> {
+) -> Option<Step> {
     let mut target = current_target(replica, catalog);
     if has_members(replica, &target) {
         return None;
     }
 
     // An observer that cannot be added now must not block the other changes.
-    let group = replica.group();
-    let members = group.members();
+    let members = replica.group().members();
     target.learners.retain(|learner| {
         !is_observer(replica, *learner)
             || members.contains(*learner)
@@ -134,65 +136,39 @@ fn plan_next_step(
     // New voters are added in this order, so an unavailable one goes last and does not keep the others from catching up.
     target.voters.sort_by_key(|voter| !is_available(*voter));
 
-    // A group that grows from one voter promotes its first two learners together, because with two voters the loss of
-    // the new node would stop it. The metadata log always takes these steps, because the catalog does not record how
-    // many voters it had before.
-    let next_step = if group.uid() == GroupUid::META || replica.assignment().grows_from_one() {
-        membership::next_growth_step
-    } else {
-        membership::next_step
-    };
-    let changes = next_step(
-        &members,
-        &target.voters,
-        &target.learners,
-        &group.peers(),
-        group.committed(),
-    )?;
-
-    // The throttle applies only to learners, so promoting one that is being held back would bypass it.
-    for change in &changes {
-        if let Change::Voter(voter) = change
-            && group.has_throttled_message_for(*voter)
-        {
-            return None;
-        }
-    }
-    Some(changes)
+    membership::next_step(&describe_group(replica, index, is_available), &target)
 }
 
-/// Proposes a planned change. Returns false if all that remains is to remove the leader, which must transfer leadership
-/// first so that its clients need not wait for an election.
-pub(crate) fn propose_changes(
-    group: GroupUid,
-    mut changes: Vec<Change>,
-    replicas: &mut ReplicaTable,
-) -> bool {
+fn describe_group(
+    replica: &Replica,
+    index: &Index,
+    is_available: impl Fn(u64) -> bool,
+) -> LeaderView {
+    let bytes_after = |entry: u64| index.bytes_after(replica.uid().0, entry);
+    LeaderView::new(replica.group(), is_available, bytes_after)
+}
+
+/// Proposes a planned change. If Raft rejects it, the next round plans it again.
+pub(crate) fn propose_changes(group: GroupUid, changes: &[Change], replicas: &mut ReplicaTable) {
     let Some(replica) = replicas.get_mut(group) else {
-        return true;
+        return;
     };
 
-    let me = replica.group().replica();
-    changes.retain(|change| !matches!(change, Change::Remove(removed) if *removed == me));
-    if changes.is_empty() {
-        return false;
-    }
-
-    if replica.group_mut().change_members(&changes).is_ok() {
+    if replica.group_mut().change_members(changes).is_ok() {
         let changes: Vec<String> = changes.iter().map(describe_change).collect();
         info!(partition = %replica.name(), changes = changes.join(", "), "changing replicas");
         replicas.touch(group);
     }
-    true
 }
 
 /// Whether this node may start copying one more group.
 pub(crate) fn has_free_slot(
     unsettled: &BTreeSet<GroupUid>,
     replicas: &ReplicaTable,
+    index: &Index,
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> bool {
-    count_used_slots(unsettled, replicas, is_alive) < replicas.shard().share(CATCH_UP_SLOTS)
+    count_used_slots(unsettled, replicas, index, is_alive) < replicas.shard().share(CATCH_UP_SLOTS)
 }
 
 /// Whether the group has exactly the members that it should have once its reassignment is complete. That does not wait
@@ -233,10 +209,11 @@ fn led_replicas<'a>(
 fn count_used_slots(
     unsettled: &BTreeSet<GroupUid>,
     replicas: &ReplicaTable,
+    index: &Index,
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> usize {
     led_replicas(unsettled, replicas)
-        .filter(|replica| uses_slot(replica, replicas, is_alive))
+        .filter(|replica| uses_slot(replica, replicas, index, is_alive))
         .count()
 }
 
@@ -245,23 +222,23 @@ fn count_used_slots(
 fn uses_slot(
     replica: &Replica,
     replicas: &ReplicaTable,
+    index: &Index,
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> bool {
     let is_paused = replicas
         .catalog()
         .is_some_and(|catalog| replica.assignment().is_paused(catalog));
     let group = replica.group();
+    let is_available = |member: u64| is_available(member, replicas, is_alive);
     let is_waiting = |learner| {
         replica.assignment().grows_from_one()
-            && membership::is_caught_up(learner, &group.peers(), group.committed())
+            && describe_group(replica, index, is_available).is_ready(learner)
     };
     let mut learners = group.members().learners.into_iter();
 
     !is_paused
         && learners.any(|learner| {
-            !is_observer(replica, learner)
-                && is_available(learner, replicas, is_alive)
-                && !is_waiting(learner)
+            !is_observer(replica, learner) && is_available(learner) && !is_waiting(learner)
         })
 }
 
@@ -280,7 +257,11 @@ fn current_target(replica: &Replica, catalog: &Catalog) -> Target {
     }
     let current = |member: u64| assignment.replica_on(ReplicaId(member).node(), catalog).0;
     let (voters, learners) = membership::current_targets(&replica.group().members(), current);
-    Target { voters, learners }
+    Target {
+        voters,
+        learners,
+        grows_from_one: assignment.grows_from_one(),
+    }
 }
 
 /// Returns the members that the catalog assigns to the group.
@@ -297,19 +278,24 @@ fn final_target(replica: &Replica, catalog: &Catalog) -> Target {
             Target {
                 voters: voters.map(id).collect(),
                 learners: learners.map(id).collect(),
+                // The catalog does not record how many voters the metadata log had before.
+                grows_from_one: true,
             }
         }
         _ => Target {
             voters: ids(assignment.nodes()),
             learners: ids(assignment.observers()),
+            grows_from_one: assignment.grows_from_one(),
         },
     }
 }
 
-fn has_members(replica: &Replica, Target { voters, learners }: &Target) -> bool {
+fn has_members(replica: &Replica, target: &Target) -> bool {
     let is_same = |some: &[u64], others: &[u64]| {
         some.len() == others.len() && some.iter().all(|member| others.contains(member))
     };
     let members = replica.group().members();
-    !members.is_joint() && is_same(&members.voters, voters) && is_same(&members.learners, learners)
+    !members.is_joint()
+        && is_same(&members.voters, &target.voters)
+        && is_same(&members.learners, &target.learners)
 }

@@ -414,7 +414,7 @@ impl ReplicaTable {
     }
 
     /// Whether there is no other node to hold replicas or receive updates. The last node removed from the catalog may
-    /// still be a voter.
+    /// still be a learner.
     pub(crate) fn is_single_node(&self) -> bool {
         if let Some(state) = self.metadata_state() {
             return state.is_single_node;

@@ -1,17 +1,23 @@
 //! `chronikctl node decommission`: permanently removes a node that holds no replicas from the cluster.
 
+use std::time::{Duration, Instant};
+
 use chronik_admin::client::Client;
-use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, RaftStatus, RemoveNodeRequest};
+use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, RemoveNodeRequest};
+use chronik_admin::{AdminError, Code};
 
 use super::list;
 use crate::args::Consent;
-use crate::commands::raft::status;
 use crate::commands::rebalance::{fetch, propagation};
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone};
 use crate::session::Session;
 use crate::verify::{VERIFY_TIMEOUT, poll_until};
+
+/// How long the command waits for the metadata log to take the vote from the node.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+const WOULD_LOSE_QUORUM: &str = "WOULD_LOSE_QUORUM";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -42,17 +48,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         },
     );
 
-    let stay = view
-        .nodes
-        .iter()
-        .filter(|row| row.node_id != node && row.reachable);
     let before = view.nodes.len();
-    let stay = stay.count();
-    plan.check(
-        "WOULD_LOSE_QUORUM",
-        stay > (before - 1) / 2,
-        format!("{stay} of the {} remaining nodes are reachable", before - 1),
-    );
     plan.change(format!("members {before} -> {}", before - 1));
     plan.change("the node can rejoin only as a new member, with an empty data directory");
 
@@ -65,9 +61,72 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         dry_run: false,
         request_id: plan.request_id.clone(),
     };
+    if replicas == 0 {
+        check_quorum(&client, &request, &mut plan).await?;
+    }
+
     let others = without(session, &view, node);
     let act = act(&others, &client, request, cluster_id);
     mutate::execute(session, &args.consent, plan, act).await
+}
+
+/// Asks the cluster whether the metadata log has a reachable majority without the node.
+async fn check_quorum(
+    client: &Client,
+    request: &RemoveNodeRequest,
+    plan: &mut Plan,
+) -> Result<(), Failure> {
+    let dry_run = RemoveNodeRequest {
+        dry_run: true,
+        ..request.clone()
+    };
+    let Err(error) = send_request(client, &dry_run).await else {
+        let message = "the metadata log has a reachable majority without the node";
+        plan.check(WOULD_LOSE_QUORUM, true, message);
+        return Ok(());
+    };
+
+    match error.message.split_once(": ") {
+        Some((WOULD_LOSE_QUORUM, message)) => plan.check(WOULD_LOSE_QUORUM, false, message),
+        _ => return Err(error.into()),
+    }
+    Ok(())
+}
+
+async fn send_request(
+    client: &Client,
+    request: &RemoveNodeRequest,
+) -> Result<NodeRemoved, AdminError> {
+    let remove = async |to: &Client| {
+        to.with_timeout(to.placement().remove_node(request.clone()))
+            .await
+    };
+    client.send_to_leader(remove).await
+}
+
+/// Taking the vote from a node may take longer than one request does, and each request continues where the last one ended.
+async fn remove_node(
+    session: &Session,
+    client: &Client,
+    request: &RemoveNodeRequest,
+) -> Result<NodeRemoved, Failure> {
+    let node_id = request.node_id;
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    loop {
+        match send_request(client, request).await {
+            Err(error) if error.code == Code::Deadline && Instant::now() < deadline => {}
+            outcome => return Ok(outcome?),
+        }
+
+        // A request that has timed out may still have been executed.
+        let (_, view) = list::view(session).await?;
+        if view.nodes.iter().all(|row| row.node_id != node_id) {
+            return Ok(NodeRemoved {
+                node_id,
+                dry_run: false,
+            });
+        }
+    }
 }
 
 /// Returns a session that excludes the leaving node, which is the last to learn of its removal. If only that node's
@@ -107,38 +166,13 @@ async fn act(
     cluster_id: &str,
 ) -> Result<Report, Failure> {
     let node = request.node_id;
-    let remove = async |to: &Client| {
-        to.with_timeout(to.placement().remove_node(request.clone()))
-            .await
-    };
-    let removed: NodeRemoved = client.send_to_leader(remove).await?;
+    let removed = remove_node(session, client, &request).await?;
     let mut report = Report::of("NodeRemoved", cluster_id, &removed);
     let is_gone = |view: &ClusterView| view.nodes.iter().all(|row| row.node_id != node);
     let fetch = async || Ok(list::view(session).await?.1);
     let view = poll_until(VERIFY_TIMEOUT, is_gone, fetch).await?;
     if !is_gone(&view) {
         let message = format!("node {node} is still listed");
-        report.headlines.push((Tone::Bad, message));
-        report.verdict = Verdict::No;
-        return Ok(report);
-    }
-
-    // Until then the cluster may need the node's vote, the last time to commit its removal.
-    let votes = |status: &RaftStatus| {
-        let views = status.groups.iter().flat_map(|group| &group.views);
-        let mut leaders = views.filter(|view| view.role == "leader");
-        leaders.next().is_none_or(|view| {
-            let mut members = view.voters.iter().chain(&view.outgoing);
-            members.any(|member| *member == node)
-        })
-    };
-
-    let fetch = async || Ok(status::fetch(session, "meta", true).await?.1);
-    let status = poll_until(VERIFY_TIMEOUT, |status| !votes(status), fetch).await?;
-    if votes(&status) {
-        let message = format!(
-            "node {node} is deregistered but is still a voter in the metadata quorum: keep it running, and check chronikctl raft status --group meta"
-        );
         report.headlines.push((Tone::Bad, message));
         report.verdict = Verdict::No;
         return Ok(report);

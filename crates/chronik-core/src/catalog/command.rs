@@ -90,7 +90,7 @@ pub enum Command {
         partition: u32,
         replica: ReplicaId,
     },
-    /// Removes the node permanently.
+    /// Removes a node permanently. It must have neither a replica nor a vote in the metadata group.
     RemoveNode(NodeId),
     /// Sets the bytes per second that each node may send to replicas being reassigned; none means no limit.
     SetThrottle {

@@ -46,8 +46,8 @@ pub(super) fn register_node(catalog: &mut Catalog, node: Node) -> Result<(), Cat
     Ok(())
 }
 
-/// Removes a node permanently. If it is a voter of the metadata group, another node replaces it.
-pub(super) fn remove_node(catalog: &mut Catalog, node: NodeId) -> Result<(), CatalogError> {
+/// Checks that a node is registered and has no replica of any partition.
+pub(super) fn check_node_is_empty(catalog: &Catalog, node: NodeId) -> Result<(), CatalogError> {
     if !catalog.nodes.contains_key(&node) {
         return Err(CatalogError::UnknownNode(node));
     }
@@ -61,22 +61,21 @@ pub(super) fn remove_node(catalog: &mut Catalog, node: NodeId) -> Result<(), Cat
     if partitions > 0 {
         return Err(CatalogError::NodeHasReplicas { node, partitions });
     }
+    Ok(())
+}
+
+/// Removes a node permanently. The other nodes close their connections to it when they apply this, so it must have lost
+/// its vote in the metadata group before.
+pub(super) fn remove_node(catalog: &mut Catalog, node: NodeId) -> Result<(), CatalogError> {
+    check_node_is_empty(catalog, node)?;
+    if catalog.meta_voters.contains(&node) {
+        return Err(CatalogError::NodeIsVoter(node));
+    }
 
     catalog.nodes.remove(&node);
     catalog.versions.remove(&node);
     catalog.drained.remove(&node);
     catalog.incarnations.end(node);
-
-    if let Some(position) = catalog.meta_voters.iter().position(|voter| *voter == node) {
-        let successor = catalog.nodes.keys().copied().find(|other| {
-            !catalog.meta_voters.contains(other) && !catalog.is_in_observer_zone(*other)
-        });
-        if let Some(successor) = successor {
-            catalog.meta_voters[position] = successor;
-        } else {
-            catalog.meta_voters.remove(position);
-        }
-    }
     Ok(())
 }
 
@@ -89,7 +88,11 @@ pub(super) fn set_meta_voters(
     if catalog.meta_voters != present {
         return Err(CatalogError::VotersChanged);
     }
-    check_assignment(catalog, &wanted)?;
+
+    // A bootstrap voter that has never registered may keep its vote.
+    let mut checked = wanted.clone();
+    checked.retain(|voter| catalog.nodes.contains_key(voter) || !present.contains(voter));
+    check_assignment(catalog, &checked)?;
 
     catalog.meta_voters = wanted;
     Ok(())

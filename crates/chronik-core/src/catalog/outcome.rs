@@ -100,6 +100,16 @@ pub enum CatalogError {
     UnknownNode(NodeId),
     #[error("node {node} still hosts {partitions} partitions; reassign them to other nodes first")]
     NodeHasReplicas { node: NodeId, partitions: usize },
+    #[error("node {0} has become a voter of the metadata log meanwhile; repeat the command")]
+    NodeIsVoter(NodeId),
+    #[error(
+        "without node {node}, the metadata log would have {live} of the {needed} reachable voters that a quorum needs; start, decommission or replace the unreachable nodes first"
+    )]
+    NoMajorityWithout {
+        node: NodeId,
+        live: usize,
+        needed: usize,
+    },
     #[error("the voters of the metadata log were changed concurrently")]
     VotersChanged,
     #[error("incarnation {got} of node {node} is stale; the latest is {newest}")]

@@ -11,7 +11,7 @@ use super::incarnations::Incarnations;
 use super::zones::{LEADER_ZONES, OBSERVER_ZONES, parse_leader_zones, parse_observers};
 use super::{
     BucketState, CatalogError, Command, Configs, Ending, GroupConfigs, Load, Node, NodeVersion,
-    Partition, Recoveries, Topic, Topics, UpgradeError, configs, upgrade,
+    Partition, Recoveries, Topic, Topics, UpgradeError, configs, membership, upgrade,
 };
 use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
@@ -224,6 +224,11 @@ impl Catalog {
         self.incarnations
             .admitted_nodes()
             .filter(|node| !self.meta_voters.contains(node))
+    }
+
+    /// Checks that a node is registered and has no replica of any partition.
+    pub(crate) fn check_node_is_empty(&self, node: NodeId) -> Result<(), CatalogError> {
+        membership::check_node_is_empty(self, node)
     }
 
     pub fn zone_of(&self, node: NodeId) -> Option<&str> {

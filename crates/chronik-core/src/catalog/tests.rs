@@ -392,6 +392,7 @@ fn a_rollback_restores_the_last_stable_assignment() {
     );
 
     let mut left = arrived;
+    left.meta_voters.retain(|voter| *voter != NodeId(2));
     left.apply(Command::RemoveNode(NodeId(2)));
     assert_eq!(
         left.apply(unmarked(vec![back])),
@@ -505,10 +506,18 @@ fn a_node_without_replicas_can_be_removed_and_rejoins_with_a_new_incarnation() {
 
     reassign_to(&mut catalog, &[4, 2, 3]);
     finish(&mut catalog);
+    assert_eq!(
+        catalog.apply(Command::RemoveNode(NodeId(1))),
+        Outcome::Rejected(CatalogError::NodeIsVoter(NodeId(1)))
+    );
+
+    // Another node replaces it as a voter first.
+    catalog.apply(Command::SetMetaVoters {
+        present: catalog.meta_voters.clone(),
+        wanted: [4, 2, 3].map(NodeId).to_vec(),
+    });
     assert_eq!(catalog.apply(Command::RemoveNode(NodeId(1))), Outcome::Done);
 
-    // Another node replaces it as a voter.
-    assert_eq!(catalog.meta_voters, [4, 2, 3].map(NodeId));
     let back = Command::RegisterNode(node(1, 1));
     assert!(matches!(
         catalog.apply(back),

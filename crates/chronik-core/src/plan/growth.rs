@@ -59,7 +59,7 @@ pub fn plan_voters(
     };
 
     let mut voters = catalog.meta_voters.clone();
-    // A bootstrap voter that never registered cannot be named in the command.
+    // Growth waits until every bootstrap voter has registered.
     if voters.is_empty() || !voters.iter().all(|voter| catalog.nodes.contains_key(voter)) {
         return None;
     }

@@ -137,7 +137,7 @@ impl Members {
     }
 
     /// The voters once all `changes` are made.
-    pub(super) fn voters_after(&self, changes: &[Change]) -> Vec<u64> {
+    pub(crate) fn voters_after(&self, changes: &[Change]) -> Vec<u64> {
         let mut voters = self.voters.clone();
         for change in changes {
             match *change {

@@ -72,6 +72,17 @@ impl Elections {
         self.scheduler.election_counts()
     }
 
+    /// Whether the production scheduler takes a node for alive.
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        self.scheduler.liveness().is_alive(node)
+    }
+
+    /// Whether the last report of the modelled failure detector said that a node is alive.
+    pub(crate) fn was_reported_alive(&self, node: usize) -> bool {
+        let reported = self.peers.get(&node).and_then(|peer| peer.reported);
+        matches!(reported, Some(Status::Alive { .. }))
+    }
+
     pub(crate) fn is_shutting_down(&self) -> bool {
         self.scheduler.is_shutting_down()
     }

@@ -17,6 +17,7 @@ mod nemesis;
 mod network;
 mod observers;
 mod pinned_seeds;
+mod reassignments;
 mod rng;
 mod run;
 mod script;
@@ -123,6 +124,22 @@ fn faults_in_the_election_scheduler_are_detected() {
             report.contains("a dead leader is replaced promptly"),
             "{report}"
         );
+    }
+}
+
+/// A leader that plans with less than it knows proposes a configuration that the simulator rejects.
+#[test]
+fn configurations_without_a_live_and_caught_up_majority_are_detected() {
+    for (mutant, symptom) in [
+        (Mutant::DeadReplicasCount, "of a partition"),
+        (Mutant::DeadMetadataReplicasCount, "of the metadata log"),
+        (Mutant::LagBytesIgnored, "live and caught up"),
+    ] {
+        let seeds = (1..500).filter(|seed| nemesis::Plan::random(*seed).has_reassignments);
+        let outcome = run::run_all(seeds, Some(mutant), true);
+        let failure = outcome.failures.first().expect("a seed detects it");
+        assert!(failure.reason.contains(symptom), "{mutant:?}: {failure:?}");
+        println!("{mutant:?}: {failure:?}");
     }
 }
 

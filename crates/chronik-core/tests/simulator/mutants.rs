@@ -12,21 +12,30 @@ pub(crate) enum Mutant {
     InitialLeaderTwice,
     /// A frame that was written and never synced is trusted after a restart.
     UnsyncedFrameTrusted,
+    /// The leader of a partition plans its membership changes without the failure detector.
+    DeadReplicasCount,
+    /// The same for the leader of the metadata log.
+    DeadMetadataReplicasCount,
+    /// A leader measures the lag of a replica only in entries.
+    LagBytesIgnored,
 }
 
 impl Mutant {
-    /// Injects a bug of the core on this thread. The simulated disk implements the other bugs itself.
+    /// Injects a bug of the core on this thread. The simulator implements the other bugs itself.
     pub(crate) fn inject(self) -> Option<FaultGuard> {
         match self {
             Mutant::Core(fault) => Some(chronik_fault::inject(fault)),
             Mutant::NewestVoteRecycled
             | Mutant::InitialLeaderTwice
-            | Mutant::UnsyncedFrameTrusted => None,
+            | Mutant::UnsyncedFrameTrusted
+            | Mutant::DeadReplicasCount
+            | Mutant::DeadMetadataReplicasCount
+            | Mutant::LagBytesIgnored => None,
         }
     }
 }
 
-pub(crate) const ALL: [Mutant; 11] = [
+pub(crate) const ALL: [Mutant; 14] = [
     Mutant::Core(Fault::AckBeforeSync),
     Mutant::Core(Fault::VoteNotPersisted),
     Mutant::Core(Fault::TruncationSkipped),
@@ -34,6 +43,9 @@ pub(crate) const ALL: [Mutant; 11] = [
     Mutant::NewestVoteRecycled,
     Mutant::InitialLeaderTwice,
     Mutant::UnsyncedFrameTrusted,
+    Mutant::DeadReplicasCount,
+    Mutant::DeadMetadataReplicasCount,
+    Mutant::LagBytesIgnored,
     Mutant::Core(Fault::StaleTermAccepted),
     Mutant::Core(Fault::DedupWindowLost),
     Mutant::Core(Fault::FailoverNotScheduled),

@@ -11,6 +11,7 @@ use crate::disk::Crash;
 use crate::elections::{self, MAX_STALL};
 use crate::machine::STATE_GROUP;
 use crate::network::NetworkProfile;
+use crate::reassignments;
 use crate::rng::Rng;
 use crate::world::{Event, World, node_id, node_of};
 
@@ -39,6 +40,9 @@ pub(crate) struct Plan {
     pub(crate) has_faults: bool,
     /// Operators also throttle learners.
     pub(crate) has_throttling: bool,
+    /// Operators choose target members, and the production planner makes the changes. Otherwise they propose arbitrary
+    /// changes themselves, which may stop a group but must never make it unsafe.
+    pub(crate) has_reassignments: bool,
     /// Groups start with an initial leader, without an election.
     pub(crate) has_initial_leaders: bool,
     /// Without the election scheduler only Raft's own timeouts, its fallback, start elections.
@@ -89,6 +93,7 @@ impl Plan {
                 .expect("not empty"),
             has_faults: true,
             has_throttling: seed % 2 == 1,
+            has_reassignments: seed % 5 < 2,
             has_initial_leaders: seed % 4 == 1,
             has_scheduler: true,
             failure_timeout_us: *rng.pick(&[40_000, 1_000_000]).expect("not empty"),
@@ -117,6 +122,7 @@ impl Plan {
             nemesis_us: (1, 1),
             has_faults: false,
             has_throttling: false,
+            has_reassignments: false,
             has_initial_leaders: false,
             has_scheduler: false,
             failure_timeout_us: 40_000,
@@ -280,11 +286,15 @@ pub(crate) fn step_operator(world: &mut World) {
             world.with_raft(node, group, RaftGroup::campaign);
         }
         11 => request_transfer(world, group),
+        12..=14 if world.plan.has_reassignments => reassignments::choose_target(world),
         12..=14 => change_members(world, group),
         15 | 16 => trim_records(world, group),
         _ => destroy_removed_replicas(world, group),
     }
 
+    if world.plan.has_reassignments {
+        reassignments::reconcile_members(world);
+    }
     if world.plan.has_throttling && world.rng.below(4) == 0 {
         throttle_learners(world, group);
     }
@@ -422,7 +432,7 @@ fn request_transfer(world: &mut World, group: usize) {
     elections::step_group_election(world, leader, group, event);
 }
 
-/// Makes a membership change, as a reassignment would.
+/// Makes an arbitrary membership change.
 fn change_members(world: &mut World, group: usize) {
     let Some(leader) = world.leader(group) else {
         return;
@@ -467,7 +477,7 @@ fn change_members(world: &mut World, group: usize) {
 }
 
 /// Returns a replica that is not yet a member; if there is none, creates one for next time.
-fn create_member(world: &mut World, group: usize, members: &Members) -> Option<u64> {
+pub(crate) fn create_member(world: &mut World, group: usize, members: &Members) -> Option<u64> {
     for node in 0..world.nodes.len() {
         match world.nodes[node].hosted.get(&group) {
             Some(hosted) => {

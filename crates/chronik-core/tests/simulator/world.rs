@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use chronik_core::election::{self, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::{Acks, Log, Outcome};
+use chronik_core::plan::membership::Target;
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{
     Fetch, Lag, Members, RaftGroup, Settings, is_vote_request, payload_bytes,
@@ -40,6 +41,8 @@ pub(crate) struct World {
     pub(crate) histories: Vec<History>,
     /// The nodes assigned to each group, preferred leader first, as the catalog would record them.
     pub(crate) assignments: Vec<Vec<NodeId>>,
+    /// The members that an operator wants a group to have.
+    pub(crate) targets: BTreeMap<usize, Target>,
     pub(crate) trace: Trace,
     pub(crate) coverage: Coverage,
     pub(crate) mutant: Option<Mutant>,
@@ -155,6 +158,7 @@ impl World {
             clients: Clients::default(),
             histories: Vec::new(),
             assignments: Vec::new(),
+            targets: BTreeMap::new(),
             trace,
             coverage: Coverage::default(),
             mutant,

@@ -115,7 +115,7 @@ fn progress_of(
         removing: raw_ids(&removing),
         ..ReassignmentProgress::default()
     };
-    explain_wait(&mut state, &adding, leader, reports);
+    explain_wait(&mut state, partition, leader, reports);
 
     let view = leader.and_then(|leader| leader.view.as_ref());
     let Some(view) = view else {
@@ -179,7 +179,7 @@ fn find_leader<'a>(partition: &Partition, reports: &Reports<'a>) -> Option<&'a N
 /// Records why a reassignment makes no progress, if it does not.
 fn explain_wait(
     state: &mut ReassignmentProgress,
-    adding: &[NodeId],
+    partition: &Partition,
     leader: Option<&NodeReplica>,
     reports: &Reports<'_>,
 ) {
@@ -187,11 +187,19 @@ fn explain_wait(
         let text = "the partition has no leader".to_owned();
         return set_wait(state, WaitCode::Leaderless, None, text);
     };
-    if let Some(node) = adding
-        .iter()
-        .find(|node| reports.get(node).is_none_or(Result::is_err))
-    {
+    let is_unreachable = |node: &&NodeId| reports.get(node).is_none_or(Result::is_err);
+    if let Some(node) = partition.adding().iter().find(is_unreachable) {
         let text = format!("node {node} is unreachable");
+        return set_wait(state, WaitCode::NodeUnreachable, Some(node.0), text);
+    }
+
+    let unreachable: Vec<&NodeId> = partition.replicas.iter().filter(is_unreachable).collect();
+    if let Some(node) = unreachable.first()
+        && 2 * unreachable.len() >= partition.replicas.len()
+    {
+        let text = format!(
+            "node {node} is unreachable, and the target replicas have no majority without it"
+        );
         return set_wait(state, WaitCode::NodeUnreachable, Some(node.0), text);
     }
 

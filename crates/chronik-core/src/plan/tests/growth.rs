@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use super::cluster;
+use super::{changes_towards, cluster, view_of};
 use crate::catalog::{
     Catalog, Command, Destination, NewTopic, Precondition, Reassignment, ReassignmentPlan,
 };
 use crate::ids::{NodeId, TopicId};
+use crate::plan::growth;
 use crate::plan::hold::Holds;
+use crate::plan::membership::Target;
 use crate::plan::rebalance::{self, Goal, Layout};
-use crate::plan::{growth, membership};
 use crate::raft::{Change, Members, Peer};
 
 const TOPIC: TopicId = TopicId([7; 16]);
@@ -202,7 +203,12 @@ fn one_voter_becomes_three_in_one_step() {
     let next = |learners: &[u64], wanted: &[u64], peers: &[Peer]| {
         let mut members = Members::of_voters(vec![1]);
         members.learners = learners.to_vec();
-        membership::next_growth_step(&members, wanted, &[], peers, 9)
+        let target = Target {
+            voters: wanted.to_vec(),
+            learners: Vec::new(),
+            grows_from_one: true,
+        };
+        changes_towards(view_of(&members, peers, 9), &target)
     };
     assert_eq!(
         next(&[2], &[1, 2, 3], &[peer(2)]),

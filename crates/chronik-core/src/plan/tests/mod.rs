@@ -1,6 +1,7 @@
 //! Tests that plans are balanced and reach their goal.
 
 mod growth;
+mod majorities;
 mod reassignments;
 
 use std::collections::BTreeMap;
@@ -8,7 +9,8 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::{membership, placement};
+use super::membership::{self, LeaderView, Progress, Step, Target};
+use super::placement;
 use crate::catalog::{Catalog, Node};
 use crate::election::election_priority;
 use crate::ids::{GroupUid, NodeId};
@@ -120,13 +122,63 @@ proptest! {
         for _ in 0..20 {
             let all = members.voters.iter().chain(&members.learners);
             let peers: Vec<Peer> = all.map(|replica| Peer { replica: *replica, matched: 9, is_active: true }).collect();
-            let Some(changes) = membership::next_step(&members, &wanted, &[], &peers, 9) else { break };
+            let Some(changes) = next_changes(&members, &wanted, &peers, 9) else { break };
             apply_changes(&mut members, &changes);
             prop_assert!(!members.voters.is_empty());
         }
         members.voters.sort_unstable();
         prop_assert_eq!(members.voters, wanted);
         prop_assert_eq!(members.learners, Vec::<u64>::new());
+    }
+}
+
+/// The view of the first voter as the leader. All nodes are alive, and the voters that are not among `peers` have
+/// every entry.
+fn view_of(members: &Members, peers: &[Peer], committed: u64) -> LeaderView {
+    let voters = members.voters.iter().map(|voter| Peer {
+        replica: *voter,
+        matched: committed,
+        is_active: true,
+    });
+    let unlisted = voters.filter(|voter| peers.iter().all(|peer| peer.replica != voter.replica));
+    let progress = unlisted.chain(peers.iter().copied()).map(|peer| Progress {
+        replica: peer.replica,
+        is_available: true,
+        is_active: peer.is_active,
+        matched: peer.matched,
+        lag_bytes: 0,
+        is_throttled: false,
+    });
+
+    LeaderView {
+        leader: members.voters[0],
+        members: members.clone(),
+        committed,
+        progress: progress.collect(),
+    }
+}
+
+fn next_changes(
+    members: &Members,
+    wanted: &[u64],
+    peers: &[Peer],
+    committed: u64,
+) -> Option<Vec<Change>> {
+    let target = Target {
+        voters: wanted.to_vec(),
+        ..Target::default()
+    };
+    changes_towards(view_of(members, peers, committed), &target)
+}
+
+/// Returns the next changes, which the leader's successor proposes if the leader has to leave.
+fn changes_towards(mut view: LeaderView, target: &Target) -> Option<Vec<Change>> {
+    match membership::next_step(&view, target)? {
+        Step::Propose(changes) => Some(changes),
+        Step::TransferLeadership => {
+            view.leader = target.voters[0];
+            changes_towards(view, target)
+        }
     }
 }
 
@@ -159,14 +211,19 @@ fn a_paused_reassignment_keeps_its_members_and_replaces_a_wiped_one() {
     let wanted = (vec![1, 102, 3], vec![4]);
     assert_eq!(membership::current_targets(&members, present), wanted);
 
+    let target = Target {
+        voters: wanted.0,
+        learners: wanted.1,
+        grows_from_one: false,
+    };
     let peers = [4, 102].map(|replica| Peer {
         replica,
         matched: 9,
         is_active: true,
     });
     assert_eq!(
-        membership::next_step(&members, &wanted.0, &wanted.1, &peers, 9),
-        Some(vec![Change::Voter(102), Change::Remove(2)])
+        membership::next_step(&view_of(&members, &peers, 9), &target),
+        Some(Step::Propose(vec![Change::Voter(102), Change::Remove(2)]))
     );
 }
 
@@ -202,17 +259,14 @@ fn a_lagging_learner_is_not_promoted() {
         matched: 10,
         is_active: true,
     };
-    assert_eq!(
-        membership::next_step(&members, &[1, 2, 4], &[], &[lagging], 1000),
-        None
-    );
+    assert_eq!(next_changes(&members, &[1, 2, 4], &[lagging], 1000), None);
 
     let caught_up = Peer {
         matched: 1000,
         ..lagging
     };
     assert_eq!(
-        membership::next_step(&members, &[1, 2, 4], &[], &[caught_up], 1000),
+        next_changes(&members, &[1, 2, 4], &[caught_up], 1000),
         Some(vec![Change::Voter(4), Change::Remove(3)])
     );
 }
@@ -227,7 +281,7 @@ fn a_learner_that_never_responded_is_not_promoted_however_short_the_log_is() {
         is_active: true,
     };
     let wanted = [1, 2, 4];
-    let next = |peer: Peer| membership::next_step(&members, &wanted, &[], &[peer], 5);
+    let next = |peer: Peer| next_changes(&members, &wanted, &[peer], 5);
     assert_eq!(next(silent), None);
 
     let answers = Peer {

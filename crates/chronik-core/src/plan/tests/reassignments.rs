@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::{apply_changes, cluster};
+use super::{apply_changes, changes_towards, cluster, view_of};
 use crate::catalog::{
     Catalog, Command, Destination, NewTopic, Outcome, Partition, Precondition, Reassignment,
     ReassignmentPlan,
 };
 use crate::ids::{NodeId, TopicId};
-use crate::plan::membership;
+use crate::plan::membership::{self, Target};
 use crate::raft::{Members, Peer};
 
 const TOPIC: TopicId = TopicId([7; 16]);
@@ -193,7 +193,12 @@ impl World {
                 is_active: true,
             })
             .collect();
-        let step = membership::next_step(members, &voters, &learners, &peers, ENTRIES);
+        let target = Target {
+            voters,
+            learners,
+            grows_from_one: false,
+        };
+        let step = changes_towards(view_of(members, &peers, ENTRIES), &target);
         apply_changes(members, &step.unwrap_or_default());
         members
             .learners

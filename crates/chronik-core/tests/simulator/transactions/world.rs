@@ -14,7 +14,7 @@ use chronik_core::partition::control::Expiry;
 use chronik_core::partition::{
     self, Action, Admission, Control, Outcome, Overdue, Rejected, Restore,
 };
-use chronik_core::plan::membership::next_step;
+use chronik_core::plan::membership::{LeaderView, Step, Target, next_step};
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{Members, RaftAction};
 use chronik_core::transaction::{self, End, Enlist, EnlistError, Grant};
@@ -507,16 +507,20 @@ impl World {
 
         let host = self.hosts.get_mut(&at).expect("the replica exists");
         let raft = host.replica.group_mut();
-        if raft.is_serving()
-            && let Some(changes) = next_step(
-                &raft.members(),
-                wanted,
-                &[],
-                &raft.peers(),
-                raft.committed(),
-            )
-        {
-            _ = raft.change_members(&changes);
+        if !raft.is_serving() {
+            return;
+        }
+
+        // This world has no failure detector, and its entries are small.
+        let view = LeaderView::new(raft, |_| true, |_| 0);
+        let target = Target {
+            voters: wanted.to_vec(),
+            ..Target::default()
+        };
+        match next_step(&view, &target) {
+            Some(Step::Propose(changes)) => _ = raft.change_members(&changes),
+            Some(Step::TransferLeadership) => _ = raft.transfer_leadership(target.voters[0]),
+            None => {}
         }
     }
 
