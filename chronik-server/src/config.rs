@@ -223,7 +223,7 @@ config_table! {
         bootstrap: Bootstrap = "majority", change Restart;
         /// Replication factor of a new topic that does not specify one; empty means 3, or the number of nodes that are not drained at that time if that is less. A single node that a second one has joined keeps 1.
         default_replication_factor: Option<u16> = "", range "1" to "15", change Restart;
-        /// Number of replicas that must hold a record before a produce request with acks=all is acknowledged; empty means a majority of the default replication factor. A partition with fewer replicas needs all that it has.
+        /// Number of replicas that must hold a record before a produce request with acks=all is acknowledged; empty means a majority of each partition's replicas. A partition with fewer replicas than this value needs all that it has.
         min_insync_replicas: Option<u16> = "", range "1" to "15", change Restart;
         /// Number of replicas, 3 or 5, to which the metadata log and the internal topics grow as nodes join. They never shrink by themselves. The value of the metadata leader applies.
         metadata_replicas: u16 = "3", range "3" to "5", change Restart;
@@ -567,7 +567,7 @@ impl Cluster {
             .unwrap_or_else(|| REPLICATION_FACTOR.min(most))
     }
 
-    /// Number of replicas that must hold a record before a produce request with acks=all is acknowledged.
+    /// The `min.insync.replicas` of a topic with the default replication factor.
     pub fn in_sync_minimum(&self) -> u16 {
         self.min_insync_replicas
             .unwrap_or_else(|| self.replication_factor() / 2 + 1)

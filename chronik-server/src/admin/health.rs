@@ -3,6 +3,7 @@
 mod bucket;
 mod deletions;
 mod lost_majority;
+mod min_insync;
 mod only_copy;
 mod replication;
 mod tiering;
@@ -22,6 +23,7 @@ use super::names::{Assignment, node_list, plural};
 pub(super) use bucket::{check_bucket, deletion_hold};
 pub(super) use deletions::{check_deletions, pause_to_proto};
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
+pub(super) use min_insync::{apply_min_insync_replicas, check_min_insync_replicas};
 pub(super) use only_copy::{find_only_copy, find_other_cluster};
 pub(super) use replication::check_replication;
 pub(super) use tiering::check_tiering;
@@ -254,6 +256,7 @@ fn assess_group(
         term,
         views,
         last_election: None,
+        min_insync_replicas: None,
     }
 }
 
@@ -379,6 +382,11 @@ fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
             FindingCode::DataLost,
             HAS,
             "damaged data that no replica can repair",
+        ),
+        (
+            FindingCode::UnderMinIsr,
+            HAS,
+            "fewer in-sync replicas than min.insync.replicas, so writes with acks=all fail",
         ),
         (FindingCode::UnderReplicated, IS, "under-replicated"),
         (FindingCode::Lagging, HAS, "a lagging replica"),

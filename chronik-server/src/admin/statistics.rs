@@ -55,7 +55,7 @@ impl Replication {
 /// Counts the partitions by problem. Of those with a leader, only the ones that `select` accepts are counted.
 pub(super) fn count_partitions(
     view: &View,
-    default_min_isr: u32,
+    default_min_isr: Option<u32>,
     mut select: impl FnMut(&Topic, usize, &Replication) -> bool,
 ) -> PartitionCounts {
     let mut counts = PartitionCounts::default();
@@ -66,11 +66,11 @@ pub(super) fn count_partitions(
             match Replication::of_partition(view, partition) {
                 None => counts.offline += 1,
                 Some(state) if select(topic, number, &state) && state.missing > 0 => {
-                    let config =
-                        config.get_or_insert_with(|| LogConfig::of(topic, default_min_isr));
+                    let config = config.get_or_insert_with(|| LogConfig::of(topic));
                     counts.under_replicated += 1;
-                    counts.under_min_isr +=
-                        u64::from(state.in_sync < config.min_insync_replicas as usize);
+                    let required =
+                        config.required_replicas(default_min_isr, partition.replication_factor());
+                    counts.under_min_isr += u64::from(state.in_sync < required);
                 }
                 Some(_) => {}
             }

@@ -129,10 +129,3 @@ pub fn check_batch_size(config: &LogConfig, bytes: usize) -> Result<(), AppendEr
         })
     }
 }
-
-/// The acknowledgement requirement for acks=all: the minimum ISR, capped at the number of replicas.
-pub fn all_replicas(config: &LogConfig, replicas: usize) -> Acks {
-    Acks::All {
-        min_replicas: (config.min_insync_replicas as usize).min(replicas),
-    }
-}

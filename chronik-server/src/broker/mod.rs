@@ -34,7 +34,7 @@ pub use crate::shard::request::{
     AppendError, Appended, Bounds, GroupError, Hint, NO_MARKER, ReadPartition, TrimError,
 };
 pub use crate::shard::{Backup, ProducerLimit, UploadState};
-pub use append::{Appends, PendingAppend, all_replicas, check_batch_size};
+pub use append::{Appends, PendingAppend, check_batch_size};
 pub use chronik_core::partition::Acks;
 pub use chronik_wal::ReadSession;
 pub use fetch::{FetchLimits, Fetched, Fetcher};
@@ -71,7 +71,7 @@ pub struct Settings {
     /// The limit to which the metadata log and the internal topics grow.
     pub metadata_replicas: usize,
     pub raise_replication_factor: bool,
-    /// None follows the default replication factor; see [`Topics::default_min_insync_replicas`].
+    /// For topics without `min.insync.replicas`. None means a majority of each partition's replicas.
     pub min_insync_replicas: Option<u32>,
     pub offsets_partitions: u32,
     /// The defaults of the group configs.

@@ -237,12 +237,6 @@ impl Topics {
         })
     }
 
-    /// The `min.insync.replicas` of a topic that does not set it.
-    pub fn default_min_insync_replicas(&self) -> u32 {
-        let configured = self.settings.min_insync_replicas;
-        configured.unwrap_or_else(|| self.default_replication_factor() / 2 + 1)
-    }
-
     /// Logs where a new topic differs from what was requested.
     fn log_deviations(&self, spec: &TopicSpec, topic: &Topic) {
         let replicas = topic
@@ -377,12 +371,18 @@ impl Topics {
             .await
     }
 
-    /// Returns the value that applies if neither the topic nor the cluster sets the key.
-    pub fn default_config(&self, key: &ConfigKey) -> String {
-        match key.name {
-            MIN_INSYNC_REPLICAS => self.default_min_insync_replicas().to_string(),
-            _ => key.default.to_owned(),
+    /// Returns the value that applies if neither the topic nor the cluster sets the key. `replicas` is the topic's
+    /// replication factor; without one, the value is that of a new topic with the default replication factor.
+    pub fn default_config(&self, key: &ConfigKey, replicas: Option<usize>) -> String {
+        if key.name != MIN_INSYNC_REPLICAS {
+            return key.default.to_owned();
         }
+        if let Some(minimum) = self.settings.min_insync_replicas {
+            return minimum.to_string();
+        }
+
+        let replicas = replicas.unwrap_or_else(|| self.default_replication_factor() as usize);
+        (replicas / 2 + 1).to_string()
     }
 
     /// Rejects early what the catalog would reject. A Metadata response has no field for the reason, so it is also

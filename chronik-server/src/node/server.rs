@@ -1179,7 +1179,6 @@ async fn recover(
             interval: config.scrub.interval,
             bytes_per_second: config.scrub.throttle.bytes(),
         },
-        min_insync_replicas: config.cluster.in_sync_minimum().into(),
         snapshot_log_entries: config.raft.snapshot_log_entries,
         restored: Restored::of(&config.node.data_dir, identity),
         metrics,

@@ -287,7 +287,7 @@ fn plan_job(
         .topic_partition()
         .and_then(|(topic, _)| catalog?.topic(topic));
     let is_compacted =
-        topic.is_some_and(|topic| !topic.internal && LogConfig::of(topic, 1).compaction.is_some());
+        topic.is_some_and(|topic| !topic.internal && LogConfig::of(topic).compaction.is_some());
     let peers = find_peers(replica, damaged, is_alive);
     let method = match topic {
         _ if group == GroupUid::META => Method::Trim,

@@ -83,6 +83,8 @@ finding_codes! {
     Leaderless = "LEADERLESS", Critical;
     MajorityLost = "MAJORITY_LOST", Critical;
     UnderReplicated = "UNDER_REPLICATED", Warning;
+    UnderMinIsr = "UNDER_MIN_ISR", Critical;
+    MinIsrTooHigh = "MIN_ISR_TOO_HIGH", Warning, "lower `min.insync.replicas`, or add replicas";
     OutOfSync = "OUT_OF_SYNC", Warning;
     Lagging = "LAGGING", Warning;
     TwoLeaders = "TWO_LEADERS", Critical;

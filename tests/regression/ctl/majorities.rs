@@ -1,4 +1,5 @@
-//! Commands that change the members of a Raft group never cost it its majority, whichever node is down.
+//! Commands that change the members of a Raft group never cost it its majority, whichever node is down. A partition with a
+//! majority takes writes unless its `min.insync.replicas` asks for more, and then the tools say so.
 
 use chronik_local::wait;
 use serde_json::Value;
@@ -7,6 +8,7 @@ use super::{ALL, CHANGE_BOUND, Three};
 use crate::support::ctl::create_on;
 use crate::support::partitions::try_produce;
 use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::topics::{alter_configs, describe_configs};
 use crate::support::wire::Wire;
 use crate::support::{test_dir, tolerant_options};
 
@@ -169,6 +171,50 @@ fn a_learner_that_has_died_is_not_promoted() {
     await_voters(&four, "orders/0", &[1]);
     assert_accepts_writes(&four);
     four.finish();
+}
+
+#[test]
+fn the_default_minimum_isr_is_a_majority_of_the_partitions_own_replicas() {
+    let dir = test_dir();
+    let options = tolerant_options(&dir).with("cluster.default_replication_factor", "5");
+    let mut five = Three::of(options.cluster(5).unwrap(), dir);
+    create_on(&five, TOPIC, &ALL);
+    let mut wire = Wire::connect_to(five.cluster.node(1).kafka_address());
+    assert_eq!(
+        describe_configs(&mut wire, TOPIC)["min.insync.replicas"],
+        "2"
+    );
+
+    five.cluster.spawn(&[4, 5]).unwrap();
+    five.cluster.await_ready(&[4, 5]).unwrap();
+    kill_and_await_detection(&mut five, 3);
+    assert_accepts_writes(&five);
+    five.finish();
+}
+
+#[test]
+fn restart_check_and_health_know_the_minimum_isr() {
+    let mut three = Three::with_topic(TOPIC);
+    let mut wire = Wire::connect_to(three.cluster.node(1).kafka_address());
+    assert_eq!(
+        alter_configs(&mut wire, TOPIC, &[("min.insync.replicas", Some("3"))]),
+        0
+    );
+
+    let check = three.run(&["node", "restart-check", "3"]);
+    assert_eq!(check.code, BLOCKED, "{check:?}");
+    assert!(check.stdout.contains("UNDER_MIN_ISR"), "{check:?}");
+    let health = three.run(&["health", "-o", "json"]).json();
+    assert_eq!(
+        health["data"]["warnings"][0]["code"], "MIN_ISR_TOO_HIGH",
+        "{health}"
+    );
+
+    kill_and_await_detection(&mut three, 3);
+    three.cluster.await_leader(1, TOPIC, 0, &[1, 2]).unwrap();
+    let health = three.run(&["health", "-o", "json"]);
+    assert!(health.stdout.contains("UNDER_MIN_ISR"), "{health:?}");
+    three.finish();
 }
 
 /// Starts a cluster whose other nodes node 1 knows only from the catalog. Two more nodes may join later.

@@ -89,7 +89,9 @@ impl ClusterService {
         let view = self.broker.view();
         let catalog = &view.catalog;
         let assignments = names::assignments(catalog);
-        let groups = health::assess_groups(&assignments, &reports, request.max_lag_entries);
+        let min_isr = self.broker.settings().min_insync_replicas;
+        let mut groups = health::assess_groups(&assignments, &reports, request.max_lag_entries);
+        health::apply_min_insync_replicas(&mut groups, catalog, min_isr);
         let unreachable_ms = self.unreachable_ms(&reports);
         let nodes = responses.iter().map(|(node, response)| {
             let member = catalog.nodes.get(node);
@@ -124,6 +126,9 @@ impl ClusterService {
         let cluster_id = catalog.cluster_id.to_string();
         let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
         health::check_replication(catalog, &mut health);
+        health
+            .warnings
+            .extend(health::check_min_insync_replicas(catalog, min_isr));
         health.warnings.extend(health::check_zones(&view));
         health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);
@@ -137,7 +142,6 @@ impl ClusterService {
         }
 
         let metadata = groups.first();
-        let min_isr = self.broker.topics().default_min_insync_replicas();
         Ok(ClusterView {
             cluster_id,
             queried_node: self.fanout.local_id().0,

@@ -131,11 +131,15 @@ impl ConfigService {
     }
 
     fn topic_config(&self, topic: &Topic) -> TopicConfig {
+        let replicas = topic.replication_factor();
         let setting = |row: &ConfigKey| {
             let set = topic.configs.get(row.name);
             let (default, source) = match topic.defaults.get(row.name) {
                 Some(value) => (value.to_string(), "cluster"),
-                None => (self.broker.topics().default_config(row), "default"),
+                None => (
+                    self.broker.topics().default_config(row, replicas),
+                    "default",
+                ),
             };
             Setting {
                 name: row.name.to_owned(),

@@ -59,7 +59,9 @@ impl RaftService {
         let only = names::find_optional_group(&view.catalog, &request.group)?;
         let responses = self.fanout.collect_reports().await?;
         let reports = reports_of(&responses);
-        let groups = health::assess_groups(&names::assignments(&view.catalog), &reports, None);
+        let mut groups = health::assess_groups(&names::assignments(&view.catalog), &reports, None);
+        let min_isr = self.broker.settings().min_insync_replicas;
+        health::apply_min_insync_replicas(&mut groups, &view.catalog, min_isr);
         let is_shown = |group: &RaftGroup| match only {
             Some(only) => group.group_id == only.0,
             None => request.all || !group.problems.is_empty(),

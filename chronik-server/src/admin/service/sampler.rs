@@ -194,7 +194,7 @@ impl MetricSampler {
         let me = self.broker.settings().node;
         let metrics = self.broker.metrics();
         let mut led = Vec::new();
-        let min_isr = self.broker.topics().default_min_insync_replicas();
+        let min_isr = self.broker.settings().min_insync_replicas;
         let mut observers = 0;
         let mut serving = 0;
         let mut outside = 0;

@@ -269,7 +269,7 @@ impl PartitionSource<'_> {
         let config = TierConfig::of(self.topic);
         let was_remote = !log.remote_entries(log.start_offset()).is_empty();
         let mut transactions = TransactionScan::new(&log);
-        if LogConfig::of(self.topic, 1).compaction.is_none() {
+        if LogConfig::of(self.topic).compaction.is_none() {
             transactions.infer_openings();
         }
 

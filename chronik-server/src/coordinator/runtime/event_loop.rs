@@ -348,7 +348,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         self.count_finished(load.group, load.epoch);
         let now_ms = self.clock.now_ms();
         let topic = self.topic.get(&self.broker);
-        let config = topic.map(|topic| self.log_config(&topic));
+        let config = topic.map(|topic| LogConfig::of(&topic));
         let Some(partition) = self
             .partitions
             .get_mut(&load.group)
@@ -476,10 +476,6 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             .filter_map(Partition::serving)
             .map(|serving| serving.next_deadline_ms());
         self.clock.instant(deadlines.min())
-    }
-
-    fn log_config(&self, topic: &Topic) -> LogConfig {
-        LogConfig::of(topic, self.broker.topics().default_min_insync_replicas())
     }
 }
 

@@ -100,7 +100,7 @@ fn committing() -> (
     partition.activate(
         0,
         Config::default(),
-        LogConfig::of(&topic, 1),
+        LogConfig::of(&topic),
         &Default::default(),
         loaded,
     );

@@ -123,10 +123,11 @@ pub(super) fn of_topic(
     broker: &Broker,
     detail: Detail,
 ) -> Vec<DescribeConfigsResourceResult> {
+    let replicas = topic.replication_factor();
     let describe = |row: &'static ConfigKey| {
         let own = topic.configs.get(row.name);
         let own = own.map(|value| (row.name, value.to_string(), Source::Topic));
-        let inherited = inherited(row, topic.defaults.get(row.name), broker);
+        let inherited = inherited(row, topic.defaults.get(row.name), replicas, broker);
         let values = own.into_iter().chain(inherited).collect();
         entry(row.name, row.kind, row.description, values, detail)
     };
@@ -227,7 +228,10 @@ fn derived_configs(context: &RequestContext) -> Vec<StaticConfig> {
         number("offsets.topic.replication.factor", internal_factor),
         number(
             "transaction.state.log.min.isr",
-            topics.default_min_insync_replicas(),
+            broker
+                .settings()
+                .min_insync_replicas
+                .unwrap_or(topics.default_replication_factor() / 2 + 1),
         ),
         number("transaction.state.log.replication.factor", internal_factor),
     ];
@@ -243,7 +247,7 @@ fn topic_defaults(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsResourc
     let view = broker.view();
     let describe = |row: &'static ConfigKey| {
         let name = row.broker_name()?;
-        let values = inherited(row, view.catalog.topic_defaults.get(row.name), broker);
+        let values = inherited(row, view.catalog.topic_defaults.get(row.name), None, broker);
         Some(entry(name, row.kind, row.description, values, detail))
     };
     KEYS.iter().filter_map(describe).collect()
@@ -253,11 +257,16 @@ fn topic_defaults(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsResourc
 pub(super) fn inherited(
     row: &ConfigKey,
     of_cluster: Option<&Arc<str>>,
+    replicas: Option<usize>,
     broker: &Broker,
 ) -> Vec<Value<'static>> {
     let name = row.broker_name().unwrap_or(row.name);
     let of_cluster = of_cluster.map(|value| (name, value.to_string(), Source::Cluster));
-    let built_in = (name, broker.topics().default_config(row), Source::Default);
+    let built_in = (
+        name,
+        broker.topics().default_config(row, replicas),
+        Source::Default,
+    );
     of_cluster.into_iter().chain([built_in]).collect()
 }
 

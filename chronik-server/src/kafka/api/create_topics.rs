@@ -226,7 +226,7 @@ fn created_topic(broker: &Broker, created: Result<Arc<Topic>, CreateTopicError>)
             .partitions
             .first()
             .map_or(0, |partition| partition.replicas.len()),
-        configs: configs(broker, |key| {
+        configs: configs(broker, topic.replication_factor(), |key| {
             topic.configs.get(key).map(|value| value.to_string())
         }),
     })
@@ -246,17 +246,21 @@ fn planned(broker: &Broker, plan: Result<NewTopic, CreateTopicError>) -> Created
         id: TopicId::ZERO,
         partitions: topic.partitions.len(),
         replication_factor: topic.partitions.first().map_or(0, Vec::len),
-        configs: configs(broker, set),
+        configs: configs(broker, topic.partitions.first().map(Vec::len), set),
     })
 }
 
-fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<CreatableTopicConfigs> {
+fn configs(
+    broker: &Broker,
+    replicas: Option<usize>,
+    set: impl Fn(&str) -> Option<String>,
+) -> Vec<CreatableTopicConfigs> {
     let view = broker.view();
     let entry = |row: &'static ConfigKey| {
         let of_cluster = view.catalog.topic_defaults.get(row.name);
         let (_, value, source) = match set(row.name) {
             Some(value) => (row.name, value, Source::Topic),
-            None => config_entries::inherited(row, of_cluster, broker).swap_remove(0),
+            None => config_entries::inherited(row, of_cluster, replicas, broker).swap_remove(0),
         };
         CreatableTopicConfigs::default()
             .with_name(text(row.name))

@@ -76,7 +76,7 @@ async fn trim(
     let group = group_of(topic, index)?;
 
     // A compact-only topic keeps the newest value of each key forever, so its records must not be deleted this way.
-    let config = LogConfig::of(topic, 0);
+    let config = LogConfig::of(topic);
     if config.compaction.is_some() && !config.deletes {
         return Err(ErrorCode::PolicyViolation);
     }

@@ -21,9 +21,7 @@ use chronik_records::batch::Compression;
 use tokio::time::{Instant, timeout_at};
 
 use super::redirect;
-use crate::broker::{
-    Acks, AppendError, Appended, Appends, PendingAppend, all_replicas, check_batch_size,
-};
+use crate::broker::{Acks, AppendError, Appended, Appends, PendingAppend, check_batch_size};
 use crate::clock::wall_ms;
 use crate::kafka::authorization::{self, Access, Denied};
 use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
@@ -173,6 +171,8 @@ struct RequestParameters {
     transactional_id: Option<Box<str>>,
     version: i16,
     acks: i16,
+    /// The node's `cluster.min_insync_replicas`.
+    min_insync_replicas: Option<u32>,
 }
 
 /// Checks everything but the records themselves.
@@ -186,9 +186,9 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
         transactional_id: request.transactional_id,
         version: context.version(),
         acks: request.acks,
+        min_insync_replicas: broker.settings().min_insync_replicas,
     };
 
-    let min_insync_replicas = broker.topics().default_min_insync_replicas();
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut rows = Vec::new();
     for TopicData {
@@ -218,7 +218,7 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
         }
 
         let topic = parameters.view.catalog.topic(&name);
-        let topic = topic.map(|topic| (topic, LogConfig::of(topic, min_insync_replicas)));
+        let topic = topic.map(|topic| (topic, LogConfig::of(topic)));
         topics.push((name, id, partitions.len()));
         rows.extend(partitions.into_iter().map(|data| match &topic {
             Some((topic, _)) if topic.internal => {
@@ -336,7 +336,10 @@ impl RequestParameters {
             .map_err(|(error, message)| PartitionResponse::failed(index, error, Some(message)))?;
         // A transaction must not commit without a batch that only an earlier leader had.
         let acks = if self.acks == ALL || enlist.is_some() {
-            all_replicas(config, partition.replication_factor())
+            let replicas = partition.replication_factor();
+            Acks::All {
+                min_replicas: config.required_replicas(self.min_insync_replicas, replicas),
+            }
         } else {
             Acks::Leader
         };

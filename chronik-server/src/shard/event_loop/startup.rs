@@ -75,7 +75,6 @@ pub(crate) struct Start {
     pub(crate) compaction: CompactorOptions,
     pub(crate) tier: TierOptions,
     pub(crate) scrub: scrubber::Settings,
-    pub(crate) min_insync_replicas: u32,
     pub(crate) snapshot_log_entries: u64,
     /// The snapshot that this node was restored from, if any.
     pub(crate) restored: Option<Restored>,
@@ -280,11 +279,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             unsettled: Default::default(),
             checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
             window: WindowMonitor::new(producer_limit.clone()),
-            retention: Retention::new(
-                start.retention_interval,
-                start.producer_id_expiration,
-                start.min_insync_replicas,
-            ),
+            retention: Retention::new(start.retention_interval, start.producer_id_expiration),
             compactor: Compactor::start(
                 compaction,
                 reader.clone(),

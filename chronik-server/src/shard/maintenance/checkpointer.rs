@@ -266,7 +266,7 @@ fn reconfigured_groups(before: &Catalog, after: &Catalog) -> Vec<GroupUid> {
 
 /// What a topic retains on this disk.
 fn local_limits(topic: &Topic) -> Limits {
-    let config = LogConfig::of(topic, 1);
+    let config = LogConfig::of(topic);
     let tier = TierConfig::of(topic);
     if tier.trims_locally() {
         tier.local_retention

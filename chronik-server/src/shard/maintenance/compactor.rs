@@ -589,9 +589,7 @@ fn compaction_config(topic: &Topic) -> Option<CompactionConfig> {
         return None;
     }
 
-    // The node's default for `min.insync.replicas` does not affect compaction, so any value will do.
-    let min_insync_replicas = 1;
-    LogConfig::of(topic, min_insync_replicas).compaction
+    LogConfig::of(topic).compaction
 }
 
 fn cold_files(group: GroupUid, index: &Index) -> Vec<ColdFile> {

@@ -35,7 +35,6 @@ pub(crate) struct Retention {
     confirmed_at: Option<Instant>,
     interval: Duration,
     producer_id_expiration: Duration,
-    min_insync_replicas: u32,
 }
 
 /// A topic's `retention.ms` and `retention.bytes`.
@@ -60,11 +59,7 @@ const STEP: usize = 128;
 const FULL_DISK_STEP: usize = 2048;
 
 impl Retention {
-    pub(crate) fn new(
-        interval: Duration,
-        producer_id_expiration: Duration,
-        min_insync_replicas: u32,
-    ) -> Retention {
+    pub(crate) fn new(interval: Duration, producer_id_expiration: Duration) -> Retention {
         Retention {
             last_run: Instant::now(),
             pass: FullPass::default(),
@@ -72,7 +67,6 @@ impl Retention {
             confirmed_at: None,
             interval,
             producer_id_expiration,
-            min_insync_replicas,
         }
     }
 
@@ -110,7 +104,7 @@ impl Retention {
             // An earlier plan stays, or frequent passes could keep replacing it before it is confirmed.
             if let Some(replica) = replicas.visit(group, Visit::Maintenance)
                 && !self.planned.contains_key(&group)
-                && let Some(limits) = self.limits_of(replica, replicas)
+                && let Some(limits) = limits_of(replica, replicas)
                 && let Some(trim) = plan_trim(replica, limits, permit, wal)
             {
                 self.planned.insert(group, trim);
@@ -145,29 +139,11 @@ impl Retention {
         for trim in confirmed {
             if let Some(replica) = replicas.visit(trim.replica.group, Visit::Maintenance)
                 && replica.key() == trim.replica
-                && self.limits_of(replica, replicas) == Some(trim.limits)
+                && limits_of(replica, replicas) == Some(trim.limits)
             {
                 execute_trim(trim.replica.group, trim.offset, replicas, wal);
             }
         }
-    }
-
-    /// Returns the limits of a partition's topic, or `None` if retention deletes nothing from it.
-    fn limits_of(&self, replica: &Replica, replicas: &ReplicaTable) -> Option<Limits> {
-        let (topic, _) = replicas.topic_of(replica)?;
-        if topic.internal {
-            return None;
-        }
-
-        let config = LogConfig::of(topic, self.min_insync_replicas);
-        let has_limit = config.retention_ms.is_some() || config.retention_bytes.is_some();
-        if !config.deletes || !has_limit {
-            return None;
-        }
-        Some(Limits {
-            ms: config.retention_ms,
-            bytes: config.retention_bytes,
-        })
     }
 
     /// Returns the entry that expires producers, if the partition is led here and needs one.
@@ -189,6 +165,24 @@ impl Retention {
             .plan_expiry(log.high_watermark(), now_ms, expiration_ms)?;
         Some(Control::ExpireProducers(expiry))
     }
+}
+
+/// Returns the limits of a partition's topic, or `None` if retention deletes nothing from it.
+fn limits_of(replica: &Replica, replicas: &ReplicaTable) -> Option<Limits> {
+    let (topic, _) = replicas.topic_of(replica)?;
+    if topic.internal {
+        return None;
+    }
+
+    let config = LogConfig::of(topic);
+    let has_limit = config.retention_ms.is_some() || config.retention_bytes.is_some();
+    if !config.deletes || !has_limit {
+        return None;
+    }
+    Some(Limits {
+        ms: config.retention_ms,
+        bytes: config.retention_bytes,
+    })
 }
 
 /// Finds the records of a partition that exceed its limits, if this replica is the one to remove them.

@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, NodeRow};
+use chronik_admin::{Code, FindingCode};
 use chronik_security::tls::names_refusal;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process, waitid,
@@ -132,7 +132,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         if let Some((check, message)) = restart_check::find_lasting_risk(row.node_id, &groups) {
             let message = format!("node {}: {message}", row.node_id);
             if !args.consent.force_unsafe {
-                let hint = "use three nodes and `chronikctl topic set-replication-factor`, or accept the unavailability with --force-unsafe";
+                let hint = if check == FindingCode::UnderMinIsr.name() {
+                    "lower min.insync.replicas, or accept the unavailability with --force-unsafe"
+                } else {
+                    "use three nodes and `chronikctl topic set-replication-factor`, or accept the unavailability with --force-unsafe"
+                };
                 return Err(Failure::new(Code::Blocked, format!("{check}: {message}")).hint(hint));
             }
             plan.check(check, false, message);

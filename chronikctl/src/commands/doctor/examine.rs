@@ -79,6 +79,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     let from_health = [
         FindingCode::SingleReplica,
         FindingCode::LowReplicationFactor,
+        FindingCode::MinIsrTooHigh,
         FindingCode::SnapshotUploadFailed,
         FindingCode::BucketNotShared,
         FindingCode::UploadsFailing,
@@ -188,6 +189,7 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             FindingCode::Leaderless => "without a leader",
             FindingCode::MajorityLost => "with too few reachable replicas to elect a leader",
             FindingCode::UnderReplicated => "under-replicated",
+            FindingCode::UnderMinIsr => "below min.insync.replicas, rejecting writes with acks=all",
             FindingCode::Damaged => "with damaged data on a replica's disk",
             FindingCode::DataLost => "with damaged data that no replica can repair",
             FindingCode::Lagging => "with a lagging replica",

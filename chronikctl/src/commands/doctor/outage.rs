@@ -65,7 +65,9 @@ impl Outage {
         let mut others = progress.filter(|peer| !is_missing(peer.node_id));
         let is_explained = match FindingCode::from_name(problem) {
             FindingCode::Leaderless | FindingCode::MajorityLost => true,
-            FindingCode::UnderReplicated => others.all(|peer| peer.in_sync),
+            FindingCode::UnderReplicated | FindingCode::UnderMinIsr => {
+                others.all(|peer| peer.in_sync)
+            }
             FindingCode::Lagging => others.all(|peer| peer.lag_ms <= explain::MAX_LAG_MS),
             _ => return false,
         };

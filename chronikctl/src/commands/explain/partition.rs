@@ -169,6 +169,7 @@ fn describe_problem(problem: &str, group: &RaftGroup) -> String {
             all / 2 + 1
         ),
         FindingCode::UnderReplicated => "a replica is out of sync or unreachable".to_owned(),
+        FindingCode::UnderMinIsr => "fewer replicas are in sync than min.insync.replicas requires, so writes with acks=all fail".to_owned(),
         FindingCode::Damaged => {
             "a replica has damaged data on disk, which it does not serve".to_owned()
         }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, RaftGroup, RaftStatus};
+use chronik_admin::{Code, FindingCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ pub(crate) struct RestartCheck {
 
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
 struct Reason {
-    /// WOULD_LOSE_QUORUM, LAST_REPLICA, LEADERLESS or RELOAD_FAILED.
+    /// WOULD_LOSE_QUORUM, UNDER_MIN_ISR, LAST_REPLICA, LEADERLESS or RELOAD_FAILED.
     check: &'static str,
     count: u64,
     /// Description of the first case.
@@ -108,7 +108,14 @@ pub(crate) fn find_passing_risk(node: u64, groups: &RaftStatus) -> Option<(&'sta
 }
 
 fn needs_every_voter(group: &RaftGroup) -> bool {
-    leader(group).is_some_and(|leader| leader.voters.len() < 3)
+    leader(group).is_some_and(|leader| {
+        // A minimum above the number of voters means that replicas are still being added.
+        leader.voters.len() < 3 || leader.voters.len() == min_insync_replicas(group)
+    })
+}
+
+fn min_insync_replicas(group: &RaftGroup) -> usize {
+    group.min_insync_replicas.unwrap_or(1) as usize
 }
 
 fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
@@ -179,13 +186,20 @@ fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
     let others = leader.voters.iter().filter(|voter| **voter != node);
     let alive = others.filter(|voter| is_in_sync(voter)).count();
     let needed = leader.voters.len() / 2 + 1;
-    if alive >= needed {
-        return None;
+    if alive < needed {
+        let message =
+            format!("{name} would have {alive} of the {needed} in-sync voters that a quorum needs");
+        return Some(("WOULD_LOSE_QUORUM", message));
     }
 
-    let message =
-        format!("{name} would have {alive} of the {needed} in-sync voters that a quorum needs");
-    Some(("WOULD_LOSE_QUORUM", message))
+    let minimum = min_insync_replicas(group);
+    if alive < minimum {
+        let message = format!(
+            "{name} would have {alive} in-sync replicas and reject writes with acks=all, because its min.insync.replicas is {minimum}"
+        );
+        return Some((FindingCode::UnderMinIsr.name(), message));
+    }
+    None
 }
 
 fn render(cluster_id: &str, checked: &RestartCheck) -> Report {
@@ -260,6 +274,24 @@ mod tests {
             views,
             ..RaftGroup::default()
         }
+    }
+
+    #[test]
+    fn a_node_is_not_safe_to_stop_if_writes_need_it() {
+        let mut five = group(
+            "orders/0",
+            &[(1, true), (2, true), (3, true), (4, true), (5, false)],
+        );
+        five.min_insync_replicas = Some(3);
+        assert_eq!(find_risk(2, &five), None);
+        five.min_insync_replicas = Some(4);
+        assert_eq!(find_risk(2, &five).unwrap().0, "UNDER_MIN_ISR");
+        assert_eq!(find_risk(5, &five), None);
+
+        // Waiting helps only if the minimum leaves a replica to spare.
+        assert!(!needs_every_voter(&five));
+        five.min_insync_replicas = Some(5);
+        assert!(needs_every_voter(&five));
     }
 
     #[test]

@@ -114,6 +114,7 @@ fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
         term: Some(7),
         views: (1..=3).map(view).collect(),
         last_election: None,
+        min_insync_replicas: None,
     }
 }
 

@@ -128,7 +128,7 @@ mod tests {
 
     fn retentions(catalog: &Catalog) -> Vec<u64> {
         let topics = catalog.topics.values();
-        Vec::from_iter(topics.filter_map(|topic| LogConfig::of(topic, 1).retention_ms))
+        Vec::from_iter(topics.filter_map(|topic| LogConfig::of(topic).retention_ms))
     }
 
     #[test]

@@ -55,6 +55,14 @@ impl Topic {
         value.map(|value| &**value)
     }
 
+    /// The lowest replication factor among its partitions.
+    pub fn replication_factor(&self) -> Option<usize> {
+        self.partitions
+            .iter()
+            .map(Partition::replication_factor)
+            .min()
+    }
+
     /// Number of partitions that count towards the cluster's cap.
     pub(super) fn user_partitions(&self) -> usize {
         if self.internal {

@@ -49,7 +49,8 @@ pub struct LogConfig {
     pub retention_ms: Option<u64>,
     pub retention_bytes: Option<u64>,
     pub max_message_bytes: u32,
-    pub min_insync_replicas: u32,
+    /// Set if the topic or the cluster's topic defaults have a value; see [`LogConfig::required_replicas`].
+    pub min_insync_replicas: Option<u32>,
     pub log_append_time: bool,
     /// How far a record's timestamp may lie before and after the leader's clock.
     pub timestamp_before_max_ms: i64,
@@ -513,8 +514,19 @@ pub fn warning(name: &str, value: &str) -> Option<&'static str> {
 }
 
 impl LogConfig {
-    /// The typed values of a topic; `min_insync_replicas` is the node's default.
-    pub fn of(topic: &Topic, min_insync_replicas: u32) -> LogConfig {
+    /// The number of replicas that must hold a record of a partition with `replicas` replicas before a produce request
+    /// with acks=all is acknowledged. `node_default` is the node's `cluster.min_insync_replicas`.
+    ///
+    /// Without any setting it is a majority of the partition's own replicas, which Raft needs anyway.
+    pub fn required_replicas(&self, node_default: Option<u32>, replicas: usize) -> usize {
+        match self.min_insync_replicas.or(node_default) {
+            Some(minimum) => replicas.min(minimum as usize),
+            None => replicas / 2 + 1,
+        }
+    }
+
+    /// The typed values of a topic.
+    pub fn of(topic: &Topic) -> LogConfig {
         let value = |key: &str| {
             let set = topic.config(key).map(str::trim);
             set.unwrap_or_else(|| definition(key).expect("a key of this table").default)
@@ -544,9 +556,9 @@ impl LogConfig {
             retention_bytes: u64::try_from(long("retention.bytes")).ok(),
             max_message_bytes: long("max.message.bytes").min(MAX_BATCH_BYTES) as u32,
             min_insync_replicas: if topic.config("min.insync.replicas").is_some() {
-                long("min.insync.replicas") as u32
+                Some(long("min.insync.replicas") as u32)
             } else {
-                min_insync_replicas
+                None
             },
             log_append_time: value("message.timestamp.type") == "LogAppendTime",
             timestamp_before_max_ms: long("message.timestamp.before.max.ms"),

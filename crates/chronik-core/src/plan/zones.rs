@@ -174,6 +174,6 @@ fn max_absence_ms(topic: &Topic) -> Option<u64> {
         return None;
     }
 
-    let retention_ms = LogConfig::of(topic, 1).compaction?.delete_retention_ms;
+    let retention_ms = LogConfig::of(topic).compaction?.delete_retention_ms;
     Some(retention_ms.unsigned_abs().max(topic.observer_max_lag_ms()))
 }

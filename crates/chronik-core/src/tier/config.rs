@@ -43,7 +43,7 @@ const HOUR_MS: i64 = 3_600_000;
 impl TierConfig {
     pub fn of(topic: &Topic) -> TierConfig {
         let configs = &inherit(&topic.configs, &topic.defaults);
-        let log = LogConfig::of(topic, 1);
+        let log = LogConfig::of(topic);
         let retention = if log.deletes && !topic.internal {
             Limits {
                 ms: log.retention_ms,

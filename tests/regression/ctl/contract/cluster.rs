@@ -396,6 +396,7 @@ impl FakeCluster {
         };
         RaftGroup {
             group_id: partition.group,
+            min_insync_replicas: None,
             problems: self.problems(partition, leader),
             leader,
             term: Some(term),
