@@ -2,6 +2,7 @@
 //!
 //! [`transport`] authenticates and decodes a request, [`call`] authorizes and audits it, a struct in [`service`] handles
 //! it, and [`fanout`] contacts the other nodes on its behalf. Problems are diagnosed by [`health`], which is pure.
+//! Everything but the connections and the probes runs on the threads of [`runtime`].
 
 mod call;
 mod errors;
@@ -13,6 +14,7 @@ mod local_node;
 mod local_security;
 mod names;
 mod readiness;
+mod runtime;
 mod service;
 mod statistics;
 mod transport;
@@ -31,6 +33,7 @@ use service::{Api, StartupService};
 pub use local_node::NodeInfo;
 pub use local_security::LocalSecurity;
 pub use readiness::Readiness;
+pub use runtime::{AdminExecutor, AdminRuntime};
 pub(crate) use service::{AdminServices, Components, Rebalancer};
 pub use service::{inspect_file, verify_file};
 
@@ -42,6 +45,7 @@ pub struct Admin {
     metrics: Arc<Metrics>,
     events: EventLog,
     api: watch::Sender<Api>,
+    executor: AdminExecutor,
 }
 
 impl Admin {
@@ -51,6 +55,7 @@ impl Admin {
         metrics: Arc<Metrics>,
         readiness: watch::Receiver<Readiness>,
         log: LogControl,
+        executor: AdminExecutor,
     ) -> Admin {
         let local = Arc::new(LocalNode::new(info, metrics.clone(), readiness, log));
         let events = EventLog::default();
@@ -61,6 +66,7 @@ impl Admin {
             metrics,
             events,
             api: watch::Sender::new(Api::Starting(Arc::new(startup))),
+            executor,
         }
     }
 
@@ -76,8 +82,13 @@ impl Admin {
             security: self.security.clone(),
             metrics: self.metrics.clone(),
             api: self.api.subscribe(),
+            executor: self.executor.clone(),
         };
         transport::serve(listener, max_connections, state, shutdown)
+    }
+
+    pub(crate) fn executor(&self) -> AdminExecutor {
+        self.executor.clone()
     }
 
     /// Replaces the startup service with the full set of services, once recovery has finished.

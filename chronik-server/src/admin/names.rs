@@ -121,6 +121,15 @@ pub(super) fn find_partition<'a>(
     catalog: &'a Catalog,
     name: &str,
 ) -> Result<(&'a Topic, u32, &'a Partition), AdminError> {
+    // A plan names thousands of partitions, so only a Raft group id is searched for among all of them.
+    if let Some((topic, number)) = name.rsplit_once('/')
+        && let Some(topic) = catalog.topic(topic)
+        && let Ok(number) = number.parse::<u32>()
+        && let Some(partition) = topic.partitions.get(number as usize)
+    {
+        return Ok((topic, number, partition));
+    }
+
     let group = find_group(catalog, name)?;
     let mut all = catalog.topics.values().flat_map(|topic| {
         let numbered = (0u32..).zip(&topic.partitions);

@@ -67,6 +67,8 @@ pub enum AddPartitionsError {
 }
 
 pub(super) const MAX_PARTITIONS: u32 = 10_000;
+/// Placing this many partitions takes less time than serving one large produce request.
+const MAX_INLINE_PLACEMENT: usize = 128;
 /// The only topic config whose default comes from the node's configuration.
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
@@ -95,19 +97,30 @@ impl Topics {
     }
 
     /// Validates a topic creation and fills in defaults, without executing it.
-    pub fn plan(&self, spec: &TopicSpec) -> Result<NewTopic, CreateTopicError> {
-        let view = self.metadata.view();
-        self.plan_with(&view, &mut Placer::new(&view.catalog), spec)
+    pub async fn plan(&self, spec: &TopicSpec) -> Result<NewTopic, CreateTopicError> {
+        let mut plans = self.plan_all(std::slice::from_ref(spec)).await;
+        plans.pop().expect("one plan for one topic")
     }
 
     /// Plans all topics of a request together, so that their replicas are balanced across the nodes.
-    pub fn plan_all(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateTopicError>> {
-        let view = self.metadata.view();
-        let mut placer = Placer::new(&view.catalog);
-        specs
+    pub async fn plan_all(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateTopicError>> {
+        let default = self.settings.default_partitions;
+        let counts = specs
             .iter()
-            .map(|spec| self.plan_with(&view, &mut placer, spec))
-            .collect()
+            .map(|spec| spec.partitions.unwrap_or(default) as usize);
+        let partitions = counts.sum();
+
+        let topics = self.clone();
+        let specs = specs.to_vec();
+        run_placement(partitions, move || {
+            let view = topics.metadata.view();
+            let mut placer = Placer::new(&view.catalog);
+            specs
+                .iter()
+                .map(|spec| topics.plan_with(&view, &mut placer, spec))
+                .collect()
+        })
+        .await
     }
 
     fn plan_with(
@@ -159,7 +172,7 @@ impl Topics {
         specs: &[TopicSpec],
         timeout: Duration,
     ) -> Vec<Result<Arc<Topic>, CreateTopicError>> {
-        let plans = self.plan_all(specs);
+        let plans = self.plan_all(specs).await;
         let wanted: Vec<NewTopic> = plans
             .iter()
             .filter_map(|plan| plan.as_ref().ok().cloned())
@@ -269,7 +282,7 @@ impl Topics {
     }
 
     /// Checks what [`Topics::add_partitions`] would do.
-    pub fn plan_partitions(
+    pub async fn plan_partitions(
         &self,
         topic: &Topic,
         total: u32,
@@ -296,11 +309,14 @@ impl Topics {
                 .partitions
                 .first()
                 .map_or(1, |partition| partition.replicas.len());
-            let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
-            let placed = Placer::new(&view.catalog)
-                .prefer_zones(topic.config(LEADER_ZONES))
-                .place(is_unreachable, added, factor);
-            return placed.ok_or(AddPartitionsError::Assignment);
+            let zones = topic.config(LEADER_ZONES).map(str::to_owned);
+            let placed = run_placement(added, move || {
+                let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
+                Placer::new(&view.catalog)
+                    .prefer_zones(zones.as_deref())
+                    .place(is_unreachable, added, factor)
+            });
+            return placed.await.ok_or(AddPartitionsError::Assignment);
         }
 
         let placed = check_assignments(&view, assignments).filter(|placed| placed.len() == added);
@@ -315,7 +331,7 @@ impl Topics {
         assignments: &[Vec<NodeId>],
         timeout: Duration,
     ) -> Result<Arc<Topic>, AddPartitionsError> {
-        let replicas = self.plan_partitions(topic, total, assignments)?;
+        let replicas = self.plan_partitions(topic, total, assignments).await?;
         let command = Command::AddPartitions {
             topic: topic.id,
             total,
@@ -448,6 +464,23 @@ impl Topics {
             wanted: factor,
             nodes: catalog.nodes.keys().filter(is_eligible).count(),
         })
+    }
+}
+
+/// Places many partitions on a blocking thread, because the caller's thread may be serving Kafka clients.
+async fn run_placement<T: Send + 'static>(
+    partitions: usize,
+    place: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if partitions <= MAX_INLINE_PLACEMENT {
+        return place();
+    }
+
+    match tokio::task::spawn_blocking(place).await {
+        Ok(placed) => placed,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, which ends the caller too.
+        Err(_) => std::future::pending().await,
     }
 }
 

@@ -26,7 +26,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
-use crate::admin::{self, Admin, AdminServices, LocalSecurity, NodeInfo, Readiness, Rebalancer};
+use crate::admin::{
+    self, Admin, AdminExecutor, AdminRuntime, AdminServices, LocalSecurity, NodeInfo, Readiness,
+    Rebalancer,
+};
 use crate::audit::{Audit, AuditGuard};
 use crate::auth::{self, Auth};
 use crate::backup::{self, Sources};
@@ -138,6 +141,7 @@ struct Process {
     traces: Option<Exporter>,
     _peer_runtime: PeerRuntime,
     _bulk_runtime: PeerRuntime,
+    _admin_runtime: AdminRuntime,
     /// Tasks that outlast the services. The admin API, for example, reports that the node is stopping.
     background: JoinSet<()>,
     readiness: watch::Sender<Readiness>,
@@ -261,7 +265,15 @@ async fn bind_node(
     let info = node_info(&config, settings, &listeners.addresses);
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
     let node_settings = kafka::NodeSettings::new(&config, log.clone());
-    let admin = Admin::new(info, local_security, metrics.clone(), ready.clone(), log);
+    let (admin_runtime, executor) = AdminRuntime::start().map_err(ServerError::System)?;
+    let admin = Admin::new(
+        info,
+        local_security,
+        metrics.clone(),
+        ready.clone(),
+        log,
+        executor,
+    );
     let listens_late = injected!(ListenAfterElection);
     background.spawn(serve_on(listeners.admin, listens_late, ready.clone(), {
         let admin = admin.clone();
@@ -307,6 +319,7 @@ async fn bind_node(
         traces,
         _peer_runtime: peer_runtime,
         _bulk_runtime: bulk_runtime,
+        _admin_runtime: admin_runtime,
         background,
         readiness,
         signals,
@@ -431,6 +444,7 @@ async fn start_services(
         stopping.clone(),
     );
 
+    let admin_executor = admin.executor();
     let admin = admin.start_services(admin::Components {
         shard: shard.clone(),
         broker: broker.clone(),
@@ -458,7 +472,10 @@ async fn start_services(
         receiver.clone(),
         peer_context.peers.clone(),
     ));
-    let handlers = (admin_handler(admin), transaction_handler(receiver));
+    let handlers = (
+        admin_handler(admin, admin_executor.clone()),
+        transaction_handler(receiver),
+    );
     peer_context
         .request_handler
         .open(shard.clone(), broker.clone(), handlers);
@@ -501,9 +518,15 @@ async fn start_services(
         "transaction-coordinator",
         transaction_coordinators.run(stopping.clone()),
     ));
-    tasks.spawn(named("events", watch));
-    tasks.spawn(named("consumer-lag", consumer_lag));
-    tasks.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
+    tasks.spawn(named("events", admin_executor.clone().run(watch)));
+    tasks.spawn(named(
+        "consumer-lag",
+        admin_executor.clone().run(consumer_lag),
+    ));
+    tasks.spawn(named(
+        "rebalancer",
+        admin_executor.run(rebalancer.run(stopping.clone())),
+    ));
     tasks.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
     tasks.spawn(named("tier", tier));
 
@@ -650,10 +673,11 @@ async fn named(name: &'static str, task: impl Future<Output = ()>) -> &'static s
     name
 }
 
-fn admin_handler(admin: Arc<AdminServices>) -> AdminHandler {
+fn admin_handler(admin: Arc<AdminServices>, executor: AdminExecutor) -> AdminHandler {
     Arc::new(move |request| {
         let admin = admin.clone();
-        Box::pin(async move { admin.handle_peer_request(&request).await.into() })
+        let response = async move { admin.handle_peer_request(&request).await.into() };
+        Box::pin(executor.clone().run(response))
     })
 }
 

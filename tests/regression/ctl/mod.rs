@@ -1,5 +1,6 @@
 //! The operator CLI against real clusters: its output, its effects, and its exit codes.
 
+mod admin_threads;
 mod backup;
 mod bucket;
 mod contract;

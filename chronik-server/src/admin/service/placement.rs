@@ -46,13 +46,20 @@ impl PlacementService {
         let goal = plan::parse_goal(&request)?;
         let view = self.broker.view();
         let liveness = self.fanout.liveness().await?;
-        let is_alive = |node: NodeId| {
-            node == self.fanout.local_id()
+        let local = self.fanout.local_id();
+        let is_alive = move |node: NodeId| {
+            node == local
                 || liveness
                     .iter()
                     .any(|peer| peer.node == node && peer.is_alive)
         };
-        let plan = plan::compute(&view.catalog, goal, request.topic.as_deref(), is_alive)?;
+
+        // Several plans at once must not keep the admin API from answering.
+        let topic = request.topic.clone();
+        let compute = move || plan::compute(&view.catalog, goal, topic.as_deref(), is_alive);
+        let computed = tokio::task::spawn_blocking(compute).await;
+        let plan =
+            computed.map_err(|error| AdminError::new(Code::Internal, error.to_string()))??;
 
         Ok(PlacementPlan {
             goal: request.goal,

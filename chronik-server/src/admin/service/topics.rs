@@ -126,7 +126,7 @@ impl TopicService {
 
         if request.dry_run {
             return Ok(describe_planned_topic(
-                &broker.topics().plan(&spec).map_err(create_error)?,
+                &broker.topics().plan(&spec).await.map_err(create_error)?,
             ));
         }
 
@@ -184,7 +184,10 @@ impl TopicService {
         let topic = find_topic(&view.catalog, &request.name)?;
         check_not_internal(topic)?;
         if request.dry_run {
-            let plan = broker.topics().plan_partitions(topic, request.total, &[]);
+            let plan = broker
+                .topics()
+                .plan_partitions(topic, request.total, &[])
+                .await;
             plan.map_err(add_partitions_error)?;
             return Ok(describe_topic(&view, topic));
         }

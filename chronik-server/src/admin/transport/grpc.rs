@@ -1,6 +1,5 @@
 //! The admin API over gRPC: each method unwraps the request, calls the admin service, and wraps the response.
 
-use chronik_admin::for_each_method;
 use chronik_admin::v1::backup_server::{Backup, BackupServer};
 use chronik_admin::v1::cluster_server::{Cluster, ClusterServer};
 use chronik_admin::v1::configs_server::{Configs, ConfigsServer};
@@ -15,9 +14,11 @@ use chronik_admin::v1::topics_server::{Topics, TopicsServer};
 use chronik_admin::v1::transactions_server::{Transactions, TransactionsServer};
 use chronik_admin::v1::upgrade_server::{Upgrade, UpgradeServer};
 use chronik_admin::v1::*;
+use chronik_admin::{Form, Method, for_each_method};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
-use hyper::body::Incoming;
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
 use hyper::{Request, Response};
 use tonic::body::Body;
 use tonic::{Response as Reply, Status};
@@ -29,7 +30,12 @@ use crate::admin::service::Api;
 use crate::limits;
 
 /// Serves one gRPC request for a method of the table.
-pub(super) async fn serve(api: Api, call: Call, request: Request<Incoming>) -> Response<Body> {
+pub(super) async fn serve(
+    api: Api,
+    call: Call,
+    method: &Method,
+    request: Request<Incoming>,
+) -> Response<Body> {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
     let api = GrpcService(api, call);
     let max_bytes = limits::ADMIN_BODY_BYTES;
@@ -59,9 +65,20 @@ pub(super) async fn serve(api: Api, call: Call, request: Request<Incoming>) -> R
         _ => Ok(Status::unimplemented("unknown service").into_http()),
     };
 
-    match response {
-        Ok(response) => response,
-        Err(never) => match never {},
+    let Ok(response) = response;
+    if method.form == Form::Object && !response.body().is_end_stream() {
+        encode_now(response).await
+    } else {
+        response
+    }
+}
+
+/// tonic encodes a message only when its body is read, which would be on the thread of the connection.
+async fn encode_now(response: Response<Body>) -> Response<Body> {
+    let (head, body) = response.into_parts();
+    match body.collect().await {
+        Ok(encoded) => Response::from_parts(head, Body::new(encoded)),
+        Err(status) => status.into_http(),
     }
 }
 

@@ -32,6 +32,7 @@ use tracing::{debug, info};
 
 use super::local_node::LocalNode;
 use super::local_security::LocalSecurity;
+use super::runtime::AdminExecutor;
 use super::service::Api;
 use crate::accept::{Activity, Busy, Connections, WhenFull};
 use crate::config::TlsMode;
@@ -49,6 +50,7 @@ pub(super) struct State {
     pub(super) security: Arc<LocalSecurity>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) api: watch::Receiver<Api>,
+    pub(super) executor: AdminExecutor,
 }
 
 /// Serves requests until shutdown, then lets in-flight responses finish. A new connection is always accepted, so that
@@ -133,7 +135,7 @@ async fn serve_connection(
         let client = client.clone();
         let busy = activity.mark_busy();
         async move {
-            let response = respond(state, &client, request).await;
+            let response = respond(state, client, request).await;
             Ok::<_, Infallible>(response.map(|body| hold_until_sent(body, busy)))
         }
     });
@@ -212,7 +214,7 @@ fn hold_until_sent(body: Body, busy: Busy) -> Body {
 }
 
 /// Finds the method of a request and traces its call. Probes and scrapes are not traced.
-async fn respond(state: State, client: &Client, request: Request<Incoming>) -> Response {
+async fn respond(state: State, client: Arc<Client>, request: Request<Incoming>) -> Response {
     state.metrics.admin.requests.increment();
     if !client.is_tls() {
         state.metrics.admin.plaintext_requests.increment();
@@ -236,9 +238,18 @@ async fn respond(state: State, client: &Client, request: Request<Incoming>) -> R
     let span = method.map(|method| traces::start_span(method, is_grpc, client.is_tls(), headers));
     let span = span.unwrap_or_default();
     let request_id = request_id(headers);
-    let id = request_id.to_str().unwrap_or_default();
-    let dispatched = Box::pin(dispatch(state, client, method, is_grpc, id, request));
-    let mut response = span.run(dispatched).await;
+    let id = request_id.to_str().unwrap_or_default().to_owned();
+    let executor = state.executor.clone();
+    let dispatched = span.run(Box::pin(async move {
+        dispatch(state, &client, method, is_grpc, &id, request).await
+    }));
+
+    // The other pages take no time, except `/metrics`, which is rendered on a blocking thread.
+    let mut response = if method.is_some() {
+        executor.run(dispatched).await
+    } else {
+        dispatched.await
+    };
     response.headers_mut().insert(REQUEST_ID, request_id);
     traces::record_response(&span, is_grpc, &response);
     response
@@ -267,7 +278,7 @@ async fn dispatch(
     }
     let api = state.api.borrow().clone();
     match (is_grpc, method) {
-        (true, Some(_)) => grpc::serve(api, call, request).await,
+        (true, Some(method)) => grpc::serve(api, call, method, request).await,
         (true, None) => Status::unimplemented("unknown method").into_http(),
         (false, Some(method)) => http::serve_method(&api, &call, method, request).await,
         (false, None) => http::serve_page(&state, &request, call.caller().role.is_some()).await,

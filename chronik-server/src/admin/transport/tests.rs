@@ -10,7 +10,8 @@ use tokio::task::JoinHandle;
 
 use chronik_core::ids::NodeId;
 
-use crate::admin::{Admin, LocalSecurity, NodeInfo, Readiness};
+use crate::admin::runtime::THREADS;
+use crate::admin::{Admin, AdminExecutor, AdminRuntime, LocalSecurity, NodeInfo, Readiness};
 use crate::audit::{Audit, AuditGuard};
 use crate::auth::Auth;
 use crate::config::Config;
@@ -27,6 +28,8 @@ struct AdminServer {
     served: JoinHandle<()>,
     /// Dropping it closes the audit log.
     audit: Option<AuditGuard>,
+    executor: AdminExecutor,
+    _runtime: AdminRuntime,
 }
 
 impl AdminServer {
@@ -41,12 +44,14 @@ impl AdminServer {
         let auth = Auth::new(&config, audit.clone(), metrics.clone()).expect("no files");
         let tls = Tls::load(&config, audit.clone(), metrics.clone()).expect("no files");
         let security = LocalSecurity::new(&config, auth, tls, metrics.clone());
+        let (runtime, executor) = AdminRuntime::start().expect("threads");
         let admin = Admin::new(
             node_info(),
             security,
             metrics.clone(),
             receiver,
             LogControl::silent(),
+            executor.clone(),
         );
 
         let shutdown = async move { _ = stopped.await };
@@ -59,6 +64,8 @@ impl AdminServer {
             stop,
             served,
             audit: Some(audit.close_on_drop()),
+            executor,
+            _runtime: runtime,
         }
     }
 
@@ -105,6 +112,42 @@ async fn read_all(stream: &mut TcpStream) -> String {
     // A reset after the response is just how the server closed the connection, not a failure.
     let _ = stream.read_to_end(&mut response).await;
     String::from_utf8(response).expect("text")
+}
+
+#[tokio::test]
+async fn probes_are_answered_while_admin_requests_wait_for_their_threads() {
+    let server = AdminServer::start().await;
+    let mut releases = Vec::new();
+    for _ in 0..THREADS {
+        let (started, has_started) = oneshot::channel();
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        tokio::spawn(server.executor.clone().run(async move {
+            _ = started.send(());
+            _ = released.recv();
+        }));
+        has_started.await.expect("the task runs");
+        releases.push(release);
+    }
+
+    let mut status = Box::pin(server.request("GET /v1/node/clock"));
+    let probes = async {
+        for _ in 0..20 {
+            assert!(
+                server
+                    .request("GET /healthz")
+                    .await
+                    .starts_with("HTTP/1.1 200")
+            );
+        }
+    };
+    tokio::select! {
+        biased;
+        response = &mut status => panic!("another thread has served the request: {response}"),
+        () = probes => {}
+    }
+
+    drop(releases);
+    assert!(status.await.starts_with("HTTP/1.1 "));
 }
 
 #[tokio::test]

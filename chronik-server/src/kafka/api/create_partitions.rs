@@ -68,12 +68,12 @@ async fn extend(
         .collect();
     let topics = context.broker().topics();
     if validate_only {
-        let planned = topics.plan_partitions(&topic, total, &assignments);
+        let planned = topics.plan_partitions(&topic, total, &assignments).await;
         return planned.map(drop).map_err(rejection);
     }
 
     if context.throttle().has_mutation_quota()
-        && let Ok(added) = topics.plan_partitions(&topic, total, &assignments)
+        && let Ok(added) = topics.plan_partitions(&topic, total, &assignments).await
     {
         let strictness = Strictness::of_version(context.version(), STRICT_QUOTA_FROM);
         mutation_quota::admit(context, added.len(), strictness)?;

@@ -66,7 +66,7 @@ pub(in crate::kafka) async fn handle(
 
     if !request.validate_only {
         let strictness = Strictness::of_version(context.version(), STRICT_QUOTA_FROM);
-        let admitted = mutation_quota::admit_topics(context, &mut specs, strictness);
+        let admitted = mutation_quota::admit_topics(context, &mut specs, strictness).await;
         let accepted = names.iter_mut().filter(|(_, result)| result.is_ok());
         for ((_, result), admitted) in accepted.zip(admitted) {
             *result = admitted;
@@ -78,6 +78,7 @@ pub(in crate::kafka) async fn handle(
             .broker()
             .topics()
             .plan_all(&specs)
+            .await
             .into_iter()
             .map(|plan| planned(context.broker(), plan))
             .collect()

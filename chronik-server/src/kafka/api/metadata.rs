@@ -201,7 +201,7 @@ async fn create_missing(
         return errors;
     }
 
-    let admitted = mutation_quota::admit_topics(context, &mut specs, Strictness::Automatic);
+    let admitted = mutation_quota::admit_topics(context, &mut specs, Strictness::Automatic).await;
     let mut created = create(context, &specs).await.into_iter();
     for (name, admitted) in missing.into_iter().zip(admitted) {
         let error = match admitted {

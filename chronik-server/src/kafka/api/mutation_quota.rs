@@ -19,7 +19,7 @@ pub(super) fn admit(
 }
 
 /// Returns a result for each topic, and removes those that are refused. Invalid topics stay, to fail later.
-pub(super) fn admit_topics(
+pub(super) async fn admit_topics(
     context: &RequestContext,
     specs: &mut Vec<TopicSpec>,
     strictness: Strictness,
@@ -28,7 +28,7 @@ pub(super) fn admit_topics(
         return vec![Ok(()); specs.len()];
     }
 
-    let plans = context.broker().topics().plan_all(specs).into_iter();
+    let plans = context.broker().topics().plan_all(specs).await.into_iter();
     let results = plans.map(|plan| match plan {
         Ok(topic) => admit(context, topic.partitions.len(), strictness),
         Err(_) => Ok(()),

@@ -2,12 +2,21 @@
 //!
 //! A reassigned replica must be copied, so plans move only what a goal needs. The preferred leader is determined by the
 //! order of the replicas alone, and changing it costs only an election.
+//!
+//! A plan may have as many steps as there are partitions, so no step searches all partitions. `moves` and `leaders` keep
+//! the candidates for the next step.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod leaders;
+mod moves;
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::zones::LEADER_ZONES;
 use crate::catalog::{Catalog, Partition, Topic};
 use crate::ids::{GroupUid, NodeId};
+use leaders::LeaderGraph;
+use moves::MoveQueue;
 
 /// What a plan is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,29 +223,16 @@ impl Layout {
 /// The changes that reach a goal, in the order of the partitions.
 pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, PlanError> {
     let mut draft = Draft::new(layout);
-    match goal {
-        Goal::Balance => {
-            draft.spread_over_racks();
-            draft.balance_replicas(|_| true);
-            draft.balance_bytes();
-            draft.balance_leaders();
-        }
-        Goal::Leaders => draft.balance_leaders(),
-        Goal::Drain(node) => draft.drain(node)?,
-        Goal::ReplicationFactor(factor) => {
-            draft.resize(factor)?;
-            draft.balance_leaders();
-        }
-        Goal::Fill(node) => {
-            if !layout.nodes.contains_key(&node) {
-                return Err(PlanError::UnknownNode(node));
-            }
-            draft.balance_replicas(|target| target == node);
-            draft.balance_leaders();
-        }
-    }
-
+    draft.pursue_goal(goal)?;
     Ok(draft.changes(layout))
+}
+
+/// Returns how often planning for a goal looks at a partition.
+#[cfg(test)]
+pub(super) fn count_visits(layout: &Layout, goal: Goal) -> u64 {
+    let mut draft = Draft::new(layout);
+    draft.pursue_goal(goal).expect("the goal can be reached");
+    draft.visits.get()
 }
 
 /// A layout being modified, with the counts that decide the next move.
@@ -247,6 +243,8 @@ struct Draft<'a> {
     replica_counts: BTreeMap<NodeId, usize>,
     /// Replicas of a topic on a node.
     of_topic: BTreeMap<(usize, NodeId), usize>,
+    /// How often a partition was considered for a step. Tests bound the work of planning by it.
+    visits: Cell<u64>,
 }
 
 impl<'a> Draft<'a> {
@@ -257,6 +255,7 @@ impl<'a> Draft<'a> {
             partitions: layout.partitions.clone(),
             replica_counts: layout.nodes.keys().map(|node| (*node, 0)).collect(),
             of_topic: BTreeMap::new(),
+            visits: Cell::new(0),
         };
 
         for assignment in &layout.partitions {
@@ -266,6 +265,35 @@ impl<'a> Draft<'a> {
             }
         }
         draft
+    }
+
+    fn pursue_goal(&mut self, goal: Goal) -> Result<(), PlanError> {
+        match goal {
+            Goal::Balance => {
+                self.spread_over_racks();
+                self.balance_replicas(|_| true);
+                self.balance_bytes();
+                self.balance_leaders();
+            }
+            Goal::Leaders => self.balance_leaders(),
+            Goal::Drain(node) => self.drain(node)?,
+            Goal::ReplicationFactor(factor) => {
+                self.resize(factor)?;
+                self.balance_leaders();
+            }
+            Goal::Fill(node) => {
+                if !self.is_eligible(node) {
+                    return Err(PlanError::UnknownNode(node));
+                }
+                self.balance_replicas(|target| target == node);
+                self.balance_leaders();
+            }
+        }
+        Ok(())
+    }
+
+    fn count_visit(&self) {
+        self.visits.set(self.visits.get() + 1);
     }
 
     /// Moves replicas that share a rack to a rack without one, as long as such a rack exists.
@@ -305,13 +333,25 @@ impl<'a> Draft<'a> {
     /// Moves replicas from the fullest node to the emptiest, until no node holds two more than another that could take
     /// one.
     fn balance_replicas(&mut self, is_target: impl Fn(NodeId) -> bool) {
-        while let Some((at, source, target)) = self.next_balancing_move(&is_target) {
-            self.replace(at, source, target);
+        // A queue does not learn of partitions that later moves make movable, so new queues have to confirm the end.
+        loop {
+            let mut queues = BTreeMap::new();
+            let mut has_moved = false;
+            while let Some((at, source, target)) = self.next_balancing_move(&mut queues, &is_target)
+            {
+                self.replace(at, source, target);
+                has_moved = true;
+            }
+            if !has_moved {
+                return;
+            }
         }
     }
 
+    /// `queues` has the candidates for each pair of a source and a target that was tried before.
     fn next_balancing_move(
         &self,
+        queues: &mut BTreeMap<(NodeId, NodeId), MoveQueue>,
         is_target: &impl Fn(NodeId) -> bool,
     ) -> Option<(usize, NodeId, NodeId)> {
         let mut targets: Vec<NodeId> = self.nodes.keys().copied().collect();
@@ -335,36 +375,23 @@ impl<'a> Draft<'a> {
             usize::MAX - (self.replica_counts[source] - self.replica_counts[target])
         });
         uneven.into_iter().find_map(|(source, target)| {
-            let at = self.best_to_move(source, target)?;
-            Some((at, source, target))
+            let queue = queues
+                .entry((source, target))
+                .or_insert_with(|| MoveQueue::new(self, source, target));
+            Some((queue.take_best(self)?, source, target))
         })
     }
 
-    /// Returns the best partition to move between two nodes: one whose topic is most concentrated on the source, and
-    /// whose leader stays.
-    fn best_to_move(&self, source: NodeId, target: NodeId) -> Option<usize> {
-        let topic_replicas = |topic: usize, node: NodeId| {
-            let count = self.of_topic.get(&(topic, node)).copied().unwrap_or(0);
-            i64::try_from(count).unwrap_or(i64::MAX)
-        };
-        let movable = self.partitions.iter().enumerate();
-        let movable = movable.filter(|(_, assignment)| self.may_move(assignment, source, target));
-        let best = movable.min_by_key(|(at, assignment)| {
-            let imbalance =
-                topic_replicas(assignment.topic, source) - topic_replicas(assignment.topic, target);
-            (-imbalance, assignment.replicas[0] == source, *at)
-        });
-        best.map(|(at, _)| at)
-    }
-
     fn may_move(&self, assignment: &Assignment, source: NodeId, target: NodeId) -> bool {
+        self.count_visit();
         let replicas = &assignment.replicas;
+        if !assignment.is_movable() || !replicas.contains(&source) || replicas.contains(&target) {
+            return false;
+        }
+
         let mut after = without(replicas, source);
         after.push(target);
-        assignment.is_movable()
-            && replicas.contains(&source)
-            && !replicas.contains(&target)
-            && self.racks(&after) >= self.racks(replicas)
+        self.racks(&after) >= self.racks(replicas)
     }
 
     /// Swaps large replicas on full nodes for small ones on empty nodes, which leaves the counts as they are.
@@ -528,58 +555,34 @@ impl<'a> Draft<'a> {
     /// Moves leaderships from the node with the most to one with at least two fewer, through intermediate nodes if
     /// necessary.
     fn balance_leaders(&mut self) {
-        while let Some(path) = self.leader_path() {
+        let mut graph = LeaderGraph::new(self);
+        while let Some(path) = graph.find_path() {
             for (at, next) in path {
+                graph.remove_partition(self, at);
                 let replicas = &mut self.partitions[at].replicas;
                 let position = replicas.iter().position(|node| *node == next);
                 replicas.swap(0, position.expect("it holds a replica"));
+                graph.add_partition(self, at);
             }
         }
     }
 
-    fn leader_path(&self) -> Option<Vec<(usize, NodeId)>> {
-        let mut leads: BTreeMap<NodeId, usize> = self.nodes.keys().map(|node| (*node, 0)).collect();
-        for assignment in &self.partitions {
-            if let Some(count) = assignment
-                .replicas
-                .first()
-                .and_then(|node| leads.get_mut(node))
-            {
-                *count += 1;
-            }
+    /// Returns the nodes that could replace a partition's preferred leader.
+    fn leader_candidates(&self, at: usize) -> Vec<NodeId> {
+        self.count_visit();
+        let assignment = &self.partitions[at];
+        let Some((leader, others)) = assignment.replicas.split_first() else {
+            return Vec::new();
+        };
+        if !assignment.is_movable() {
+            return Vec::new();
         }
 
-        let mut sources: Vec<NodeId> = leads.keys().copied().collect();
-        sources.sort_by_key(|node| (usize::MAX - leads[node], *node));
-        let edges = self.leader_edges();
-        sources.into_iter().find_map(|source| {
-            let is_end = |node: NodeId| leads[&node] + 2 <= leads[&source];
-            shortest_path(&edges, source, is_end)
-        })
-    }
-
-    /// For each pair of a leader node and a node that could take over, returns one partition that allows it.
-    fn leader_edges(&self) -> BTreeMap<NodeId, BTreeMap<NodeId, usize>> {
-        let mut edges: BTreeMap<NodeId, BTreeMap<NodeId, usize>> = BTreeMap::new();
-        for (at, assignment) in self.partitions.iter().enumerate() {
-            let Some((leader, others)) = assignment.replicas.split_first() else {
-                continue;
-            };
-            if !assignment.is_movable() {
-                continue;
-            }
-
-            let rank = |node: NodeId| self.zone_ranks.get(&(assignment.topic, node));
-            let others = others
-                .iter()
-                .filter(|node| self.is_eligible(**node) && rank(**node) <= rank(*leader));
-            for other in others {
-                let from = edges.entry(*leader).or_default();
-                from.entry(*other).or_insert(at);
-            }
-        }
-
-        edges
+        let rank = |node: NodeId| self.zone_ranks.get(&(assignment.topic, node));
+        let others = others.iter().copied();
+        others
+            .filter(|node| self.is_eligible(*node) && rank(*node) <= rank(*leader))
+            .collect()
     }
 
     fn replace(&mut self, at: usize, source: NodeId, target: NodeId) {
@@ -595,6 +598,7 @@ impl<'a> Draft<'a> {
 
     /// Nodes that could take a replica of a partition.
     fn candidates(&self, at: usize) -> impl Iterator<Item = NodeId> + '_ {
+        self.count_visit();
         let replicas = &self.partitions[at].replicas;
         let nodes = self.nodes.keys().copied();
         nodes.filter(|node| !replicas.contains(node))
@@ -632,37 +636,6 @@ impl<'a> Draft<'a> {
             })
             .collect()
     }
-}
-
-/// Returns the partitions whose leaders change, with their new leaders, on the shortest path from `source` to an end
-/// node.
-fn shortest_path(
-    edges: &BTreeMap<NodeId, BTreeMap<NodeId, usize>>,
-    source: NodeId,
-    is_end: impl Fn(NodeId) -> bool,
-) -> Option<Vec<(usize, NodeId)>> {
-    let mut came_from: BTreeMap<NodeId, (NodeId, usize)> = BTreeMap::new();
-    let mut queue = VecDeque::from([source]);
-    while let Some(node) = queue.pop_front() {
-        if node != source && is_end(node) {
-            let mut path = Vec::new();
-            let mut at = node;
-            while at != source {
-                let (before, partition) = came_from[&at];
-                path.push((partition, at));
-                at = before;
-            }
-            return Some(path);
-        }
-        for (next, partition) in edges.get(&node).into_iter().flatten() {
-            if *next != source && !came_from.contains_key(next) {
-                came_from.insert(*next, (node, *partition));
-                queue.push_back(*next);
-            }
-        }
-    }
-
-    None
 }
 
 fn bytes_by_node(

@@ -10,12 +10,16 @@ use chronik_core::ids::NodeId;
 use crate::admin::health::Reports;
 use crate::admin::names::raw_ids;
 
+/// The replicas that the nodes have reported, by Raft group id and node.
+type ReplicasByGroup<'a> = BTreeMap<u64, BTreeMap<NodeId, &'a NodeReplica>>;
+
 /// Returns one operation, finished or not, or all that are in progress.
 pub(super) fn operations(
     catalog: &Catalog,
     only: Option<u64>,
     reports: &Reports<'_>,
 ) -> Vec<Operation> {
+    let mut reported = index_replicas(reports);
     let mut operations: BTreeMap<u64, Operation> = BTreeMap::new();
     for topic in catalog.topics.values() {
         for (number, partition) in topic.partitions.iter().enumerate() {
@@ -29,11 +33,12 @@ pub(super) fn operations(
             operation.partitions += 1;
             if partition.is_reassigning() {
                 let name = format!("{}/{number}", topic.name);
-                let leader = find_leader(partition, reports);
+                let replicas = reported.remove(&partition.group.0).unwrap_or_default();
+                let leader = find_leader(&replicas);
                 let rate = leader.and_then(|leader| leader.catch_up.as_ref());
                 operation.bytes_per_second += rate.map_or(0, |catch_up| catch_up.bytes_per_second);
                 operation.paused = catalog.is_paused(partition);
-                let mut state = progress_of(name, partition, leader, reports);
+                let mut state = progress_of(name, partition, &replicas, reports);
                 if operation.paused {
                     set_wait(
                         &mut state,
@@ -58,6 +63,22 @@ pub(super) fn operations(
         ..operation
     });
     completed.collect()
+}
+
+fn index_replicas<'a>(reports: &Reports<'a>) -> ReplicasByGroup<'a> {
+    let mut reported = ReplicasByGroup::new();
+    for (node, report) in reports {
+        let Ok(report) = *report else {
+            continue;
+        };
+        for replica in &report.replicas {
+            reported
+                .entry(replica.group_id)
+                .or_default()
+                .insert(*node, replica);
+        }
+    }
+    reported
 }
 
 fn add_progress(operation: &mut Operation, state: ReassignmentProgress) {
@@ -102,9 +123,10 @@ pub(super) fn senders(reports: &Reports<'_>) -> Vec<Sender> {
 fn progress_of(
     group: String,
     partition: &Partition,
-    leader: Option<&NodeReplica>,
+    replicas: &BTreeMap<NodeId, &NodeReplica>,
     reports: &Reports<'_>,
 ) -> ReassignmentProgress {
+    let leader = find_leader(replicas);
     let adding = partition.adding();
     let removing = partition.removing();
     let mut state = ReassignmentProgress {
@@ -130,7 +152,7 @@ fn progress_of(
     let total = last.saturating_sub(skipped) * adding.len() as u64;
     let copied = adding
         .iter()
-        .map(|node| last_index(partition, *node, view, reports).saturating_sub(skipped));
+        .map(|node| last_index(*node, view, replicas).saturating_sub(skipped));
     let done: u64 = copied.sum();
     let catch_up = leader.and_then(|leader| leader.catch_up.as_ref());
     let bytes_total = catch_up.map(|catch_up| catch_up.log_bytes * adding.len() as u64);
@@ -147,32 +169,27 @@ fn progress_of(
 
 /// Returns the last log index that a node has. Uses two sources: a new leader does not know it yet, and the node itself
 /// may be unreachable.
-fn last_index(
-    partition: &Partition,
-    node: NodeId,
-    leader: &RaftView,
-    reports: &Reports<'_>,
-) -> u64 {
+fn last_index(node: NodeId, leader: &RaftView, replicas: &BTreeMap<NodeId, &NodeReplica>) -> u64 {
     let progress = leader.progress.iter().find(|peer| peer.node_id == node.0);
     let matched = progress.map_or(0, |progress| progress.matched);
-    let report = reports.get(&node).and_then(|report| report.as_ref().ok());
-    let mut replicas = report.into_iter().flat_map(|report| &report.replicas);
-    let replica = replicas.find(|replica| replica.group_id == partition.group.0);
-    let replica = replica.and_then(|replica| replica.view.as_ref());
+    let replica = replicas
+        .get(&node)
+        .and_then(|replica| replica.view.as_ref());
     let persisted = replica.and_then(|view| view.persisted.min(leader.last));
     matched.max(persisted.unwrap_or(0))
 }
 
 /// Returns the Raft group's leader replica with the highest term.
-fn find_leader<'a>(partition: &Partition, reports: &Reports<'a>) -> Option<&'a NodeReplica> {
-    let reachable = reports.values().flatten();
-    let replicas = reachable.flat_map(|report| &report.replicas);
-    let is_leader = |replica: &&NodeReplica| {
-        let view = replica.view.as_ref();
-        replica.group_id == partition.group.0 && view.is_some_and(|view| view.role == "leader")
-    };
+fn find_leader<'a>(replicas: &BTreeMap<NodeId, &'a NodeReplica>) -> Option<&'a NodeReplica> {
     replicas
-        .filter(is_leader)
+        .values()
+        .copied()
+        .filter(|replica| {
+            replica
+                .view
+                .as_ref()
+                .is_some_and(|view| view.role == "leader")
+        })
         .max_by_key(|replica| replica.view.as_ref().and_then(|view| view.term))
 }
 

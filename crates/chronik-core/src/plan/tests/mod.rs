@@ -298,7 +298,7 @@ mod rebalance {
     use proptest::prelude::*;
 
     use crate::ids::{GroupUid, NodeId};
-    use crate::plan::rebalance::{Assignment, Change, Goal, Layout, PlanError, plan};
+    use crate::plan::rebalance::{Assignment, Change, Goal, Layout, PlanError, count_visits, plan};
 
     fn nodes(count: u64, racks: u64) -> BTreeMap<NodeId, Option<String>> {
         let rack = |id: u64| (racks > 0).then(|| format!("rack-{}", id % racks));
@@ -491,6 +491,38 @@ mod rebalance {
             assert_eq!(copies(&changes), 9);
             let shares = layout.after(&changes).shares();
             assert!(shares.values().all(|share| *share == (9, 3)), "{shares:?}");
+        }
+    }
+
+    /// A planner that searches all partitions for every step looks at each of them thousands of times here.
+    #[test]
+    fn the_work_of_planning_is_linear_in_the_partitions() {
+        const PARTITIONS: u64 = 6_000;
+        const MAX_VISITS_PER_PARTITION: u64 = 40;
+
+        for (topics, racks) in [(1, 0), (60, 3), (6_000, 0)] {
+            let mut layout = three_of_each(PARTITIONS, 6);
+            layout.nodes = nodes(6, racks);
+            for (number, assignment) in layout.partitions.iter_mut().enumerate() {
+                assignment.topic = number % topics;
+                // Node 1 leads everything.
+                assignment.replicas.sort_unstable();
+            }
+
+            for goal in [
+                Goal::Fill(NodeId(4)),
+                Goal::Balance,
+                Goal::Leaders,
+                Goal::Drain(NodeId(1)),
+                Goal::ReplicationFactor(5),
+            ] {
+                let visits = count_visits(&layout, goal);
+                let expected = PARTITIONS..=PARTITIONS * MAX_VISITS_PER_PARTITION;
+                assert!(
+                    expected.contains(&visits),
+                    "{goal:?} with {topics} topics: {visits} visits"
+                );
+            }
         }
     }
 
