@@ -88,8 +88,10 @@ fn assess_health(state: &State, data: &Data) -> Verdict {
     let is_available = counts.offline + counts.under_min_isr == 0
         && is_tolerable(cause)
         && effects.iter().all(is_tolerable);
+    // The partitions below their minimum ISR get a line of their own.
     let mut effect: Vec<String> = effects
         .iter()
+        .filter(|reason| FindingCode::from_name(&reason.code) != FindingCode::UnderMinIsr)
         .map(|reason| reason.message.clone())
         .collect();
     match counts.under_min_isr {
