@@ -105,7 +105,7 @@ fn a_rollback_removes_the_dead_replica_first() {
         "-o",
         "json",
     ];
-    let operation = three.data(&raise)["operation_id"].to_string();
+    let operation = three.data(&raise)["operations"][0]["operation_id"].to_string();
     await_settled(&three.cluster, 1);
     kill_and_await_detection(&mut three, 3);
 
