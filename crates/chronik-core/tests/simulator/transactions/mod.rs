@@ -22,7 +22,7 @@ use chronik_fault::Fault;
 use crate::run::catch_panic;
 use world::World;
 
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 12;
 /// The search ends at the first seed that shows the symptom.
 const SEEDS_PER_FAULT: u64 = 40;
 const ROUND_MS: u64 = 50;
