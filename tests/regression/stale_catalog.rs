@@ -23,6 +23,7 @@ const BRIDGE: usize = 2;
 /// The node that loses its link to the metadata leader.
 const VICTIM: usize = 3;
 
+const OFFSET_OUT_OF_RANGE: i16 = 1;
 const LEADER_NOT_AVAILABLE: i16 = 5;
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 
@@ -53,7 +54,7 @@ fn a_node_that_is_cut_off_from_the_metadata_leader_does_not_apply_an_outdated_re
         for topic in topics {
             let fetch = requests::fetch(topic, [(0, 0)], 1 << 20);
             let fetched = connect(&three, VICTIM).fetch(11, &fetch);
-            assert!(fetched.log_start_offset <= 0, "{topic} was trimmed");
+            assert_ne!(fetched.error_code, OFFSET_OUT_OF_RANGE, "{topic}");
         }
         let paused = r#"chronik_deletions_paused{cause="catalog"}"#;
         (counter(three.cluster.node(VICTIM), paused) == 1).then_some(())
