@@ -74,7 +74,10 @@ impl Reply {
             return "accepted".to_owned();
         }
 
-        let words: Vec<&str> = self.stderr.split_whitespace().collect();
+        // With `-o json`, an error is part of the output.
+        let output: Value = serde_json::from_str(&self.stdout).unwrap_or_default();
+        let error = output["error"]["message"].as_str().unwrap_or(&self.stderr);
+        let words: Vec<&str> = error.split_whitespace().collect();
         let message: String = words.join(" ").chars().take(CHARS_MAX).collect();
         format!("exit {code} {message}").trim_end().to_owned()
     }

@@ -29,7 +29,7 @@ struct Advice {
 }
 
 /// Returns how many commands `doctor` printed.
-pub(super) fn follow_advice(operator: &Operator, world: &mut World) -> Result<usize, Reported> {
+pub(super) fn follow_advice(operator: &mut Operator, world: &mut World) -> Result<usize, Reported> {
     let advice = read_advice(operator, world);
 
     for arguments in &advice.to_parse {
@@ -42,7 +42,9 @@ pub(super) fn follow_advice(operator: &Operator, world: &mut World) -> Result<us
     }
 
     for arguments in &advice.to_run {
-        check_command(operator, world, arguments)?;
+        if operator.followed_advice.insert(arguments.clone()) {
+            check_command(operator, world, arguments)?;
+        }
     }
     Ok(advice.to_run.len() + advice.to_parse.len())
 }

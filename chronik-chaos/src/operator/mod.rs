@@ -52,6 +52,8 @@ pub(crate) struct Operator {
     /// The ids of the operations that commands have started, oldest first.
     operations: Vec<u64>,
     outage: Option<Outage>,
+    /// The commands of `doctor` that were run since the latest fault began. Repeating them would only take time.
+    followed_advice: BTreeSet<String>,
     topics: OperatedTopics,
     /// Whether the operated topics and the idle group's offset were created.
     has_data: bool,
@@ -92,6 +94,7 @@ impl Operator {
             drained: BTreeSet::new(),
             operations: Vec::new(),
             outage: None,
+            followed_advice: BTreeSet::new(),
             has_data: false,
             topics: OperatedTopics::start(bootstrap, clients.seed, world.network.as_ref())?,
             progress: Arc::clone(&clients.progress),
@@ -148,6 +151,7 @@ impl Operator {
             victims: victims.clone(),
             survivors: BTreeSet::new(),
         });
+        self.followed_advice.clear();
         sleep(DETECTION);
 
         let live = self.live_members(world);

@@ -111,7 +111,7 @@ fn generate_cluster(rng: &mut Rng, nodes: u32) -> ClusterSpec {
         nodes,
         spares: 2,
         formation: Some(choose(rng, &formations)),
-        partitions: 2 + rng.below(3) as u32,
+        partitions: 3 + rng.below(2) as u32,
         rf: nodes.min(3),
         min_isr: 0,
         settings,

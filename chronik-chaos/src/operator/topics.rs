@@ -11,8 +11,9 @@ use crate::workload::{OPERATED_PARTITIONS, OPERATED_TOPICS, Policy};
 
 const FOREVER_MS: i64 = i64::MAX;
 const WEEK_MS: i64 = 7 * 24 * 3_600_000;
-/// Retentions that end within a run are as likely as those that do not.
-const RETENTIONS_MS: [i64; 6] = [1_000, 2_000, 5_000, 3_600_000, WEEK_MS, FOREVER_MS];
+/// The first end within a run, and the others do not.
+const SHORT_RETENTIONS_MS: [i64; 3] = [1_000, 2_000, 5_000];
+const LONG_RETENTIONS_MS: [i64; 4] = [3_600_000, WEEK_MS, WEEK_MS, FOREVER_MS];
 
 /// Compaction runs within seconds once it is enabled, and a leader whose clock is behind still accepts records.
 const FIXED_SETTINGS: &str = "--config max.compaction.lag.ms=1000 --config min.cleanable.dirty.ratio=0.01 \
@@ -26,6 +27,14 @@ const TIERING_CHANGES: [&str; 5] = [
     "--set remote.log.copy.disable=true --reset local.retention.ms",
     "--set remote.storage.enable=false",
 ];
+
+fn choose_retention(rng: &mut Rng, is_short: bool) -> i64 {
+    if is_short {
+        choose(rng, &SHORT_RETENTIONS_MS)
+    } else {
+        choose(rng, &LONG_RETENTIONS_MS)
+    }
+}
 
 fn format_retention(retention_ms: i64) -> String {
     if retention_ms == FOREVER_MS {
@@ -68,8 +77,11 @@ fn create(
     rng: &mut Rng,
     is_recreated: bool,
 ) -> String {
+    // Every run begins with both kinds of retention.
+    let is_short =
+        topic == OPERATED_TOPICS[0] || (topic == OPERATED_TOPICS[1] && rng.below(2) == 0);
     let policy = Policy {
-        retention_ms: choose(rng, &RETENTIONS_MS),
+        retention_ms: choose_retention(rng, is_short),
         deletes: true,
         compacts: false,
     };
@@ -111,7 +123,11 @@ pub(super) fn recreate(operator: &Operator, world: &mut World, rng: &mut Rng) ->
 
 pub(super) fn set_retention(operator: &Operator, world: &mut World, rng: &mut Rng) -> Proof {
     let topic = choose(rng, &OPERATED_TOPICS);
-    let retention_ms = choose(rng, &RETENTIONS_MS);
+    // Only a change from a short retention to a long one, or back, has an effect within a run.
+    let old = operator.topics.with_ledger(topic, |ledger| ledger.policy());
+    let was_short = old.is_some_and(|old| SHORT_RETENTIONS_MS.contains(&old.retention_ms));
+    let retention_ms = choose_retention(rng, !was_short);
+
     let setting = format_retention(retention_ms);
     change_policy(operator, world, topic, &setting, |policy| Policy {
         retention_ms,

@@ -22,7 +22,8 @@ use crate::seed::Rng;
 use crate::sys::now_ms;
 
 pub(crate) const OPERATED_TOPICS: [&str; 3] = ["operated-a", "operated-b", "operated-c"];
-pub(crate) const OPERATED_PARTITIONS: usize = 2;
+/// Enough that each of five nodes leads some.
+pub(crate) const OPERATED_PARTITIONS: usize = 3;
 /// A consumer group that commits once and has no members, so that only its retention keeps its offset.
 pub(crate) const IDLE_GROUP: &str = "chaos-idle-group";
 const IDLE_OFFSET: u64 = 1;
