@@ -149,7 +149,7 @@ impl Node {
             node: NodeId(id),
             boot: id,
             cluster_identity: identity_changes,
-            wal_ok: Arc::new(|| true),
+            condition: Arc::new(|| peer::Condition::Healthy),
             heartbeat_interval: Duration::from_millis(100),
             failure_timeout: Duration::from_secs(1),
             limits: Limits::default(),

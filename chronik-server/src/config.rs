@@ -9,6 +9,7 @@ pub(crate) mod definition;
 pub mod docs;
 mod file;
 pub(crate) mod layers;
+mod memory;
 pub(crate) mod nearest;
 mod security;
 mod threads;
@@ -481,6 +482,8 @@ pub struct Environment {
     pub notify_socket: Option<OsString>,
     /// The name of this machine.
     pub host_name: String,
+    /// The memory limit of this process's cgroup in bytes, if it has one.
+    pub memory_limit: Option<u64>,
     /// The faults that a test wants injected.
     pub chaos: chaos::FaultSettings,
 }
@@ -493,6 +496,7 @@ impl Environment {
                 .nodename()
                 .to_string_lossy()
                 .into_owned(),
+            memory_limit: memory::read_cgroup_limit(),
             ..Self::default()
         };
 

@@ -20,6 +20,7 @@ pub mod limits;
 pub mod metadata;
 pub mod node;
 pub mod peer;
+pub mod progress;
 pub mod remote;
 mod repair;
 pub mod rpc;

@@ -13,7 +13,7 @@ use chronik_server::admin;
 use chronik_server::backup::restore::{self, RestoreRequest};
 use chronik_server::backup::stored::{self, LocalFiles, Newest};
 use chronik_server::config::{
-    self, Config, ConfigError, Environment, Loaded, Sources, ThreadCounts,
+    self, Config, ConfigError, Environment, Loaded, Origin, Sources, ThreadCounts,
 };
 use chronik_server::node::cli::{self, Document, Invocation, SnapshotAction};
 use chronik_server::node::recover::{self, RecoverRequest};
@@ -79,6 +79,7 @@ pub(crate) fn main() -> ExitCode {
 fn load_for_serving(sources: Sources) -> Result<Loaded, ConfigError> {
     let loaded = sources.load()?;
     loaded.config.check_exposure()?;
+    loaded.check_memory()?;
     Ok(loaded)
 }
 
@@ -101,6 +102,15 @@ fn serve(
     for warning in &loaded.warnings {
         warn!("{warning}");
     }
+    for setting in &loaded.settings {
+        if setting.origin == Origin::MemoryLimit {
+            info!(
+                memory_limit = loaded.memory_limit,
+                "lowered `{}` to {} to fit the memory limit", setting.path, setting.text
+            );
+        }
+    }
+
     let runtime = match runtime(ThreadCounts::of(&loaded.config)) {
         Ok(runtime) => runtime,
         Err(error) => {

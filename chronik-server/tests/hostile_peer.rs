@@ -209,7 +209,7 @@ async fn connect(
             incarnation: 0,
         })
         .1,
-        wal_ok: Arc::new(|| true),
+        condition: Arc::new(|| peer::Condition::Healthy),
         heartbeat_interval: Duration::from_millis(200),
         failure_timeout: BOUND,
         limits: peer::Limits {

@@ -7,6 +7,7 @@ mod commands;
 mod complete;
 mod config;
 mod context;
+mod direct;
 mod exit;
 #[cfg(test)]
 mod golden;

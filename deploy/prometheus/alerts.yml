@@ -77,8 +77,8 @@ groups:
         annotations:
           summary: A node is running but not ready
           description: >-
-            {{ $labels.instance }} has not joined the cluster or has not caught up. Its `/readyz` says what it is
-            waiting for. Do not restart another node meanwhile.
+            {{ $labels.instance }} has not joined or caught up, is cut off, or has a frozen thread or a hung disk. Its
+            `/readyz` and `chronikctl doctor` say which. Do not restart another node meanwhile.
           runbook: docs/runbooks/cold-start.md
 
       # --- Replication ---

@@ -62,7 +62,14 @@ const SERVER_LAYERS: Layers = Layers {
     crate_src: "chronik-server/src",
     parent: &[],
     layers: &[
-        &["chaos", "clock", "config", "limits", "telemetry"],
+        &[
+            "chaos",
+            "clock",
+            "config",
+            "limits",
+            "progress",
+            "telemetry",
+        ],
         &["accept", "audit", "bucket", "deletion", "storage", "tls"],
         &["metadata", "peer", "remote", "rpc"],
         &["shard"],
@@ -76,6 +83,8 @@ const SERVER_LAYERS: Layers = Layers {
         ("clock", "chaos"),
         // Only `config` reads the environment, which also selects the injected faults.
         ("config", "chaos"),
+        // The memory budgets include fixed limits.
+        ("config", "limits"),
         // The digest of warnings records when they were logged.
         ("telemetry", "clock"),
         // Logging is set up from the `log` section.

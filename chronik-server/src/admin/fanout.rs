@@ -12,7 +12,7 @@ use chronik_admin::v1::peer_response::Response;
 use chronik_admin::v1::{
     AdminEndpointRequest, NodeBucket, NodeReport, NodeReportRequest, PeerRequest, PeerResponse,
 };
-use chronik_admin::{AdminError, Code, MANY_PARTITIONS};
+use chronik_admin::{AdminError, Code, FindingCode, MANY_PARTITIONS};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::repair::SkipConsent;
 use prost::Message;
@@ -25,7 +25,8 @@ use super::names;
 use crate::backup::UploadStatus;
 use crate::broker::{Broker, GroupError};
 use crate::clock;
-use crate::peer::{CallError, Peers};
+use crate::peer::{CallError, ConnectFailure, Peers, SuspectReason};
+use crate::progress::describe_frozen;
 use crate::rpc::{Reply, Request};
 use crate::shard::ShardRouter;
 use crate::shard::event::{Inspection, NodeLiveness};
@@ -120,7 +121,7 @@ impl Fanout {
 
     /// Returns the state of this node's replicas and failure detector.
     pub(super) async fn inspect(&self) -> Result<Inspection, AdminError> {
-        self.shard.inspect().await.ok_or_else(overloaded)
+        self.await_shards(self.shard.inspect()).await
     }
 
     /// Lets the repair of this node's replica give up lost records.
@@ -135,7 +136,33 @@ impl Fanout {
 
     /// Returns the liveness of the other nodes.
     pub(super) async fn liveness(&self) -> Result<Vec<NodeLiveness>, AdminError> {
-        self.shard.node_liveness().await.ok_or_else(overloaded)
+        self.await_shards(self.shard.node_liveness()).await
+    }
+
+    /// Awaits the shards' response, which a frozen one never sends. The error makes a client try another node.
+    async fn await_shards<T>(
+        &self,
+        query: impl Future<Output = Option<T>>,
+    ) -> Result<T, AdminError> {
+        tokio::select! {
+            biased;
+            thread = self.local.threads().await_frozen() => Err(frozen_node(self.local_id(), &thread)),
+            response = query => response.ok_or_else(overloaded),
+        }
+    }
+
+    /// Returns the finding that explains why this node suspects another, if that is not simply down or cut off.
+    fn explain_suspicion(&self, node: NodeId) -> Option<FindingCode> {
+        match (
+            self.peers.suspicion(node)?,
+            self.peers.connect_failure(node),
+        ) {
+            (SuspectReason::Stalled, _) => Some(FindingCode::DiskStalled),
+            (SuspectReason::Frozen, _) => Some(FindingCode::ThreadFrozen),
+            (_, Some(ConnectFailure::LargePacketsLost)) => Some(FindingCode::LargePacketsLost),
+            (_, Some(ConnectFailure::Unresolved(_))) => Some(FindingCode::NameNotResolved),
+            (_, Some(ConnectFailure::Tls(_)) | None) => None,
+        }
     }
 
     /// Sends a request to another node, without retries.
@@ -159,8 +186,8 @@ impl Fanout {
         };
         let request = Request::Admin(request.encode_to_vec().into());
         let reply = request.call(&self.peers, node, timeout).await;
-        let reply =
-            reply.map_err(|error| unreachable_node(node, &error, self.peers.tls_failure(node)))?;
+        let reply = reply
+            .map_err(|error| unreachable_node(node, &error, self.peers.connect_failure(node)))?;
         let Some(Reply::Admin(response)) = reply else {
             let message = format!("node {node} is starting");
             return Err(AdminError::new(Code::NotReady, message));
@@ -248,6 +275,14 @@ impl Fanout {
         let view = self.broker.view();
         let mut report = self.local.report(&inspection, &view.catalog).await;
         report.bucket = Some(bucket_to_proto(&self.uploads.borrow()));
+        for peer in report
+            .status
+            .iter_mut()
+            .flat_map(|status| &mut status.peers)
+        {
+            let cause = self.explain_suspicion(NodeId(peer.node_id));
+            peer.cause = cause.map(|code| code.name().to_owned());
+        }
         Ok(report)
     }
 
@@ -350,6 +385,11 @@ impl Fanout {
         }
     }
 
+    /// Returns the admin address that another node had when it last responded.
+    pub(super) fn admin_address_of(&self, node: NodeId) -> Option<String> {
+        self.endpoints.get(node)
+    }
+
     /// Builds a not-leader error that includes the admin address of the Raft group's leader, if known.
     pub(super) fn not_leader(
         &self,
@@ -401,14 +441,26 @@ fn unexpected_response(node: NodeId) -> AdminError {
     AdminError::new(Code::Internal, message).hint("chronikctl version --nodes")
 }
 
-fn unreachable_node(node: NodeId, error: &CallError, tls_failure: Option<String>) -> AdminError {
+fn frozen_node(node: NodeId, thread: &str) -> AdminError {
+    let message = format!("node {node}: {}", describe_frozen(thread));
+    AdminError {
+        finding: Some(FindingCode::ThreadFrozen),
+        ..AdminError::new(Code::NotReady, message).hint(FindingCode::ThreadFrozen.advice())
+    }
+}
+
+fn unreachable_node(
+    node: NodeId,
+    error: &CallError,
+    failure: Option<ConnectFailure>,
+) -> AdminError {
     let cause = match error {
         CallError::TimedOut => "request timed out",
         CallError::Open | CallError::Unreachable => "not connected",
         CallError::Overloaded => "too many requests in flight",
         CallError::Rejected(cause) => cause,
     };
-    let cause = tls_failure.as_deref().unwrap_or(cause);
+    let cause = failure.map_or(cause.to_owned(), |failure| failure.to_string());
     AdminError::new(Code::Unreachable, format!("node {node}: {cause}"))
         .hint(format!("check the process and the log of node {node}"))
 }

@@ -1,7 +1,9 @@
 //! Diagnoses a cluster from its nodes' reports alone. Nothing here sends requests or waits.
 
+mod advertised;
 mod bucket;
 mod deletions;
+mod half_failed;
 mod lost_majority;
 mod min_insync;
 mod only_copy;
@@ -20,6 +22,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 
 use super::history;
 use super::names::{Assignment, node_list, plural};
+pub(super) use advertised::check_advertised;
 pub(super) use bucket::{check_bucket, deletion_hold};
 pub(super) use deletions::{check_deletions, pause_to_proto};
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
@@ -144,6 +147,7 @@ pub(super) fn assess_cluster(
         });
     }
 
+    reasons.extend(half_failed::find_half_failed(nodes));
     reasons.extend(node_reasons(nodes, groups));
     reasons.extend(group_reasons(groups));
     Health {

@@ -1,6 +1,7 @@
 //! What a node reports about itself without contacting other nodes, even during recovery.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use super::{Readiness, history};
 use crate::clock;
 use crate::config::{self, Origin};
+use crate::progress::ProgressMonitor;
 use crate::shard::DamagedFile;
 use crate::shard::event::{self, GroupView, Inspection, Role};
 use crate::telemetry::logging::{self, LogControl};
@@ -25,16 +27,22 @@ use crate::telemetry::metrics::{FetchPhase, Metrics, ProducePhase, Seconds};
 
 /// The one key that operators change while the node runs.
 const LOG_LEVEL: &str = "log.level";
+/// The source of a setting whose default was lowered to fit the memory limit.
+pub(super) const MEMORY_LIMIT_SOURCE: &str = "memory limit";
 
 /// What a node knows about itself before it has read its log.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
     pub node: NodeId,
     pub kafka_address: String,
+    /// The addresses to which the Kafka listeners are bound.
+    pub kafka_bound: Vec<SocketAddr>,
     pub peer_address: String,
     pub admin_address: String,
     pub rack: Option<String>,
     pub data_dir: PathBuf,
+    /// The memory limit of the process's cgroup at its start.
+    pub memory_limit: Option<u64>,
     /// The effective value of every configuration key.
     pub settings: Vec<config::Setting>,
 }
@@ -45,6 +53,7 @@ pub(super) struct LocalNode {
     cpus: u32,
     metrics: Arc<Metrics>,
     readiness: watch::Receiver<Readiness>,
+    threads: ProgressMonitor,
     log: LogControl,
 }
 
@@ -53,6 +62,7 @@ impl LocalNode {
         info: NodeInfo,
         metrics: Arc<Metrics>,
         readiness: watch::Receiver<Readiness>,
+        threads: ProgressMonitor,
         log: LogControl,
     ) -> LocalNode {
         LocalNode {
@@ -61,6 +71,7 @@ impl LocalNode {
             cpus: std::thread::available_parallelism().map_or(0, |cpus| cpus.get() as u32),
             metrics,
             readiness,
+            threads,
             log,
         }
     }
@@ -71,6 +82,10 @@ impl LocalNode {
 
     pub(super) fn readiness(&self) -> Readiness {
         self.readiness.borrow().clone()
+    }
+
+    pub(super) fn threads(&self) -> &ProgressMonitor {
+        &self.threads
     }
 
     /// Returns this node's status together with all its replicas.
@@ -142,6 +157,8 @@ impl LocalNode {
             fetch_latency: buckets_to_proto(self.metrics.fetch.latency.at(FetchPhase::Serve)),
             tiering: tiering_to_proto(&inspection.tier),
             deletion_pause: inspection.deletion_pause.map(super::health::pause_to_proto),
+            disk_stalled: inspection.is_disk_stalled,
+            kafka_bound_addresses: info.kafka_bound.iter().map(ToString::to_string).collect(),
         }
     }
 
@@ -200,6 +217,7 @@ impl LocalNode {
             cpus: self.cpus,
             memory_total_bytes: memory.total,
             memory_available_bytes: memory.available,
+            memory_limit_bytes: self.info.memory_limit,
             open_files: process.open_files,
             open_files_limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
             threads: process.threads,
@@ -319,6 +337,7 @@ fn liveness_to_proto(peer: &event::NodeLiveness) -> PeerLiveness {
         node_id: peer.node.0,
         alive: peer.is_alive,
         since_ms: Some(peer.since.as_millis() as u64),
+        cause: None,
     }
 }
 
@@ -414,6 +433,7 @@ fn source_name(origin: &Origin) -> &'static str {
         Origin::File { .. } => "file",
         Origin::Environment { .. } => "environment",
         Origin::Flag { .. } => "flag",
+        Origin::MemoryLimit => MEMORY_LIMIT_SOURCE,
     }
 }
 

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::progress::ProgressMonitor;
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
 use events::EventLog;
@@ -54,10 +55,17 @@ impl Admin {
         security: LocalSecurity,
         metrics: Arc<Metrics>,
         readiness: watch::Receiver<Readiness>,
+        threads: ProgressMonitor,
         log: LogControl,
         executor: AdminExecutor,
     ) -> Admin {
-        let local = Arc::new(LocalNode::new(info, metrics.clone(), readiness, log));
+        let local = Arc::new(LocalNode::new(
+            info,
+            metrics.clone(),
+            readiness,
+            threads,
+            log,
+        ));
         let events = EventLog::default();
         let startup = StartupService::new(local.clone(), events.clone());
         Admin {

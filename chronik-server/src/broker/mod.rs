@@ -80,6 +80,8 @@ pub struct Settings {
     pub max_partitions: u32,
     /// The bucket is in this node's data directory.
     pub has_private_bucket: bool,
+    /// The node finds its cluster through `cluster.join` or DNS.
+    pub uses_seeds: bool,
 }
 
 #[derive(Clone)]

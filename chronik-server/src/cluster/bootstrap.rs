@@ -282,7 +282,7 @@ impl<'a> Bootstrapper<'a> {
                     rejections.push(format!("node {node} refuses: {reason}"))
                 }
                 _ => {
-                    let cause = self.peers.tls_failure(node);
+                    let cause = self.peers.connect_failure(node);
                     rejections.extend(cause.map(|cause| format!("node {node}: {cause}")));
                 }
             }

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use crate::broker::View;
 use crate::cluster::dns::{Answer, DnsWatch};
 use crate::config::Config;
-use crate::peer::{self, Member, Peers};
+use crate::peer::{Member, Peers};
 use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::Health;
 use crate::storage::data_dir::{DataDir, DataDirError};
@@ -121,7 +121,7 @@ impl Discovery {
                         self.lookup_wanted.notify_one();
                         let mut addresses = self.seeds();
                         addresses.extend(self.book.candidates());
-                        round.spawn(probe(self.port.clone(), self.probe_timeout, addresses));
+                        round.spawn(probe(self.peers.clone(), self.port.clone(), self.probe_timeout, addresses));
                     }
                 }
             }
@@ -178,7 +178,13 @@ impl Discovery {
 
     /// Asks the nodes that the configuration and DNS name.
     pub(crate) async fn probe_seeds(&self) -> Vec<Probed> {
-        probe(self.port.clone(), self.probe_timeout, self.seeds()).await
+        probe(
+            self.peers.clone(),
+            self.port.clone(),
+            self.probe_timeout,
+            self.seeds(),
+        )
+        .await
     }
 
     /// Connects to the members that the seeds know, for a node that cannot read its catalog.
@@ -239,10 +245,16 @@ impl Discovery {
     }
 }
 
-async fn probe(port: Port, timeout: Duration, addresses: BTreeSet<String>) -> Vec<Probed> {
+async fn probe(
+    peers: Peers,
+    port: Port,
+    timeout: Duration,
+    addresses: BTreeSet<String>,
+) -> Vec<Probed> {
+    let peers = &peers;
     let port = &port;
     let probe_one = |address: String| async move {
-        let response = peer::describe(port, &address, timeout).await;
+        let response = peers.describe(port, &address, timeout).await;
         let node = response.and_then(|(bytes, certificate)| {
             let node = NodeDescription::decode(&bytes);
             let node = node.map_err(|error| format!("invalid response: {error}"))?;

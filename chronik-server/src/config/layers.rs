@@ -11,7 +11,9 @@ use super::definition::{
     split_listener_path,
 };
 use super::value::{Value, ValueError};
-use super::{Config, Environment, NamedListener, SECTIONS, UnsecuredPort, check, file, nearest};
+use super::{
+    Config, Environment, NamedListener, SECTIONS, UnsecuredPort, check, file, memory, nearest,
+};
 
 /// Where configuration comes from, before any of it is read.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +37,8 @@ pub struct Loaded {
     pub file: Option<PathBuf>,
     /// The effective value of every key, in the order of the table.
     pub settings: Vec<Setting>,
+    /// The memory limit of this process's cgroup in bytes, if it has one.
+    pub memory_limit: Option<u64>,
 }
 
 /// The effective value of a key, as it was written.
@@ -110,6 +114,8 @@ pub enum Origin {
         /// With its dashes.
         flag: String,
     },
+    /// Not set; the default was lowered to fit the memory limit of the cgroup.
+    MemoryLimit,
 }
 
 impl Sources {
@@ -123,14 +129,39 @@ impl Sources {
 
         layers.add_environment(&self.environment);
         layers.add_flags(self.flags);
+        let memory_limit = self.environment.memory_limit;
+        if let Some(limit) = memory_limit {
+            layers.fit_defaults_to_memory(limit);
+        }
+
         let settings = layers.settings();
-        let (config, warnings) = layers.into_config()?;
+        let (config, mut warnings) = layers.into_config()?;
+        if let Some(limit) = memory_limit {
+            warnings.extend(memory::find_warning(&config, limit));
+        }
+
         Ok(Loaded {
             config,
             warnings,
             file,
             settings,
+            memory_limit,
         })
+    }
+}
+
+impl Loaded {
+    /// Refuses a memory limit under which a serving node would be killed in ordinary operation. The offline tools fill
+    /// no caches, and do not call this.
+    pub fn check_memory(&self) -> Result<(), ConfigError> {
+        if let Some(limit) = self.memory_limit
+            && let Some(message) = memory::find_refusal(&self.config, limit)
+        {
+            let origin = Origin::Default;
+            let problems = vec![Problem { origin, message }];
+            return Err(ConfigError::Invalid { problems });
+        }
+        Ok(())
     }
 }
 
@@ -150,6 +181,7 @@ impl fmt::Display for Origin {
             Self::File { path, line } => write!(formatter, "{}, line {line}", path.display()),
             Self::Environment { variable } => write!(formatter, "environment {variable}"),
             Self::Flag { flag } => write!(formatter, "flag {flag}"),
+            Self::MemoryLimit => write!(formatter, "lowered to fit the memory limit"),
         }
     }
 }
@@ -258,6 +290,23 @@ impl Layers {
         for (path, text) in flags {
             let flag = format!("--{}", flag_of(&path));
             self.set(path, text, Origin::Flag { flag });
+        }
+    }
+
+    /// Gives the settings that no source has set lower values, as far as the memory limit requires.
+    fn fit_defaults_to_memory(&mut self, limit: u64) {
+        // A value that cannot be parsed is reported later, and counts as its default here.
+        let config = super::read_config(&mut Reader {
+            values: &self.values,
+            listener: "",
+            problems: Vec::new(),
+        });
+
+        let changes = memory::fit_defaults(config, limit, |path| !self.values.contains_key(path));
+        for (path, text) in changes {
+            let origin = Origin::MemoryLimit;
+            self.values
+                .insert(path.to_owned(), RawValue { text, origin });
         }
     }
 

@@ -27,6 +27,7 @@ fn load(
             .collect(),
         no_color: false,
         host_name: "chronik-12.zone3.example".to_owned(),
+        memory_limit: None,
         chaos: chaos::FaultSettings::default(),
     });
     layers.add_flags(

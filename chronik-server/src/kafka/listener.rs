@@ -19,6 +19,7 @@ use super::watchdog_link::WatchdogLink;
 use super::{KafkaContext, stopped};
 use crate::accept::{Activity, Connections, WarningLimit, WhenFull};
 use crate::config::{Endpoint, KafkaListener};
+use crate::progress::ProgressMonitor;
 use crate::telemetry::metrics::{self, Closing};
 use crate::tls::{Port, Trust};
 
@@ -76,11 +77,15 @@ impl Listener {
 
 /// Accepts and serves connections until `stopping` turns true and the last connection has been drained. The listeners
 /// share one cap.
+///
+/// While a thread of the node is frozen, every connection is closed at once. Its requests might never be answered, and
+/// its Metadata responses would name this node as the leader of partitions that others have taken over.
 pub async fn serve(
     sockets: Vec<TcpListener>,
     listeners: Vec<Arc<Listener>>,
     kafka: Arc<KafkaContext>,
     watchdog: WatchdogLink,
+    threads: ProgressMonitor,
     mut stopping: watch::Receiver<bool>,
 ) {
     let mut watched = Vec::new();
@@ -100,14 +105,22 @@ pub async fn serve(
 
     let for_connections = stopping.clone();
     let serve = |socket: usize, tcp, address, activity| {
-        handle(
+        let threads = threads.clone();
+        let handled = handle(
             kafka.clone(),
             listeners[socket].clone(),
             (tcp, address),
             activity,
             watchdog.clone(),
             for_connections.clone(),
-        )
+        );
+        async move {
+            tokio::select! {
+                biased;
+                _ = threads.await_frozen() => {}
+                () = handled => {}
+            }
+        }
     };
 
     tokio::select! {

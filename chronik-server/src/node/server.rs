@@ -52,7 +52,8 @@ use crate::node::peer_runtime::PeerRuntime;
 use crate::node::resources::{self, ConnectionCaps};
 use crate::node::systemd;
 use crate::node::watchdog::Watchdog;
-use crate::peer::{self, ClusterIdentity, Peers, Transport};
+use crate::peer::{self, ClusterIdentity, Condition, Peers, Transport};
+use crate::progress::{ProgressMonitor, describe_frozen};
 use crate::remote::RemoteReader;
 use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::scrubber::Scrubber;
@@ -239,7 +240,10 @@ async fn bind_node(
     let hangup = signal(SignalKind::hangup()).map_err(ServerError::System)?;
 
     let Loaded {
-        config, settings, ..
+        config,
+        settings,
+        memory_limit,
+        ..
     } = loaded;
     let caps = ConnectionCaps::establish(&config);
     let (auth, tls) = start_security(&config, &metrics)?;
@@ -262,7 +266,12 @@ async fn bind_node(
     let peer_runtime = PeerRuntime::start("peers", 1).map_err(ServerError::System)?;
     let security = peer_security(peer_port.clone(), &bulk_runtime, auth.clone());
 
-    let info = node_info(&config, settings, &listeners.addresses);
+    let threads = ProgressMonitor::default();
+    background.spawn(threads.watch_runtime("worker"));
+    bulk_runtime.spawn(threads.watch_runtime("replication"));
+    peer_runtime.spawn(threads.clone().run(config.peer.failure_timeout));
+
+    let info = node_info(&config, settings, memory_limit, &listeners.addresses);
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
     let node_settings = kafka::NodeSettings::new(&config, log.clone());
     let (admin_runtime, executor) = AdminRuntime::start().map_err(ServerError::System)?;
@@ -271,6 +280,7 @@ async fn bind_node(
         local_security,
         metrics.clone(),
         ready.clone(),
+        threads.clone(),
         log,
         executor,
     );
@@ -290,6 +300,7 @@ async fn bind_node(
         &listeners.addresses,
         caps,
         security,
+        threads,
         &metrics,
     );
     let cluster = peer_context.cluster_identity.subscribe();
@@ -480,6 +491,8 @@ async fn start_services(
         .request_handler
         .open(shard.clone(), broker.clone(), handlers);
 
+    let threads = peer_context.threads.clone();
+    let frozen = threads.subscribe();
     let bootstrap = kafka_address(&config, &addresses);
     let kafka_listeners = kafka_listeners(&config, &addresses, &tls);
     let (waiting_for, waits_for) = watch::channel(None);
@@ -542,6 +555,7 @@ async fn start_services(
                 kafka_listeners,
                 kafka_context,
                 watchdog,
+                threads,
                 clients_stopping,
             )
         };
@@ -553,6 +567,7 @@ async fn start_services(
     background.spawn(publish_readiness(
         started.health,
         waits_for,
+        frozen,
         process.readiness.clone(),
         bootstrap,
     ));
@@ -736,6 +751,7 @@ struct PeerContext {
     bootstrap_state: watch::Sender<BootstrapState>,
     description: watch::Sender<NodeDescription>,
     sync_watch: Arc<SyncWatch>,
+    threads: ProgressMonitor,
 }
 
 impl PeerContext {
@@ -745,6 +761,7 @@ impl PeerContext {
         listening: &Addresses,
         caps: ConnectionCaps,
         security: peer::Security,
+        threads: ProgressMonitor,
         metrics: &Arc<Metrics>,
     ) -> (Self, Transport) {
         // Unique for every start of the process.
@@ -759,9 +776,10 @@ impl PeerContext {
             node: NodeId(config.node.id.into()),
             boot,
             cluster_identity: cluster_identity.subscribe(),
-            wal_ok: {
+            condition: {
                 let sync_watch = sync_watch.clone();
-                Arc::new(move || sync_watch.is_ok())
+                let threads = threads.clone();
+                Arc::new(move || current_condition(&sync_watch, &threads))
             },
             heartbeat_interval: config.peer.heartbeat_interval,
             failure_timeout: config.peer.failure_timeout,
@@ -798,8 +816,20 @@ impl PeerContext {
             bootstrap_state,
             description,
             sync_watch,
+            threads,
         };
         (peer_context, transport)
+    }
+}
+
+/// Returns what the node's heartbeats report. A frozen shard comes first, because it soon stalls the WAL too.
+fn current_condition(sync_watch: &SyncWatch, threads: &ProgressMonitor) -> Condition {
+    if threads.frozen_thread().is_some() {
+        Condition::ThreadFrozen
+    } else if sync_watch.is_ok() {
+        Condition::Healthy
+    } else {
+        Condition::WalStalled
     }
 }
 
@@ -1179,6 +1209,7 @@ async fn recover(
         boot: peer_context.boot,
         peers: peer_context.peers.clone(),
         sync_watch: peer_context.sync_watch.clone(),
+        threads: peer_context.threads.clone(),
         lag_max: config.replica.lag_max_time,
         tick: config.raft.tick,
         election_ticks: config.raft.election_ticks as usize,
@@ -1321,16 +1352,23 @@ fn advertised_listeners(config: &Config, listening: &Addresses) -> catalog::List
 }
 
 /// Returns the node information that is available to operators in any state.
-fn node_info(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> NodeInfo {
+fn node_info(
+    config: &Config,
+    settings: Vec<Setting>,
+    memory_limit: Option<u64>,
+    listening: &Addresses,
+) -> NodeInfo {
     let (kafka_host, kafka_port) = kafka_address(config, listening);
     let admin_address = config.advertised_admin_address(listening.admin.port());
     NodeInfo {
         node: NodeId(config.node.id.into()),
         kafka_address: format!("{kafka_host}:{kafka_port}"),
+        kafka_bound: listening.kafka.clone(),
         peer_address: peer_address(config, listening),
         admin_address: admin_address.to_string(),
         rack: config.node.rack.clone(),
         data_dir: config.node.data_dir.clone(),
+        memory_limit,
         settings,
     }
 }
@@ -1380,6 +1418,7 @@ fn broker_settings(config: &Config, boot: u64) -> broker::Settings {
         consumer_heartbeat_interval: config.group.consumer_heartbeat_interval,
         max_partitions: config.cluster.max_partitions,
         has_private_bucket: config.object_store.url.is_none(),
+        uses_seeds: config.cluster.uses_seeds(),
     }
 }
 
@@ -1413,12 +1452,15 @@ fn transaction_config(config: &Config) -> transaction_coordinator::Config {
 async fn publish_readiness(
     mut health: watch::Receiver<Health>,
     mut waits_for: watch::Receiver<Option<String>>,
+    mut frozen: watch::Receiver<Option<Arc<str>>>,
     readiness: watch::Sender<Readiness>,
     (host, port): (String, u16),
 ) {
     loop {
         let not_ready = health.borrow_and_update().not_ready.clone();
-        let reason = waits_for.borrow_and_update().clone().or(not_ready);
+        let waiting = waits_for.borrow_and_update().clone();
+        let frozen_thread = frozen.borrow_and_update().as_deref().map(describe_frozen);
+        let reason = frozen_thread.or(waiting).or(not_ready);
         let next = reason.map_or_else(Readiness::serving, Readiness::waiting_for);
         let was_ready = readiness.borrow().ready;
         let changed = readiness.send_if_modified(|current| {
@@ -1444,6 +1486,7 @@ async fn publish_readiness(
                 return;
             },
             Ok(()) = waits_for.changed() => {}
+            Ok(()) = frozen.changed() => {}
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -21,16 +23,18 @@ use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::{Code, Request, Status, Streaming};
 use tower_service::Service;
-use tracing::{debug, error, info};
+use tracing::{debug, error, info, warn};
 
 use super::backoff::Backoff;
 use super::codec::{FrameCodec, Received};
 use super::frame::{Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{
-    BULK_PING, BULK_TIMEOUT, CALL_BYTES, CONTROL_TIMEOUT_FACTOR, STREAM_WINDOW_BYTES,
+    BULK_PING, BULK_TIMEOUT, CALL_BYTES, CONTROL_TIMEOUT_FACTOR, FAILED_DIALS, PADDING_INTERVAL,
+    STREAM_WINDOW_BYTES,
 };
-use super::link::Link;
+use super::link::{ConnectFailure, Link};
 use super::liveness::{Liveness, LivenessSignal};
+use super::resolver::{Resolver, Unresolved};
 use super::security::{Certificate, certified_id};
 use super::transport::Shared;
 use super::{Lane, LaneId};
@@ -49,6 +53,8 @@ const FRAME_OVERHEAD_BYTES: usize = 4096;
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 enum DialError {
+    #[error(transparent)]
+    Unresolved(#[from] Unresolved),
     #[error("cannot connect: {0}")]
     Connect(#[source] io::Error),
     #[error("connecting timed out after {0:?}")]
@@ -71,6 +77,9 @@ enum DialError {
     Ended,
     #[error("no heartbeat response for {0:?}")]
     HeartbeatTimeout(Duration),
+    /// The peer responded to something small, but not to something that needs a packet of the largest size.
+    #[error("no response to a large packet")]
+    LargePacketLost,
     #[error("the control connection was closed")]
     ControlLaneClosed,
     #[error("received an unexpected frame")]
@@ -81,6 +90,7 @@ enum DialError {
 pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
     let mut backoff = Backoff::new(shared.options().limits.backoff_max);
     let mut log = ConnectionLog::default();
+    let mut large_packets_lost: u32 = 0;
     loop {
         // Created before the attempt, so that a peer that appears during it is not missed.
         let peer_appeared = link.next_contact();
@@ -88,25 +98,31 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
         if lane == LaneId::CONTROL {
             link.signal(LivenessSignal::Dialing);
         }
-        let connected = connect(shared, link, lane).await;
-        if lane == LaneId::CONTROL {
-            record_tls_failure(shared, link, connected.as_ref().err());
-        }
 
-        match connected {
+        let error = match connect(shared, link, lane).await {
             Ok(connection) => {
                 backoff.reset();
                 log.connected(link, lane);
                 let ended = serve(shared, link, lane, connection).await;
                 log.on_disconnect(link, lane, &ended);
                 on_disconnect(shared, link, lane);
+                ended
             }
             Err(failed) => {
                 log.failed(link, lane, &failed);
                 if lane == LaneId::CONTROL {
                     link.signal(LivenessSignal::DialFailed);
                 }
+                failed
             }
+        };
+
+        if lane == LaneId::CONTROL {
+            large_packets_lost = match error {
+                DialError::LargePacketLost => large_packets_lost.saturating_add(1),
+                _ => 0,
+            };
+            record_failure(shared, link, &error, large_packets_lost);
         }
 
         tokio::select! {
@@ -116,13 +132,29 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
     }
 }
 
-fn record_tls_failure(shared: &Shared, link: &Link, error: Option<&DialError>) {
-    let failure = error.filter(|error| matches!(error, DialError::Tls(_)));
-    if failure.is_some() {
-        let failures = &shared.options().metrics.peer.tls_failures;
-        failures.at(link.label()).increment();
+/// Remembers for operators why the control lane has no connection. `large_packets_lost` counts the attempts in a row
+/// that have failed at a large packet: one alone may be a peer that has stopped at that moment.
+fn record_failure(shared: &Shared, link: &Link, error: &DialError, large_packets_lost: u32) {
+    let failure = match error {
+        DialError::Tls(_) => {
+            let failures = &shared.options().metrics.peer.tls_failures;
+            failures.at(link.label()).increment();
+            Some(ConnectFailure::Tls(error.to_string()))
+        }
+        DialError::Unresolved(_) => Some(ConnectFailure::Unresolved(error.to_string())),
+        _ if large_packets_lost >= FAILED_DIALS => Some(ConnectFailure::LargePacketsLost),
+        _ => None,
+    };
+
+    let has_changed = link.set_connect_failure(failure.clone());
+    if has_changed && failure == Some(ConnectFailure::LargePacketsLost) {
+        let peer = link.node().0;
+        warn!(
+            code = LogCode::LargePacketsLost.name(),
+            peer,
+            "small packets reach node {peer} and return, but large ones are lost; it counts as unreachable until the MTU of both machines fits the network between them"
+        );
     }
-    link.set_tls_failure(failure.map(ToString::to_string));
 }
 
 /// A stream that completed the hello exchange in both directions.
@@ -139,18 +171,58 @@ struct Socket {
     _driver: JoinSet<()>,
 }
 
+/// Where a peer is dialed.
+struct Target<'a> {
+    /// `HOST:PORT`.
+    address: &'a str,
+    resolved: Vec<SocketAddr>,
+    /// Set while a TLS handshake with it is in progress.
+    is_in_handshake: AtomicBool,
+}
+
+impl Target<'_> {
+    async fn resolve<'a>(
+        resolver: &Resolver,
+        address: &'a str,
+        max_wait: Duration,
+    ) -> Result<Target<'a>, DialError> {
+        Ok(Target {
+            address,
+            resolved: resolver.resolve(address, max_wait).await?,
+            is_in_handshake: AtomicBool::new(false),
+        })
+    }
+
+    async fn connect(&self) -> io::Result<TcpStream> {
+        TcpStream::connect(&self.resolved[..]).await
+    }
+}
+
 async fn connect(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, DialError> {
     let options = shared.options();
-    let address = &link.member().peer_address;
     let port = &options.security.port;
     let deadline = options.limits.connect_timeout;
-    attempt(port, address, deadline, Box::pin(open(shared, link, lane))).await
+    let target = Target::resolve(shared.resolver(), &link.member().peer_address, deadline).await?;
+
+    let opening = Box::pin(open(shared, link, lane, &target));
+    let result = attempt(port, &target, deadline, opening).await;
+
+    // Certificates can fill a packet, so with TLS a wrong MTU may stop a connection before its first padding frame.
+    let is_stuck_in_handshake = matches!(result, Err(DialError::TimedOut(_)))
+        && target.is_in_handshake.load(Ordering::Relaxed);
+    if is_stuck_in_handshake
+        && lane == LaneId::CONTROL
+        && let Ok(Ok(_)) = timeout(deadline, expects_tls(&target)).await
+    {
+        return Err(DialError::LargePacketLost);
+    }
+    result
 }
 
 /// Bounds an attempt to connect, the TLS handshake included, and finds out whether it failed for lack of TLS.
 async fn attempt<T>(
     port: &Port,
-    address: &str,
+    target: &Target<'_>,
     deadline: Duration,
     connect: impl Future<Output = Result<T, DialError>>,
 ) -> Result<T, DialError> {
@@ -160,7 +232,7 @@ async fn attempt<T>(
             Err(error) => error,
         };
         let is_unexplained = matches!(error, DialError::Http(_) | DialError::Stream(_));
-        if is_unexplained && !port.dials_tls() && expects_tls(address).await.unwrap_or(false) {
+        if is_unexplained && !port.dials_tls() && expects_tls(target).await.unwrap_or(false) {
             let cause = "the other side requires TLS, but this node dials in plaintext; give it a certificate and set `peer.tls` to `prefer` or `require`";
             return Err(DialError::Tls(cause.to_owned()));
         }
@@ -170,22 +242,26 @@ async fn attempt<T>(
     result.unwrap_or(Err(DialError::TimedOut(deadline)))
 }
 
-/// Such a port responds to plaintext with an alert, which the HTTP/2 library does not show.
-async fn expects_tls(address: &str) -> io::Result<bool> {
-    let mut tcp = TcpStream::connect(address).await?;
+/// Sends a few bytes of plaintext and reads the response. A port that requires TLS responds with an alert, which the
+/// HTTP/2 library does not show.
+async fn expects_tls(target: &Target<'_>) -> io::Result<bool> {
+    let mut tcp = target.connect().await?;
     tcp.write_all(b"PRI * HTTP/2.0\r\n").await?;
     Ok(starts_tls_record(&tcp.read_u16().await?.to_be_bytes()))
 }
 
-/// Asks the node at an address to describe itself, on a connection of its own. The caller checks the id in the
-/// description against the certificate.
-pub(crate) async fn describe(
+/// Asks the node at an address to describe itself, on a connection of its own.
+pub(super) async fn describe(
+    resolver: &Resolver,
     port: &Port,
     address: &str,
     deadline: Duration,
 ) -> Result<(Bytes, Certificate), String> {
-    let request = Box::pin(request_description(port, address));
-    let response = attempt(port, address, deadline, request).await;
+    let target = Target::resolve(resolver, address, deadline).await;
+    let target = target.map_err(|error| error.to_string())?;
+
+    let request = Box::pin(request_description(port, &target));
+    let response = attempt(port, &target, deadline, request).await;
     response.map_err(|error| match error {
         DialError::Stream(status) if status.code() == Code::Unimplemented => {
             "this is not the peer port of a node".to_owned()
@@ -196,9 +272,9 @@ pub(crate) async fn describe(
 
 async fn request_description(
     port: &Port,
-    address: &str,
+    target: &Target<'_>,
 ) -> Result<(Bytes, Certificate), DialError> {
-    let (mut client, socket) = open_client(port, address, None, DESCRIPTION_BYTES).await?;
+    let (mut client, socket) = open_client(port, target, None, DESCRIPTION_BYTES).await?;
     let request = Request::new(PeerFrame::Request {
         id: 0,
         payload: RequestBody::Identity,
@@ -217,20 +293,22 @@ async fn request_description(
 /// With TLS, the other side must be this node, or without an id any node of the cluster.
 async fn open_client(
     port: &Port,
-    address: &str,
+    target: &Target<'_>,
     node: Option<u32>,
     max_frame_bytes: usize,
 ) -> Result<(Grpc<Requests>, Socket), DialError> {
-    let tcp = TcpStream::connect(address)
-        .await
-        .map_err(DialError::Connect)?;
+    let tcp = target.connect().await.map_err(DialError::Connect)?;
     tcp.set_nodelay(true).map_err(DialError::Connect)?;
 
+    target
+        .is_in_handshake
+        .store(port.dials_tls(), Ordering::Relaxed);
     let (mut stream, trust) = port.connect(tcp, node).await.map_err(classify_handshake)?;
     if let AsyncStream::Tls(tls) = &mut stream {
         // In TLS 1.3 the verdict on this side's certificate follows the handshake: an alert, or the HTTP/2 settings.
         tls.fill_buf().await.map_err(classify_handshake)?;
     }
+    target.is_in_handshake.store(false, Ordering::Relaxed);
 
     let certificate = Certificate::of(&stream, port);
     let (requests, connection) = http2::Builder::new(TokioExecutor::new())
@@ -245,7 +323,7 @@ async fn open_client(
         }
     });
 
-    let origin: Uri = format!("http://{address}").parse()?;
+    let origin: Uri = format!("http://{}", target.address).parse()?;
     let mut client =
         Grpc::with_origin(Requests(requests), origin).max_decoding_message_size(max_frame_bytes);
     client.ready().await?;
@@ -258,12 +336,16 @@ async fn open_client(
     Ok((client, socket))
 }
 
-async fn open(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, DialError> {
-    let address = &link.member().peer_address;
+async fn open(
+    shared: &Shared,
+    link: &Link,
+    lane: LaneId,
+    target: &Target<'_>,
+) -> Result<Connection, DialError> {
     let port = &shared.options().security.port;
     let node = Some(certified_id(link.node()).map_err(|why| DialError::Mismatch(why, None))?);
     let (mut client, socket) =
-        open_client(port, address, node, CALL_BYTES + FRAME_OVERHEAD_BYTES).await?;
+        open_client(port, target, node, CALL_BYTES + FRAME_OVERHEAD_BYTES).await?;
     let metrics = &shared.options().metrics;
     let hello = Hello::new(lane, link.node(), shared.identity());
     let outgoing = link.outbox(lane).connect(hello, link.label(), metrics);
@@ -294,6 +376,9 @@ async fn open(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, 
 }
 
 /// Sends pings and handles responses until the connection fails.
+///
+/// Heartbeats and votes are small, and get through a network that drops large packets, as one with a wrong MTU does. A
+/// node there would win elections and never commit. Padding on the control lane makes such a node unreachable instead.
 async fn serve(
     shared: &Shared,
     link: &Link,
@@ -306,17 +391,24 @@ async fn serve(
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     let mut last_response = Instant::now();
+    let mut padding_due = Instant::now();
+    let mut has_response = false;
     loop {
         tokio::select! {
             received = connection.incoming.message() => {
                 match received.map(|received| received.map(|received| received.frame)) {
                     Ok(Some(PeerFrame::Pong(heartbeat))) => {
                         last_response = Instant::now();
+                        if lane == LaneId::CONTROL && !has_response {
+                            link.set_connect_failure(None);
+                        }
+                        has_response = true;
                         if let Err(mismatch) = handle_pong(shared, link, lane, &heartbeat) {
                             return mismatch;
                         }
                     }
                     Ok(Some(PeerFrame::Response { id, outcome })) => link.calls().complete(id, outcome),
+                    Ok(Some(PeerFrame::Padding)) => {}
                     Ok(Some(_)) => return DialError::Unexpected,
                     Ok(None) => return DialError::Ended,
                     Err(status) => return classify_status(status),
@@ -326,7 +418,16 @@ async fn serve(
                 // The peer's zone may become known after it has connected.
                 let (_, response_timeout) = heartbeat_timing(shared, link, lane);
                 if last_response.elapsed() >= response_timeout {
+                    // The hello got its response, and only the padding came between it and the first ping.
+                    if lane == LaneId::CONTROL && !has_response {
+                        return DialError::LargePacketLost;
+                    }
                     return DialError::HeartbeatTimeout(response_timeout);
+                }
+
+                if lane == LaneId::CONTROL && Instant::now() >= padding_due {
+                    padding_due = Instant::now() + PADDING_INTERVAL;
+                    link.outbox(lane).push_urgent(PeerFrame::Padding);
                 }
                 link.outbox(lane).push_urgent(PeerFrame::Ping(shared.heartbeat(shared.now_us())));
             }
@@ -371,7 +472,7 @@ fn handle_pong(
         link.signal(LivenessSignal::Responded);
         link.signal(LivenessSignal::NodeHeartbeat {
             boot: heartbeat.identity.boot,
-            wal_ok: heartbeat.wal_ok,
+            condition: heartbeat.condition,
         });
     }
 

@@ -10,7 +10,7 @@ use chronik_core::deletion::PeerReport;
 use chronik_core::ids::NodeId;
 
 use super::LaneId;
-use super::limits::{BULK_LANES_MAX, CALL_BYTES, FRAME_MESSAGES};
+use super::limits::{BULK_LANES_MAX, CALL_BYTES, FRAME_MESSAGES, PADDING_BYTES};
 use super::message::{GroupMessage, HEAD_BYTES};
 use super::wire::{Reader, WireError};
 
@@ -25,6 +25,9 @@ pub enum PeerFrame {
     Ping(NodeHeartbeat),
     /// The heartbeat response, with the same echo.
     Pong(NodeHeartbeat),
+    /// Filler that takes at least one packet of the largest size. The receiver responds with the same. A stream delivers
+    /// in order, so the next heartbeat gets its response only if the network carries such packets in both directions.
+    Padding,
     /// A request.
     Request { id: u64, payload: RequestBody },
     /// The response to the request with this id.
@@ -62,11 +65,20 @@ pub struct NodeIdentity {
 pub struct NodeHeartbeat {
     /// Chosen by the sender of the ping.
     pub echo: u64,
-    /// Whether the sender's WAL accepts writes.
-    pub wal_ok: bool,
+    pub condition: Condition,
     /// The sender's wall clock and the state of its catalog; `None` while it is starting.
     pub report: Option<PeerReport>,
     pub identity: NodeIdentity,
+}
+
+/// Whether a node that responds to heartbeats can also do its work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// A write has waited too long for its fsync.
+    WalStalled = 0,
+    Healthy = 1,
+    /// A thread that the node cannot do without makes no progress.
+    ThreadFrozen = 2,
 }
 
 /// The body of a request.
@@ -97,6 +109,7 @@ impl PeerFrame {
             Self::Ping(heartbeat) | Self::Pong(heartbeat) => {
                 8 + 1 + REPORT_BYTES + heartbeat.identity.encoded_len()
             }
+            Self::Padding => PADDING_BYTES,
             Self::Request { payload, .. } => 8 + 1 + payload.body().len(),
             Self::Response { outcome, .. } => {
                 8 + 1
@@ -130,6 +143,10 @@ impl PeerFrame {
             }
             Self::Ping(heartbeat) => heartbeat.encode(PING, out),
             Self::Pong(heartbeat) => heartbeat.encode(PONG, out),
+            Self::Padding => {
+                out.put_u8(PADDING);
+                out.put_bytes(0, PADDING_BYTES);
+            }
             Self::Request { id, payload } => {
                 out.put_u8(REQUEST);
                 out.put_u64_le(*id);
@@ -157,6 +174,10 @@ impl PeerFrame {
             MESSAGES => Self::Messages(messages(&mut reader)?),
             PING => Self::Ping(heartbeat(&mut reader)?),
             PONG => Self::Pong(heartbeat(&mut reader)?),
+            PADDING => {
+                reader.cut(PADDING_BYTES)?;
+                Self::Padding
+            }
             REQUEST => request(&mut reader)?,
             RESPONSE => response(&mut reader)?,
             other => return Err(reader.invalid("the frame type", u64::from(other))),
@@ -289,7 +310,7 @@ impl NodeHeartbeat {
     fn encode(&self, kind: u8, out: &mut impl BufMut) {
         out.put_u8(kind);
         out.put_u64_le(self.echo);
-        out.put_u8(u8::from(self.wal_ok));
+        out.put_u8(self.condition as u8);
         encode_report(self.report, out);
         self.identity.encode(out);
     }
@@ -312,6 +333,7 @@ const PING: u8 = 3;
 const PONG: u8 = 4;
 const REQUEST: u8 = 5;
 const RESPONSE: u8 = 6;
+const PADDING: u8 = 7;
 
 fn hello(reader: &mut Reader) -> Result<Hello, WireError> {
     let magic = reader.cut(MAGIC.len())?;
@@ -340,7 +362,7 @@ fn messages(reader: &mut Reader) -> Result<Vec<GroupMessage>, WireError> {
 fn heartbeat(reader: &mut Reader) -> Result<NodeHeartbeat, WireError> {
     Ok(NodeHeartbeat {
         echo: reader.u64()?,
-        wal_ok: reader.bool("the WAL health flag")?,
+        condition: condition(reader)?,
         report: report(reader)?,
         identity: identity(reader)?,
     })
@@ -380,6 +402,15 @@ fn report(reader: &mut Reader) -> Result<Option<PeerReport>, WireError> {
         Ok(None)
     } else {
         Err(reader.invalid("the clock of an absent report", wall_ms.cast_unsigned()))
+    }
+}
+
+fn condition(reader: &mut Reader) -> Result<Condition, WireError> {
+    match reader.u8()? {
+        0 => Ok(Condition::WalStalled),
+        1 => Ok(Condition::Healthy),
+        2 => Ok(Condition::ThreadFrozen),
+        other => Err(reader.invalid("the condition of a node", u64::from(other))),
     }
 }
 

@@ -80,6 +80,10 @@ pub(super) const BULK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time without a response on the control lane after which all lanes are reconnected, in units of `failure_timeout`. A
 /// connection that survived a network partition retransmits with ever longer backoff; a new one does not.
 pub(super) const CONTROL_TIMEOUT_FACTOR: u32 = 2;
+/// Size of a padding frame: more than a jumbo frame holds, and less than TCP sends in its first round trip.
+pub(super) const PADDING_BYTES: usize = 9 << 10;
+/// Interval between the padding frames on the control lane. The first one precedes the first heartbeat.
+pub(super) const PADDING_INTERVAL: Duration = Duration::from_secs(3);
 /// The initial backoff between two attempts to connect.
 pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 /// Consecutive failed attempts after which a node whose connection broke is suspected, and its breaker opens.

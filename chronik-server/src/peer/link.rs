@@ -38,8 +38,22 @@ pub(super) struct Link {
     foreign_cluster: watch::Sender<Option<Arc<str>>>,
     /// The process that last responded at the peer's address.
     dialed_boot: watch::Sender<Option<u64>>,
-    /// Why the last attempt to connect failed, if TLS was the cause.
-    tls_failure: watch::Sender<Option<String>>,
+    connect_failure: watch::Sender<Option<ConnectFailure>>,
+    /// Why the failure detector suspects the peer, if it does.
+    suspicion: watch::Sender<Option<SuspectReason>>,
+}
+
+/// Why there is no connection to a peer, where an operator needs to know more than that it does not respond.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConnectFailure {
+    /// A certificate or a TLS setting is wrong.
+    #[error("{0}")]
+    Tls(String),
+    /// Its host name has no address.
+    #[error("{0}")]
+    Unresolved(String),
+    #[error("small packets get through, but large ones are lost")]
+    LargePacketsLost,
 }
 
 impl Link {
@@ -60,7 +74,8 @@ impl Link {
             control_closed: watch::Sender::new(0),
             foreign_cluster: watch::Sender::new(None),
             dialed_boot: watch::Sender::new(None),
-            tls_failure: watch::Sender::new(None),
+            connect_failure: watch::Sender::new(None),
+            suspicion: watch::Sender::new(None),
         });
         (link, received_signals)
     }
@@ -93,12 +108,17 @@ impl Link {
         self.dialed_boot.send_replace(Some(boot));
     }
 
-    pub(super) fn tls_failure(&self) -> Option<String> {
-        self.tls_failure.borrow().clone()
+    pub(super) fn connect_failure(&self) -> Option<ConnectFailure> {
+        self.connect_failure.borrow().clone()
     }
 
-    pub(super) fn set_tls_failure(&self, cause: Option<String>) {
-        self.tls_failure.send_replace(cause);
+    /// Returns whether the failure differs from the previous one.
+    pub(super) fn set_connect_failure(&self, failure: Option<ConnectFailure>) -> bool {
+        self.connect_failure.send_replace(failure.clone()) != failure
+    }
+
+    pub(super) fn suspicion(&self) -> Option<SuspectReason> {
+        *self.suspicion.borrow()
     }
 
     /// Completes when the peer next contacts this node.
@@ -249,7 +269,7 @@ fn update_breaker(breaker: &mut Breaker, signal: LivenessSignal) {
         LivenessSignal::Responded => breaker.on_response(),
         LivenessSignal::Broken
         | LivenessSignal::NodeHeartbeat { .. }
-        | LivenessSignal::Stalled
+        | LivenessSignal::Reported(_)
         | LivenessSignal::Congested => {}
     }
 }
@@ -285,10 +305,12 @@ fn report_change(shared: &Shared, link: &Link, change: Liveness) {
     let address = &link.member.peer_address;
     match change {
         Liveness::Suspect { why, .. } => {
+            link.suspicion.send_replace(Some(why));
             let why = match why {
                 SuspectReason::Silent => "heartbeats timed out",
                 SuspectReason::Refused => "connection attempts fail",
                 SuspectReason::Stalled => "its WAL is stalled",
+                SuspectReason::Frozen => "one of its threads is frozen",
             };
             let has_cluster = shared
                 .options()
@@ -305,6 +327,7 @@ fn report_change(shared: &Shared, link: &Link, change: Liveness) {
             }
         }
         Liveness::Alive { boot, .. } => {
+            link.suspicion.send_replace(None);
             info!(peer, %address, boot = format_args!("{boot:x}"), "node {peer} is alive")
         }
         Liveness::Unreachable(_) => {}

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::ids::NodeId;
 
+use super::frame::Condition;
 use super::limits::FAILED_DIALS;
 
 /// A change in the liveness of a node.
@@ -26,6 +27,8 @@ pub enum SuspectReason {
     Refused,
     /// It responds, but its WAL accepts no writes.
     Stalled,
+    /// It responds, but one of its threads makes no progress. It serves no clients meanwhile.
+    Frozen,
 }
 
 /// A liveness signal observed for a node.
@@ -33,9 +36,9 @@ pub enum SuspectReason {
 pub(super) enum LivenessSignal {
     /// It responded to a ping, so both directions work. With a weaker signal, a one-way partition between two nodes
     /// would leave one with its leaderships and the other waiting for those leaders.
-    NodeHeartbeat { boot: u64, wal_ok: bool },
-    /// It reports that its WAL accepts no writes.
-    Stalled,
+    NodeHeartbeat { boot: u64, condition: Condition },
+    /// Its own ping reports this condition, which counts only if it is a bad one.
+    Reported(Condition),
     /// The control connection to it broke.
     Broken,
     /// An attempt to connect to it began.
@@ -90,12 +93,21 @@ impl FailureDetector {
     /// Handles a liveness signal.
     pub(super) fn on_signal(&mut self, signal: LivenessSignal, now: Instant) -> Option<Liveness> {
         match signal {
-            LivenessSignal::NodeHeartbeat { wal_ok: false, .. } | LivenessSignal::Stalled => {
+            LivenessSignal::NodeHeartbeat {
+                boot,
+                condition: Condition::Healthy,
+            } => self.alive(boot, now),
+            LivenessSignal::NodeHeartbeat { condition, .. }
+            | LivenessSignal::Reported(condition) => {
+                let why = match condition {
+                    Condition::Healthy => return None,
+                    Condition::WalStalled => SuspectReason::Stalled,
+                    Condition::ThreadFrozen => SuspectReason::Frozen,
+                };
                 self.last_heartbeat = now;
                 self.failed_dials = 0;
-                self.suspect(SuspectReason::Stalled)
+                self.suspect(why)
             }
-            LivenessSignal::NodeHeartbeat { boot, wal_ok: true } => self.alive(boot, now),
             LivenessSignal::Broken => {
                 self.failed_dials = 0;
                 None

@@ -18,6 +18,7 @@ mod movable;
 mod outbox;
 mod peers;
 mod refusals;
+mod resolver;
 mod security;
 mod serve;
 mod transport;
@@ -37,10 +38,10 @@ use tokio::sync::watch;
 use crate::telemetry::metrics::Metrics;
 
 pub use call::CallError;
-pub(crate) use dial::describe;
-pub use frame::NodeIdentity;
+pub use frame::{Condition, NodeIdentity};
 pub(crate) use limits::CALL_BYTES;
 pub use limits::Limits;
+pub use link::ConnectFailure;
 pub use liveness::{Liveness, SuspectReason};
 pub use message::GroupMessage;
 pub use peers::{Peers, SendError};
@@ -123,8 +124,8 @@ pub struct Options {
     /// Differs on every start of the process.
     pub boot: u64,
     pub cluster_identity: watch::Receiver<ClusterIdentity>,
-    /// Whether the WAL accepts writes: false once work has waited too long for an fsync.
-    pub wal_ok: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Returns what this node's heartbeats report about it.
+    pub condition: Arc<dyn Fn() -> Condition + Send + Sync>,
     /// Interval between node heartbeats.
     pub heartbeat_interval: Duration,
     /// Time without a heartbeat after which a node is suspected.

@@ -14,13 +14,16 @@ use tokio::time::timeout_at;
 use super::call::CallError;
 use super::frame::{NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{BATCH_BYTES, CALL_TIMEOUT};
-use super::link::Link;
-use super::liveness::LivenessSignal;
+use super::link::{ConnectFailure, Link};
+use super::liveness::{LivenessSignal, SuspectReason};
 use super::message::GroupMessage;
 use super::outbox::Batch;
+use super::resolver::Resolver;
+use super::security::Certificate;
 use super::transport::Links;
-use super::{Lane, LaneId, Member, Options};
+use super::{Lane, LaneId, Member, Options, dial};
 use crate::telemetry::metrics::{Metrics, Operation, PeerNode};
+use crate::tls::Port;
 
 /// Why a message was rejected. It is lost; Raft resends what matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +41,7 @@ pub struct Peers {
     members: watch::Sender<Vec<Member>>,
     remote_nodes: watch::Sender<BTreeSet<NodeId>>,
     links: watch::Receiver<Arc<Links>>,
+    resolver: Resolver,
     /// Added to the timeout of every request.
     extra_call_time: Duration,
     metrics: Arc<Metrics>,
@@ -56,6 +60,7 @@ impl Peers {
         members: watch::Sender<Vec<Member>>,
         remote_nodes: watch::Sender<BTreeSet<NodeId>>,
         mut links: watch::Receiver<Arc<Links>>,
+        resolver: Resolver,
         options: &Options,
     ) -> Self {
         links.mark_changed();
@@ -63,6 +68,7 @@ impl Peers {
             members,
             remote_nodes,
             links,
+            resolver,
             extra_call_time: options.limits.call_timeout.saturating_sub(CALL_TIMEOUT),
             metrics: options.metrics.clone(),
             outgoing: Vec::new(),
@@ -162,9 +168,25 @@ impl Peers {
             .collect()
     }
 
-    /// Why there is no connection to a member, if TLS is the cause.
-    pub fn tls_failure(&self, node: NodeId) -> Option<String> {
-        self.links.borrow().get(&node)?.tls_failure()
+    /// Why there is no connection to a member, if more is known than that it does not respond.
+    pub fn connect_failure(&self, node: NodeId) -> Option<ConnectFailure> {
+        self.links.borrow().get(&node)?.connect_failure()
+    }
+
+    /// Why the failure detector suspects a member, if it does.
+    pub fn suspicion(&self, node: NodeId) -> Option<SuspectReason> {
+        self.links.borrow().get(&node)?.suspicion()
+    }
+
+    /// Asks the node at an address to describe itself, on a connection of its own. The caller checks the id in the
+    /// description against the certificate.
+    pub(crate) async fn describe(
+        &self,
+        port: &Port,
+        address: &str,
+        deadline: Duration,
+    ) -> Result<(Bytes, Certificate), String> {
+        dial::describe(&self.resolver, port, address, deadline).await
     }
 
     /// Nodes to which nothing is sent, because their breakers are open on all lanes.
@@ -255,6 +277,7 @@ impl Clone for Peers {
             members: self.members.clone(),
             remote_nodes: self.remote_nodes.clone(),
             links,
+            resolver: self.resolver.clone(),
             extra_call_time: self.extra_call_time,
             metrics: self.metrics.clone(),
             outgoing: Vec::new(),

@@ -32,7 +32,7 @@ use tracing::{debug, error, info};
 
 use super::codec::{FrameCodec, Received};
 use super::dial::{DESCRIBE_PATH, PATH};
-use super::frame::{Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
+use super::frame::{Condition, Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{
     CALLS_SERVED, CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, REJECTION_FLUSH, RESPONSES,
     STREAM_IDLE, STREAM_WINDOW_BYTES,
@@ -427,6 +427,7 @@ impl StreamReader {
                 Ok(())
             }
             PeerFrame::Ping(heartbeat) => self.handle_ping(heartbeat),
+            PeerFrame::Padding => self.reply(PeerFrame::Padding),
             PeerFrame::Request { id, payload } => self.handle_request(id, payload),
             PeerFrame::Hello(_) | PeerFrame::Pong(_) | PeerFrame::Response { .. } => Err(
                 StreamError::Rejected(Status::invalid_argument("unexpected frame type")),
@@ -465,10 +466,10 @@ impl StreamReader {
         self.peer.cluster_id = heartbeat.identity.cluster_id;
         self.peer.incarnation = heartbeat.identity.incarnation;
         if self.lane == LaneId::CONTROL
-            && !heartbeat.wal_ok
+            && heartbeat.condition != Condition::Healthy
             && let Some(link) = self.shared.member_link(&self.peer)
         {
-            link.signal(LivenessSignal::Stalled);
+            link.signal(LivenessSignal::Reported(heartbeat.condition));
         }
 
         self.reply(PeerFrame::Pong(self.shared.heartbeat(heartbeat.echo)))

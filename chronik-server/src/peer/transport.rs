@@ -13,6 +13,7 @@ use tracing::error;
 use super::frame::{NodeHeartbeat, NodeIdentity};
 use super::link::{self, Link};
 use super::peers::Peers;
+use super::resolver::Resolver;
 use super::{Inbox, LaneId, Member, Options, Refusals, serve};
 use crate::accept::{Connections, WhenFull};
 use crate::telemetry::metrics::Listener;
@@ -26,6 +27,7 @@ pub struct Transport {
     members: watch::Receiver<Vec<Member>>,
     remote_nodes: watch::Receiver<BTreeSet<NodeId>>,
     links: watch::Sender<Arc<Links>>,
+    resolver: Resolver,
 }
 
 /// What all tasks of the transport use.
@@ -36,6 +38,7 @@ pub(super) struct Shared {
     remote_nodes: watch::Receiver<BTreeSet<NodeId>>,
     started: Instant,
     refusals: Refusals,
+    resolver: Resolver,
     /// The streams that are read: a new one of the same peer and lane ends the last one.
     streams: Mutex<Vec<IncomingStream>>,
 }
@@ -51,13 +54,21 @@ pub(super) fn new(options: Options) -> (Peers, Transport) {
     let members = watch::Sender::new(Vec::new());
     let links = watch::Sender::new(Arc::default());
     let remote_nodes = watch::Sender::new(BTreeSet::new());
+    let resolver = Resolver::new();
     let transport = Transport {
+        resolver: resolver.clone(),
         remote_nodes: remote_nodes.subscribe(),
         members: members.subscribe(),
         links: links.clone(),
         options,
     };
-    let peers = Peers::new(members, remote_nodes, links.subscribe(), &transport.options);
+    let peers = Peers::new(
+        members,
+        remote_nodes,
+        links.subscribe(),
+        resolver,
+        &transport.options,
+    );
     (peers, transport)
 }
 
@@ -75,6 +86,7 @@ impl Transport {
             inbox,
             links: self.links.subscribe(),
             remote_nodes: self.remote_nodes,
+            resolver: self.resolver,
             started: Instant::now(),
             streams: Mutex::default(),
         });
@@ -118,6 +130,10 @@ impl Shared {
         &self.refusals
     }
 
+    pub(super) fn resolver(&self) -> &Resolver {
+        &self.resolver
+    }
+
     pub(super) fn identity(&self) -> NodeIdentity {
         let cluster_identity = self.options.cluster_identity.borrow().clone();
         NodeIdentity {
@@ -131,7 +147,7 @@ impl Shared {
     pub(super) fn heartbeat(&self, echo: u64) -> NodeHeartbeat {
         NodeHeartbeat {
             echo,
-            wal_ok: (self.options.wal_ok)(),
+            condition: (self.options.condition)(),
             report: self.inbox.own_report(),
             identity: self.identity(),
         }

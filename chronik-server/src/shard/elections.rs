@@ -74,6 +74,11 @@ impl Elections {
         self.progress_at.saturating_duration_since(expected_at)
     }
 
+    /// When [`Elections::record_progress`] was last called.
+    pub(crate) fn progress_at(&self) -> Instant {
+        self.progress_at
+    }
+
     pub(crate) fn is_shutting_down(&self) -> bool {
         self.scheduler.is_shutting_down()
     }

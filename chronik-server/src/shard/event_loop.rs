@@ -61,6 +61,7 @@ use super::tiering::Tiering;
 use super::transactions::OpenTransactions;
 use super::{reads, snapshot_source};
 use crate::peer::{Liveness, SuspectReason};
+use crate::progress::{Progress, ProgressMonitor};
 use crate::telemetry::metrics::{Metrics, Queue, ShardNumber};
 
 /// The inbox, the replicas, and the parts that each own one concern. A part has no reference to the shard or to another
@@ -85,6 +86,9 @@ struct Shard {
     publisher: CatalogPublisher,
     broadcaster: UpdateBroadcaster,
     health: HealthMonitor,
+    /// Tells `threads` that this thread runs; `None` before the loop begins and after it ends.
+    progress: Option<Progress>,
+    threads: ProgressMonitor,
     ticker: Ticker,
     review: Review,
     /// The groups led here whose members differ from their assignment in the catalog.
@@ -110,6 +114,9 @@ const MAX_CYCLE_EVENTS: u64 = 4096;
 impl Shard {
     /// Runs until it receives a stop event or all senders are dropped.
     fn run(mut self) {
+        let name = thread_name(self.replicas.shard().number());
+        self.progress = Some(self.threads.watch(&name));
+
         self.flush();
         self.publish_view();
         let stop_reply = loop {
@@ -133,6 +140,8 @@ impl Shard {
             self.flush();
         };
 
+        // Closing the WAL may take long.
+        self.progress = None;
         self.stop();
         if let Some(reply) = stop_reply {
             let _ = reply.send(());
@@ -513,6 +522,7 @@ impl Shard {
                     groups,
                     liveness,
                     wal: self.log.writer().stats(),
+                    is_disk_stalled: !self.log.is_disk_full() && !self.log.sync_watch().is_ok(),
                     compaction_backlog: self.metrics.compaction.waiting.get().unsigned_abs(),
                     tier: self.tiering.status(),
                     deletion_pause: replicas.deletion_guard().status().pause,
@@ -811,7 +821,12 @@ impl Shard {
     ///
     /// It is called between any two pieces of work, so that a long cycle is not mistaken for a pause.
     fn check_for_stall(&mut self) {
-        let stall = self.elections.record_progress(self.ticker.next_deadline());
+        let next_tick = self.ticker.next_deadline();
+        let stall = self.elections.record_progress(next_tick);
+        if let Some(progress) = &self.progress {
+            progress.expect_by(self.elections.progress_at().max(next_tick));
+        }
+
         if stall >= self.settings.stall_timeout && !self.replicas.is_single_node() {
             self.step_elections(election::Event::Stalled(stall));
         }
@@ -895,9 +910,11 @@ impl Shard {
     ///
     /// A node that cannot write gives up every group that another node could lead. Otherwise its clients would be
     /// rejected for as long as the condition lasts, and its heartbeats would keep the other nodes from suspecting it. A
-    /// node also gives up the groups whose log it cannot read, and retries the transfers of a shutdown.
+    /// frozen thread counts as well: the WAL and checkpoints soon wait for it. A node also gives up the groups whose log
+    /// it cannot read, and retries the transfers of a shutdown.
     fn shed_leadership(&mut self) {
-        if self.log.is_disk_full() || !self.log.sync_watch().is_ok() {
+        let is_frozen = self.threads.frozen_thread().is_some();
+        if is_frozen || self.log.is_disk_full() || !self.log.sync_watch().is_ok() {
             self.step_elections(election::Event::StorageUnwritable);
         }
         if self.replicas.is_cut_off() {
@@ -961,9 +978,9 @@ impl Shard {
 
     fn publish_health(&mut self) {
         if let Some(me) = self.metadata.identity() {
-            let is_alive = |node| self.elections.liveness().is_alive(node);
+            let liveness = self.elections.liveness();
             self.health
-                .publish(me, &self.replicas, &self.log, &self.peers, is_alive);
+                .publish(me, &self.replicas, &self.log, &self.peers, liveness);
         }
     }
 
@@ -988,4 +1005,8 @@ impl Shard {
     fn is_alive(&self) -> impl Fn(NodeId) -> bool {
         |node| node == self.settings.node || self.elections.liveness().is_alive(node)
     }
+}
+
+fn thread_name(shard: usize) -> String {
+    format!("shard-{shard}")
 }

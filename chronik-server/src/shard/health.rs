@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::LogCode;
 use chronik_core::deletion::{Pause, Status};
+use chronik_core::election::{Liveness, QuorumContact};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::shard::ShardId;
 use tokio::sync::watch;
@@ -70,6 +71,7 @@ impl NodeHealth {
 pub(crate) struct HealthMonitor {
     node: Arc<NodeHealth>,
     readiness: Readiness,
+    quorum_contact: QuorumContact<Instant>,
     leaderless_warning_due: Option<Instant>,
 }
 
@@ -80,10 +82,15 @@ const WARN_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const STORAGE_FAILED_AFTER: Duration = Duration::from_secs(30);
 
 impl HealthMonitor {
-    pub(crate) fn new(node: Arc<NodeHealth>, readiness: Readiness) -> HealthMonitor {
+    pub(crate) fn new(
+        node: Arc<NodeHealth>,
+        readiness: Readiness,
+        isolation_timeout: Duration,
+    ) -> HealthMonitor {
         HealthMonitor {
             node,
             readiness,
+            quorum_contact: QuorumContact::new(isolation_timeout),
             leaderless_warning_due: None,
         }
     }
@@ -99,13 +106,21 @@ impl HealthMonitor {
         replicas: &ReplicaTable,
         log: &LogIo,
         peers: &PeerIo,
-        is_alive: impl Fn(NodeId) -> bool,
+        liveness: &Liveness<Instant>,
     ) {
         self.readiness.check_all_if_due(me, replicas);
-        let unreachable =
-            || describe_unreachable(replicas, |node| node == me.node() || is_alive(node));
+        let unreachable = || {
+            describe_unreachable(replicas, |node| {
+                node == me.node() || liveness.is_alive(node)
+            })
+        };
         self.warn_if_leaderless(replicas, unreachable);
 
+        // Only the first shard has the metadata replica.
+        let is_isolated = replicas.metadata().is_some_and(|metadata| {
+            self.quorum_contact
+                .check_lost(Instant::now(), metadata.group(), liveness)
+        });
         let is_storage_failed =
             !log.is_disk_full() && log.sync_watch().waited() >= STORAGE_FAILED_AFTER;
         let not_ready = match self.readiness.describe_missing(me, replicas) {
@@ -115,6 +130,10 @@ impl HealthMonitor {
             )),
             None if replicas.is_cut_off() => Some(format!(
                 "it cannot follow the metadata log although other nodes can, so it serves no clients{}",
+                unreachable()
+            )),
+            None if is_isolated => Some(format!(
+                "it has lost contact with the metadata quorum{}",
                 unreachable()
             )),
             None => None,

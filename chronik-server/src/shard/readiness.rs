@@ -5,7 +5,8 @@
 //! stays *pending* until the local replica is a caught-up voter. A partition that has had no leader for a while is not
 //! waited for, or one lost partition would keep the node from ever serving the others.
 //!
-//! Each shard decides for its own groups, and `health` combines the results. Once a shard is ready, it stays so.
+//! Each shard decides for its own groups, and `health` combines the results. Once a shard is ready, it stays so;
+//! `health` adds what makes a running node unready.
 
 use std::time::{Duration, Instant};
 

@@ -41,7 +41,7 @@ metrics_table! {
         build: Family<Version, Gauge> = "chronik_build_info";
         /// 1 if this is a debug build, which is too slow for production and for measurements.
         debug_build: Gauge = "chronik_debug_build";
-        /// 1 while the node serves clients, 0 while it starts or stops.
+        /// 1 while the node serves clients, 0 while it starts or stops, is cut off from the metadata quorum, or has a frozen thread or a failed disk.
         ready: Gauge = "chronik_ready";
         /// The node's wall clock at the scrape, in seconds since the Unix epoch.
         time: WallClock = "chronik_time_seconds";

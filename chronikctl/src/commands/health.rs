@@ -7,6 +7,7 @@ use chronik_admin::v1::{Health, HealthRequest};
 
 use super::wait;
 use crate::args::duration;
+use crate::direct;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, duration_ms, plural};
 use crate::session::Session;
@@ -60,6 +61,14 @@ async fn check_health(session: &Session, args: &Args) -> Result<Report, Failure>
         client.with_timeout(cluster.health(request)).await
     };
     let (_, mut health) = session.query(health).await?;
+
+    let addresses = &session.settings.context.admin;
+    if addresses.len() > 1 {
+        let statuses = direct::query_statuses(session, addresses).await;
+        let separate = direct::find_separate_clusters(&statuses, &health);
+        health.reasons.extend(separate);
+    }
+
     let is_ignored = |code: &str| {
         let mut ignored = args.ignore.iter();
         ignored.any(|ignored| ignored.eq_ignore_ascii_case(code))

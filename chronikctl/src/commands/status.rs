@@ -1,17 +1,15 @@
 //! `chronikctl status`: shows every node, including unreachable ones, and the overall health.
 
-use std::time::Duration;
-
-use chronik_admin::client::{Client, Timeouts};
+use chronik_admin::client::Client;
 use chronik_admin::v1::{
-    ClockRequest, Clocks, ClusterView, ClusterViewRequest, NodeRow, NodeStatus, NodeStatusRequest,
-    System, SystemRequest,
+    ClockRequest, Clocks, ClusterView, ClusterViewRequest, NodeRow, NodeStatus, System,
+    SystemRequest,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::direct;
 use crate::exit::Failure;
-use crate::login::Port;
 use crate::output::{Cell, Column, Report, Table, Tone, Warning, bytes, duration_ms, plural};
 use crate::session::Session;
 
@@ -49,9 +47,6 @@ const EXTRA_COLUMNS: [Column; 8] = [
     Column::number("cpus"),
     Column::text("system"),
 ];
-
-/// Timeout for directly probing a node that another node cannot reach.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const COLUMNS: [Column; 13] = [
     Column::number("node"),
@@ -190,27 +185,7 @@ pub(crate) async fn probe_unreachable_nodes(
 
     let addresses = session.settings.context.admin.iter();
     let others = addresses.filter(|address| *address != queried.address());
-    let given = session.settings.timeouts;
-    let timeouts = Timeouts {
-        connect: given.connect.min(PROBE_TIMEOUT),
-        call: given.call.min(PROBE_TIMEOUT),
-    };
-    let probe = |address: &String| {
-        let address = address.clone();
-        async move {
-            let connector = session.settings.login.connector(Port::Admin).ok()?;
-            let client = Client::connect_with(&address, timeouts, &connector)
-                .await
-                .ok()?;
-            let mut node = client.node();
-            client
-                .with_timeout(node.status(NodeStatusRequest {}))
-                .await
-                .ok()
-        }
-    };
-    let responses = futures_util::future::join_all(others.map(probe)).await;
-    for status in responses.into_iter().flatten() {
+    for status in direct::query_statuses(session, others).await.into_values() {
         if unreachable.iter().any(|row| row.node_id == status.node_id) {
             warnings.push(explain_response(view, &status));
         }

@@ -69,6 +69,12 @@ finding_codes! {
     NodeNotReady = "NODE_NOT_READY", Warning, "if it stays so, see docs/runbooks/cold-start.md";
     NodesMissing = "NODES_MISSING", Warning;
     PeerUnreachable = "PEER_UNREACHABLE", Warning;
+    ThreadFrozen = "THREAD_FROZEN", Critical, "restart the node, and report a bug unless its machine was swapping (docs/half-failed-nodes.md)";
+    LargePacketsLost = "LARGE_PACKETS_LOST", Critical, "make the MTU of these machines fit the network between them (docs/half-failed-nodes.md)";
+    NameNotResolved = "NAME_NOT_RESOLVED", Critical, "check the host name and the name servers in /etc/resolv.conf (docs/half-failed-nodes.md)";
+    AdvertisedWrong = "ADVERTISED_WRONG", Critical, "set `kafka.advertised`, or `advertised` of the named listener, to an address that leads clients to this very node, and restart it";
+    AdvertisedLoopback = "ADVERTISED_LOOPBACK", Warning, "if clients run on other machines, set `kafka.advertised` to the name by which they reach the node";
+    SeparateClusters = "SEPARATE_CLUSTERS", Critical, "if they are meant to be one cluster, see docs/troubleshooting.md before you delete any data; otherwise correct the addresses";
     NoCluster = "NO_CLUSTER", Critical, "see docs/runbooks/cold-start.md";
     OtherCluster = "OTHER_CLUSTER", Critical;
     OnlyCopy = "ONLY_COPY", Critical;
@@ -101,12 +107,14 @@ finding_codes! {
     // Zones.
     ZoneLossNotTolerated = "ZONE_LOSS_NOT_TOLERATED", Warning;
     VotersInObserverZone = "VOTERS_IN_OBSERVER_ZONE", Warning;
+    UnknownZone = "UNKNOWN_ZONE", Warning, "correct `leader.zones`, or `node.rack` of the nodes in that zone: docs/zones.md";
     ObserversMissing = "OBSERVERS_MISSING", Warning;
     ObserversLagging = "OBSERVERS_LAGGING", Warning;
 
     // Disks and the bucket.
     DiskFull = "DISK_FULL", Critical, "free space or grow the disk; see docs/runbooks/disk-full.md";
     DiskUsageHigh = "DISK_USAGE_HIGH", Warning, "reduce the retention of large topics, or add disk space";
+    DiskStalled = "DISK_STALLED", Critical, "check the disk and the kernel's log on that machine (docs/half-failed-nodes.md)";
     DiskSlow = "DISK_SLOW", Warning, "check what else uses that disk";
     IoTimeouts = "IO_TIMEOUTS", Warning, "check its disk; see docs/runbooks/high-latency.md";
     Damaged = "DAMAGED", Critical;

@@ -62,6 +62,7 @@ log_codes! {
     OtherCluster = "OTHER_CLUSTER", Transient;
     MetadataCutOff = "METADATA_CUT_OFF", Transient;
     DeletionsPaused = "DELETIONS_PAUSED", Transient;
+    LargePacketsLost = "LARGE_PACKETS_LOST", Transient;
     DiskFull = "DISK_FULL", Transient;
     DiskFreed = "DISK_FREED", Transient;
     TlsFilesRefused = "TLS_FILES_REFUSED", Transient;
@@ -71,6 +72,8 @@ log_codes! {
     TlsHandshakeFailed = "TLS_HANDSHAKE_FAILED", Transient;
     EventLoopStalled = "EVENT_LOOP_STALLED", TransientIfRare,
         "check whether the machine is overloaded or swaps; see docs/runbooks/high-latency.md";
+    ThreadFrozen = "THREAD_FROZEN", TransientIfRare,
+        "check whether the machine is overloaded or swaps; see docs/half-failed-nodes.md";
     InternalTopicRefused = "INTERNAL_TOPIC_REFUSED", Lasting,
         "add or undrain nodes, or change the limit that the error names";
 }

@@ -200,6 +200,25 @@ pub(crate) fn create_on(three: &Three, name: &'static str, nodes: &[usize]) {
     wire.create_topic(topic, Duration::from_secs(30));
 }
 
+/// Waits until `health` and `doctor` at these nodes both report a finding, and returns all findings of `doctor`.
+pub(crate) fn await_finding(three: &Three, nodes: &[usize], code: &str) -> Vec<Value> {
+    let mut last = String::new();
+    let found = wait::until("a finding", CHANGE_BOUND, || {
+        let health = three.run_on(nodes, &["health", "-o", "json"]);
+        let doctor = three.run_on(nodes, &["doctor", "-o", "json"]);
+        last = format!("{health:?}\n{doctor:?}");
+
+        let findings = doctor.json()["data"]["findings"].as_array()?.clone();
+        let is_found = findings.iter().any(|finding| finding["code"] == code);
+        if is_found && health.stdout.contains(code) {
+            Some(findings)
+        } else {
+            None
+        }
+    });
+    found.unwrap_or_else(|_| panic!("no {code}: {last}"))
+}
+
 pub(crate) fn run_ctl(node: &Node, arguments: &[&str]) {
     let home = test_dir();
     let admin = node.admin_address().unwrap().to_string();

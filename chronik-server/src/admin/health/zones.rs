@@ -1,7 +1,12 @@
-//! Warns of voters that are badly placed in zones, and of observers that are missing or serve no readers.
+//! Warns of voters that are badly placed in zones, of observers that are missing or serve no readers, and of preferred
+//! zones that do not exist.
+
+use std::collections::BTreeSet;
 
 use chronik_admin::FindingCode;
 use chronik_admin::v1::Reason;
+use chronik_core::catalog::Catalog;
+use chronik_core::catalog::zones::LEADER_ZONES;
 use chronik_core::ids::NodeId;
 use chronik_core::plan::zones::find_critical_zone;
 
@@ -77,5 +82,52 @@ pub(in crate::admin) fn check_zones(view: &View) -> Vec<Reason> {
         ),
         ..reason
     };
-    found.map(describe).collect()
+    let mut warnings: Vec<Reason> = found.map(describe).collect();
+    warnings.extend(find_unknown_zones(catalog));
+    warnings
+}
+
+/// Finds zones in `leader.zones` that are no node's rack. The config accepts them, because their nodes may join later,
+/// but a misspelled zone would silently leave the leaders elsewhere.
+fn find_unknown_zones(catalog: &Catalog) -> Option<Reason> {
+    let racks = catalog
+        .nodes
+        .values()
+        .filter_map(|node| node.rack.as_deref());
+    let known: BTreeSet<&str> = racks.collect();
+
+    let mut preferred = BTreeSet::from_iter(catalog.leader_zones(None));
+    let mut topics = Vec::new();
+    for topic in catalog.topics.values() {
+        let zones = catalog.leader_zones(topic.config(LEADER_ZONES));
+        if zones.iter().any(|zone| !known.contains(zone)) {
+            topics.push(&topic.name);
+        }
+        preferred.extend(zones);
+    }
+
+    let unknown: Vec<&str> = preferred.difference(&known).copied().collect();
+    if unknown.is_empty() {
+        return None;
+    }
+
+    let existing = if known.is_empty() {
+        "no node has a `node.rack`".to_owned()
+    } else {
+        format!("the nodes are in {}", Vec::from_iter(known).join(", "))
+    };
+    Some(Reason {
+        code: FindingCode::UnknownZone.name().to_owned(),
+        count: unknown.len() as u64,
+        message: format!(
+            "`leader.zones` names {}, where no node is; {existing}",
+            unknown.join(", ")
+        ),
+        hint: FindingCode::UnknownZone.advice().to_owned(),
+        items: topics
+            .iter()
+            .take(EXAMPLES)
+            .map(ToString::to_string)
+            .collect(),
+    })
 }

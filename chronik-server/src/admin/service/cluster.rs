@@ -119,6 +119,10 @@ impl ClusterService {
                     .map(|member| member.peer_address.clone())
                     .unwrap_or_default(),
                 status: report.and_then(|report| report.status.clone()),
+                last_admin_address: match report {
+                    Some(_) => None,
+                    None => self.fanout.admin_address_of(*node),
+                },
                 drained: catalog.drained.contains(node),
             }
         });
@@ -133,6 +137,7 @@ impl ClusterService {
         health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);
         health.warnings.extend(health::check_deletions(&nodes));
+        health::check_advertised(&nodes, &mut health);
 
         let foreign = self.peers.foreign_clusters();
         let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);

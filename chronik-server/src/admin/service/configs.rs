@@ -11,7 +11,7 @@ use tracing::info;
 
 use crate::admin::errors::{PROPOSE_TIMEOUT, catalog_error, check_cluster, propose_error};
 use crate::admin::fanout::Fanout;
-use crate::admin::local_node::LocalNode;
+use crate::admin::local_node::{LocalNode, MEMORY_LIMIT_SOURCE};
 use crate::admin::names::find_topic;
 use crate::broker::Broker;
 use crate::config::definition;
@@ -218,7 +218,8 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
             .map(|value| if is_path(value) { None } else { Some(value) })
             .collect();
         let is_everywhere = values.len() == configs.len();
-        let is_per_node = key.is_some_and(|key| PER_NODE_KEYS.contains(&key.path));
+        let is_per_node = key.is_some_and(|key| PER_NODE_KEYS.contains(&key.path))
+            || is_fitted_to_memory(configs, name);
 
         SettingDiff {
             name: name.to_owned(),
@@ -227,6 +228,12 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
         }
     };
     names.into_iter().map(diff).collect()
+}
+
+/// Whether a node has derived this setting from its own memory limit.
+fn is_fitted_to_memory(configs: &[NodeConfig], name: &str) -> bool {
+    let mut settings = configs.iter().flat_map(|config| &config.settings);
+    settings.any(|setting| setting.name == name && setting.source == MEMORY_LIMIT_SOURCE)
 }
 
 #[cfg(test)]

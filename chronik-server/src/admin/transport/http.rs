@@ -18,6 +18,7 @@ use super::{Response, State};
 use crate::admin::call::Call;
 use crate::admin::service::Api;
 use crate::limits;
+use crate::progress::describe_frozen;
 
 const SEE_OPENAPI: &str = "see GET /openapi.json for the request format";
 
@@ -25,7 +26,10 @@ const SEE_OPENAPI: &str = "see GET /openapi.json for the request format";
 const ROUTES: &[(&str, &str)] = &[
     ("/", "this list"),
     ("/metrics", "metrics in the Prometheus text format"),
-    ("/healthz", "200 while the process is running"),
+    (
+        "/healthz",
+        "200 while the process runs, 503 if one of its threads is frozen",
+    ),
     (
         "/readyz",
         "200 while the node serves clients, 503 with reasons otherwise",
@@ -59,7 +63,7 @@ pub(super) async fn serve_page(
     match path {
         "/" => index(),
         "/metrics" => metrics(state).await,
-        "/healthz" => text(StatusCode::OK, "text/plain; charset=utf-8", "alive\n"),
+        "/healthz" => liveness(state),
         "/readyz" => readiness(state, is_viewer),
         "/openapi.json" => {
             let document = openapi(env!("CARGO_PKG_VERSION"));
@@ -235,6 +239,19 @@ async fn metrics(state: &State) -> Response {
                 is_retryable: true,
             },
         ),
+    }
+}
+
+/// A failure makes an orchestrator restart the process. That helps against a frozen thread, and against nothing that
+/// other nodes or the network cause.
+fn liveness(state: &State) -> Response {
+    const PLAIN: &str = "text/plain; charset=utf-8";
+    match state.local.threads().frozen_thread() {
+        None => text(StatusCode::OK, PLAIN, "alive\n"),
+        Some(thread) => {
+            let body = format!("frozen: {}\n", describe_frozen(&thread));
+            text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, body)
+        }
     }
 }
 

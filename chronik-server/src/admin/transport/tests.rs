@@ -50,6 +50,7 @@ impl AdminServer {
             security,
             metrics.clone(),
             receiver,
+            crate::progress::ProgressMonitor::default(),
             LogControl::silent(),
             executor.clone(),
         );
@@ -101,6 +102,8 @@ fn node_info() -> NodeInfo {
         kafka_address: address.clone(),
         peer_address: address.clone(),
         admin_address: address,
+        kafka_bound: Vec::new(),
+        memory_limit: None,
         rack: None,
         data_dir: ".".into(),
         settings: Vec::new(),

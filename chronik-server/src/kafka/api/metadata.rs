@@ -110,11 +110,15 @@ fn withhold_partitions(topic: &mut MetadataResponseTopic) {
 
 /// Whether a client is refreshing its metadata from this node while the node is isolated or has not joined a cluster.
 /// librdkafka asks the node that it used last, and would stay with this one although other nodes lead.
+///
+/// A node that waits to join also turns away a client's first request. It may share its bootstrap address with the
+/// members, and a client that learned only of this node would not use that address again.
 pub(in crate::kafka) fn is_refresh_on_isolated_node(context: &RequestContext) -> bool {
-    may_be_refreshing(context) && {
-        let view = context.broker().view();
-        view.is_isolated() || view.is_cut_off || view.catalog.nodes.is_empty()
+    let view = context.broker().view();
+    if view.catalog.nodes.is_empty() {
+        return context.broker().settings().uses_seeds || may_be_refreshing(context);
     }
+    may_be_refreshing(context) && (view.is_isolated() || view.is_cut_off)
 }
 
 /// Whether the connection is old enough that its client may be refreshing metadata after losing another connection.

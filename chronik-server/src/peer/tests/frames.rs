@@ -10,7 +10,7 @@ use chronik_golden::Golden;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::peer::frame::{Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
+use crate::peer::frame::{Condition, Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
 use crate::peer::{GroupMessage, LaneId};
 
 fn encoded(frame: &PeerFrame) -> Bytes {
@@ -104,7 +104,7 @@ fn every_frame_has_its_golden_bytes() {
     let hello = Hello::new(LaneId(1), NodeId(2), sample_identity(1));
     let heartbeat = NodeHeartbeat {
         echo: 5,
-        wal_ok: true,
+        condition: Condition::Healthy,
         report: Some(PeerReport {
             wall_ms: 6,
             confirmed_ago: Some(std::time::Duration::from_millis(7)),
@@ -255,6 +255,7 @@ fn any_frame() -> impl Strategy<Value = PeerFrame> {
         vec(any_message(), 0..6).prop_map(PeerFrame::Messages),
         any_heartbeat().prop_map(PeerFrame::Ping),
         any_heartbeat().prop_map(PeerFrame::Pong),
+        Just(PeerFrame::Padding),
         any::<u64>().prop_map(|id| PeerFrame::Request {
             id,
             payload: RequestBody::Identity
@@ -275,19 +276,24 @@ fn any_frame() -> impl Strategy<Value = PeerFrame> {
 }
 
 fn any_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
+    let condition = prop_oneof![
+        Just(Condition::Healthy),
+        Just(Condition::WalStalled),
+        Just(Condition::ThreadFrozen),
+    ];
     let report = any::<(i64, Option<u32>)>().prop_map(|(wall_ms, ago_ms)| PeerReport {
         wall_ms,
         confirmed_ago: ago_ms.map(|ms| std::time::Duration::from_millis(ms.into())),
     });
     let parts = (
         any::<u64>(),
-        any::<bool>(),
+        condition,
         prop::option::of(report),
         any_identity(),
     );
-    parts.prop_map(|(echo, wal_ok, report, identity)| NodeHeartbeat {
+    parts.prop_map(|(echo, condition, report, identity)| NodeHeartbeat {
         echo,
-        wal_ok,
+        condition,
         report,
         identity,
     })

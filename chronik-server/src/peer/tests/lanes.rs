@@ -21,8 +21,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::peer::{
-    self, CallError, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options,
-    Origin, Peers, Security, SendError,
+    self, CallError, ClusterIdentity, Condition, GroupMessage, Inbox, Lane, Limits, Liveness,
+    Member, Options, Origin, Peers, Security, SendError,
 };
 use crate::telemetry::metrics::{Metrics, PeerNode};
 
@@ -106,7 +106,13 @@ impl Node {
             node: NodeId(id),
             boot: u64::from(address.port()),
             cluster_identity: identity_changes,
-            wal_ok: Arc::new(move || is_ok.load(Ordering::Relaxed)),
+            condition: Arc::new(move || {
+                if is_ok.load(Ordering::Relaxed) {
+                    Condition::Healthy
+                } else {
+                    Condition::WalStalled
+                }
+            }),
             heartbeat_interval: Duration::from_millis(20),
             failure_timeout: Duration::from_secs(1),
             limits,

@@ -6,6 +6,7 @@ use chronik_core::ids::NodeId;
 
 use crate::peer::backoff::Backoff;
 use crate::peer::breaker::{Breaker, State};
+use crate::peer::frame::Condition;
 use crate::peer::limits::FAILED_DIALS;
 use crate::peer::liveness::{FailureDetector, Liveness, LivenessSignal, SuspectReason};
 
@@ -13,7 +14,7 @@ const NODE: NodeId = NodeId(2);
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
 const HEALTHY: LivenessSignal = LivenessSignal::NodeHeartbeat {
     boot: 7,
-    wal_ok: true,
+    condition: Condition::Healthy,
 };
 const ALIVE: Liveness = Liveness::Alive {
     node: NODE,
@@ -68,9 +69,12 @@ fn a_new_suspect_reason_is_reported() {
     let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, start);
     detector.on_signal(HEALTHY, start);
     let later = start + FAILURE_TIMEOUT / 2;
-    let stalled = detector.on_signal(LivenessSignal::Stalled, later);
+    let stalled = detector.on_signal(LivenessSignal::Reported(Condition::WalStalled), later);
     assert_eq!(stalled, Some(suspect(SuspectReason::Stalled)));
-    assert_eq!(detector.on_signal(LivenessSignal::Stalled, later), None);
+    assert_eq!(
+        detector.on_signal(LivenessSignal::Reported(Condition::WalStalled), later),
+        None
+    );
 
     let deadline = later + FAILURE_TIMEOUT;
     assert_eq!(detector.deadline(), Some(deadline));
@@ -121,7 +125,7 @@ fn a_responding_node_with_a_stalled_wal_is_suspected() {
     detector.on_signal(HEALTHY, now);
     let stalled = LivenessSignal::NodeHeartbeat {
         boot: 7,
-        wal_ok: false,
+        condition: Condition::WalStalled,
     };
     assert_eq!(
         detector.on_signal(stalled, now),
@@ -132,13 +136,29 @@ fn a_responding_node_with_a_stalled_wal_is_suspected() {
 }
 
 #[test]
+fn a_ping_can_make_its_sender_suspected_but_not_alive() {
+    let now = Instant::now();
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, now);
+    detector.on_signal(HEALTHY, now);
+
+    let frozen = LivenessSignal::Reported(Condition::ThreadFrozen);
+    assert_eq!(
+        detector.on_signal(frozen, now),
+        Some(suspect(SuspectReason::Frozen))
+    );
+    let healthy = LivenessSignal::Reported(Condition::Healthy);
+    assert_eq!(detector.on_signal(healthy, now), None);
+    assert_eq!(detector.on_signal(HEALTHY, now), Some(ALIVE));
+}
+
+#[test]
 fn a_restart_is_reported() {
     let now = Instant::now();
     let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, now);
     detector.on_signal(HEALTHY, now);
     let restarted = LivenessSignal::NodeHeartbeat {
         boot: 8,
-        wal_ok: true,
+        condition: Condition::Healthy,
     };
     let change = detector.on_signal(restarted, now);
     assert_eq!(

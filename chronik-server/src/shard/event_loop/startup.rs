@@ -16,10 +16,11 @@ use chronik_wal::{LostEntries, RecoveredGroup, WalEvent};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{info, warn};
 
-use super::Shard;
+use super::{Shard, thread_name};
 use crate::deletion::DeletionGuard;
 use crate::metadata::{StatusTracker, View};
 use crate::peer::Peers;
+use crate::progress::ProgressMonitor;
 use crate::shard::catalog_publisher::CatalogPublisher;
 use crate::shard::catch_up::CatchUpThrottle;
 use crate::shard::commit_notifier::CommitNotifier;
@@ -62,6 +63,7 @@ pub(crate) struct Start {
     pub(crate) boot: u64,
     pub(crate) peers: Peers,
     pub(crate) sync_watch: Arc<SyncWatch>,
+    pub(crate) threads: ProgressMonitor,
     pub(crate) tick: Duration,
     pub(crate) election_ticks: usize,
     pub(crate) heartbeat_ticks: usize,
@@ -273,7 +275,13 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             ),
             publisher: CatalogPublisher::new(other_shards),
             broadcaster: UpdateBroadcaster::new(updates.clone(), Arc::clone(&damaged_groups)),
-            health: HealthMonitor::new(health.clone(), Readiness::new(leaderless_timeout(&start))),
+            health: HealthMonitor::new(
+                health.clone(),
+                Readiness::new(leaderless_timeout(&start)),
+                isolation_timeout(&start),
+            ),
+            progress: None,
+            threads: start.threads.clone(),
             ticker: Ticker::new(start.tick, start.heartbeat_ticks, start.lag_max),
             review: Default::default(),
             unsettled: Default::default(),
@@ -458,6 +466,12 @@ fn leaderless_timeout(start: &Start) -> Duration {
     (3 * election_timeout).max(leader_updates::full_round_interval(start.tick) * 5 / 2)
 }
 
+/// Returns how long a node stays ready without contact to the metadata quorum: long enough for an election to fail and
+/// be repeated.
+fn isolation_timeout(start: &Start) -> Duration {
+    3 * start.tick * start.election_ticks as u32
+}
+
 /// Spawns the threads of all shards. Returns that of the first shard, which waits for the others before it ends.
 fn spawn_all(mut shards: Vec<Shard>, metrics: &Metrics) -> std::io::Result<JoinHandle<()>> {
     metrics.shard.count.set_len(shards.len());
@@ -484,6 +498,6 @@ fn spawn(shard: Shard, others: Vec<JoinHandle<()>>) -> std::io::Result<JoinHandl
         }
     };
     std::thread::Builder::new()
-        .name(format!("shard-{number}"))
+        .name(thread_name(number))
         .spawn(run)
 }

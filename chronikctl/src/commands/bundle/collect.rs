@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::clock;
 use crate::commands::{events, node, status};
+use crate::direct;
 use crate::exit::Failure;
 use crate::output::{Steps, Warning};
 use crate::session::Session;
@@ -42,6 +43,7 @@ const DEFAULT_SINCE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Name of the events file.
 const EVENTS: &str = "events.jsonl";
 
+const DIRECT_STATUSES: &str = "direct-statuses.json";
 const LATER_STATUS: &str = "raft-status-later.json";
 
 /// Returns the file name and route of each cluster-wide request. The status of one Raft group is over a kilobyte of
@@ -103,8 +105,8 @@ pub(crate) async fn collect(
     let is_large = view.partitions > MANY_PARTITIONS;
     let cluster_routes = cluster_routes(since_ms, is_large);
 
-    // Two more steps: the events, and whether the nodes are reachable from this machine.
-    let count = cluster_routes.len() + 2 + view.nodes.len() * node_routes(since_ms).len();
+    // Three more steps: the events, and two that ask nodes directly from this machine.
+    let count = cluster_routes.len() + 3 + view.nodes.len() * node_routes(since_ms).len();
     let work = async {
         let mut files = Vec::new();
         for (name, route) in cluster_routes {
@@ -124,6 +126,11 @@ pub(crate) async fn collect(
         let nodes = view.nodes.iter();
         let nodes = nodes.map(|row| collect_node(session, &steps, row, since_ms));
         files.extend(join_all(nodes).await.into_iter().flatten());
+        let statuses = steps
+            .step(DIRECT_STATUSES, collect_direct_statuses(session, &view))
+            .await;
+        files.push((DIRECT_STATUSES.to_owned(), statuses));
+
         let probe = status::probe_unreachable_nodes(session, &client, &view);
         (files, steps.step("direct node probes", probe).await)
     };
@@ -135,6 +142,19 @@ pub(crate) async fn collect(
         warnings,
         taken_at,
     })
+}
+
+/// Returns the status at each address of the context, and at those of the nodes that the queried node cannot reach.
+async fn collect_direct_statuses(session: &Session, view: &ClusterView) -> Result<Vec<u8>, String> {
+    let mut addresses = session.settings.context.admin.clone();
+    addresses.extend(
+        view.nodes
+            .iter()
+            .filter_map(|row| row.last_admin_address.clone()),
+    );
+
+    let statuses = direct::query_statuses(session, &addresses).await;
+    serde_json::to_vec(&statuses).map_err(|error| error.to_string())
 }
 
 /// Collects the files of one node's folder.

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::Gap;
+use crate::direct::Statuses;
 
 /// All data available for diagnosis.
 #[derive(Default)]
@@ -25,6 +26,8 @@ pub(crate) struct Evidence {
     pub(super) operations: OperationList,
     pub(super) lags: GroupLags,
     pub(super) security: SecurityStatus,
+    /// What the nodes said when they were asked directly.
+    pub(super) direct: Statuses,
     pub(super) nodes: BTreeMap<u64, NodeEvidence>,
     pub(super) gaps: Vec<Gap>,
 }
@@ -56,6 +59,7 @@ impl Evidence {
         reader.json("operations.json", &mut evidence.operations);
         reader.json("groups-lag.json", &mut evidence.lags);
         reader.json("security-status.json", &mut evidence.security);
+        reader.json("direct-statuses.json", &mut evidence.direct);
 
         for row in &evidence.view.nodes {
             let mut node = NodeEvidence::default();

@@ -13,6 +13,7 @@ use crate::clock;
 use crate::commands::check;
 use crate::commands::explain::{self, Cause, Subject};
 use crate::commands::raft::{evidence, leader};
+use crate::direct;
 use crate::output::{bytes, duration_ms, operand, plural};
 
 /// Maximum number of examples per finding.
@@ -28,6 +29,7 @@ const MAX_CLOCK_SKEW_MS: u64 = 500;
 const DISK_WARNING_PERCENT: u32 = 80;
 const FILES_NEAR_LIMIT_PERCENT: u64 = 80;
 const MEMORY_LOW_PERCENT: u64 = 5;
+const MEMORY_NEAR_LIMIT_PERCENT: u64 = 90;
 /// A disk that occasionally takes longer noticeably delays produce acknowledgements.
 const WRITES_SLOW_S: f64 = 0.25;
 /// With fewer writes, the 99th percentile is a single write that may have been slow by chance.
@@ -41,13 +43,15 @@ const TIMEOUTS: &str = "chronik_io_timeouts_total";
 
 /// Returns all problems and informational findings.
 pub(super) fn examine(evidence: &Evidence) -> Vec<Problem> {
-    let mut outage = Outage::of(&evidence.view);
+    let mut outage = Outage::of(&evidence.view, &evidence.direct);
     let mut causes = check_raft_groups(evidence, &mut outage);
     causes.extend(check_nodes(evidence, &mut outage));
     causes.extend(check_reassignments(evidence, &mut outage));
 
     let checks: [fn(&Evidence) -> Vec<Cause>; _] = [
+        find_separate_clusters,
         find_two_replica_partitions,
+        check_memory_limits,
         check_invariants,
         check_elections,
         check_clocks,
@@ -90,6 +94,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         FindingCode::VotersInObserverZone,
         FindingCode::ObserversMissing,
         FindingCode::ObserversLagging,
+        FindingCode::UnknownZone,
     ];
 
     for reason in all.filter(|reason| from_health.contains(&FindingCode::from_name(&reason.code))) {
@@ -111,6 +116,10 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         ];
         let mut named = explain::node_causes(row, view, Subject::Named);
         named.retain(|cause| !reported.contains(&cause.kind()));
+        if row.status.is_none() {
+            // The outage reports why a node does not respond.
+            named.retain(|cause| !explain::HALF_FAILED.contains(&cause.kind()));
+        }
         add_full_wal(evidence, row.node_id, &mut named);
         causes.append(&mut named);
 
@@ -217,6 +226,44 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         outage.attribute(symptom);
     }
     own.into_iter().map(cause).collect()
+}
+
+fn find_separate_clusters(of: &Evidence) -> Vec<Cause> {
+    let Some(health) = &of.view.health else {
+        return Vec::new();
+    };
+    let Some(reason) = direct::find_separate_clusters(&of.direct, health) else {
+        return Vec::new();
+    };
+    vec![Cause::from(&reason).with(reason.items)]
+}
+
+/// Finds processes that are close to the limit of their cgroup, however much memory their machine has left.
+fn check_memory_limits(of: &Evidence) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    for status in of.view.nodes.iter().filter_map(|row| row.status.as_ref()) {
+        let node = status.node_id;
+        let Some(limit) = of
+            .nodes
+            .get(&node)
+            .and_then(|own| own.system.memory_limit_bytes)
+        else {
+            continue;
+        };
+        if percent(status.resident_bytes, limit) < MEMORY_NEAR_LIMIT_PERCENT {
+            continue;
+        }
+
+        let used = bytes(status.resident_bytes);
+        let message = format!(
+            "node {node} uses {used} of its memory limit of {}",
+            bytes(limit)
+        );
+        let cause = Cause::new(FindingCode::MemoryLow, message);
+        causes.push(cause.advise("raise the limit; see docs/runbooks/out-of-memory.md"));
+    }
+
+    causes
 }
 
 /// Partitions that stop when either of their two nodes does, although the cluster has a node for a third replica.

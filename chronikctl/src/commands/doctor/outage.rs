@@ -9,6 +9,7 @@ use chronik_admin::v1::{ClusterView, RaftGroup, ReassignmentProgress};
 use super::{Consequence, Problem};
 use crate::commands::explain::{self, Cause};
 use crate::commands::raft::leader;
+use crate::direct::Statuses;
 use crate::output::nodes_are;
 use crate::quorum::{self, NO_QUORUM};
 
@@ -24,7 +25,7 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    pub(super) fn of(view: &ClusterView) -> Outage {
+    pub(super) fn of(view: &ClusterView, direct: &Statuses) -> Outage {
         let rows = view.nodes.iter().filter(|row| row.status.is_none());
         let unreachable = rows.map(|row| row.node_id).collect();
         let has_lost_quorum = quorum::reported_loss(view).is_some();
@@ -32,11 +33,12 @@ impl Outage {
         let only_copy = reported(FindingCode::OnlyCopy);
         let has_only_copy = only_copy.is_some();
         let foreign = only_copy.or_else(|| reported(FindingCode::OtherCluster));
-        let down = describe_down_nodes(view, has_lost_quorum && foreign.is_none());
+        let down = describe_down_nodes(view, direct, has_lost_quorum && foreign.is_none());
         let (causes, symptoms) = if has_only_copy {
             (Vec::from_iter(foreign), Vec::from_iter(down))
         } else {
-            (foreign.into_iter().chain(down).collect(), Vec::new())
+            let causes = foreign.into_iter().chain(describe_half_failed_nodes(view));
+            (causes.chain(down).collect(), Vec::new())
         };
 
         Outage {
@@ -118,12 +120,48 @@ impl Outage {
     }
 }
 
-/// Returns one cause for all nodes that do not respond, leaving out those that belong to another cluster.
-fn describe_down_nodes(view: &ClusterView, is_quorum_lost: bool) -> Option<Cause> {
+/// Returns a cause for each node that does not respond for a reason that its peers know.
+fn describe_half_failed_nodes(view: &ClusterView) -> Vec<Cause> {
+    let rows = view.nodes.iter().filter(|row| row.status.is_none());
+    rows.map(|row| explain::unreachable_cause(row, view))
+        .filter(|cause| explain::HALF_FAILED.contains(&cause.kind()))
+        .collect()
+}
+
+/// Adds to the cause of an unreachable node that it is running, if it has responded to this machine.
+fn add_direct_response(cause: Cause, node: u64, view: &ClusterView, direct: &Statuses) -> Cause {
+    let mut responses = direct.iter();
+    let Some((address, status)) = responses
+        .find(|(_, status)| status.node_id == node && status.cluster_id == view.cluster_id)
+    else {
+        return cause;
+    };
+
+    let reasons = status
+        .reasons
+        .iter()
+        .map(|reason| format!("it is not ready: {reason}"));
+    cause
+        .with([format!(
+            "it is running and responds to this machine at {address}, so the network has cut it off"
+        )])
+        .with(reasons)
+        .advise(format!(
+            "check the network and the firewall between node {node} and the other nodes"
+        ))
+}
+
+/// Returns one cause for all other nodes that do not respond, leaving out those that belong to another cluster.
+fn describe_down_nodes(
+    view: &ClusterView,
+    direct: &Statuses,
+    is_quorum_lost: bool,
+) -> Option<Cause> {
     let rows = view.nodes.iter().filter(|row| row.status.is_none());
     let mut down: Vec<(u64, Cause)> = rows
         .map(|row| (row.node_id, explain::unreachable_cause(row, view)))
         .filter(|(_, cause)| cause.kind() == FindingCode::NodeUnreachable)
+        .map(|(node, cause)| (node, add_direct_response(cause, node, view, direct)))
         .collect();
     let next = format!("chronikctl explain node {}", down.first()?.0);
     let prefix = if is_quorum_lost { NO_QUORUM } else { "" };

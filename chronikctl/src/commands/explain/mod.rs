@@ -17,7 +17,9 @@ use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
-pub(crate) use node::{DISK_FULL_PERCENT, MAX_LAG_MS, Subject, node_causes, unreachable_cause};
+pub(crate) use node::{
+    DISK_FULL_PERCENT, HALF_FAILED, MAX_LAG_MS, Subject, node_causes, unreachable_cause,
+};
 pub(crate) use partition::{remedy_for_lost_data, remedy_for_lost_majority};
 
 #[derive(Debug, Subcommand)]

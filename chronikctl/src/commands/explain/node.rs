@@ -20,6 +20,18 @@ pub(crate) struct Args {
 pub(crate) const DISK_FULL_PERCENT: u32 = 90;
 /// The same threshold as in the health check.
 pub(crate) const MAX_LAG_MS: u64 = 5_000;
+/// The findings about a node that runs, but cannot do its work.
+pub(crate) const HALF_FAILED: [FindingCode; 4] = [
+    FindingCode::ThreadFrozen,
+    FindingCode::DiskStalled,
+    FindingCode::LargePacketsLost,
+    FindingCode::NameNotResolved,
+];
+/// The findings about the addresses that a node gives to clients.
+const ADVERTISED: [FindingCode; 2] = [
+    FindingCode::AdvertisedWrong,
+    FindingCode::AdvertisedLoopback,
+];
 /// Maximum number of Raft groups named as examples.
 const MAX_EXAMPLES: usize = 5;
 
@@ -85,7 +97,7 @@ pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView, subject: Subject) -
     causes
 }
 
-/// Says why a node has no status: it does not respond, or it belongs to another cluster.
+/// Says why a node has no status: it does not respond, has half failed, or belongs to another cluster.
 pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
     let node = row.node_id;
     let foreign = find_reason(view, FindingCode::OtherCluster);
@@ -94,6 +106,13 @@ pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
     }
 
     let why = row.error.clone().into_iter();
+    if let Some(cause) = find_health_causes(view, node, &HALF_FAILED)
+        .into_iter()
+        .next()
+    {
+        return cause.with(why);
+    }
+
     let since = row.unreachable_ms.map(duration_ms);
     let since = since.map(|since| {
         format!(
@@ -125,10 +144,25 @@ pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
     cause.advise(format!("check the process and the log of node {node}"))
 }
 
+/// Returns what the health check has found about one node under these codes.
+fn find_health_causes(view: &ClusterView, node: u64, codes: &[FindingCode]) -> Vec<Cause> {
+    let Some(health) = &view.health else {
+        return Vec::new();
+    };
+
+    let findings = health.reasons.iter().chain(&health.warnings);
+    findings
+        .filter(|reason| codes.contains(&FindingCode::from_name(&reason.code)))
+        .filter(|reason| reason.items.contains(&node.to_string()))
+        .map(Cause::from)
+        .collect()
+}
+
 fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subject) -> Vec<Cause> {
     let node = status.node_id;
     let name = subject.name(node);
-    let mut causes = Vec::new();
+    let mut causes = find_health_causes(view, node, &HALF_FAILED);
+    causes.extend(find_health_causes(view, node, &ADVERTISED));
     if !status.ready {
         let cause = Cause::new(FindingCode::NodeNotReady, format!("{name} is not ready"));
         let cause = cause.with(status.reasons.iter().cloned());
@@ -163,7 +197,8 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subjec
         let mut unreachable = view.nodes.iter().filter(|row| !row.reachable);
         unreachable.any(|row| row.node_id == node)
     };
-    let cut_off = status.peers.iter();
+    // A peer with a known cause, such as a hung disk, has a finding of its own.
+    let cut_off = status.peers.iter().filter(|peer| peer.cause.is_none());
     let cut_off = cut_off.filter(|peer| !peer.alive && !is_unreachable(peer.node_id));
     causes.extend(cut_off.map(|peer| {
         let other = peer.node_id;
@@ -232,6 +267,7 @@ mod tests {
                     node_id: 3,
                     alive,
                     since_ms: Some(900),
+                    cause: None,
                 }],
                 ..NodeStatus::default()
             }),

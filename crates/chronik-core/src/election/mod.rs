@@ -10,6 +10,7 @@ mod campaigns;
 mod liveness;
 mod priority;
 mod queue;
+mod quorum_contact;
 mod scheduler;
 mod settings;
 mod slots;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 pub use liveness::Liveness;
 pub use priority::election_priority;
+pub use quorum_contact::QuorumContact;
 pub use scheduler::Scheduler;
 pub use settings::Settings;
 
@@ -80,7 +82,7 @@ pub enum Event {
     BalanceLeaders,
     /// This node is shutting down. Repeating the event retries the transfers that did not succeed.
     ShuttingDown,
-    /// This node's disk is full or its log is stalled.
+    /// This node's disk is full, or its log is stalled by the disk or by a frozen thread.
     StorageUnwritable,
     /// This node cannot follow the metadata log although other nodes can. The event is repeated while that lasts.
     CutOff,

@@ -1,10 +1,10 @@
-//! Tests of the campaign queue. The simulator tests the scheduler as a whole.
+//! Tests of the campaign queue and of the contact with the quorum. The simulator tests the scheduler as a whole.
 
 use std::time::Duration;
 
-use super::Settings;
 use super::campaigns::Campaigns;
 use super::queue::CampaignQueue;
+use super::{QuorumContact, Settings};
 use crate::ids::{GroupUid, NodeId};
 
 const GROUP: GroupUid = GroupUid(1024);
@@ -57,4 +57,18 @@ fn a_group_that_keeps_failing_does_not_starve_the_others() {
     campaigns.enqueue(other, false);
     assert_eq!(campaigns.pop_admitted(NOW), Some(other));
     assert_eq!(campaigns.pop_admitted(NOW), Some(GROUP));
+}
+
+#[test]
+fn only_an_uninterrupted_loss_of_the_quorum_counts() {
+    let mut contact = QuorumContact::new(Duration::from_secs(6));
+    let mut is_lost =
+        |second, has_contact| contact.record(Duration::from_secs(second), has_contact);
+
+    assert!(!is_lost(0, false));
+    assert!(!is_lost(5, true));
+    assert!(!is_lost(6, false));
+    assert!(!is_lost(11, false));
+    assert!(is_lost(12, false));
+    assert!(!is_lost(13, true));
 }

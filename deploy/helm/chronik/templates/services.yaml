@@ -1,5 +1,7 @@
 {{- $name := include "chronik.name" . }}
-# The bootstrap address. It leads only to ready nodes: one that has not joined yet knows no other broker.
+# The bootstrap address. It also leads to nodes that are not ready: without a metadata quorum none is, yet partitions
+# that have their majority still serve, and `chronikctl doctor` is needed most. A node that cannot name the other brokers
+# closes a client's connection, so that the client tries again.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,6 +9,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "chronik.labels" . | nindent 4 }}
 spec:
+  publishNotReadyAddresses: true
   selector: {{- include "chronik.selector" . | nindent 4 }}
   ports:
     - { name: kafka, port: 9092, targetPort: kafka }

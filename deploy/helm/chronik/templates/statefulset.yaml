@@ -94,13 +94,14 @@ spec:
             {{- if .Values.external.enabled }}
             - { name: external, containerPort: 9094 }
             {{- end }}
-          # /healthz responds during recovery and without a quorum, so there is no startup probe.
+          # /healthz responds during recovery and without a quorum, so there is no startup probe. It fails only if a
+          # thread of this process is frozen.
           livenessProbe:
             httpGet: { path: /healthz, port: admin, scheme: {{ $isTls | ternary "HTTPS" "HTTP" }} }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Ready means that the node has caught up, so that the next one may be stopped.
+          # Ready means that the node has caught up and reaches the metadata quorum, so that the next one may be stopped.
           readinessProbe:
             httpGet: { path: /readyz, port: admin, scheme: {{ $isTls | ternary "HTTPS" "HTTP" }} }
             periodSeconds: 2

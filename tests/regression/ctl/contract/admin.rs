@@ -212,6 +212,7 @@ fn system(request: SystemRequest, node: u64) -> System {
         cpus: 2,
         memory_total_bytes: 8 << 30,
         memory_available_bytes: 4 << 30,
+        memory_limit_bytes: None,
         open_files: 60,
         open_files_limit: 1024,
         threads: 12,

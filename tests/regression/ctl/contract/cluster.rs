@@ -164,6 +164,7 @@ impl FakeCluster {
             node_id: other,
             alive: self.is_reachable(other),
             since_ms: Some(12_300),
+            cause: None,
         });
 
         NodeStatus {

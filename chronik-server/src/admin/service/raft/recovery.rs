@@ -140,7 +140,7 @@ mod tests {
             let peer = PeerLiveness {
                 node_id: 3,
                 alive,
-                since_ms: None,
+                ..PeerLiveness::default()
             };
             let report = NodeReport {
                 status: Some(NodeStatus {

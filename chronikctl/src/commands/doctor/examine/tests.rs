@@ -442,3 +442,25 @@ fn every_suggested_command_parses_as_printed() {
     assert_eq!(found, expected.split(' ').map(str::to_owned).collect());
     assert_commands_parse(&evidence);
 }
+
+#[test]
+fn a_process_near_the_limit_of_its_cgroup_is_low_on_memory() {
+    let mut evidence = Evidence::default();
+    evidence.view.nodes.push(NodeRow {
+        status: Some(NodeStatus {
+            resident_bytes: 950,
+            ..Default::default()
+        }),
+        ..Default::default()
+    });
+
+    for (limit, findings) in [(None, 0), (Some(2000), 0), (Some(1000), 1)] {
+        evidence
+            .nodes
+            .entry(0)
+            .or_default()
+            .system
+            .memory_limit_bytes = limit;
+        assert_eq!(check_memory_limits(&evidence).len(), findings, "{limit:?}");
+    }
+}
