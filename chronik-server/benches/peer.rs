@@ -148,6 +148,7 @@ impl Node {
         let (peers, transport) = peer::new(Options {
             node: NodeId(id),
             boot: id,
+            peer_address: address.clone(),
             cluster_identity: identity_changes,
             condition: Arc::new(|| peer::Condition::Healthy),
             heartbeat_interval: Duration::from_millis(100),

@@ -217,7 +217,7 @@ config_table! {
         /// Interval between DNS lookups; at most one second while the node has no cluster.
         dns_refresh: Duration = "30s", range "100ms" to "1h", change Restart;
         /// Number of empty nodes in DNS that form a new cluster. All must see each other, and have consecutive ids from `cluster.first_node_id`; further nodes join. Empty means that the node only joins.
-        expected_nodes: Option<u16> = "", range "2" to "15", change Restart;
+        expected_nodes: Option<u16> = "", range "1" to "15", change Restart;
         /// Lowest id of the `cluster.expected_nodes` nodes that form a new cluster. With `node.id = "ordinal"` the default is 0.
         first_node_id: u32 = "1", range "0" to "2147483647", change Restart;
         /// Which nodes of `cluster.peers` must be present and empty to form a new cluster: a `majority`, or `all`. Set `all` in production: with `majority`, two nodes that lost their disks form a new, empty cluster while the third is down.

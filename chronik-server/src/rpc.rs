@@ -7,14 +7,13 @@ mod traced;
 mod transactions;
 mod types;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::catalog::{Command, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::hibernation::Digest;
-use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
 use chronik_core::repair::Offer;
 use chronik_core::wire::{Reader, WireError, Writer, at_most};
 use serde::de::DeserializeOwned;
@@ -38,7 +37,7 @@ pub enum BootstrapState {
     /// It is bootstrapping a cluster with the nodes that were empty when it, or a node that began earlier, probed them.
     Bootstrapping { seen: Vec<(NodeId, DirectoryId)> },
     /// It belongs to a cluster.
-    Member { cluster_id: Arc<str> },
+    Member { cluster: ClusterHistory },
 }
 
 /// Whether a process may act as its node, from the least to the most restrictive.
@@ -132,7 +131,7 @@ pub(crate) enum Reply {
     /// The incarnation assigned to the node, and the cluster it joined.
     Admitted {
         incarnation: u64,
-        cluster_id: Arc<str>,
+        cluster: ClusterHistory,
     },
     /// The joining node does not support the cluster's feature level, which is this one.
     UnsupportedLevel(FeatureLevel),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::catalog::{self, Command, Proposal};
-use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
+use chronik_core::ids::{ClusterHistory, GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_core::wire::Writer;
 use chronik_local::{ChronikOptions, Cluster, Listeners, Node, probe, wait};
@@ -169,7 +169,7 @@ fn a_stranger_cannot_delete_a_topic_or_forge_a_leader() {
 }
 
 /// Starts three nodes. Returns the victim's addresses, and the cluster id that it tells any caller.
-fn start(runtime: &Runtime) -> (TempDir, Cluster, Listeners, Arc<str>) {
+fn start(runtime: &Runtime) -> (TempDir, Cluster, Listeners, ClusterHistory) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let listeners = [(); 3].map(|()| Listeners::free().unwrap());
     let options = ChronikOptions::new(env!("CARGO_BIN_EXE_chronik-server"), dir.path());
@@ -180,10 +180,7 @@ fn start(runtime: &Runtime) -> (TempDir, Cluster, Listeners, Arc<str>) {
     let (_stop, stopping) = watch::channel(false);
     let peers = runtime.block_on(connect(NodeId(98), None, listeners[0], stopping));
     let cluster_id = wait::until("the cluster id", BOUND, || {
-        runtime
-            .block_on(peers.hello(VICTIM, BOUND))
-            .ok()?
-            .cluster_id
+        runtime.block_on(peers.hello(VICTIM, BOUND)).ok()?.cluster
     });
     (dir, cluster, listeners[0], cluster_id.unwrap())
 }
@@ -197,15 +194,16 @@ fn counter(node: &Node, series: &str) -> Option<u64> {
 /// The real transport under a claimed node id, connected to the victim.
 async fn connect(
     node: NodeId,
-    cluster_id: Option<Arc<str>>,
+    cluster_id: Option<ClusterHistory>,
     victim: Listeners,
     stopping: watch::Receiver<bool>,
 ) -> Peers {
     let (peers, transport) = peer::new(peer::Options {
         node,
         boot: 7,
+        peer_address: String::new(),
         cluster_identity: watch::channel(ClusterIdentity {
-            cluster_id,
+            cluster: cluster_id,
             incarnation: 0,
         })
         .1,

@@ -93,5 +93,9 @@ pub(crate) fn find_separate_clusters(statuses: &Statuses, health: &Health) -> Op
 }
 
 fn name_cluster(status: &NodeStatus) -> String {
-    format!("cluster {}", status.cluster_id)
+    // Hosts that share a configuration give their clusters the same id.
+    format!(
+        "cluster {} (history {})",
+        status.cluster_id, status.history_id
+    )
 }

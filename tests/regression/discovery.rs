@@ -108,6 +108,24 @@ fn nodes_that_return_on_other_addresses_find_each_other_through_dns() {
     finish(cluster, &[]);
 }
 
+/// These are the settings of the Helm chart with one replica, which every pod has after `kubectl scale`.
+#[test]
+fn of_nodes_that_expect_a_cluster_of_one_only_the_first_founds_it() {
+    let dir = test_dir();
+    let at = free_listeners(3);
+    let mut dns = Dnsmasq::start(&dir, &at[..1]);
+    let mut settings = dns_settings(dns.port);
+    settings.push(("cluster.expected_nodes", "1".to_owned()));
+    let mut cluster = nodes(&dir, &at, |_| settings.clone());
+    cluster.node_mut(1).start().unwrap();
+
+    dns.serve(&at);
+    cluster.spawn(&[2, 3]).unwrap();
+    cluster.await_ready(&THREE).unwrap();
+    await_brokers(&cluster, &THREE);
+    finish(cluster, &[]);
+}
+
 #[test]
 fn a_malformed_answer_is_reported_and_forms_no_cluster() {
     let dir = test_dir();

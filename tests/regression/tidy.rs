@@ -118,6 +118,7 @@ const SHARD_LAYERS: Layers = Layers {
             "catalog_publisher",
             "commit_notifier",
             "damage",
+            "discards",
             "inboxes",
             "peer_io",
             "read_index",

@@ -3,6 +3,7 @@
 mod advertised;
 mod bucket;
 mod deletions;
+mod discarded;
 mod half_failed;
 mod lost_majority;
 mod min_insync;
@@ -25,6 +26,7 @@ use super::names::{Assignment, node_list, plural};
 pub(super) use advertised::check_advertised;
 pub(super) use bucket::{check_bucket, deletion_hold};
 pub(super) use deletions::{check_deletions, pause_to_proto};
+pub(super) use discarded::find_discarded_replicas;
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
 pub(super) use min_insync::{apply_min_insync_replicas, check_min_insync_replicas};
 pub(super) use only_copy::{find_only_copy, find_other_cluster};

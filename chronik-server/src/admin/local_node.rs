@@ -22,6 +22,7 @@ use crate::config::{self, Origin};
 use crate::progress::ProgressMonitor;
 use crate::shard::DamagedFile;
 use crate::shard::event::{self, GroupView, Inspection, Role};
+use crate::storage::discarded;
 use crate::telemetry::logging::{self, LogControl};
 use crate::telemetry::metrics::{FetchPhase, Metrics, ProducePhase, Seconds};
 
@@ -56,6 +57,9 @@ pub(super) struct LocalNode {
     threads: ProgressMonitor,
     log: LogControl,
 }
+
+/// How many files of discarded replicas a status names.
+const MAX_DISCARDED_FILES: usize = 100;
 
 impl LocalNode {
     pub(super) fn new(
@@ -132,6 +136,7 @@ impl LocalNode {
             cluster_id: catalog
                 .map(|catalog| catalog.cluster_id.to_string())
                 .unwrap_or_default(),
+            history_id: catalog.map(super::names::history_id).unwrap_or_default(),
             catalog_version: catalog.map_or(0, |catalog| catalog.version),
             ready: readiness.ready,
             reasons: readiness.reasons,
@@ -143,6 +148,10 @@ impl LocalNode {
             leaders,
             followers: inspection.groups.len() as u64 - leaders,
             leaderless: count(|view| view.leader.is_none()),
+            discarded_files: discarded::list_files(&info.data_dir, MAX_DISCARDED_FILES)
+                .iter()
+                .map(|path| path.display().to_string())
+                .collect(),
             disk: Some(self.disk()),
             resident_bytes: process.resident_bytes,
             log_level: self.log.level(),

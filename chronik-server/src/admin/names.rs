@@ -171,3 +171,12 @@ pub(super) fn node_list(nodes: impl IntoIterator<Item = impl Display>) -> String
 pub(super) fn plural(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
+
+/// The history id as the API shows it: empty until the cluster is bootstrapped.
+pub(super) fn history_id(catalog: &Catalog) -> String {
+    if catalog.cluster_id.is_empty() {
+        String::new()
+    } else {
+        catalog.history_id.to_string()
+    }
+}

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use chronik_core::catalog::Command;
 use chronik_core::feature::FeatureLevel;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{HistoryId, NodeId};
 use chronik_core::security::{
     ApiToken, Founding, Principal, ScramMechanism, SecurityChange, UserChange,
 };
@@ -52,6 +52,7 @@ impl Node {
         };
         view.catalog.apply(Command::Bootstrap {
             cluster_id: "c".to_owned(),
+            history_id: HistoryId([7; 16]),
             voters: vec![NodeId(1)],
             seen: Vec::new(),
             feature_level: FeatureLevel::newest(),

@@ -1,14 +1,15 @@
 //! Tells another node whether it may use its node id, and confirms that a node's data directory was rolled back or
-//! may be given up.
+//! may be given up. It also reinstates a replaced incarnation that the cluster cannot do without.
 
 use std::time::Duration;
 
-use chronik_core::catalog::Ending;
+use chronik_core::catalog::{Command, Ending, Outcome};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::membership::without_majority;
 use futures_util::future::join_all;
+use tracing::warn;
 
-use super::{Leadership, MetadataWatch};
+use super::{Leadership, MetadataWatch, Proposals};
 use crate::peer::Peers;
 use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
 use crate::shard::ShardRouter;
@@ -23,6 +24,7 @@ pub struct Incarnations {
     peers: Peers,
     metadata: MetadataWatch,
     leadership: Leadership,
+    proposals: Proposals,
 }
 
 impl Incarnations {
@@ -32,6 +34,7 @@ impl Incarnations {
         peers: Peers,
         metadata: MetadataWatch,
         leadership: Leadership,
+        proposals: Proposals,
     ) -> Self {
         Incarnations {
             node,
@@ -39,6 +42,7 @@ impl Incarnations {
             peers,
             metadata,
             leadership,
+            proposals,
         }
     }
 
@@ -96,7 +100,8 @@ impl Incarnations {
         lost: Option<LostEntries>,
     ) -> Option<RollbackVerdict> {
         self.leadership.local_quorum().await?;
-        let ending = self.metadata.view().catalog.ending(node, incarnation);
+        let view = self.metadata.view();
+        let ending = view.catalog.ending(node, incarnation);
         let is_confirmed = match (ending, lost) {
             (Some(ending), _) => ending == Ending::Replaced,
             (None, Some(lost)) => self.has_lost_entries(node, incarnation, lost).await,
@@ -105,7 +110,30 @@ impl Incarnations {
         if !is_confirmed {
             return Some(RollbackVerdict::Unconfirmed);
         }
-        self.check_majorities(node, |_, _| true).await
+
+        let verdict = self.check_majorities(node, |_, _| true).await?;
+        if let RollbackVerdict::NoMajority(group) = &verdict
+            && ending == Some(Ending::Replaced)
+        {
+            // The node asks only while its successor is not running. Typically that was one start without its volume.
+            let replaces = view.catalog.incarnation(node);
+            let command = Command::Reinstate {
+                node,
+                incarnation,
+                replaces,
+            };
+            if self.proposals.propose(command, CALL_TIMEOUT).await != Ok(Outcome::Done) {
+                return None;
+            }
+
+            warn!(
+                incarnation,
+                replaces,
+                "node {node} is back with an earlier data directory, and continues with it because {group} has no majority without the node"
+            );
+            return Some(RollbackVerdict::Unconfirmed);
+        }
+        Some(verdict)
     }
 
     /// The metadata leader's verdict on a node whose log is damaged. None if this node is not the metadata leader.
@@ -177,6 +205,11 @@ impl Incarnations {
         let Some(acknowledged) = held_index(lost.leader).await else {
             return false;
         };
+        if lost.has_diverged {
+            // Only the node can compare the two logs. It is enough that the sender really leads the group.
+            return true;
+        }
+
         let last_index = held_index(node).await;
         last_index.is_some_and(|last_index| last_index < acknowledged)
     }

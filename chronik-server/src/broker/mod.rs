@@ -146,6 +146,7 @@ impl Broker {
                 peers,
                 metadata.clone(),
                 leadership.clone(),
+                proposals.clone(),
             ),
             settings,
             shard,

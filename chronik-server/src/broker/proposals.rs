@@ -167,7 +167,7 @@ impl Proposals {
             // An upgrade may have been finalized meanwhile.
             Ok(Outcome::Admitted { incarnation }) => check_level().unwrap_or(Reply::Admitted {
                 incarnation,
-                cluster_id: self.metadata.view().catalog.cluster_id.clone(),
+                cluster: self.metadata.view().catalog.cluster_history(),
             }),
             Ok(other) => unreachable!("unexpected result for admission: {other:?}"),
             Err(error) => Reply::Rejected(error.to_string()),

@@ -4,15 +4,18 @@
 //! Bootstrap voters take part in their first incarnation, all with the same list of voters, so a node may be one
 //! only if it cannot be mistaken for a wiped node. A bootstrap voter lists the data directories that it saw empty; a
 //! node that is missing from that list waits for the cluster and joins it with its own incarnation number.
+//!
+//! The configuration may name only some nodes of a cluster that has grown, such as those of its first zone. If all of
+//! those start empty, they must not form a second cluster. The remaining members keep dialing them, so an empty node
+//! also asks its *callers*, the nodes that have connected to it, and joins their cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_admin::LogCode;
 use chronik_core::discovery::{self, Voter};
 use chronik_core::feature::UnsupportedLevel;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{ClusterHistory, NodeId};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -21,7 +24,7 @@ use crate::cluster::discovery::{Discovery, Probed};
 use crate::cluster::fencing::query_member_status;
 use crate::cluster::version::request_admission;
 use crate::config::{Bootstrap, Config};
-use crate::peer::Peers;
+use crate::peer::{Limits, Peers};
 use crate::rpc::{BootstrapState, MemberStatus, NodeDescription, Reply, Request};
 use crate::storage::DirectoryId;
 use crate::storage::data_dir::DirectoryIdentity;
@@ -34,6 +37,7 @@ pub(crate) struct Bootstrapper<'a> {
     bootstrap_state: &'a watch::Sender<BootstrapState>,
     /// What the node is waiting for, shown to operators.
     waiting_for: &'a watch::Sender<Option<String>>,
+    started: Instant,
 }
 
 /// Why this process cannot join its cluster, however long it waits.
@@ -68,6 +72,7 @@ impl<'a> Bootstrapper<'a> {
             boot,
             bootstrap_state,
             waiting_for,
+            started: Instant::now(),
         }
     }
 
@@ -86,12 +91,19 @@ impl<'a> Bootstrapper<'a> {
         let mut majority_since = None;
         let mut logged_at: Option<Instant> = None;
         loop {
-            let (states, rejections) = self.probe_peers().await;
+            let has_awaited_callers = self.has_awaited_callers();
+            let (mut states, rejections) = self.probe_peers().await;
+            self.add_calling_members(&identity, &mut states, discovery)
+                .await;
             if let Some(joined) = self.try_join(&identity, &states).await? {
                 return Ok(joined);
             }
 
+            let is_begun = states
+                .values()
+                .any(|state| matches!(state, BootstrapState::Bootstrapping { .. }));
             match self.decide(&identity, &states) {
+                _ if !is_begun && !has_awaited_callers => {}
                 Decision::Bootstrap => return Ok(self.form_cluster(identity, &states)),
                 Decision::BootstrapAfterGrace => {
                     let since = *majority_since.get_or_insert_with(Instant::now);
@@ -130,20 +142,15 @@ impl<'a> Bootstrapper<'a> {
             None
         };
         let voter_ids = expected.map(|nodes| first..=first + u64::from(nodes) - 1);
-        let restored_for = if identity.awaits_rejoin() {
-            Some(&identity.cluster_id)
-        } else {
-            None
-        };
-        let own_cluster = cluster.id.as_ref().or(restored_for);
 
         // An outdated record may lead to another cluster, whose nodes have the same ids.
-        let is_foreign = |node: &NodeDescription| match (&node.state, own_cluster) {
-            (BootstrapState::Member { cluster_id }, Some(own)) => **cluster_id != **own,
+        let is_foreign = |node: &NodeDescription| match &node.state {
+            BootstrapState::Member { cluster } => !self.may_join(&identity, cluster),
             _ => false,
         };
         let mut logged_at = None;
         loop {
+            let has_awaited_callers = self.has_awaited_callers();
             let answer = discovery.dns_answer();
             let probed = discovery.probe_seeds().await;
             let responses = || probed.iter().filter_map(|(_, node)| node.as_ref().ok());
@@ -161,11 +168,13 @@ impl<'a> Bootstrapper<'a> {
             let states = members
                 .iter()
                 .map(|member| (member.node, member.state.clone()));
-            let states: BTreeMap<NodeId, BootstrapState> = states.collect();
+            let mut states: BTreeMap<NodeId, BootstrapState> = states.collect();
             if is_one_cluster {
                 discovery.learn(members.iter().copied());
             }
 
+            self.add_calling_members(&identity, &mut states, discovery)
+                .await;
             if let Some(joined) = self.try_join(&identity, &states).await? {
                 return Ok(joined);
             }
@@ -176,9 +185,15 @@ impl<'a> Bootstrapper<'a> {
             let reports: Vec<_> = reports
                 .chain(answer.unusable.iter().map(|_| None))
                 .collect();
-            let decision = voter_ids
-                .clone()
-                .map(|ids| discovery::decide(me, ids, &reports));
+            let decision = voter_ids.clone().map(|ids| {
+                if !states.is_empty() {
+                    discovery::Decision::Wait(discovery::Wait::ClusterExists)
+                } else if has_awaited_callers {
+                    discovery::decide(me, ids, &reports)
+                } else {
+                    discovery::decide_without_proposing(me, ids, &reports)
+                }
+            });
             let (proposal, cause) =
                 match decision {
                     Some(discovery::Decision::Bootstrap(voters)) => {
@@ -218,6 +233,58 @@ impl<'a> Bootstrapper<'a> {
             reasons.extend(probed.iter().filter_map(describe_failure));
             self.wait(reasons.join("; "), &mut logged_at).await;
         }
+    }
+
+    /// Whether the members of an existing cluster, if there is one, have had the time to dial this node.
+    ///
+    /// The wait delays every bootstrap by seconds, so a trial cluster skips it: one that has no zones, and that may be
+    /// formed without some of its nodes anyway.
+    fn has_awaited_callers(&self) -> bool {
+        if self.config.node.rack.is_none() && self.requires_all_nodes().is_none() {
+            return true;
+        }
+
+        // An attempt from before this start has to time out, and the next one follows after the backoff.
+        let redial_time = 2 * self.config.peer.connect_timeout + Limits::default().backoff_max;
+        self.started.elapsed() >= redial_time
+    }
+
+    /// Whether the configuration and the data directory allow this node to join a cluster.
+    fn may_join(&self, identity: &DirectoryIdentity, cluster: &ClusterHistory) -> bool {
+        let configured = self.config.cluster.id.as_deref();
+        configured.is_none_or(|id| *id == *cluster.cluster_id)
+            && identity.cluster().is_none_or(|own| own == *cluster)
+    }
+
+    /// Adds the callers that are members of a cluster which this node may join to `states`, and connects to them.
+    async fn add_calling_members(
+        &self,
+        identity: &DirectoryIdentity,
+        states: &mut BTreeMap<NodeId, BootstrapState>,
+        discovery: &mut Discovery,
+    ) {
+        let known: Vec<NodeId> = states.keys().copied().collect();
+        let mut callers = discovery.probe_callers(&known).await;
+
+        // A cluster that the configuration leads to goes before one that only dials this address.
+        let configured = states.values().find_map(cluster_of);
+        callers.retain(|caller| {
+            cluster_of(&caller.state).is_some_and(|cluster| {
+                self.may_join(identity, cluster) && configured.is_none_or(|other| other == cluster)
+            })
+        });
+
+        if callers
+            .iter()
+            .all(|caller| caller.state == callers[0].state)
+        {
+            discovery.learn(callers.iter());
+        }
+        states.extend(
+            callers
+                .into_iter()
+                .map(|caller| (caller.node, caller.state)),
+        );
     }
 
     fn form_discovered_cluster(
@@ -297,11 +364,10 @@ impl<'a> Bootstrapper<'a> {
         identity: &DirectoryIdentity,
         states: &BTreeMap<NodeId, BootstrapState>,
     ) -> Result<Option<DirectoryIdentity>, JoinError> {
-        let members = states.iter().filter_map(|(node, state)| match state {
-            BootstrapState::Member { cluster_id } => Some((*node, cluster_id)),
-            _ => None,
-        });
-        let members: Vec<(NodeId, &Arc<str>)> = members.collect();
+        let members = states
+            .iter()
+            .filter_map(|(node, state)| Some((*node, cluster_of(state)?)));
+        let members: Vec<(NodeId, &ClusterHistory)> = members.collect();
         let Some((_, id)) = members.first() else {
             return Ok(None);
         };
@@ -311,7 +377,7 @@ impl<'a> Bootstrapper<'a> {
         }
 
         if let Some(configured) = &self.config.cluster.id
-            && **configured != ***id
+            && **configured != *id.cluster_id
         {
             warn!(
                 "`cluster.id` is {configured}, but the other nodes belong to {id}: this node does not join"
@@ -319,8 +385,9 @@ impl<'a> Bootstrapper<'a> {
             return Ok(None);
         }
 
-        if identity.awaits_rejoin() && identity.cluster_id != ***id {
-            let own = &identity.cluster_id;
+        if let Some(own) = identity.cluster()
+            && own != **id
+        {
             warn!(
                 "this node was restored for cluster {own}, but the other nodes belong to {id}: it does not join"
             );
@@ -341,11 +408,12 @@ impl<'a> Bootstrapper<'a> {
                 }
                 Some(Reply::Admitted {
                     incarnation,
-                    cluster_id,
+                    cluster,
                 }) => {
-                    info!(cluster = %cluster_id, incarnation, "joining the cluster");
+                    info!(cluster = %cluster.cluster_id, history = %cluster.history_id, incarnation, "joining the cluster");
                     return Ok(Some(DirectoryIdentity {
-                        cluster_id: cluster_id.to_string(),
+                        cluster_id: cluster.cluster_id.to_string(),
+                        history_id: cluster.history_id,
                         incarnation,
                         bootstrap_voters: Vec::new(),
                         ..identity.clone()
@@ -365,10 +433,10 @@ impl<'a> Bootstrapper<'a> {
         states: &BTreeMap<NodeId, BootstrapState>,
     ) -> Decision {
         let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
-        let bootstrapping: Vec<&Vec<(NodeId, DirectoryId)>> = states
+        let bootstrapping: Vec<&[Voter]> = states
             .values()
             .filter_map(|state| match state {
-                BootstrapState::Bootstrapping { seen } => Some(seen),
+                BootstrapState::Bootstrapping { seen } => Some(seen.as_slice()),
                 _ => None,
             })
             .collect();
@@ -377,7 +445,7 @@ impl<'a> Bootstrapper<'a> {
             || states
                 .values()
                 .any(|state| matches!(state, BootstrapState::Member { .. }))
-            || bootstrapping.iter().any(|seen| !seen.contains(&me))
+            || (!bootstrapping.is_empty() && !discovery::is_listed_as_voter(me, &bootstrapping))
         {
             return Decision::Wait;
         }
@@ -401,7 +469,7 @@ impl<'a> Bootstrapper<'a> {
         let cluster = &self.config.cluster;
         match cluster.bootstrap {
             Bootstrap::All => Some("`cluster.bootstrap` is \"all\""),
-            // A missing node may belong to a cluster with this id, and the two could not be told apart.
+            // A missing node may belong to a cluster with this id, and clients could not tell the two apart.
             Bootstrap::Majority => {
                 if cluster.id.is_some() {
                     Some("`cluster.id` is set")
@@ -502,7 +570,7 @@ impl<'a> Bootstrapper<'a> {
 }
 
 /// The other nodes that may take part in the bootstrap: those that are empty, or that a bootstrapping node saw empty.
-/// A node waits unless every bootstrapping node lists it, so omitting one that did not respond could leave no majority.
+/// A node waits unless a bootstrapping node that it reaches lists it, so the lists are passed on.
 fn empty_directories(
     me: NodeId,
     states: &BTreeMap<NodeId, BootstrapState>,
@@ -520,6 +588,13 @@ fn empty_directories(
         .filter(|all| all.len() == 1)
         .map(|all| all[0])
         .collect()
+}
+
+fn cluster_of(state: &BootstrapState) -> Option<&ClusterHistory> {
+    match state {
+        BootstrapState::Member { cluster } => Some(cluster),
+        _ => None,
+    }
 }
 
 fn describe_failure((address, response): &Probed) -> Option<String> {

@@ -51,6 +51,8 @@ pub(crate) type Probed = (String, Result<NodeDescription, String>);
 
 /// Interval between the probes of a member that lacks a metadata leader or a connection.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// One member is enough to find the others. The limit keeps strangers from making this node open many connections.
+const MAX_PROBED_CALLERS: usize = 16;
 
 impl Discovery {
     pub(crate) fn new(
@@ -121,6 +123,8 @@ impl Discovery {
                         self.lookup_wanted.notify_one();
                         let mut addresses = self.seeds();
                         addresses.extend(self.book.candidates());
+                        // If every member that this node knows was replaced while it was away, only the callers are left.
+                        addresses.extend(self.caller_addresses(|_| true));
                         round.spawn(probe(self.peers.clone(), self.port.clone(), self.probe_timeout, addresses));
                     }
                 }
@@ -187,6 +191,24 @@ impl Discovery {
         .await
     }
 
+    /// Asks the nodes that are connected to this one, other than those that are `known`. Returns those that are members
+    /// of a cluster. A member dials only the nodes of its catalog and configuration, so its cluster expects this node.
+    pub(crate) async fn probe_callers(&self, known: &[NodeId]) -> Vec<NodeDescription> {
+        let addresses = self.caller_addresses(|node| !known.contains(&node));
+        let probed = probe(
+            self.peers.clone(),
+            self.port.clone(),
+            self.probe_timeout,
+            addresses,
+        )
+        .await;
+        probed
+            .into_iter()
+            .filter_map(|(_, response)| response.ok())
+            .filter(|node| matches!(node.state, BootstrapState::Member { .. }))
+            .collect()
+    }
+
     /// Connects to the members that the seeds know, for a node that cannot read its catalog.
     pub(crate) async fn find_own_cluster(&mut self) {
         self.lookup_wanted.notify_one();
@@ -236,6 +258,15 @@ impl Discovery {
         let seeds = self.configured.iter().chain(&self.join).cloned();
         let seeds = seeds.chain(answer.addresses);
         seeds.filter(|seed| self.book.may_probe(seed)).collect()
+    }
+
+    fn caller_addresses(&self, is_wanted: impl Fn(NodeId) -> bool) -> BTreeSet<String> {
+        let callers = self.peers.callers().into_iter();
+        callers
+            .filter(|caller| is_wanted(caller.node) && self.book.may_probe(&caller.peer_address))
+            .map(|caller| caller.peer_address)
+            .take(MAX_PROBED_CALLERS)
+            .collect()
     }
 
     fn publish(&self) {

@@ -1,5 +1,5 @@
 //! Finds out that this process may no longer act as its node: the id is in use by another process, the node was
-//! decommissioned or declared lost, or its data directory is an older copy.
+//! decommissioned or declared lost, or its data directory is a copy from another moment than those of its peers.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use chronik_core::catalog::Ending;
 use chronik_core::ids::NodeId;
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tracing::error;
+use tracing::{error, warn};
 
 use crate::broker::Broker;
 use crate::peer::Peers;
@@ -21,7 +21,7 @@ pub(crate) enum Fenced {
     IdInUse,
     /// The node was decommissioned.
     Removed,
-    /// The data directory is an older copy, and every Raft group has a majority without it.
+    /// The data directory is a copy from another moment, and every Raft group has a majority without it.
     RolledBack,
     /// The cluster was recovered without this incarnation.
     Barred,
@@ -84,8 +84,10 @@ impl FenceMonitor {
                 _ => Some(RollbackVerdict::Unconfirmed),
             };
 
+            let has_diverged = health.lost_entries.is_some_and(|lost| lost.has_diverged);
             match verdict {
                 Some(RollbackVerdict::Rejoin) => return Fenced::RolledBack,
+                verdict if has_diverged => self.report_divergence(verdict),
                 Some(RollbackVerdict::NoMajority(group)) => self.report_blocked(Some(&group)),
                 Some(RollbackVerdict::Unconfirmed) => self.report_blocked(None),
                 None => {}
@@ -135,6 +137,29 @@ impl FenceMonitor {
             Reply::Rollback(verdict) => Some(verdict),
             _ => None,
         })
+    }
+
+    /// Says why the node stays out of a Raft group whose other replicas have gone on from an earlier state.
+    fn report_divergence(&self, verdict: Option<RollbackVerdict>) {
+        let obstacle = match verdict {
+            Some(RollbackVerdict::NoMajority(group)) => {
+                format!("{group} has no in-sync majority without it")
+            }
+            _ => "the metadata leader has not confirmed that yet".to_owned(),
+        };
+        let reason = format!(
+            "the data directory has committed entries that the other nodes have lost, as after putting back volume \
+             snapshots of different moments; the node has to rejoin with an empty one, but {obstacle}; \
+             see docs/runbooks/cluster-down.md"
+        );
+
+        if self
+            .waiting_for
+            .send_replace(Some(reason.clone()))
+            .is_none()
+        {
+            warn!("{reason}");
+        }
     }
 
     /// `group` would have no majority if this node gave up its data.

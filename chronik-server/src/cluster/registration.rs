@@ -121,11 +121,12 @@ impl Registration {
         }
     }
 
-    /// Records the cluster id and the feature level.
+    /// Records the cluster id, the history id and the feature level.
     async fn on_view_change(&mut self, view: &Arc<View>) {
         let cluster_id = &view.catalog.cluster_id;
         if self.identity.cluster_id.is_empty() && !cluster_id.is_empty() {
             self.identity.cluster_id = cluster_id.to_string();
+            self.identity.history_id = view.catalog.history_id;
             self.is_identity_dirty = true;
         }
 
@@ -137,16 +138,15 @@ impl Registration {
         if self.is_identity_dirty {
             self.write_identity().await;
         }
-        if !self.identity.cluster_id.is_empty()
-            && self.cluster_identity.borrow().cluster_id.is_none()
+        if self.cluster_identity.borrow().cluster.is_none()
+            && let Some(cluster) = self.identity.cluster()
         {
-            let cluster_id: Arc<str> = self.identity.cluster_id.as_str().into();
-            info!(cluster = %cluster_id, incarnation = self.identity.incarnation, "this node is a member of the cluster");
+            info!(cluster = %cluster.cluster_id, history = %cluster.history_id, incarnation = self.identity.incarnation, "this node is a member of the cluster");
             self.bootstrap_state.send_replace(BootstrapState::Member {
-                cluster_id: cluster_id.clone(),
+                cluster: cluster.clone(),
             });
             self.cluster_identity.send_replace(ClusterIdentity {
-                cluster_id: Some(cluster_id),
+                cluster: Some(cluster),
                 incarnation: self.identity.incarnation,
             });
         }

@@ -311,6 +311,10 @@ impl Layers {
     }
 
     pub(super) fn into_config(mut self) -> Result<(Config, Vec<String>), ConfigError> {
+        let is_ordinal = self
+            .values
+            .get("node.id")
+            .is_some_and(|id| id.text == "ordinal");
         self.resolve_ordinal();
         let mut reader = Reader {
             values: &self.values,
@@ -323,6 +327,9 @@ impl Layers {
         if self.problems.is_empty() {
             // Cross-key rules are checked only if every value is valid on its own.
             self.problems = check::problems(&config, &self);
+            if is_ordinal {
+                self.check_ordinal(&config);
+            }
         }
 
         if self.problems.is_empty() {
@@ -337,6 +344,22 @@ impl Layers {
         Err(ConfigError::Invalid {
             problems: self.problems,
         })
+    }
+
+    /// Hosts with ordinals share one configuration. If it names no other node, each would found a cluster of its own.
+    fn check_ordinal(&mut self, config: &Config) {
+        let id = config.node.id;
+        if id == 0 || !config.cluster.is_single_node() {
+            return;
+        }
+
+        self.problems.push(Problem {
+            origin: self.origin_of("node.id"),
+            message: format!(
+                "`node.id` = \"ordinal\" is {id} on this host, but only ordinal 0 may found a cluster of one node; \
+                 name the other nodes with `cluster.join`, `cluster.peers` or `cluster.discovery` = \"dns\""
+            ),
+        });
     }
 
     /// Replaces `node.id = "ordinal"` with the number that ends the first label of the host name. Ordinals begin at 0.

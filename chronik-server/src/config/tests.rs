@@ -331,13 +331,19 @@ fn pointless_replica_counts_cause_warnings() {
 
 #[test]
 fn the_ordinal_is_the_number_that_ends_the_host_name() {
-    let file = "node.id = \"ordinal\"";
+    let file = "node.id = 'ordinal'\ncluster.join = ['127.0.0.1:9193']";
     assert_eq!(accepted(file).node.id, 12);
     assert_eq!(accepted(file).cluster.first_node_id, 0);
     let mut nameless = Layers::default();
     nameless.add_text("chronik.toml".into(), file);
     let error = nameless.into_config().expect_err("no number").to_string();
     assert!(error.ends_with("write the id as a number"), "{error}");
+}
+
+#[test]
+fn only_ordinal_0_founds_a_cluster_of_one_node() {
+    let error = rejection("node.id = 'ordinal'");
+    assert!(error.contains("only ordinal 0 may found"), "{error}");
 }
 
 #[test]

@@ -233,7 +233,7 @@ fn add_to_plan(
             // An entry of another cluster stays, so that the planner refuses the mix.
             survivors.retain(|other| {
                 other.node() != survivor.node()
-                    || other.catalog.cluster_id != survivor.catalog.cluster_id
+                    || other.catalog.cluster_history() != survivor.catalog.cluster_history()
             });
             survivors.push(survivor);
             Survey {
@@ -276,11 +276,11 @@ fn apply_plan(
     let plan = survey.plan()?;
     let now = log.survivor();
     let node = log.survivor().node();
-    if now.catalog.cluster_id != plan.catalog.cluster_id {
+    if now.catalog.cluster_history() != plan.catalog.cluster_history() {
         return Err(Cause::Plan(PlanError::OtherCluster {
             node,
-            found: now.catalog.cluster_id.to_string(),
-            expected: plan.catalog.cluster_id.to_string(),
+            found: now.catalog.cluster_history().to_string(),
+            expected: plan.catalog.cluster_history().to_string(),
         }));
     }
 
@@ -478,7 +478,7 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
         if partition.is_damaged {
             _ = writeln!(
                 text,
-                "{name}: DAMAGED on node {node}, and cannot be replicated; first export any other replica with `wal dump`, because it is deleted"
+                "{name}: DAMAGED on node {node}, and cannot be replicated; any other replica is set aside in `discarded/` on its node"
             );
         }
     }

@@ -59,7 +59,7 @@ use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::scrubber::Scrubber;
 use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
 use crate::storage::DirectoryId;
-use crate::storage::data_dir::{DataDir, DataDirError, DirectoryIdentity};
+use crate::storage::data_dir::{DataDir, DataDirError, DirectoryIdentity, new_history_id};
 use crate::storage::snapshot::Restored;
 use crate::storage::snapshot::format::Cause;
 use crate::telemetry::logging::{self, LogControl};
@@ -304,7 +304,7 @@ async fn bind_node(
         &metrics,
     );
     let cluster = peer_context.cluster_identity.subscribe();
-    let cluster_id = move || cluster.borrow().cluster_id.clone();
+    let cluster_id = move || Some(cluster.borrow().cluster.as_ref()?.cluster_id.clone());
     let traces =
         Exporter::start(&config, metrics.clone(), cluster_id).map_err(ServerError::System)?;
     let discovery = Discovery::new(
@@ -768,13 +768,14 @@ impl PeerContext {
         let boot = uuid::Uuid::new_v4().as_u64_pair().0;
         let bootstrap_state = watch::Sender::new(bootstrap_state_of(identity));
         let cluster_identity = watch::Sender::new(ClusterIdentity {
-            cluster_id: cluster_of(identity),
+            cluster: identity.cluster(),
             incarnation: identity.incarnation,
         });
         let sync_watch = Arc::new(SyncWatch::new(config.peer.failure_timeout));
         let options = peer::Options {
             node: NodeId(config.node.id.into()),
             boot,
+            peer_address: peer_address(config, listening),
             cluster_identity: cluster_identity.subscribe(),
             condition: {
                 let sync_watch = sync_watch.clone();
@@ -955,7 +956,7 @@ impl NodeLifecycle {
         self.peer_context
             .cluster_identity
             .send_replace(ClusterIdentity {
-                cluster_id: cluster_of(&identity),
+                cluster: identity.cluster(),
                 incarnation: identity.incarnation,
             });
         if !identity.cluster_id.is_empty() {
@@ -973,7 +974,7 @@ const REMOVED: &str = "this node was decommissioned and serves no clients; stop 
 
 async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
     warn!(
-        "the metadata leader confirms that the data directory is an older copy; restarting to rejoin as a new incarnation"
+        "the metadata leader confirms that the data directory is an older copy, or a newer one than those of the majority; restarting to rejoin as a new incarnation"
     );
     let marked = tokio::task::spawn_blocking(move || data_dir.mark_rolled_back()).await;
     marked.expect("writing does not panic")?;
@@ -1007,6 +1008,10 @@ fn membership(
         cluster_id: cluster_id
             .cloned()
             .unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
+        history_id: match identity.cluster() {
+            Some(cluster) => cluster.history_id,
+            None => new_history_id(),
+        },
         founding,
         listeners: node.listeners.clone(),
     }
@@ -1020,8 +1025,8 @@ fn may_found(identity: &DirectoryIdentity, stored: &View, config: &Config) -> bo
 }
 
 fn bootstrap_state_of(identity: &DirectoryIdentity) -> BootstrapState {
-    match cluster_of(identity) {
-        Some(cluster_id) => BootstrapState::Member { cluster_id },
+    match identity.cluster() {
+        Some(cluster) => BootstrapState::Member { cluster },
         None if identity.incarnation > 0 => BootstrapState::Bootstrapping {
             seen: seen(identity),
         },
@@ -1035,13 +1040,6 @@ fn seen(identity: &DirectoryIdentity) -> Vec<(NodeId, DirectoryId)> {
     let seen = identity.seen.iter();
     seen.map(|(node, directory)| (NodeId((*node).into()), *directory))
         .collect()
-}
-
-fn cluster_of(identity: &DirectoryIdentity) -> Option<Arc<str>> {
-    if identity.cluster_id.is_empty() {
-        return None;
-    }
-    Some(identity.cluster_id.as_str().into())
 }
 
 /// This node's response to probes until its catalog is read.

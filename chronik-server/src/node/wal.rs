@@ -14,6 +14,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use super::resources;
 use crate::shard::offline::OfflineLog;
 use crate::storage::data_dir::{DataDir, DataDirError, ReadOnlyDir};
+use crate::storage::discarded;
 use crate::telemetry::logging;
 
 /// What the command line asks for.
@@ -68,6 +69,8 @@ enum Cause {
     DataDir(DataDirError),
     #[error("the log cannot be opened")]
     Log(#[from] OpenError),
+    #[error("cannot read {}: {reason}", path.display())]
+    DiscardedFile { path: PathBuf, reason: String },
     #[error("cannot write the output")]
     Output(#[from] io::Error),
     #[error("the data directory is damaged; see docs/runbooks/damaged-log.md")]
@@ -96,6 +99,8 @@ Examples:
       list the partitions and their offsets
   chronik-server wal dump /var/lib/chronik --partition orders/0 > orders-0.jsonl
       export the records; load them with: chronikctl produce orders --from-dump --uncommitted include --file orders-0.jsonl
+  chronik-server wal dump /var/lib/chronik/discarded/orders/0-1767225600000.log > orders-0.jsonl
+      export the records of a replica that a recovery has discarded; the node may be running
   chronik-server wal set-aside /var/lib/chronik
       give up the data of a node that cannot start; it then joins its cluster empty
 
@@ -160,6 +165,10 @@ pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
         return Ok(set_aside(path)?);
     }
 
+    if matches!(verb, Verb::List) && discarded::is_discarded_file(path) {
+        return ignore_closed_pipe(dump::export_discarded(path));
+    }
+
     let directory = match ReadOnlyDir::open(path) {
         Ok(directory) => directory.ok_or_else(|| Cause::NoNode(path.to_owned()))?,
         Err(DataDirError::InUse { path, .. }) => return Err(Cause::Running(path).into()),
@@ -192,7 +201,10 @@ pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
         Verb::List => dump::list_replicas(&log),
         Verb::Export(selection) => dump::export_records(&log, selection),
     };
+    ignore_closed_pipe(outcome)
+}
 
+fn ignore_closed_pipe(outcome: Result<(), Cause>) -> Result<(), WalError> {
     match outcome {
         // The reader has read enough.
         Err(Cause::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

@@ -347,7 +347,12 @@ async fn open(
     let (mut client, socket) =
         open_client(port, target, node, CALL_BYTES + FRAME_OVERHEAD_BYTES).await?;
     let metrics = &shared.options().metrics;
-    let hello = Hello::new(lane, link.node(), shared.identity());
+    let hello = Hello::new(
+        lane,
+        link.node(),
+        shared.identity(),
+        &shared.options().peer_address,
+    );
     let outgoing = link.outbox(lane).connect(hello, link.label(), metrics);
     let response = client
         .streaming(

@@ -1,16 +1,15 @@
 //! The frames that nodes exchange.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use chronik_admin::LogCode;
 use chronik_core::deletion::PeerReport;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{ClusterHistory, HistoryId, NodeId};
 
 use super::LaneId;
-use super::limits::{BULK_LANES_MAX, CALL_BYTES, FRAME_MESSAGES, PADDING_BYTES};
+use super::limits::{ADDRESS_BYTES, BULK_LANES_MAX, CALL_BYTES, FRAME_MESSAGES, PADDING_BYTES};
 use super::message::{GroupMessage, HEAD_BYTES};
 use super::wire::{Reader, WireError};
 
@@ -46,6 +45,8 @@ pub struct Hello {
     /// The node that the sender intends to reach.
     pub to: NodeId,
     pub identity: NodeIdentity,
+    /// Where the sender can be reached, for a receiver that does not know it yet.
+    pub peer_address: String,
 }
 
 /// The identity of a node.
@@ -53,7 +54,7 @@ pub struct Hello {
 pub struct NodeIdentity {
     pub node: NodeId,
     /// None until the node belongs to a cluster.
-    pub cluster_id: Option<Arc<str>>,
+    pub cluster: Option<ClusterHistory>,
     /// The incarnation of the node; 0 until one is assigned.
     pub incarnation: u64,
     /// Differs on every start of the process.
@@ -99,7 +100,9 @@ impl PeerFrame {
     /// How many bytes [`PeerFrame::encode`] writes.
     pub fn encoded_len(&self) -> usize {
         1 + match self {
-            Self::Hello(hello) => 4 + 2 + 2 + 1 + 8 + hello.identity.encoded_len(),
+            Self::Hello(hello) => {
+                4 + 2 + 2 + 1 + 8 + hello.identity.encoded_len() + 2 + hello.peer_address.len()
+            }
             Self::Messages(messages) => {
                 4 + messages
                     .iter()
@@ -132,6 +135,9 @@ impl PeerFrame {
                 out.put_u8(hello.lane.0);
                 out.put_u64_le(hello.to.0);
                 hello.identity.encode(out);
+                let address = hello.peer_address.as_bytes();
+                out.put_u16_le(u16::try_from(address.len()).expect("an address is short"));
+                out.put_slice(address);
             }
             Self::Messages(messages) => {
                 out.put_u8(MESSAGES);
@@ -189,13 +195,19 @@ impl PeerFrame {
 
 impl Hello {
     /// Builds the first frame of a stream.
-    pub(super) fn new(lane: LaneId, to: NodeId, identity: NodeIdentity) -> Self {
+    pub(super) fn new(
+        lane: LaneId,
+        to: NodeId,
+        identity: NodeIdentity,
+        peer_address: &str,
+    ) -> Self {
         Self {
             oldest_version: OLDEST_VERSION,
             newest_version: NEWEST_VERSION,
             lane,
             to,
             identity,
+            peer_address: peer_address.to_owned(),
         }
     }
 
@@ -235,12 +247,11 @@ impl NodeIdentity {
         }
 
         let theirs = self.foreign_cluster(own)?;
+        let ours = own.cluster.as_ref()?;
         Some(format!(
-            "node {} belongs to cluster {theirs}, node {} to cluster {}: clusters never mix; \
+            "node {} belongs to cluster {theirs}, node {} to cluster {ours}: clusters never mix; \
              run `chronikctl doctor` before you delete any data directory",
-            self.node,
-            own.node,
-            own.cluster_text()
+            self.node, own.node,
         ))
     }
 
@@ -249,13 +260,13 @@ impl NodeIdentity {
     /// A bootstrap voter learns the cluster id only from the Raft log, and a wiped node only when it is admitted. Such
     /// a sender must be the process that responded at the member's address, which is `dialed_boot`.
     pub(super) fn belongs_with(&self, own: &NodeIdentity, dialed_boot: Option<u64>) -> bool {
-        self.cluster_id.is_some() || own.cluster_id.is_none() || dialed_boot == Some(self.boot)
+        self.cluster.is_some() || own.cluster.is_none() || dialed_boot == Some(self.boot)
     }
 
     /// The cluster of this node, if both belong to one and they differ.
-    pub(super) fn foreign_cluster(&self, own: &NodeIdentity) -> Option<&Arc<str>> {
-        let theirs = self.cluster_id.as_ref()?;
-        let ours = own.cluster_id.as_ref()?;
+    pub(super) fn foreign_cluster(&self, own: &NodeIdentity) -> Option<&ClusterHistory> {
+        let theirs = self.cluster.as_ref()?;
+        let ours = own.cluster.as_ref()?;
         if theirs == ours { None } else { Some(theirs) }
     }
 
@@ -280,26 +291,31 @@ impl NodeIdentity {
     }
 
     fn encoded_len(&self) -> usize {
-        8 + 8 + 8 + 1 + self.cluster_text().len()
+        let cluster_len = match &self.cluster {
+            Some(cluster) => cluster.cluster_id.len() + size_of::<HistoryId>(),
+            None => 0,
+        };
+        8 + 8 + 8 + 1 + cluster_len
     }
 
     fn encode(&self, out: &mut impl BufMut) {
         out.put_u64_le(self.node.0);
         out.put_u64_le(self.incarnation);
         out.put_u64_le(self.boot);
-        let cluster = self.cluster_text();
-        out.put_u8(u8::try_from(cluster.len()).expect("a cluster id has at most 255 bytes"));
-        out.put_slice(cluster.as_bytes());
-    }
 
-    fn cluster_text(&self) -> &str {
-        self.cluster_id.as_deref().unwrap_or_default()
+        let Some(cluster) = &self.cluster else {
+            return out.put_u8(0);
+        };
+        let cluster_id = cluster.cluster_id.as_bytes();
+        out.put_u8(u8::try_from(cluster_id.len()).expect("a cluster id has at most 255 bytes"));
+        out.put_slice(cluster_id);
+        out.put_slice(&cluster.history_id.0);
     }
 }
 
 impl fmt::Display for NodeIdentity {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.cluster_id {
+        match &self.cluster {
             Some(cluster) => write!(formatter, "node {} of cluster {cluster}", self.node),
             None => write!(formatter, "node {} without a cluster", self.node),
         }
@@ -347,7 +363,19 @@ fn hello(reader: &mut Reader) -> Result<Hello, WireError> {
         lane: lane(reader)?,
         to: NodeId(reader.u64()?),
         identity: identity(reader)?,
+        peer_address: peer_address(reader)?,
     })
+}
+
+fn peer_address(reader: &mut Reader) -> Result<String, WireError> {
+    let len = reader.u16()?;
+    if usize::from(len) > ADDRESS_BYTES {
+        return Err(reader.invalid("the length of an address", len.into()));
+    }
+
+    let address = reader.cut(usize::from(len))?;
+    String::from_utf8(address.to_vec())
+        .map_err(|_| reader.invalid("the length of a non-UTF-8 address", len.into()))
 }
 
 fn messages(reader: &mut Reader) -> Result<Vec<GroupMessage>, WireError> {
@@ -425,10 +453,13 @@ fn identity(reader: &mut Reader) -> Result<NodeIdentity, WireError> {
 
     Ok(NodeIdentity {
         node,
-        cluster_id: if cluster.is_empty() {
+        cluster: if cluster.is_empty() {
             None
         } else {
-            Some(cluster.into())
+            Some(ClusterHistory {
+                cluster_id: cluster.into(),
+                history_id: HistoryId(reader.array()?),
+            })
         },
         incarnation,
         boot,

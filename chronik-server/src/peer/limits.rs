@@ -97,3 +97,6 @@ const _: () = assert!(CONNECTION_WINDOW_BYTES >= STREAM_WINDOW_BYTES);
 // The sending node times out first, so that it does not send into a closed stream.
 const _: () = assert!(BULK_TIMEOUT.as_secs() < STREAM_IDLE.as_secs());
 const _: () = assert!(BULK_PING.as_secs() * 4 < BULK_TIMEOUT.as_secs());
+
+/// The longest host name, a colon and a port.
+pub(crate) const ADDRESS_BYTES: usize = 260;

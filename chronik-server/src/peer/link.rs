@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
 use chronik_admin::LogCode;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{ClusterHistory, NodeId};
 use futures_util::future::join_all;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, watch};
@@ -35,7 +35,7 @@ pub(super) struct Link {
     /// Counts closed control connections; each one also closes the bulk connections.
     control_closed: watch::Sender<u64>,
     /// The cluster that the peer named in its last hello, if that is not this node's.
-    foreign_cluster: watch::Sender<Option<Arc<str>>>,
+    foreign_cluster: watch::Sender<Option<ClusterHistory>>,
     /// The process that last responded at the peer's address.
     dialed_boot: watch::Sender<Option<u64>>,
     connect_failure: watch::Sender<Option<ConnectFailure>>,
@@ -92,12 +92,12 @@ impl Link {
         &self.calls
     }
 
-    pub(super) fn foreign_cluster(&self) -> Option<Arc<str>> {
+    pub(super) fn foreign_cluster(&self) -> Option<ClusterHistory> {
         self.foreign_cluster.borrow().clone()
     }
 
-    pub(super) fn set_foreign_cluster(&self, cluster_id: Option<Arc<str>>) {
-        self.foreign_cluster.send_replace(cluster_id);
+    pub(super) fn set_foreign_cluster(&self, cluster: Option<ClusterHistory>) {
+        self.foreign_cluster.send_replace(cluster);
     }
 
     pub(super) fn dialed_boot(&self) -> Option<u64> {
@@ -312,12 +312,7 @@ fn report_change(shared: &Shared, link: &Link, change: Liveness) {
                 SuspectReason::Stalled => "its WAL is stalled",
                 SuspectReason::Frozen => "one of its threads is frozen",
             };
-            let has_cluster = shared
-                .options()
-                .cluster_identity
-                .borrow()
-                .cluster_id
-                .is_some();
+            let has_cluster = shared.options().cluster_identity.borrow().cluster.is_some();
 
             if has_cluster {
                 warn!(code = LogCode::NodeSuspected.name(), peer, %address, "node {peer} is suspected of failure: {why}; the partitions it leads will fail over")

@@ -21,6 +21,7 @@ mod refusals;
 mod resolver;
 mod security;
 mod serve;
+mod streams;
 mod transport;
 mod wire;
 
@@ -31,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::deletion::PeerReport;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{ClusterHistory, NodeId};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -39,8 +40,8 @@ use crate::telemetry::metrics::Metrics;
 
 pub use call::CallError;
 pub use frame::{Condition, NodeIdentity};
-pub(crate) use limits::CALL_BYTES;
 pub use limits::Limits;
+pub(crate) use limits::{ADDRESS_BYTES, CALL_BYTES};
 pub use link::ConnectFailure;
 pub use liveness::{Liveness, SuspectReason};
 pub use message::GroupMessage;
@@ -113,7 +114,7 @@ pub struct Origin {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterIdentity {
     /// None until the node has bootstrapped or joined a cluster.
-    pub cluster_id: Option<Arc<str>>,
+    pub cluster: Option<ClusterHistory>,
     /// The incarnation of the node; 0 until one is assigned.
     pub incarnation: u64,
 }
@@ -123,6 +124,8 @@ pub struct Options {
     pub node: NodeId,
     /// Differs on every start of the process.
     pub boot: u64,
+    /// The address that this node advertises to other nodes.
+    pub peer_address: String,
     pub cluster_identity: watch::Receiver<ClusterIdentity>,
     /// Returns what this node's heartbeats report about it.
     pub condition: Arc<dyn Fn() -> Condition + Send + Sync>,

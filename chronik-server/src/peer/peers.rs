@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
 use chronik_core::lane::choose_bulk_lane;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
@@ -20,6 +20,7 @@ use super::message::GroupMessage;
 use super::outbox::Batch;
 use super::resolver::Resolver;
 use super::security::Certificate;
+use super::streams::IncomingStreams;
 use super::transport::Links;
 use super::{Lane, LaneId, Member, Options, dial};
 use crate::telemetry::metrics::{Metrics, Operation, PeerNode};
@@ -42,6 +43,7 @@ pub struct Peers {
     remote_nodes: watch::Sender<BTreeSet<NodeId>>,
     links: watch::Receiver<Arc<Links>>,
     resolver: Resolver,
+    streams: Arc<IncomingStreams>,
     /// Added to the timeout of every request.
     extra_call_time: Duration,
     metrics: Arc<Metrics>,
@@ -61,6 +63,7 @@ impl Peers {
         remote_nodes: watch::Sender<BTreeSet<NodeId>>,
         mut links: watch::Receiver<Arc<Links>>,
         resolver: Resolver,
+        streams: Arc<IncomingStreams>,
         options: &Options,
     ) -> Self {
         links.mark_changed();
@@ -69,6 +72,7 @@ impl Peers {
             remote_nodes,
             links,
             resolver,
+            streams,
             extra_call_time: options.limits.call_timeout.saturating_sub(CALL_TIMEOUT),
             metrics: options.metrics.clone(),
             outgoing: Vec::new(),
@@ -155,12 +159,17 @@ impl Peers {
         self.links.borrow().keys().copied().collect()
     }
 
+    /// The nodes that are connected to this one, whether it knows them or not. Each address is only that node's claim.
+    pub fn callers(&self) -> Vec<Member> {
+        self.streams.callers()
+    }
+
     pub fn is_member(&self, node: NodeId) -> bool {
         self.links.borrow().contains_key(&node)
     }
 
-    /// Members whose last connection was rejected because they belong to another cluster, and the id of that cluster.
-    pub fn foreign_clusters(&self) -> BTreeMap<NodeId, Arc<str>> {
+    /// Members whose last connection was rejected because they belong to another cluster, and that cluster.
+    pub fn foreign_clusters(&self) -> BTreeMap<NodeId, ClusterHistory> {
         let links = self.links.borrow();
         links
             .values()
@@ -278,6 +287,7 @@ impl Clone for Peers {
             remote_nodes: self.remote_nodes.clone(),
             links,
             resolver: self.resolver.clone(),
+            streams: self.streams.clone(),
             extra_call_time: self.extra_call_time,
             metrics: self.metrics.clone(),
             outgoing: Vec::new(),

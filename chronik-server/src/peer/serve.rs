@@ -295,7 +295,7 @@ async fn accept_stream(
         return Err(reject_mismatch(&shared, peer, address, mismatch, code));
     }
 
-    let superseded = shared.begin_stream(&hello.identity, hello.lane);
+    let superseded = shared.begin_stream(&hello);
     if let Some(link) = shared.link(peer) {
         link.peer_appeared();
     }
@@ -318,7 +318,12 @@ async fn accept_stream(
     }
 
     let (sender, responses) = mpsc::channel(RESPONSES);
-    let reply = PeerFrame::Hello(Hello::new(hello.lane, peer, identity));
+    let reply = PeerFrame::Hello(Hello::new(
+        hello.lane,
+        peer,
+        identity,
+        &shared.options().peer_address,
+    ));
     let _ = sender.try_send(Ok(reply));
     let mut reader_task = JoinSet::new();
     let reader = StreamReader {
@@ -463,7 +468,7 @@ impl StreamReader {
         }
 
         // The id stays that of the hello, which was checked against the certificate.
-        self.peer.cluster_id = heartbeat.identity.cluster_id;
+        self.peer.cluster = heartbeat.identity.cluster;
         self.peer.incarnation = heartbeat.identity.incarnation;
         if self.lane == LaneId::CONTROL
             && heartbeat.condition != Condition::Healthy

@@ -1,7 +1,7 @@
 //! The I/O half of the transport: accepts connections from other nodes and keeps a link to each member.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::NodeId;
@@ -10,11 +10,12 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, Id, JoinSet};
 use tracing::error;
 
-use super::frame::{NodeHeartbeat, NodeIdentity};
+use super::frame::{Hello, NodeHeartbeat, NodeIdentity};
 use super::link::{self, Link};
 use super::peers::Peers;
 use super::resolver::Resolver;
-use super::{Inbox, LaneId, Member, Options, Refusals, serve};
+use super::streams::IncomingStreams;
+use super::{Inbox, Member, Options, Refusals, serve};
 use crate::accept::{Connections, WhenFull};
 use crate::telemetry::metrics::Listener;
 
@@ -28,6 +29,7 @@ pub struct Transport {
     remote_nodes: watch::Receiver<BTreeSet<NodeId>>,
     links: watch::Sender<Arc<Links>>,
     resolver: Resolver,
+    streams: Arc<IncomingStreams>,
 }
 
 /// What all tasks of the transport use.
@@ -39,15 +41,7 @@ pub(super) struct Shared {
     started: Instant,
     refusals: Refusals,
     resolver: Resolver,
-    /// The streams that are read: a new one of the same peer and lane ends the last one.
-    streams: Mutex<Vec<IncomingStream>>,
-}
-
-struct IncomingStream {
-    peer: NodeIdentity,
-    lane: LaneId,
-    /// Dropping it ends the stream.
-    superseded: oneshot::Sender<()>,
+    streams: Arc<IncomingStreams>,
 }
 
 pub(super) fn new(options: Options) -> (Peers, Transport) {
@@ -60,6 +54,7 @@ pub(super) fn new(options: Options) -> (Peers, Transport) {
         remote_nodes: remote_nodes.subscribe(),
         members: members.subscribe(),
         links: links.clone(),
+        streams: Arc::default(),
         options,
     };
     let peers = Peers::new(
@@ -67,6 +62,7 @@ pub(super) fn new(options: Options) -> (Peers, Transport) {
         remote_nodes,
         links.subscribe(),
         resolver,
+        transport.streams.clone(),
         &transport.options,
     );
     (peers, transport)
@@ -88,7 +84,7 @@ impl Transport {
             remote_nodes: self.remote_nodes,
             resolver: self.resolver,
             started: Instant::now(),
-            streams: Mutex::default(),
+            streams: self.streams,
         });
 
         let mut manager = LinkManager {
@@ -138,7 +134,7 @@ impl Shared {
         let cluster_identity = self.options.cluster_identity.borrow().clone();
         NodeIdentity {
             node: self.options.node,
-            cluster_id: cluster_identity.cluster_id,
+            cluster: cluster_identity.cluster,
             incarnation: cluster_identity.incarnation,
             boot: self.options.boot,
         }
@@ -170,24 +166,9 @@ impl Shared {
     }
 
     /// Registers an incoming stream of this peer. The returned receiver is notified when another stream replaces it.
-    ///
-    /// Neither a stranger nor a second process with an empty or outdated directory ends the member's streams.
-    pub(super) fn begin_stream(&self, peer: &NodeIdentity, lane: LaneId) -> oneshot::Receiver<()> {
-        let is_member = self.member_link(peer).is_some();
-        let is_superseded = |stream: &IncomingStream| {
-            let is_successor = is_member && peer.incarnation >= stream.peer.incarnation.max(1);
-            (stream.peer.node, stream.lane) == (peer.node, lane)
-                && (stream.peer.boot == peer.boot || is_successor)
-        };
-        let (superseded, receiver) = oneshot::channel();
-        let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
-        streams.retain(|stream| !stream.superseded.is_closed() && !is_superseded(stream));
-        streams.push(IncomingStream {
-            peer: peer.clone(),
-            lane,
-            superseded,
-        });
-        receiver
+    pub(super) fn begin_stream(&self, hello: &Hello) -> oneshot::Receiver<()> {
+        let is_member = self.member_link(&hello.identity).is_some();
+        self.streams.begin(hello, is_member)
     }
 }
 

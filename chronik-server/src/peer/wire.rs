@@ -111,7 +111,7 @@ impl Reader {
         }
     }
 
-    fn array<const LEN: usize>(&mut self) -> Result<[u8; LEN], WireError> {
+    pub(super) fn array<const LEN: usize>(&mut self) -> Result<[u8; LEN], WireError> {
         let bytes = self.take(LEN)?;
         Ok(bytes.try_into().expect("as many bytes as were asked for"))
     }

@@ -7,6 +7,7 @@ use chronik_core::wire::{Reader, WireError, Writer};
 use serde::{Deserialize, Serialize};
 
 use super::BootstrapState;
+use crate::peer::ADDRESS_BYTES;
 use crate::storage::DirectoryId;
 
 /// A node's identity, and the nodes that it knows.
@@ -27,8 +28,6 @@ pub(crate) struct NodeDescription {
 
 /// Each member costs the receiver two connections.
 const MAX_MEMBERS: usize = 1024;
-/// The longest host name, a colon and a port.
-const MAX_ADDRESS_BYTES: usize = 260;
 /// Enough for the most members with the longest addresses.
 const MAX_ENCODED_BYTES: usize = 1 << 20;
 
@@ -58,7 +57,7 @@ impl NodeDescription {
         }
 
         for address in self.members.values().chain([&self.peer_address]) {
-            if address.len() > MAX_ADDRESS_BYTES {
+            if address.len() > ADDRESS_BYTES {
                 return Err(input.unknown("address length", address.len() as u64));
             }
         }
@@ -93,6 +92,7 @@ impl NodeDescription {
 
 #[cfg(test)]
 mod tests {
+    use chronik_core::ids::{ClusterHistory, HistoryId};
     use proptest::prelude::*;
 
     use super::*;
@@ -105,7 +105,10 @@ mod tests {
                 seen: voters.clone(),
             },
             BootstrapState::Member {
-                cluster_id: "green".into(),
+                cluster: ClusterHistory {
+                    cluster_id: "green".into(),
+                    history_id: HistoryId([7; 16]),
+                },
             },
         ];
         NodeDescription {
@@ -133,7 +136,7 @@ mod tests {
         let excesses: [fn(&mut NodeDescription); 4] = [
             |description| description.node = NodeId(1 << 31),
             |description| description.voters.push((NodeId(1 << 31), [0; 16])),
-            |description| description.peer_address = "a".repeat(MAX_ADDRESS_BYTES + 1),
+            |description| description.peer_address = "a".repeat(ADDRESS_BYTES + 1),
             |description| {
                 for id in 0..=MAX_MEMBERS as u64 {
                     description.members.insert(NodeId(id), String::new());

@@ -1,6 +1,7 @@
 //! Requests between nodes survive an encoding round trip, and no input harms the decoder.
 
 use chronik_core::catalog::{NodeVersion, Origin};
+use chronik_core::ids::{ClusterHistory, HistoryId};
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::repair::OfferedEntry;
 use chronik_core::transaction::{
@@ -112,6 +113,7 @@ fn requests() -> Vec<Request> {
         Request::ConfirmRollback {
             incarnation: 2,
             lost: Some(LostEntries {
+                has_diverged: true,
                 group: GroupUid(1030),
                 leader: NodeId(3),
             }),
@@ -152,11 +154,17 @@ fn replies() -> Vec<Reply> {
             seen: vec![(NodeId(0), [2; 16]), (NodeId(9), [3; 16])],
         }),
         Reply::BootstrapState(BootstrapState::Member {
-            cluster_id: "green".into(),
+            cluster: ClusterHistory {
+                cluster_id: "green".into(),
+                history_id: HistoryId([7; 16]),
+            },
         }),
         Reply::Admitted {
             incarnation: 2,
-            cluster_id: "green".into(),
+            cluster: ClusterHistory {
+                cluster_id: "green".into(),
+                history_id: HistoryId([7; 16]),
+            },
         },
         Reply::UnsupportedLevel(FeatureLevel(9)),
         Reply::Accepted,

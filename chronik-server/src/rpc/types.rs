@@ -28,11 +28,14 @@ pub(crate) struct CleanLog {
     pub(crate) offset: i64,
 }
 
-/// A leader reports that this node acknowledged entries which are not in its log.
+/// A leader's messages show that its log and this node's are from different moments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LostEntries {
     pub(crate) group: GroupUid,
     pub(crate) leader: NodeId,
+    /// If not, this node lacks entries that it has acknowledged. If so, the leader's majority has lost entries that
+    /// this node has committed, and has gone on without them.
+    pub(crate) has_diverged: bool,
 }
 
 /// The metadata group and the replication progress of its members.

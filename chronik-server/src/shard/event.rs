@@ -38,7 +38,7 @@ pub(crate) use inspection::{
     Captured, CatchUp, GroupView, Inspection, NodeLiveness, Progress, Role, TierFailure,
     TierStatus, Transfer, TransferError, Transferring,
 };
-pub(crate) use log::{FinishedPass, Installed, PassError, Token};
+pub(crate) use log::{CopiedChunk, FinishedPass, Installed, PassError, Token};
 pub(crate) use read::{Data, Find, Found, Position, Read, ReadReply};
 pub use read::{Description, KeptState, OffsetQuery, ProducerState, ReadError, Source};
 pub(crate) use repair::{DamagedFile, RepairEvent, RepairJob, RepairReport, StoredLog};
@@ -125,6 +125,8 @@ pub(crate) enum LogEvent {
     },
     /// The result of a compaction pass.
     PassFinished(Box<FinishedPass>),
+    /// The result of copying a part of a discarded replica.
+    ChunkCopied(Box<std::io::Result<CopiedChunk>>),
 }
 
 /// A change of the cluster's metadata, of leadership, or of the node's lifecycle.
@@ -338,7 +340,9 @@ impl Event {
                 NodeUpdate::LeaderIneligible(_) | NodeUpdate::Damaged(_) => EventKind::Liveness,
             },
             Event::Log(LogEvent::Wal(_)) => EventKind::Log,
-            Event::Log(LogEvent::EntriesRead { .. }) => EventKind::Fetched,
+            Event::Log(LogEvent::EntriesRead { .. } | LogEvent::ChunkCopied(_)) => {
+                EventKind::Fetched
+            }
             Event::Log(LogEvent::PassFinished(_)) => EventKind::CompactionPass,
             Event::Control(event) => match event {
                 ControlEvent::SetMembership(_) | ControlEvent::Catalog(_) => EventKind::Membership,

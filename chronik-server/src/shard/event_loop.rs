@@ -36,6 +36,7 @@ use super::catch_up::CatchUpThrottle;
 use super::commit_notifier::CommitNotifier;
 use super::creations::{CREATIONS_PER_CYCLE, CreationQueue};
 use super::damage::DamagedReplicas;
+use super::discards::Discards;
 use super::elections::Elections;
 use super::event::{
     CatalogUpdate, ControlEvent, DataEvent, Event, Inspection, LogEvent, NodeUpdate, PeerEvent,
@@ -74,6 +75,7 @@ struct Shard {
     restored: RestoredState,
     creations: CreationQueue,
     damaged: DamagedReplicas,
+    discards: Discards,
     repairs: RepairQueue,
     log: LogIo,
     peers: PeerIo,
@@ -368,6 +370,7 @@ impl Shard {
                     replica.group_mut().fetched(fetch.id, entries);
                 }
             }
+            LogEvent::ChunkCopied(result) => self.on_chunk_copied(*result),
             LogEvent::PassFinished(pass) => {
                 let replicas = &mut self.replicas;
                 let index = self.log.index();
@@ -734,6 +737,7 @@ impl Shard {
         self.publisher.renew_state(self.replicas.catalog_state());
 
         self.run_storage_maintenance(now);
+        self.discards.copy_next_chunk(now, self.log.index());
         self.transactions
             .tick(now, &mut self.replicas, &self.metrics);
 

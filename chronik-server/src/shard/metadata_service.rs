@@ -161,12 +161,14 @@ impl MetadataService {
             && let Some(Membership {
                 meta: MetaBootstrap::Founded { founders, seen },
                 cluster_id,
+                history_id,
                 founding,
                 ..
             }) = self.membership.clone()
         {
             let command = Command::Bootstrap {
                 cluster_id,
+                history_id,
                 voters: founders,
                 seen,
                 feature_level: FeatureLevel::newest(),

@@ -32,6 +32,7 @@ mod catch_up;
 mod commit_notifier;
 mod creations;
 mod damage;
+mod discards;
 mod elections;
 mod event_loop;
 mod health;

@@ -216,28 +216,37 @@ impl OfflineReplica {
             return Ok(ControlFlow::Continue(()));
         };
 
-        for batch in batch::each(batches) {
-            let (header, batch) = batch?;
-            let declared = header.crc;
-            let computed = batch::checksum(batch);
-            if declared != computed {
-                return Err(BatchError::Checksum { declared, computed }.into());
-            }
+        read_batches(batches, self.offsets.start, visit)
+    }
+}
 
-            let data = decompress_records(batch, LARGE_BATCH_BYTES)?;
-            for record in chronik_records::records(&header, &data) {
-                let record = record?;
-                if !header.is_control()
-                    && record.offset(&header) >= self.offsets.start
-                    && let stop @ ControlFlow::Break(_) = visit(Found::Record(&header, record))
-                {
-                    return Ok(stop);
-                }
-            }
+/// Verifies consecutive batches, and passes their records from `start_offset` on to `visit`, without transaction markers.
+pub(crate) fn read_batches<B>(
+    batches: &[u8],
+    start_offset: i64,
+    visit: &mut impl FnMut(Found<'_>) -> ControlFlow<B>,
+) -> Result<ControlFlow<B>, RecordsError> {
+    for batch in batch::each(batches) {
+        let (header, batch) = batch?;
+        let declared = header.crc;
+        let computed = batch::checksum(batch);
+        if declared != computed {
+            return Err(BatchError::Checksum { declared, computed }.into());
         }
 
-        Ok(ControlFlow::Continue(()))
+        let data = decompress_records(batch, LARGE_BATCH_BYTES)?;
+        for record in chronik_records::records(&header, &data) {
+            let record = record?;
+            if !header.is_control()
+                && record.offset(&header) >= start_offset
+                && let stop @ ControlFlow::Break(_) = visit(Found::Record(&header, record))
+            {
+                return Ok(stop);
+            }
+        }
     }
+
+    Ok(ControlFlow::Continue(()))
 }
 
 impl fmt::Display for Gap {

@@ -210,11 +210,14 @@ impl PeerIo {
             warn!(%from, partition = %replicas.name(group), "dropped an invalid Raft message: {reason}");
         }
 
-        if matches!(reason, InvalidMessage::CommitBeyondLog { .. }) {
-            // A leader commits only what a follower has acknowledged, so this node must have had those entries once.
+        // A leader commits only what a follower has acknowledged, so this node must have had those entries once.
+        let has_lost_entries = matches!(reason, InvalidMessage::CommitBeyondLog { .. });
+        let has_diverged = matches!(reason, InvalidMessage::Diverged { .. });
+        if has_lost_entries || has_diverged {
             let problem = LostEntries {
                 group,
                 leader: from,
+                has_diverged,
             };
             self.lost_entries = Some(Report {
                 problem,

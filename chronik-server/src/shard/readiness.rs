@@ -95,7 +95,7 @@ impl Readiness {
 
         let has_old_voter = voters
             .iter()
-            .any(|voter| voter.node() == me.node() && voter.incarnation() < me.incarnation());
+            .any(|voter| voter.node() == me.node() && voter.incarnation() != me.incarnation());
         if !voters.is_empty() && !has_old_voter {
             self.without_old_voter.insert(group);
         }
@@ -218,7 +218,7 @@ impl Readiness {
         let Some(catalog) = replicas.catalog() else {
             return groups;
         };
-        if me.incarnation() <= 1 {
+        if !catalog.has_had_other_incarnation(me.node()) {
             return groups;
         }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Catalog, Command, NewTopic, NodeVersion, Origin, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
-use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
+use chronik_core::ids::{GroupUid, HistoryId, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::{Acks, Action, Control, Restore};
 use chronik_core::raft::{HardState, Lag, RaftAction, RaftGroup, Settings, Stored};
 use chronik_records::{BatchHeader, batch};
@@ -226,6 +226,7 @@ fn the_catalog_is_recovered_with_its_unapplied_proposals() {
     let command = Command::Bootstrap {
         feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: vec![NodeId(7)],
         seen: Vec::new(),
         security: Default::default(),
@@ -259,6 +260,7 @@ fn metadata_leader(commands: Vec<Command>) -> Replica {
     catalog.apply(Command::Bootstrap {
         feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: vec![NodeId(7)],
         seen: Vec::new(),
         security: Default::default(),

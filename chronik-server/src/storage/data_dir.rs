@@ -17,6 +17,7 @@ use chronik_core::feature::UnsupportedLevel;
 use crate::config::Config;
 
 pub use identity::DirectoryIdentity;
+pub(crate) use identity::new_history_id;
 use lock::Lock;
 pub use permissions::check_writable;
 pub(crate) use read_only::ReadOnlyDir;

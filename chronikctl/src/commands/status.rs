@@ -200,7 +200,8 @@ fn explain_response(view: &ClusterView, status: &NodeStatus) -> Warning {
     let queried = view.queried_node;
     let theirs = &status.cluster_id;
     let ours = &view.cluster_id;
-    if theirs.is_empty() || ours.is_empty() || theirs == ours {
+    let is_same_cluster = theirs == ours && status.history_id == view.history_id;
+    if theirs.is_empty() || ours.is_empty() || is_same_cluster {
         Warning {
             code: "NETWORK_PARTITION".to_owned(),
             message: format!(
@@ -211,17 +212,22 @@ fn explain_response(view: &ClusterView, status: &NodeStatus) -> Warning {
         Warning {
             code: "OTHER_CLUSTER".to_owned(),
             message: format!(
-                "node {node} responds, but it belongs to cluster {theirs} and node {queried} to cluster {ours}: check the admin addresses and each node's `node.data_dir`, and delete no data"
+                "node {node} responds, but it belongs to cluster {theirs} (history {}) and node {queried} to cluster {ours} (history {}): check the admin addresses and each node's `node.data_dir`, and delete no data",
+                status.history_id, view.history_id
             ),
         }
     }
 }
 
 fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
-    let id = match view.cluster_id.as_str() {
-        "" => "(not bootstrapped yet)",
-        id => id,
+    let mut title = match view.cluster_id.as_str() {
+        "" => "cluster (not bootstrapped yet)".to_owned(),
+        id => format!("cluster {id}"),
     };
+    if !view.history_id.is_empty() {
+        title = format!("{title}   history {}", view.history_id);
+    }
+
     let (tone, verdict) = if view.health.as_ref().is_some_and(|health| health.healthy) {
         (Tone::Good, "healthy")
     } else {
@@ -245,7 +251,7 @@ fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
     );
 
     vec![
-        (Tone::Strong, format!("cluster {id}")),
+        (Tone::Strong, title),
         (tone, line),
         (Tone::Plain, balance(view)),
     ]

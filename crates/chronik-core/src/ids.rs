@@ -1,6 +1,7 @@
 //! The identifier types of a cluster.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,22 @@ pub struct ReplicaId(pub u64);
 /// A topic in one incarnation, as clients see it (KIP-516).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TopicId(pub [u8; 16]);
+
+/// One life of a cluster. Every bootstrap and every restore of a new cluster chooses a random one.
+///
+/// An operator may give two clusters the same cluster id, or bootstrap again by accident. Their logs then use the same
+/// Raft groups, terms and indexes for different entries, and only this id tells them apart.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct HistoryId(pub [u8; 16]);
+
+/// The cluster that a node belongs to. Nodes exchange Raft messages only if both ids match.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterHistory {
+    pub cluster_id: Arc<str>,
+    pub history_id: HistoryId,
+}
 
 /// A point in time, counted in ticks of the owner's clock since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -88,6 +105,11 @@ impl TopicId {
     pub const ZERO: TopicId = TopicId([0; 16]);
 }
 
+impl HistoryId {
+    /// What a catalog or a data directory has for as long as it has no cluster id.
+    pub const NONE: HistoryId = HistoryId([0; 16]);
+}
+
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -111,12 +133,28 @@ impl fmt::Display for GroupUid {
 
 impl fmt::Display for TopicId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (position, byte) in self.0.iter().enumerate() {
-            if matches!(position, 4 | 6 | 8 | 10) {
-                f.write_str("-")?;
-            }
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        write_uuid(&self.0, f)
     }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_uuid(&self.0, f)
+    }
+}
+
+impl fmt::Display for ClusterHistory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (history {})", self.cluster_id, self.history_id)
+    }
+}
+
+fn write_uuid(bytes: &[u8; 16], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    for (position, byte) in bytes.iter().enumerate() {
+        if matches!(position, 4 | 6 | 8 | 10) {
+            f.write_str("-")?;
+        }
+        write!(f, "{byte:02x}")?;
+    }
+    Ok(())
 }

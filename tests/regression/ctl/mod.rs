@@ -10,6 +10,7 @@ mod doctor;
 mod explain;
 mod group_lag;
 mod growth;
+mod histories;
 mod http_api;
 mod lifecycle;
 mod local;

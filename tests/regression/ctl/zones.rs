@@ -180,6 +180,40 @@ fn a_promoted_zone_continues_with_what_it_had_and_bars_the_old_majority() {
     assert_continues(&zones, TOPIC, 0, &held);
 }
 
+#[test]
+#[ignore = "full: two zones, and a promotion"]
+fn the_old_zone_joins_the_promoted_one_when_its_nodes_start_empty_together() {
+    let (mut zones, _link) = start_with_observers(1);
+    create(&zones, TOPIC, 1, 3);
+    produce(&zones, TOPIC, 0, "copied");
+    let copied = read(&zones, TOPIC, 0);
+    await_records(&zones, 4, 0, &copied);
+    for id in zones.cluster.ids() {
+        zones.cluster.node_mut(id).kill().unwrap();
+    }
+
+    let plan = zones.dir.path().join("plan");
+    let arguments = ["plan", plan.to_str().unwrap(), "--promote-zone", "west"];
+    let planned = recover_in(&zones, zones.cluster.node(4).data_dir(), &arguments);
+    assert_eq!(planned.code, 0, "{planned:?}");
+    let applied = apply(&zones, 4, &plan, "1,2,3");
+    assert_eq!(applied.code, 0, "{applied:?}");
+    zones.cluster.node_mut(4).start().unwrap();
+
+    // Their `cluster.peers` names no node of the promoted zone.
+    for id in ALL {
+        zones.cluster.node_mut(id).wipe().unwrap();
+    }
+    zones.cluster.spawn(&ALL).unwrap();
+    zones.cluster.await_ready(&ALL).unwrap();
+    let cluster_of =
+        |id| zones.run_on(&[id], &["status", "-o", "json"]).data()["cluster_id"].take();
+    for id in ALL {
+        assert_eq!(cluster_of(id), cluster_of(4), "node {id}");
+    }
+    assert_continues(&zones, TOPIC, 0, &copied);
+}
+
 /// Starts three voters in zone east, and then nodes in the observer zone west, which get everything over the link.
 fn start_with_observers(remote: usize) -> (Three, Link) {
     let dir = test_dir();

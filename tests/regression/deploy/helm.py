@@ -182,6 +182,12 @@ def check_single_node(release):
     release.upgrade(f"{INSECURE},replicas=1")
     bootstrap = f"chronik-0.{release.domain}:9092"
     records = round_trip(bootstrap, "first", release.client)
+
+    step("single: the pods that `kubectl scale` adds join the first, and found no clusters of their own")
+    release.kubectl("scale", "statefulset/chronik", "--replicas=3")
+    release.wait("three ready pods", lambda: release.get("apps/v1", "statefulsets/chronik")["status"].get("readyReplicas") == 3)
+    expect_records(f"chronik-2.{release.domain}:9092", "first", records, release.client)
+
     release.upgrade("replicas=3")
     release.ctl("wait", "healthy", "--within", "100s")
     expect_records(f"chronik-2.{release.domain}:9092", "first", records, release.client)

@@ -51,7 +51,8 @@ pub(crate) fn hello(claimed: u64) -> Vec<u8> {
         &from,
         &incarnation,
         &boot,
-        &[0],
+        // The lengths of its cluster id and of its address.
+        &[0, 0, 0],
     ];
     grpc_call("Stream", &frame.concat())
 }

@@ -1,36 +1,39 @@
 //! Recognises nodes without the cluster's data: a majority that has lost it, and nodes that have another cluster's.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use chronik_admin::FindingCode;
-use chronik_admin::v1::{NodeRow, Reason};
-use chronik_core::ids::NodeId;
+use chronik_admin::v1::{NodeRow, NodeStatus, Reason};
+use chronik_core::catalog::Catalog;
+use chronik_core::ids::{ClusterHistory, HistoryId, NodeId};
+use uuid::Uuid;
 
 use crate::admin::names::node_list;
 
-/// `cluster_id` is that of the queried node. `foreign` lists the peers that it rejects because they belong to another
+/// `catalog` is that of the queried node. `foreign` lists the peers that it rejects because they belong to another
 /// cluster.
 pub(in crate::admin) fn find_only_copy(
-    cluster_id: &str,
+    catalog: &Catalog,
     nodes: &[NodeRow],
-    foreign: &BTreeMap<NodeId, Arc<str>>,
+    foreign: &BTreeMap<NodeId, ClusterHistory>,
 ) -> Option<Reason> {
+    let own = catalog.cluster_history();
     let cluster_of = |row: &NodeRow| match &row.status {
-        Some(status) => Some(status.cluster_id.clone()),
-        None => foreign.get(&NodeId(row.node_id)).map(ToString::to_string),
+        Some(status) => Some(reported_cluster(status)),
+        None => foreign.get(&NodeId(row.node_id)).cloned(),
     };
+
     // A configured node that never registered here and belongs elsewhere: this cluster was formed in its absence.
     let unregistered = nodes.iter().filter(|row| row.peer_address.is_empty());
     let mut clusters = unregistered.filter_map(cluster_of);
-    let earlier = clusters.find(|id| !id.is_empty() && id != cluster_id);
-    let original = earlier.as_deref().unwrap_or(cluster_id);
+    let earlier = clusters.find(|cluster| !cluster.cluster_id.is_empty() && *cluster != own);
+    let original = earlier.unwrap_or(own);
 
     let known = nodes
         .iter()
         .filter_map(|row| Some((row.node_id, cluster_of(row)?)));
-    let (holders, others): (Vec<_>, Vec<_>) = known.partition(|(_, id)| id == original);
-    if original.is_empty() || holders.is_empty() || 2 * others.len() < nodes.len() {
+    let (holders, others): (Vec<_>, Vec<_>) = known.partition(|(_, id)| *id == original);
+    if original.cluster_id.is_empty() || holders.is_empty() || 2 * others.len() < nodes.len() {
         return None;
     }
     let keep = node_list(holders.iter().map(|(node, _)| node));
@@ -39,7 +42,11 @@ pub(in crate::admin) fn find_only_copy(
         1 => "holds the only copy",
         _ => "hold the only copies",
     };
-    let state = match others.iter().find(|(_, id)| !id.is_empty()) {
+    let state = match others.iter().find(|(_, id)| !id.cluster_id.is_empty()) {
+        // Either side may be the older one: an operator who has bootstrapped by accident puts the old volumes back.
+        Some((_, other)) if other.cluster_id == original.cluster_id => {
+            format!("started with the data of another bootstrap, {other}")
+        }
         Some((_, new)) => format!("formed the new cluster {new} without it"),
         None => "started with an empty data directory".to_owned(),
     };
@@ -54,13 +61,22 @@ pub(in crate::admin) fn find_only_copy(
     })
 }
 
+/// Both ids are empty for a node that belongs to no cluster.
+fn reported_cluster(status: &NodeStatus) -> ClusterHistory {
+    let history_id = Uuid::parse_str(&status.history_id).unwrap_or_default();
+    ClusterHistory {
+        cluster_id: status.cluster_id.as_str().into(),
+        history_id: HistoryId(history_id.into_bytes()),
+    }
+}
+
 /// Reports the members that are unreachable because their data directory belongs to another cluster.
 pub(in crate::admin) fn find_other_cluster(
     nodes: &[NodeRow],
-    foreign: &BTreeMap<NodeId, Arc<str>>,
+    foreign: &BTreeMap<NodeId, ClusterHistory>,
 ) -> Option<Reason> {
     let unreachable = nodes.iter().filter(|row| !row.reachable);
-    let found: Vec<(u64, &Arc<str>)> = unreachable
+    let found: Vec<(u64, &ClusterHistory)> = unreachable
         .filter_map(|row| Some((row.node_id, foreign.get(&NodeId(row.node_id))?)))
         .collect();
     let (first, _) = found.first()?;

@@ -138,9 +138,12 @@ impl ClusterService {
         health::check_tiering(&nodes, &mut health);
         health.warnings.extend(health::check_deletions(&nodes));
         health::check_advertised(&nodes, &mut health);
+        health
+            .warnings
+            .extend(health::find_discarded_replicas(&nodes));
 
         let foreign = self.peers.foreign_clusters();
-        let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);
+        let only_copy = health::find_only_copy(catalog, &nodes, &foreign);
         if let Some(reason) = only_copy.or_else(|| health::find_other_cluster(&nodes, &foreign)) {
             health.healthy = false;
             health.reasons.insert(0, reason);
@@ -149,6 +152,7 @@ impl ClusterService {
         let metadata = groups.first();
         Ok(ClusterView {
             cluster_id,
+            history_id: names::history_id(catalog),
             queried_node: self.fanout.local_id().0,
             catalog_version: catalog.version,
             metadata_leader: metadata.and_then(|group| {

@@ -14,7 +14,7 @@ use chronik_admin::v1::{Restoration, RestoredFile, RestoredPartition};
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{BucketChange, Catalog, Command};
 use chronik_core::consumer_group::Image;
-use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
 
 use self::from_bucket::{Backup, Records};
 use self::restore_cluster::{NewCluster, NewClusterError};
@@ -23,7 +23,9 @@ use crate::bucket::BucketError;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::coordinator::TRANSACTIONS_TOPIC;
-use crate::storage::data_dir::{DataDir, DataDirError, DirectoryIdentity, RESTORED_FILE};
+use crate::storage::data_dir::{
+    DataDir, DataDirError, DirectoryIdentity, RESTORED_FILE, new_history_id,
+};
 use crate::storage::snapshot::format::{Cause, FormatError, Header};
 use crate::storage::snapshot::{Content, Part, PartialSnapshot, hex, read_parts};
 
@@ -126,7 +128,7 @@ pub fn run(
     let mut plan = if request.new_cluster {
         plan_new_cluster(config, header, &parts, &catalog)?
     } else {
-        plan_rejoin(config, header, parts.values().cloned().collect())?
+        plan_rejoin(config, header, parts.values().cloned().collect(), &catalog)?
     };
     plan.records = records;
 
@@ -150,6 +152,7 @@ fn plan_rejoin(
     config: &Config,
     header: Header,
     parts: Vec<Part>,
+    catalog: &Catalog,
 ) -> Result<RestorePlan, RestoreRejected> {
     let found = header.cluster_id.clone();
     if let Some(configured) = config.cluster.id.clone().filter(|id| *id != found) {
@@ -159,6 +162,7 @@ fn plan_rejoin(
     Ok(RestorePlan {
         identity: DirectoryIdentity {
             cluster_id: found,
+            history_id: catalog.history_id,
             ..DirectoryIdentity::unjoined(config)
         },
         header: local_header(header, config),
@@ -191,7 +195,10 @@ fn plan_new_cluster(
 
     nodes.sort_unstable();
     let cluster = NewCluster {
-        cluster_id: uuid::Uuid::new_v4().to_string(),
+        history: ClusterHistory {
+            cluster_id: uuid::Uuid::new_v4().to_string().into(),
+            history_id: new_history_id(),
+        },
         first,
         nodes,
     };
@@ -201,13 +208,14 @@ fn plan_new_cluster(
 
     Ok(RestorePlan {
         identity: DirectoryIdentity {
-            cluster_id: cluster.cluster_id.clone(),
+            cluster_id: cluster.history.cluster_id.to_string(),
+            history_id: cluster.history.history_id,
             incarnation: 1,
             bootstrap_voters: vec![config.node.id],
             ..DirectoryIdentity::unjoined(config)
         },
         header: Header {
-            cluster_id: cluster.cluster_id,
+            cluster_id: cluster.history.cluster_id.to_string(),
             incarnation: 1,
             ..local_header(header, config)
         },
@@ -321,6 +329,16 @@ fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRejected> {
             return Err(RestoreRejected::SeveralClusters {
                 one: first.header.cluster_id.clone(),
                 other: other.clone(),
+            });
+        }
+
+        if let Some((_, first)) = files.first()
+            && let (Some(one), Some(other)) = (&first.catalog, &content.catalog)
+            && one.history_id != other.history_id
+        {
+            return Err(RestoreRejected::SeveralClusters {
+                one: one.cluster_history().to_string(),
+                other: other.cluster_history().to_string(),
             });
         }
 

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use chronik_core::catalog::Catalog;
 use chronik_core::consumer_group::{Image, RestoreError};
-use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::ids::{ClusterHistory, GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Log;
 use chronik_core::raft::{Install, Members, Trim};
 
 use crate::storage::snapshot::Part;
 
-/// The new cluster's id, its first node, and all its nodes.
+/// The new cluster's ids, its first node, and all its nodes.
 #[derive(Clone, Debug)]
 pub(super) struct NewCluster {
-    pub(super) cluster_id: String,
+    pub(super) history: ClusterHistory,
     pub(super) first: NodeId,
     pub(super) nodes: Vec<NodeId>,
 }
@@ -68,7 +68,7 @@ pub(super) fn new_cluster_parts(
     let meta = parts.get(&GroupUid::META);
     let meta = meta.expect("the catalog came from its part");
     let consumed = consumed(parts)?;
-    let catalog_after = catalog.restore_cluster(&cluster.cluster_id, cluster.first, &cluster.nodes);
+    let catalog_after = catalog.restore_cluster(&cluster.history, cluster.first, &cluster.nodes);
     let mut restored = Vec::with_capacity(parts.len());
     let mut absent = Vec::new();
     let mut holders = Vec::new();

@@ -205,6 +205,8 @@ fn a_new_cluster_starts_after_every_known_offset() {
 
     let catalog = Catalog::decode(&parts[&GroupUid::META].install.state).unwrap();
     assert_eq!(*catalog.cluster_id, *done.cluster_id);
+    assert_eq!(Some(catalog.cluster_history()), identity.cluster());
+    assert_ne!(catalog.history_id.0, [7; 16], "that of the snapshot");
 }
 
 /// One consumer group that committed these offsets.

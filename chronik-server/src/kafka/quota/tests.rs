@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use chronik_core::catalog::Command;
 use chronik_core::feature::FeatureLevel;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{HistoryId, NodeId};
 use chronik_core::security::{Founding, QuotaChange, QuotaEntity, SecurityChange};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -31,6 +31,7 @@ impl Node {
         let mut view = View::default();
         view.catalog.apply(Command::Bootstrap {
             cluster_id: "c".to_owned(),
+            history_id: HistoryId([7; 16]),
             voters: vec![NodeId(1)],
             seen: Vec::new(),
             feature_level: FeatureLevel::newest(),

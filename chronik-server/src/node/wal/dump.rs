@@ -1,13 +1,17 @@
 //! `wal dump`: lists the replicas, or prints a partition's records as the JSON lines that `chronikctl produce` loads.
 
-use std::io::{self, BufWriter, Write};
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Write};
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use chronik_core::ids::GroupUid;
+use chronik_records::{BatchHeader, Record};
 use serde::Serialize;
 
 use super::{Cause, Selection, describe_problems, note};
-use crate::shard::offline::{Found, OfflineLog};
+use crate::shard::offline::{Found, OfflineLog, read_batches};
+use crate::storage::discarded;
 use crate::storage::snapshot::hex;
 
 /// One exported record.
@@ -35,6 +39,34 @@ enum Field<'a> {
 impl<'a> From<&'a [u8]> for Field<'a> {
     fn from(bytes: &'a [u8]) -> Self {
         str::from_utf8(bytes).map_or_else(|_| Field::Binary { hex: hex(bytes) }, Field::Text)
+    }
+}
+
+impl<'a> Line<'a> {
+    fn new(
+        topic: Option<&'a str>,
+        partition: usize,
+        header: &BatchHeader,
+        record: &'a Record<&'a [u8]>,
+        committed: bool,
+    ) -> Line<'a> {
+        let headers = record.headers();
+        Line {
+            topic,
+            partition,
+            offset: record.offset(header),
+            committed,
+            timestamp_ms: if header.is_log_append_time() {
+                header.max_timestamp
+            } else {
+                record.timestamp_ms
+            },
+            key: record.key.map(Field::from),
+            value: record.value.map(Field::from),
+            headers: headers
+                .map(|(name, value)| (name.into(), value.map(Field::from)))
+                .collect(),
+        }
     }
 }
 
@@ -116,24 +148,8 @@ pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<
                 note(format_args!("DAMAGED {}, {gap}", replica.name));
             }
             Found::Record(header, record) => {
-                let offset = record.offset(header);
-                let headers = record.headers();
-                let line = Line {
-                    topic,
-                    partition: replica.number,
-                    offset,
-                    committed: offset < replica.high_watermark,
-                    timestamp_ms: if header.is_log_append_time() {
-                        header.max_timestamp
-                    } else {
-                        record.timestamp_ms
-                    },
-                    key: record.key.map(Field::from),
-                    value: record.value.map(Field::from),
-                    headers: headers
-                        .map(|(name, value)| (name.into(), value.map(Field::from)))
-                        .collect(),
-                };
+                let committed = record.offset(header) < replica.high_watermark;
+                let line = Line::new(topic, replica.number, header, &record, committed);
 
                 records += 1;
                 uncommitted += u64::from(!line.committed);
@@ -160,6 +176,39 @@ pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<
         return Err(Cause::Incomplete);
     }
     Ok(())
+}
+
+/// Prints the records of a replica that a recovery has discarded. None counts as committed: the file does not say
+/// which were acknowledged.
+pub(super) fn export_discarded(path: &Path) -> Result<(), Cause> {
+    let unreadable = |error: &dyn std::error::Error| Cause::DiscardedFile {
+        path: path.to_owned(),
+        reason: error.to_string(),
+    };
+    let named = discarded::parse_path(path);
+    let topic = named.map(|(topic, _)| topic);
+    let partition = named.map_or(0, |(_, partition)| partition);
+
+    let mut file = BufReader::new(File::open(path).map_err(|error| unreadable(&error))?);
+    let mut out = BufWriter::new(io::stdout().lock());
+    while let Some(batch) = discarded::read_batch(&mut file).map_err(|error| unreadable(&error))? {
+        let printed = read_batches(&batch, 0, &mut |found| {
+            if let Found::Record(header, record) = found
+                && let Err(error) = write_line(
+                    &mut out,
+                    &Line::new(topic, partition, header, &record, false),
+                )
+            {
+                return ControlFlow::Break(error);
+            }
+            ControlFlow::Continue(())
+        });
+        if let ControlFlow::Break(error) = printed.map_err(|error| unreadable(&error))? {
+            return Err(error.into());
+        }
+    }
+
+    Ok(out.flush()?)
 }
 
 fn write_line(out: &mut impl Write, line: &Line<'_>) -> io::Result<()> {

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::deletion::PeerReport;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{ClusterHistory, HistoryId, NodeId};
 use chronik_core::raft::eraftpb::{
     ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
 };
@@ -42,7 +42,10 @@ fn payloads_share_the_memory_of_their_frame() {
 fn sample_identity(node: u64) -> NodeIdentity {
     NodeIdentity {
         node: NodeId(node),
-        cluster_id: Some("green".into()),
+        cluster: Some(ClusterHistory {
+            cluster_id: "green".into(),
+            history_id: HistoryId([7; 16]),
+        }),
         incarnation: 3,
         boot: 4,
     }
@@ -101,7 +104,7 @@ fn sample_message() -> GroupMessage {
 
 #[test]
 fn every_frame_has_its_golden_bytes() {
-    let hello = Hello::new(LaneId(1), NodeId(2), sample_identity(1));
+    let hello = Hello::new(LaneId(1), NodeId(2), sample_identity(1), "a:9192");
     let heartbeat = NodeHeartbeat {
         echo: 5,
         condition: Condition::Healthy,
@@ -157,7 +160,7 @@ fn every_frame_has_its_golden_bytes() {
 #[test]
 fn a_peer_of_an_older_protocol_is_refused_with_a_remedy() {
     let own = sample_identity(2);
-    let current = Hello::new(LaneId::CONTROL, own.node, sample_identity(1));
+    let current = Hello::new(LaneId::CONTROL, own.node, sample_identity(1), "a:9192");
     assert_eq!(current.mismatch(&own), None);
 
     let older = Hello {
@@ -242,6 +245,7 @@ fn any_frame() -> impl Strategy<Value = PeerFrame> {
     let hello = (any::<[u16; 2]>(), 0..=8_u8, any::<u64>(), any_identity());
     let hello = hello.prop_map(|(versions, lane, to, identity)| {
         PeerFrame::Hello(Hello {
+            peer_address: "a:9192".to_owned(),
             oldest_version: versions[0],
             newest_version: versions[1],
             lane: LaneId(lane),
@@ -301,13 +305,18 @@ fn any_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
 
 fn any_identity() -> impl Strategy<Value = NodeIdentity> {
     let cluster = prop::option::of("[a-z0-9-]{1,36}");
-    let parts = (any::<[u64; 3]>(), cluster);
-    parts.prop_map(|([node, incarnation, boot], cluster_id)| NodeIdentity {
-        node: NodeId(node),
-        cluster_id: cluster_id.map(Into::into),
-        incarnation,
-        boot,
-    })
+    let parts = (any::<[u64; 3]>(), cluster, any::<[u8; 16]>());
+    parts.prop_map(
+        |([node, incarnation, boot], cluster_id, history)| NodeIdentity {
+            node: NodeId(node),
+            cluster: cluster_id.map(|id| ClusterHistory {
+                cluster_id: id.into(),
+                history_id: HistoryId(history),
+            }),
+            incarnation,
+            boot,
+        },
+    )
 }
 
 fn any_message() -> impl Strategy<Value = GroupMessage> {

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{ClusterHistory, HistoryId, NodeId};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -96,7 +96,7 @@ impl Node {
     fn start_on(id: u64, cluster: Option<&str>, listener: TcpListener, limits: Limits) -> Self {
         let address = listener.local_addr().unwrap();
         let (cluster_identity, identity_changes) = watch::channel(ClusterIdentity {
-            cluster_id: cluster.map(Into::into),
+            cluster: cluster.map(|id| cluster_history(id, 1)),
             incarnation: 1,
         });
         let metrics = Arc::<Metrics>::default();
@@ -105,6 +105,7 @@ impl Node {
         let (peers, transport) = peer::new(Options {
             node: NodeId(id),
             boot: u64::from(address.port()),
+            peer_address: address.to_string(),
             cluster_identity: identity_changes,
             condition: Arc::new(move || {
                 if is_ok.load(Ordering::Relaxed) {
@@ -285,6 +286,13 @@ async fn messages_arrive_whole_and_in_order() {
     assert_eq!(one.metrics.peer.breaker.at(PeerNode(2)).get(), 0);
 }
 
+fn cluster_history(cluster_id: &str, history: u8) -> ClusterHistory {
+    ClusterHistory {
+        cluster_id: cluster_id.into(),
+        history_id: HistoryId([history; 16]),
+    }
+}
+
 /// Forwards one direction of a connection, and lets `edit` see a hello from its newest version on.
 async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, edit: impl Fn(&mut [u8])) {
     let mut buffer = vec![0; 64 << 10];
@@ -430,11 +438,11 @@ async fn nodes_without_a_cluster_report_their_identity() {
     let two = Node::start(2, None).await;
     connect_nodes(&one, &two);
     let hello = one.peers.hello(two.id, TIMEOUT).await.expect("a response");
-    assert_eq!((hello.node, hello.cluster_id), (two.id, None));
+    assert_eq!((hello.node, hello.cluster), (two.id, None));
     two.cluster_identity
-        .send_modify(|cluster_identity| cluster_identity.cluster_id = Some("c".into()));
+        .send_modify(|cluster_identity| cluster_identity.cluster = Some(cluster_history("c", 1)));
     let hello = one.peers.hello(two.id, TIMEOUT).await.expect("a response");
-    assert_eq!(hello.cluster_id.as_deref(), Some("c"));
+    assert_eq!(hello.cluster, Some(cluster_history("c", 1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -558,9 +566,9 @@ async fn nodes_that_bootstrap_different_clusters_disconnect() {
     one.await_alive().await;
     two.await_alive().await;
     one.cluster_identity
-        .send_modify(|cluster_identity| cluster_identity.cluster_id = Some("a".into()));
+        .send_modify(|cluster_identity| cluster_identity.cluster = Some(cluster_history("a", 1)));
     two.cluster_identity
-        .send_modify(|cluster_identity| cluster_identity.cluster_id = Some("b".into()));
+        .send_modify(|cluster_identity| cluster_identity.cluster = Some(cluster_history("b", 1)));
     one.await_suspect().await;
     two.await_suspect().await;
 }

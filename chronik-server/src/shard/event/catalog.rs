@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use chronik_core::catalog::{Catalog, Listeners, Outcome};
 use chronik_core::feature::FeatureDisabled;
-use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::ids::{GroupUid, HistoryId, NodeId, ReplicaId};
 use chronik_core::security::Founding;
 use chronik_core::shard::Round;
 use imbl::OrdMap;
@@ -27,6 +27,8 @@ pub(crate) struct Membership {
     pub(crate) meta: MetaBootstrap,
     /// The cluster id to use if this node bootstraps the cluster.
     pub(crate) cluster_id: String,
+    /// The history id to use then. Each bootstrap voter has its own, and the first that is committed applies.
+    pub(crate) history_id: HistoryId,
     /// The security state to begin with if this node bootstraps the cluster.
     pub(crate) founding: Founding,
     /// This node's Kafka listeners. It is not ready until the catalog has them.

@@ -1,5 +1,6 @@
 //! What the threads that work on the disk send back to a shard: the tokens of WAL writes, and compaction results.
 
+use std::path::PathBuf;
 use std::time::Instant;
 
 use chronik_core::compaction::PassReport;
@@ -44,6 +45,18 @@ pub(crate) struct Installed {
     /// The new start of the group's log.
     pub(crate) start: chronik_wal::Trim,
     pub(crate) since: Instant,
+}
+
+/// How far the log of a discarded replica has been copied to its file.
+#[derive(Debug)]
+pub(crate) enum CopiedChunk {
+    More {
+        next_index: u64,
+    },
+    /// The file is complete and durable.
+    Last {
+        path: PathBuf,
+    },
 }
 
 /// The result of one compaction pass over a partition.

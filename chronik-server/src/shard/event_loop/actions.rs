@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use chronik_core::catalog::{Catalog, Outcome, Topic, TopicOutcome};
 use chronik_core::election::{self, GroupEvent};
@@ -24,7 +25,10 @@ use super::Shard;
 use crate::clock;
 use crate::shard::acks::PendingAck;
 use crate::shard::creations::NewPartition;
-use crate::shard::event::{CatalogCopy, CatalogUpdate, Enlisted, Membership, MetaBootstrap, Token};
+use crate::shard::discards::has_discarded_records;
+use crate::shard::event::{
+    CatalogCopy, CatalogUpdate, CopiedChunk, Enlisted, Membership, MetaBootstrap, Token,
+};
 use crate::shard::replica::{Applied, MetadataState, Replica, ReplicaCreation, RestoredState};
 use crate::shard::request::Ticket;
 use crate::shard::transactions::report_if_full;
@@ -676,12 +680,22 @@ impl Shard {
             && ReplicaId(replica.group().replica()).removal_count()
                 < partition.removal_count(me.node())
         {
-            info!(
-                topic = &*topic.name,
-                partition = number,
-                "deleting a replica that was reassigned to another node"
-            );
-            self.destroy_replica(group);
+            let catalog = self.replicas.catalog();
+            if catalog.is_some_and(|catalog| has_discarded_records(replica, catalog)) {
+                self.discard_replica(topic, number);
+            } else {
+                info!(
+                    topic = &*topic.name,
+                    partition = number,
+                    "deleting a replica that was reassigned to another node"
+                );
+                self.destroy_replica(group);
+            }
+        }
+
+        if self.discards.contains(group) {
+            self.metadata.register_group(group);
+            return;
         }
 
         if !self.replicas.contains(group) {
@@ -762,8 +776,53 @@ impl Shard {
         }
     }
 
-    /// Removes a local replica from all parts of the shard, and queues the record that deletes its log.
+    /// Stops a replica that a recovery has given up. Its log stays in the WAL until its records are set aside.
+    fn discard_replica(&mut self, topic: &Topic, number: usize) {
+        let group = topic.partitions[number].group;
+        // The state that the next checkpoint gets must not be ahead of the records that are queued for the WAL.
+        if let Some(replica) = self.replicas.get_mut(group) {
+            replica.drain(&mut self.actions);
+            self.execute_actions(group);
+        }
+
+        self.replicas.keep_state_for_checkpoint(group);
+        self.stop_replica(group);
+        self.discards.add(group, topic.name.clone(), number);
+    }
+
+    /// Once the records of a discarded replica are in their file, destroys its log and creates its successor.
+    pub(super) fn on_chunk_copied(&mut self, result: std::io::Result<CopiedChunk>) {
+        if let Some((group, log)) = self.discards.on_chunk_copied(result) {
+            self.replicas.drop_kept_state(group);
+            self.log.write_destruction(group, &self.replicas);
+
+            // The topic may have been deleted meanwhile, or even created again.
+            let catalog = self.replicas.catalog();
+            let topic = catalog.and_then(|catalog| catalog.topic(&log.topic).cloned());
+            if let Some(topic) = topic
+                && topic
+                    .partitions
+                    .get(log.partition)
+                    .is_some_and(|partition| partition.group == group)
+            {
+                self.host_partition(&topic, log.partition);
+            }
+        }
+
+        self.discards
+            .copy_next_chunk(Instant::now(), self.log.index());
+    }
+
+    /// Stops a local replica, and queues the record that deletes its log.
     fn destroy_replica(&mut self, group: GroupUid) {
+        if self.replicas.contains(group) {
+            self.stop_replica(group);
+            self.log.write_destruction(group, &self.replicas);
+        }
+    }
+
+    /// Removes a local replica from all parts of the shard.
+    fn stop_replica(&mut self, group: GroupUid) {
         let Some(mut replica) = self.replicas.remove(group) else {
             return;
         };
@@ -780,7 +839,6 @@ impl Shard {
         self.compactor.remove_group(group);
         self.tiering.remove_group(group);
         self.step_elections(election::Event::Destroyed(group));
-        self.log.write_destruction(group, &self.replicas);
         self.metadata.stop_waiting_for_leader(group);
     }
 }

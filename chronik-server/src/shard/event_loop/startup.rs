@@ -25,6 +25,7 @@ use crate::shard::catalog_publisher::CatalogPublisher;
 use crate::shard::catch_up::CatchUpThrottle;
 use crate::shard::commit_notifier::CommitNotifier;
 use crate::shard::damage::DamagedReplicas;
+use crate::shard::discards::Discards;
 use crate::shard::elections::Elections;
 use crate::shard::event::{NodeUpdate, Questions, RepairJob, TierJob, TierOptions, Token};
 use crate::shard::health::{Health, HealthMonitor, NodeHealth};
@@ -248,6 +249,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             replicas: ReplicaTable::default(),
             restored: restored.split_off(id),
             damaged: DamagedReplicas::default(),
+            discards: Discards::new(start.log.dir.clone(), reader.clone(), sender.clone()),
             repairs: RepairQueue::new(repair_jobs.clone(), repair_permit.clone()),
             log: LogIo::new(
                 id,

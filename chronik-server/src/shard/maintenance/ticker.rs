@@ -74,8 +74,8 @@ impl Ticker {
         self.tick.deadline
     }
 
-    /// Returns the health of another replica, which is that of its node. A replica of an earlier incarnation is lost
-    /// for good.
+    /// Returns the health of another replica, which is that of its node. A replica of an earlier incarnation is lost,
+    /// unless that incarnation is reinstated.
     pub(crate) fn health(&self, replica: u64) -> PeerHealth {
         let replica = ReplicaId(replica);
         match self.nodes.get(&replica.node()) {

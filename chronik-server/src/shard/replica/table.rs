@@ -8,6 +8,7 @@
 //! The table counts every visit of a replica, so that a metric and tests can show when some work breaks this rule.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -32,6 +33,8 @@ use crate::telemetry::metrics::{Label, Metrics, Visit};
 /// Code that gives a replica input must get it with [`ReplicaTable::touch`], or the resulting output is not noticed.
 #[derive(Default)]
 pub(crate) struct ReplicaTable {
+    /// The last states of removed replicas whose logs are still in the WAL, until a checkpoint has taken them.
+    kept_states: BTreeMap<u64, Bytes>,
     shard: ShardId,
     /// The catalog as the first shard has published it. It is `None` on the first shard, which has the metadata
     /// replica.
@@ -224,9 +227,22 @@ impl ReplicaTable {
         !self.dirty.is_empty()
     }
 
+    /// Saves the state of a replica that is about to be removed while its log stays. A checkpoint covers the entries
+    /// before it, so a restart would lose those that the state in the previous checkpoint lacks.
+    pub(crate) fn keep_state_for_checkpoint(&mut self, group: GroupUid) {
+        if let Some(replica) = self.replicas.get(&group) {
+            self.kept_states.insert(group.0, replica.encode());
+        }
+    }
+
+    /// The log of a removed replica is being destroyed, so no checkpoint may get its state.
+    pub(crate) fn drop_kept_state(&mut self, group: GroupUid) {
+        self.kept_states.remove(&group.0);
+    }
+
     /// Encodes the replicas that have changed since the last checkpoint.
     pub(crate) fn take_dirty_states(&mut self) -> Vec<(u64, Bytes)> {
-        let mut states = Vec::new();
+        let mut states = Vec::from_iter(std::mem::take(&mut self.kept_states));
         for group in self.dirty.take() {
             if let Some(replica) = self.visit_mut(group)
                 && let Some(state) = replica.take_dirty_state()

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use chronik_core::feature::{FeatureLevel, LevelRange, UnsupportedLevel};
+use chronik_core::ids::{ClusterHistory, HistoryId};
 use toml::de::{DeTable, DeValue};
 use tracing::warn;
 use uuid::Uuid;
@@ -23,6 +24,8 @@ pub(super) const COPY: &str = "meta.toml.copy";
 pub struct DirectoryIdentity {
     /// The cluster id, which never changes; empty until this node has learned it.
     pub cluster_id: String,
+    /// Set together with the cluster id.
+    pub history_id: HistoryId,
     /// The highest feature level of the cluster that this node has seen. An older program refuses the directory.
     pub feature_level: FeatureLevel,
     /// The node id.
@@ -47,6 +50,7 @@ impl DirectoryIdentity {
         if config.cluster.is_single_node() {
             Self {
                 cluster_id: cluster_id.unwrap_or_else(|| Uuid::new_v4().to_string()),
+                history_id: new_history_id(),
                 incarnation: 1,
                 bootstrap_voters: vec![config.node.id],
                 ..Self::unjoined(config)
@@ -60,6 +64,7 @@ impl DirectoryIdentity {
     pub(crate) fn unjoined(config: &Config) -> Self {
         Self {
             cluster_id: String::new(),
+            history_id: HistoryId::NONE,
             feature_level: FeatureLevel::V1,
             node_id: config.node.id,
             node_uuid: Uuid::new_v4().into_bytes(),
@@ -68,6 +73,17 @@ impl DirectoryIdentity {
             restored: None,
             seen: Vec::new(),
         }
+    }
+
+    /// The cluster that the directory belongs to, once that is known.
+    pub(crate) fn cluster(&self) -> Option<ClusterHistory> {
+        if self.cluster_id.is_empty() {
+            return None;
+        }
+        Some(ClusterHistory {
+            cluster_id: self.cluster_id.as_str().into(),
+            history_id: self.history_id,
+        })
     }
 
     /// Returns the settings of the log in this directory.
@@ -204,6 +220,7 @@ impl DirectoryIdentity {
              format = {FORMAT}\n\
              feature_level = {}\n\
              cluster_id = \"{}\"\n\
+             history_id = \"{}\"\n\
              node_id = {}\n\
              node_uuid = \"{}\"\n\
              incarnation = {}\n\
@@ -212,6 +229,7 @@ impl DirectoryIdentity {
              seen = {:?}\n",
             self.feature_level,
             self.cluster_id.replace('\\', "\\\\").replace('"', "\\\""),
+            self.history_id,
             self.node_id,
             Uuid::from_bytes(self.node_uuid),
             self.incarnation,
@@ -223,14 +241,12 @@ impl DirectoryIdentity {
 
     fn from_fields(fields: &Fields<'_>, feature_level: FeatureLevel) -> Result<Self, String> {
         let node_id = fields.number("node_id")?;
-        let node_uuid = fields.text("node_uuid")?;
         Ok(Self {
             cluster_id: fields.text("cluster_id")?.to_owned(),
+            history_id: HistoryId(fields.uuid("history_id")?),
             feature_level,
             node_id: u32::try_from(node_id).map_err(|_| "`node_id` is too large".to_owned())?,
-            node_uuid: Uuid::parse_str(node_uuid)
-                .map_err(|error| format!("`node_uuid`: {error}"))?
-                .into_bytes(),
+            node_uuid: fields.uuid("node_uuid")?,
             incarnation: fields.number("incarnation")?,
             bootstrap_voters: fields.numbers("founders")?,
             restored: fields.optional_text("restored")?,
@@ -241,6 +257,11 @@ impl DirectoryIdentity {
                 .collect::<Result<_, _>>()?,
         })
     }
+}
+
+/// Chooses the history id of a cluster that is being bootstrapped or restored.
+pub(crate) fn new_history_id() -> HistoryId {
+    HistoryId(Uuid::new_v4().into_bytes())
 }
 
 /// Refuses a directory that another version wrote. Any other problem is left to [`DirectoryIdentity::read`].
@@ -336,6 +357,13 @@ impl<'text> Fields<'text> {
         list.iter()
             .map(|value| number(value.get_ref()).ok_or(format!("`{name}` must hold only numbers")))
             .collect()
+    }
+
+    fn uuid(&self, name: &str) -> Result<[u8; 16], String> {
+        match Uuid::parse_str(self.text(name)?) {
+            Ok(uuid) => Ok(uuid.into_bytes()),
+            Err(error) => Err(format!("`{name}`: {error}")),
+        }
     }
 
     /// Returns `None` if the field is empty.

@@ -53,11 +53,11 @@ pub(super) fn complete(data_dir: &Path, config: &Config) -> Result<(), DataDirEr
 
     let kept = move_aside(data_dir, || {
         // With the cluster id the node can only rejoin; it never forms a new cluster.
-        let old = DirectoryIdentity::read(&pending)?;
-        let identity = DirectoryIdentity {
-            cluster_id: old.map(|old| old.cluster_id).unwrap_or_default(),
-            ..DirectoryIdentity::unjoined(config)
-        };
+        let mut identity = DirectoryIdentity::unjoined(config);
+        if let Some(old) = DirectoryIdentity::read(&pending)? {
+            identity.cluster_id = old.cluster_id;
+            identity.history_id = old.history_id;
+        }
         identity.write(data_dir)
     })?;
     warn!(path = %kept.display(), "the old data was moved aside; delete it once the cluster is healthy");

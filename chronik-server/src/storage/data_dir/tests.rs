@@ -207,6 +207,7 @@ fn an_interrupted_move_of_rolled_back_data_is_completed_at_the_next_start() {
 
     let (_opened, new) = DataDir::open(&config).expect("opened again");
     assert_eq!((new.incarnation, &new.cluster_id), (0, &old.cluster_id));
+    assert_eq!(new.history_id, old.history_id);
     assert!(!pending.exists());
     let mut entries = fs::read_dir(path).expect("listed").flatten();
     let kept = entries.find(|entry| entry.path().join(LOG_DIR).is_dir());
@@ -219,6 +220,7 @@ fn the_identity_file_has_its_golden_bytes() {
     let (_scratch, config) = scratch();
     let (data_dir, mut identity) = DataDir::open(&config).expect("created");
     identity.cluster_id = "green".to_owned();
+    identity.history_id.0 = [6; 16];
     identity.node_uuid = [7; 16];
     identity.restored = Some("abcd".to_owned());
     identity.seen = vec![(2, [8; 16])];

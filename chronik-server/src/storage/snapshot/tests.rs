@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Command, NewTopic};
-use chronik_core::ids::{GroupUid, NodeId, TopicId};
+use chronik_core::ids::{GroupUid, HistoryId, NodeId, TopicId};
 use chronik_core::partition::{EpochStart, Log};
 use chronik_core::raft::{Install, Members, Trim};
 use proptest::prelude::*;
@@ -58,6 +58,7 @@ pub(crate) fn meta() -> Part {
     catalog.apply(Command::Bootstrap {
         feature_level: chronik_core::feature::FeatureLevel::V1,
         cluster_id: "green".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),
         security: Default::default(),

@@ -90,6 +90,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         FindingCode::DeletionsOnHold,
         FindingCode::DeletionsPaused,
         FindingCode::ObjectsLost,
+        FindingCode::ReplicasDiscarded,
         FindingCode::ZoneLossNotTolerated,
         FindingCode::VotersInObserverZone,
         FindingCode::ObserversMissing,
@@ -397,7 +398,7 @@ fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -
     let is_stale = |node: u64, incarnation: u64| {
         incarnations
             .get(&node)
-            .is_some_and(|now| incarnation < *now)
+            .is_some_and(|now| incarnation != *now)
     };
     let mut peers = leader.progress.iter();
     let stale = peers.find(|peer| is_stale(peer.node_id, peer.incarnation))?;

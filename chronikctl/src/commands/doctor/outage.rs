@@ -131,9 +131,11 @@ fn describe_half_failed_nodes(view: &ClusterView) -> Vec<Cause> {
 /// Adds to the cause of an unreachable node that it is running, if it has responded to this machine.
 fn add_direct_response(cause: Cause, node: u64, view: &ClusterView, direct: &Statuses) -> Cause {
     let mut responses = direct.iter();
-    let Some((address, status)) = responses
-        .find(|(_, status)| status.node_id == node && status.cluster_id == view.cluster_id)
-    else {
+    let Some((address, status)) = responses.find(|(_, status)| {
+        status.node_id == node
+            && status.cluster_id == view.cluster_id
+            && status.history_id == view.history_id
+    }) else {
         return cause;
     };
 

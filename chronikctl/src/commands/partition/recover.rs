@@ -144,7 +144,7 @@ fn describe(partition: &RecoveredPartition) -> String {
     match partition.discarded.as_slice() {
         [] => format!("{name}: {loss}"),
         nodes => format!(
-            "{name}: {loss}; replicas on other nodes ({}) are deleted",
+            "{name}: {loss}; replicas on other nodes ({}) are set aside",
             listed(nodes)
         ),
     }

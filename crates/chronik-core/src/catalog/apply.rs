@@ -6,7 +6,7 @@ use super::{
     Catalog, CatalogError, Command, Outcome, PartitionRecovery, TopicOutcome, configs, lifecycle,
     membership, reassignment, recovery, restore_cluster, upgrade, zones,
 };
-use crate::ids::NodeId;
+use crate::ids::{ClusterHistory, NodeId};
 
 impl Catalog {
     /// Applies one committed command. The version increases even if the command is rejected.
@@ -34,12 +34,14 @@ impl Catalog {
         match command {
             Command::Bootstrap {
                 cluster_id,
+                history_id,
                 voters,
                 seen,
                 feature_level,
                 security,
             } => {
                 membership::bootstrap(self, cluster_id, voters, &seen)?;
+                self.history_id = history_id;
                 self.feature_level = feature_level;
                 self.security.found(security);
             }
@@ -47,6 +49,11 @@ impl Catalog {
                 let incarnation = self.incarnations.admit(node, directory, &self.recoveries);
                 return Ok(Outcome::Admitted { incarnation });
             }
+            Command::Reinstate {
+                node,
+                incarnation,
+                replaces,
+            } => membership::reinstate(self, node, incarnation, replaces)?,
             Command::RegisterNode(node) => membership::register_node(self, node)?,
             Command::RemoveNode(node) => membership::remove_node(self, node)?,
             Command::SetMetaVoters { present, wanted } => {
@@ -175,8 +182,13 @@ impl Catalog {
     /// Returns the catalog of a new cluster of these `nodes`, in which `first` holds all data until the others join.
     /// Replicas of nodes that are not among them are reassigned to those that are.
     #[must_use]
-    pub fn restore_cluster(&self, cluster_id: &str, first: NodeId, nodes: &[NodeId]) -> Catalog {
-        restore_cluster::restore_catalog(self, cluster_id, first, nodes)
+    pub fn restore_cluster(
+        &self,
+        cluster: &ClusterHistory,
+        first: NodeId,
+        nodes: &[NodeId],
+    ) -> Catalog {
+        restore_cluster::restore_catalog(self, cluster, first, nodes)
     }
 }
 

@@ -7,16 +7,17 @@ use super::group_config::GroupChanges;
 use super::zones::Zoning;
 use super::{BucketChange, Node, NodeVersion, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel, LevelRange};
-use crate::ids::{NodeId, ReplicaId, TopicId};
+use crate::ids::{HistoryId, NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, SecurityChange};
 use crate::wire::{ANY_SIZE, Reader, WireError, Writer};
 
 /// One change of the catalog. A variant is encoded as its position, so a new one goes at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Bootstraps the cluster: sets its id, once.
+    /// Bootstraps the cluster: sets its ids, once.
     Bootstrap {
         cluster_id: String,
+        history_id: HistoryId,
         /// The voters of the metadata group.
         voters: Vec<NodeId>,
         /// The voters whose empty data directories were seen. They may start late and still count as bootstrap voters.
@@ -116,6 +117,12 @@ pub enum Command {
     ChangeBucket(BucketChange),
     /// Changes nothing. It stands in for a command of a later version, so that tests can upgrade a cluster.
     TestUpgrade,
+    /// Makes a replaced incarnation the current one again, provided that the current one is `replaces`.
+    Reinstate {
+        node: NodeId,
+        incarnation: u64,
+        replaces: u64,
+    },
 }
 
 /// Reassignments that start together. Those planned for a specific assignment start only if all their preconditions
@@ -222,6 +229,7 @@ impl Command {
         match self {
             Command::Bootstrap { .. }
             | Command::Admit { .. }
+            | Command::Reinstate { .. }
             | Command::RegisterNode(_)
             | Command::RegisterVersion(_)
             | Command::FinalizeUpgrade { .. }

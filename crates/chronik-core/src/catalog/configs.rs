@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use crate::catalog::topic_config::{KEYS, LogConfig, key_of_broker_name};
     use crate::catalog::{Command, InvalidTiering, NewTopic, Outcome};
-    use crate::ids::NodeId;
+    use crate::ids::{ClusterHistory, HistoryId, NodeId};
 
     /// The first byte of the name is the topic's id.
     fn create(catalog: &mut Catalog, name: &str, configs: &[(&str, &str)]) {
@@ -144,7 +144,14 @@ mod tests {
         assert_eq!(retentions(&catalog), [WEEK, 5, 9, 5]);
         assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&catalog));
 
-        let restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
+        let restored = catalog.restore_cluster(
+            &ClusterHistory {
+                cluster_id: "new".into(),
+                history_id: HistoryId([8; 16]),
+            },
+            NodeId(1),
+            &[NodeId(1)],
+        );
         let restored = Catalog::decode(&restored.encode()).unwrap();
         assert_eq!(retentions(&restored), [WEEK, 5, 9, 5]);
         set_default(&mut catalog, "retention.ms", None);

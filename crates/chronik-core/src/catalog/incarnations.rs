@@ -2,8 +2,10 @@
 //!
 //! The incarnation is part of a replica id, so Raft never mistakes a wiped node for the member that once voted or
 //! acknowledged entries.
-
-use std::cmp::Ordering;
+//!
+//! A directory may have been empty only because its volume was not mounted. If the real one comes back with replicas
+//! that the cluster cannot do without, its incarnation is *reinstated*. That is safe because those replicas still have
+//! everything that they ever promised: to Raft they are members that were removed and are added again.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -24,6 +26,8 @@ pub(super) struct Incarnations {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Incarnation {
     number: u64,
+    /// The highest number that the node has had, which is above `number` after a reinstatement. None is given twice.
+    highest: u64,
     /// The id of its data directory.
     directory: [u8; 16],
     /// The node was removed: it can rejoin only with an empty data directory.
@@ -35,7 +39,7 @@ struct Incarnation {
 pub enum Ending {
     /// The node was decommissioned.
     Removed,
-    /// The node joined again with an empty data directory.
+    /// The node joined again with an empty data directory, or an earlier incarnation was reinstated.
     Replaced,
     /// A recovery declared the node lost.
     Barred,
@@ -51,9 +55,16 @@ impl Incarnations {
     pub(super) fn highest(&self) -> u64 {
         self.latest
             .values()
-            .map(|latest| latest.number)
+            .map(|latest| latest.highest)
             .max()
             .unwrap_or(0)
+    }
+
+    /// Whether the node has had more than one data directory, or may have had.
+    pub(super) fn has_had_several(&self, node: NodeId) -> bool {
+        self.latest
+            .get(&node)
+            .is_some_and(|latest| latest.highest > 1)
     }
 
     pub(super) fn is_removed(&self, node: NodeId) -> bool {
@@ -81,12 +92,15 @@ impl Incarnations {
         }
 
         let latest = self.latest.get(&node)?;
-        match incarnation.cmp(&latest.number) {
+        if incarnation > latest.highest {
             // This copy of the catalog has not applied the admission yet.
-            Ordering::Greater => None,
-            _ if latest.has_ended => Some(Ending::Removed),
-            Ordering::Less => Some(Ending::Replaced),
-            Ordering::Equal => None,
+            None
+        } else if latest.has_ended {
+            Some(Ending::Removed)
+        } else if incarnation == latest.number {
+            None
+        } else {
+            Some(Ending::Replaced)
         }
     }
 
@@ -104,7 +118,7 @@ impl Incarnations {
             {
                 latest.number
             }
-            Some(latest) => latest.number.max(recoveries.barred_up_to()) + 1,
+            Some(latest) => latest.highest.max(recoveries.barred_up_to()) + 1,
             None => recoveries.barred_up_to() + 1,
         };
         debug_assert!(
@@ -118,8 +132,10 @@ impl Incarnations {
 
     /// Makes this the latest incarnation of the node.
     pub(super) fn begin(&mut self, node: NodeId, number: u64, directory: [u8; 16]) {
+        let earlier = self.latest.get(&node).map_or(0, |latest| latest.highest);
         let incarnation = Incarnation {
             number,
+            highest: number.max(earlier),
             directory,
             has_ended: false,
         };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::incarnations::UNKNOWN_DIRECTORY;
-use super::{Catalog, CatalogError, Node};
+use super::{Catalog, CatalogError, Ending, Node};
 use crate::ids::NodeId;
 
 /// Sets the cluster's id and its first voters. Every new leader of an empty log proposes this, and only the first wins.
@@ -43,6 +43,31 @@ pub(super) fn register_node(catalog: &mut Catalog, node: Node) -> Result<(), Cat
     }
 
     catalog.nodes.insert(node.id, Arc::new(node));
+    Ok(())
+}
+
+/// Makes an incarnation whose data directory has come back the current one. The leaders then add its replicas again
+/// and remove those of the incarnation that it `replaces`, as they do for a wiped node.
+pub(super) fn reinstate(
+    catalog: &mut Catalog,
+    node: NodeId,
+    incarnation: u64,
+    replaces: u64,
+) -> Result<(), CatalogError> {
+    let newest = catalog.incarnation(node);
+    let was_replaced =
+        incarnation > 0 && catalog.ending(node, incarnation) == Some(Ending::Replaced);
+    if !was_replaced || newest != replaces {
+        return Err(CatalogError::StaleIncarnation {
+            node,
+            got: incarnation,
+            newest,
+        });
+    }
+
+    catalog
+        .incarnations
+        .begin(node, incarnation, UNKNOWN_DIRECTORY);
     Ok(())
 }
 

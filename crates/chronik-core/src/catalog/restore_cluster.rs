@@ -9,7 +9,7 @@ use imbl::{OrdMap, OrdSet};
 use super::incarnations::{Incarnations, UNKNOWN_DIRECTORY};
 use super::tiering::{DELETE_ON_DISABLE, is_enabled};
 use super::{Catalog, Partition, Recoveries, Topic, Topics};
-use crate::ids::{NodeId, ReplicaId};
+use crate::ids::{ClusterHistory, NodeId, ReplicaId};
 
 /// Number of producer ids to skip, because they may have been allocated after this catalog was saved and must not be
 /// reused.
@@ -17,7 +17,7 @@ pub(super) const SKIPPED_PRODUCER_IDS: i64 = 1_000_000;
 
 pub(super) fn restore_catalog(
     old: &Catalog,
-    cluster_id: &str,
+    cluster: &ClusterHistory,
     first: NodeId,
     nodes: &[NodeId],
 ) -> Catalog {
@@ -52,7 +52,8 @@ pub(super) fn restore_catalog(
 
     Catalog {
         version,
-        cluster_id: cluster_id.into(),
+        cluster_id: cluster.cluster_id.clone(),
+        history_id: cluster.history_id,
         feature_level: old.feature_level,
         nodes: OrdMap::new(),
         versions: OrdMap::new(),

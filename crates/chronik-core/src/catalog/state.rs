@@ -14,7 +14,7 @@ use super::{
     Partition, Recoveries, Topic, Topics, UpgradeError, configs, membership, upgrade,
 };
 use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
-use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
+use crate::ids::{ClusterHistory, GroupUid, HistoryId, NodeId, ReplicaId, TopicId};
 use crate::security::Security;
 use crate::wire::{ANY_SIZE, Reader, WireError, Writer};
 
@@ -27,6 +27,8 @@ pub struct Catalog {
     pub version: u64,
     /// Empty until the cluster is bootstrapped.
     pub cluster_id: Arc<str>,
+    /// Set together with the cluster id. A recovery from a lost majority keeps it.
+    pub history_id: HistoryId,
     /// Nodes write only what this level allows. It never decreases.
     pub feature_level: FeatureLevel,
     #[serde(with = "crate::wire::as_values")]
@@ -65,6 +67,7 @@ impl Default for Catalog {
         Catalog {
             version: 0,
             cluster_id: "".into(),
+            history_id: HistoryId::NONE,
             feature_level: FeatureLevel::V1,
             nodes: OrdMap::new(),
             versions: OrdMap::new(),
@@ -129,6 +132,13 @@ impl Catalog {
         Ok(catalog)
     }
 
+    pub fn cluster_history(&self) -> ClusterHistory {
+        ClusterHistory {
+            cluster_id: self.cluster_id.clone(),
+            history_id: self.history_id,
+        }
+    }
+
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.get(name)
     }
@@ -190,10 +200,16 @@ impl Catalog {
         self.incarnations.current(node)
     }
 
-    /// Whether this incarnation of a node has ended, and how. The answer never changes back, so any node may give it.
+    /// Whether this incarnation of a node has ended, and how. Only [`Ending::Replaced`] is ever taken back, so any
+    /// node may give the other answers.
     pub fn ending(&self, node: NodeId, incarnation: u64) -> Option<Ending> {
         self.incarnations
             .ending(node, incarnation, &self.recoveries)
+    }
+
+    /// Whether Raft groups may still count a replica of another incarnation of this node.
+    pub fn has_had_other_incarnation(&self, node: NodeId) -> bool {
+        self.incarnations.has_had_several(node)
     }
 
     /// Whether a recovery declared this node lost, and it has not joined again with an empty data directory.

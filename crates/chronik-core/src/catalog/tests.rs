@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::feature::FeatureLevel;
-use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
+use crate::ids::{ClusterHistory, GroupUid, HistoryId, NodeId, ReplicaId, TopicId};
 
 fn topic(name: &str, partitions: usize) -> NewTopic {
     let mut id = [0; 16];
@@ -80,6 +80,7 @@ fn a_late_bootstrap_voter_keeps_its_incarnation_unless_it_was_wiped() {
     catalog.apply(Command::Bootstrap {
         feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: vec![(NodeId(3), [3; 16])],
         security: Default::default(),
@@ -96,11 +97,36 @@ fn a_late_bootstrap_voter_keeps_its_incarnation_unless_it_was_wiped() {
 }
 
 #[test]
+fn a_reinstated_incarnation_replaces_the_later_one_whose_number_is_not_given_again() {
+    let mut catalog = Catalog::default();
+    let node = NodeId(2);
+    let admit = |directory| Command::Admit { node, directory };
+    let reinstate = |incarnation, replaces| Command::Reinstate {
+        node,
+        incarnation,
+        replaces,
+    };
+    catalog.apply(admit([1; 16]));
+    catalog.apply(admit([2; 16]));
+
+    for refused in [reinstate(0, 2), reinstate(3, 2), reinstate(1, 1)] {
+        assert!(matches!(catalog.apply(refused), Outcome::Rejected(_)));
+    }
+    assert_eq!(catalog.apply(reinstate(1, 2)), Outcome::Done);
+    assert_eq!(catalog.ending(node, 1), None);
+    assert_eq!(catalog.ending(node, 2), Some(Ending::Replaced));
+
+    let admitted = catalog.apply(admit([3; 16]));
+    assert_eq!(admitted, Outcome::Admitted { incarnation: 3 });
+}
+
+#[test]
 fn a_wiped_node_gets_a_new_incarnation_and_the_old_one_is_rejected() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
         feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: vec![NodeId(1), NodeId(2)],
         seen: Vec::new(),
         security: Default::default(),
@@ -566,6 +592,7 @@ fn four_nodes() -> Catalog {
     catalog.apply(Command::Bootstrap {
         feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: voters.clone(),
         seen: Vec::new(),
         security: Default::default(),
@@ -672,7 +699,7 @@ proptest! {
     #[test]
     fn a_catalog_survives_the_round_trip(names in prop::collection::btree_set("[a-z]{1,9}", 0..9), count in 1usize..5) {
         let mut catalog = Catalog::default();
-        catalog.apply(Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new(), security: Default::default() });
+        catalog.apply(Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "c".to_owned(), history_id: HistoryId([7; 16]), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new(), security: Default::default() });
         catalog.apply(Command::Admit { node: NodeId(2), directory: [7; 16] });
         let create = Command::CreateTopics { topics: names.iter().map(|name| topic(name, count)).collect(), max_partitions: u32::MAX };
         prop_assert_eq!(&Command::decode(&create.encode()).unwrap(), &create);
@@ -694,7 +721,7 @@ proptest! {
             unmarked(Vec::new()),
             Command::FinishReassignment { topic: TopicId([1; 16]), partition: 3, reassigned_at: 9 },
             Command::RemoveNode(NodeId(4)),
-            Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "d".to_owned(), voters: vec![NodeId(3)], seen: vec![(NodeId(3), [3; 16])], security: Default::default() },
+            Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "d".to_owned(), history_id: HistoryId([7; 16]), voters: vec![NodeId(3)], seen: vec![(NodeId(3), [3; 16])], security: Default::default() },
         ] {
             prop_assert_eq!(&Command::decode(&command.encode()).unwrap(), &command);
             catalog.apply(command);
@@ -715,6 +742,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
     catalog.apply(Command::Bootstrap {
         feature_level: FeatureLevel::V1,
         cluster_id: "old".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),
         security: Default::default(),
@@ -737,7 +765,14 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
     };
 
     let nodes = [NodeId(1), NodeId(2), NodeId(3)];
-    let mut restored = catalog.restore_cluster("new", NodeId(1), &nodes);
+    let mut restored = catalog.restore_cluster(
+        &ClusterHistory {
+            cluster_id: "new".into(),
+            history_id: HistoryId([8; 16]),
+        },
+        NodeId(1),
+        &nodes,
+    );
     assert_eq!(Catalog::decode(&restored.encode()).unwrap(), restored);
     assert_eq!(
         (

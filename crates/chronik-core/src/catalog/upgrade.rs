@@ -138,6 +138,7 @@ mod tests {
 
     use super::*;
     use crate::catalog::{Command, Outcome};
+    use crate::ids::HistoryId;
 
     const V1: FeatureLevel = FeatureLevel::V1;
     const V2: FeatureLevel = FeatureLevel(2);
@@ -146,6 +147,7 @@ mod tests {
         let mut catalog = Catalog::default();
         catalog.apply(Command::Bootstrap {
             cluster_id: "c".to_owned(),
+            history_id: HistoryId([7; 16]),
             voters: vec![NodeId(1), NodeId(2)],
             seen: Vec::new(),
             feature_level: V1,

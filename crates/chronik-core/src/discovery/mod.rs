@@ -4,4 +4,6 @@ mod addresses;
 mod bootstrap;
 
 pub use addresses::{AddressBook, Addresses, ProbeResponse, RetiredAddresses};
-pub use bootstrap::{Decision, Report, Stage, Voter, Wait, decide};
+pub use bootstrap::{
+    Decision, Report, Stage, Voter, Wait, decide, decide_without_proposing, is_listed_as_voter,
+};

@@ -424,11 +424,12 @@ impl Survey {
     fn check_survivors(&self, catalog: &Catalog) -> Result<Vec<NodeId>, PlanError> {
         let mut nodes = Vec::new();
         for survivor in &self.survivors {
-            let expected = &self.survivors[0].catalog.cluster_id;
-            if survivor.catalog.cluster_id != *expected {
+            let expected = self.survivors[0].catalog.cluster_history();
+            let found = survivor.catalog.cluster_history();
+            if found != expected {
                 return Err(PlanError::OtherCluster {
                     node: survivor.node(),
-                    found: survivor.catalog.cluster_id.to_string(),
+                    found: found.to_string(),
                     expected: expected.to_string(),
                 });
             }

@@ -167,6 +167,8 @@ pub struct RaftGroup {
     catch_up: CatchUp,
     /// It is ticked by the slow clock.
     is_hibernating: bool,
+    /// It was built from a stored log, and has known no leader since.
+    is_cold: bool,
 }
 
 struct Unpersisted {
@@ -176,6 +178,8 @@ struct Unpersisted {
 
 const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
 const MAX_IN_FLIGHT: usize = 64;
+/// More elections than a Raft group holds while snapshots of the volumes of its nodes are taken.
+const COLD_START_TERMS: u64 = 16;
 const STATE_VERSION: u8 = 1;
 
 impl RaftGroup {
@@ -212,6 +216,8 @@ impl RaftGroup {
         let node = RawNode::new(&config, storage, &logger)
             .expect("the configuration is valid by construction");
         let term = node.raft.term;
+        // A new group begins with one entry, and a replica that joins with none.
+        let is_cold = node.raft.raft_log.last_index() > 1;
 
         RaftGroup {
             uid: settings.uid,
@@ -231,6 +237,7 @@ impl RaftGroup {
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
             is_hibernating: false,
+            is_cold,
         }
     }
 
@@ -554,11 +561,33 @@ impl RaftGroup {
             self.announce_leadership();
         }
 
+        let was_pre_candidate = self.node.raft.state == StateRole::PreCandidate;
         // An error means that the sender is not a member, or that there is no leader to forward to.
         let _ = self.node.step(message);
+        if self.node.raft.leader_id != 0 {
+            self.is_cold = false;
+        } else if self.is_cold && was_pre_candidate && self.is_candidate() {
+            self.skip_terms();
+        }
+
         self.clamp_progress(from);
         self.plant_observer_commit(from);
         Ok(())
+    }
+
+    /// Moves the election that has just begun to a much later term.
+    ///
+    /// After a cold start, the voters may run from volume snapshots of slightly different moments, and an absent one
+    /// may know terms that this majority has forgotten. If such a term were used again, two different entries would
+    /// have the same index and term, which Raft cannot detect. And with a higher term, the absent voter could later win
+    /// an election and drop what this majority has acknowledged. The pre-vote is won, so no leader is disturbed.
+    fn skip_terms(&mut self) {
+        let raft = &mut self.node.raft;
+        raft.msgs
+            .retain(|message| message.get_msg_type() != MessageType::MsgRequestVote);
+        // The campaign adds the last of the terms.
+        raft.become_follower(raft.term + COLD_START_TERMS - 1, 0);
+        raft.campaign(raft::CAMPAIGN_ELECTION);
     }
 
     /// Returns the entries of a message that this replica would append to its log.

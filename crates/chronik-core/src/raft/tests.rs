@@ -542,3 +542,67 @@ fn sent(group: &mut RaftGroup) -> Vec<MessageType> {
         .map(|message| message.get_msg_type())
         .collect()
 }
+
+/// A voter of three that restarts with the entries 2 to 4 of term 2, all of them committed.
+fn restarted_voter() -> RaftGroup {
+    let mut stored = Stored::new(vec![1, 2, 3]);
+    for index in 2..=4 {
+        stored.entry(&Entry {
+            index,
+            term: 2,
+            ..Entry::default()
+        });
+    }
+    stored.hard_state = HardState {
+        term: 2,
+        vote: 0,
+        commit: 4,
+    };
+    RaftGroup::new(&SETTINGS, stored)
+}
+
+fn message_from_replica_2(kind: MessageType, term: u64) -> Message {
+    let mut message = Message {
+        from: 2,
+        to: 1,
+        term,
+        ..Message::default()
+    };
+    message.set_msg_type(kind);
+    message
+}
+
+#[test]
+fn a_leader_whose_log_contradicts_a_committed_entry_is_not_acknowledged() {
+    let mut append = message_from_replica_2(MessageType::MsgAppend, 19);
+    append.index = 2;
+    append.log_term = 2;
+    append.entries.push(Entry {
+        index: 3,
+        term: 19,
+        ..Entry::default()
+    });
+    let diverged = InvalidMessage::Diverged { index: 3 };
+    assert_eq!(restarted_voter().step(append.clone()), Err(diverged));
+
+    append.entries[0].term = 2;
+    assert_eq!(restarted_voter().step(append), Ok(()));
+}
+
+#[test]
+fn only_an_election_after_a_cold_start_skips_terms() {
+    let term_of_election = |mut group: RaftGroup| {
+        group.campaign();
+        let granted = message_from_replica_2(MessageType::MsgRequestPreVoteResponse, 3);
+        group.step(granted).unwrap();
+        assert!(group.is_candidate());
+        group.term()
+    };
+    assert_eq!(term_of_election(restarted_voter()), 3 + COLD_START_TERMS);
+
+    let mut follower = restarted_voter();
+    follower
+        .step(message_from_replica_2(MessageType::MsgHeartbeat, 2))
+        .unwrap();
+    assert_eq!(term_of_election(follower), 3);
+}

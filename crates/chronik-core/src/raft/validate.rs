@@ -32,6 +32,9 @@ pub enum InvalidMessage {
     /// Either the message is false, or this replica has lost entries that it acknowledged.
     #[error("the leader reports entry {commit} as acknowledged, but the log ends at {last_index}")]
     CommitBeyondLog { commit: u64, last_index: u64 },
+    /// No leader lacks a committed entry, unless a majority was put back from older copies of their data directories.
+    #[error("the leader has another entry at index {index} than the one that is committed here")]
+    Diverged { index: u64 },
     #[error("it responds to a vote request that was not sent yet")]
     Vote,
     #[error("it refers to an entry that was never sent")]
@@ -97,10 +100,39 @@ fn validate_from_leader(raft: &Raft, message: &Message) -> Result<(), InvalidMes
         MessageType::MsgHeartbeat if commit > last_index => {
             Err(InvalidMessage::CommitBeyondLog { commit, last_index })
         }
-        MessageType::MsgAppend => validate_entries(message),
-        MessageType::MsgSnapshot => validate_snapshot(message),
+        MessageType::MsgAppend => {
+            validate_entries(message)?;
+            check_against_committed(raft, message.index, message.log_term)?;
+            let mut entries = message.entries.iter();
+            entries.try_for_each(|entry| check_against_committed(raft, entry.index, entry.term))
+        }
+        MessageType::MsgSnapshot => {
+            validate_snapshot(message)?;
+            let last = message.get_snapshot().get_metadata();
+            check_against_committed(raft, last.index, last.term)
+        }
         _ => Ok(()),
     }
+}
+
+/// Checks that an entry of the leader agrees with the committed part of this log. raft-rs takes that for granted: it
+/// would acknowledge its own committed entries as if they were the leader's.
+fn check_against_committed(raft: &Raft, index: u64, term: u64) -> Result<(), InvalidMessage> {
+    let log = &raft.raft_log;
+    if index > log.committed {
+        return Ok(());
+    }
+
+    // A trimmed entry has no term any more, but it cannot have had a later one than the last committed entry.
+    let has_diverged = match (log.term(index), log.term(log.committed)) {
+        (Ok(own @ 1..), _) => own != term,
+        (_, Ok(last @ 1..)) => term > last,
+        _ => false,
+    };
+    if has_diverged {
+        return Err(InvalidMessage::Diverged { index });
+    }
+    Ok(())
 }
 
 /// A candidate sends its vote requests only once its whole log is durable.

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::catalog::{BucketChange, BucketState, Catalog, Command, Hold, NewTopic, Outcome};
-use crate::ids::{GroupUid, NodeId, TopicId};
+use crate::ids::{ClusterHistory, GroupUid, HistoryId, NodeId, TopicId};
 use crate::partition::manifest::{Change, Manifest, Object, ObjectName, Position, checksum};
 use crate::partition::{Action, Control, EpochStart, Log, Replica, Restore};
 use crate::raft::{self, Lag, RaftAction, Stored, Trim};
@@ -376,7 +376,14 @@ fn the_catalog_remembers_prefixes_until_they_may_be_emptied() {
         assert_eq!(catalog.bucket.deleted_topics(1).len(), expected);
     }
 
-    let mut restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
+    let mut restored = catalog.restore_cluster(
+        &ClusterHistory {
+            cluster_id: "new".into(),
+            history_id: HistoryId([8; 16]),
+        },
+        NodeId(1),
+        &[NodeId(1)],
+    );
     let markers = [&catalog, &restored].map(|cluster| cluster.bucket.marker());
     assert_eq!(markers, [Some(7), None]);
     let clusters = [0, 1, 2].map(|origin| restored.cluster_of(origin));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{BucketState, Catalog};
-use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::ids::{ClusterHistory, GroupUid, HistoryId, NodeId};
 use chronik_core::partition::manifest::{Change, Object, ObjectName};
 use chronik_core::partition::{Acks, Action, Control, Log, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
@@ -124,7 +124,14 @@ fn the_planted_tiering_faults_are_detected() {
 impl World {
     fn new(seed: u64) -> World {
         let catalog = Catalog::default();
-        let restored = catalog.restore_cluster("new", NodeId(1), &[NodeId(1)]);
+        let restored = catalog.restore_cluster(
+            &ClusterHistory {
+                cluster_id: "new".into(),
+                history_id: HistoryId([8; 16]),
+            },
+            NodeId(1),
+            &[NodeId(1)],
+        );
         let retained = (seed & 2 != 0).then_some(RETAINED_RECORDS * RECORD_BYTES);
         let shared = Shared {
             config: TierConfig {

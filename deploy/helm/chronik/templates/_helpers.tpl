@@ -41,13 +41,12 @@ node.id: $(POD_INDEX)
 cluster.id: {{ include "chronik.clusterId" . | quote }}
 cluster.name: {{ .Values.clusterName | quote }}
 cluster.bootstrap: all
-{{- if or (gt (int .Values.replicas) 1) (not .Values.bootstrap.enabled) }}
+{{- /* A single pod uses DNS too: the pods that `kubectl scale` adds have its settings, and must join it. */}}
 cluster.discovery: dns
 cluster.dns_service: _peer._tcp.{{ include "chronik.podDomain" . }}.
 {{- if .Values.bootstrap.enabled }}
 cluster.first_node_id: 0
-cluster.expected_nodes: 3
-{{- end }}
+cluster.expected_nodes: {{ min 3 (int .Values.replicas) }}
 {{- end }}
 {{- range $section, $port := dict "kafka" 9092 "peer" 9192 "admin" 9292 }}
 {{ $section }}.listen: 0.0.0.0:{{ $port }}

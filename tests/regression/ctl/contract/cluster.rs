@@ -172,6 +172,7 @@ impl FakeCluster {
             incarnation: 1,
             version: "0.1.0".to_owned(),
             cluster_id: CLUSTER.to_owned(),
+            history_id: "fake-history".to_owned(),
             catalog_version: 30,
             ready: true,
             uptime_ms: 65_000,
@@ -239,6 +240,7 @@ impl FakeCluster {
 
         ClusterView {
             cluster_id: CLUSTER.to_owned(),
+            history_id: "fake-history".to_owned(),
             queried_node: 1,
             catalog_version: 30,
             metadata_leader: Some(Leader {

@@ -7,7 +7,7 @@ use proptest::sample::Index;
 use crate::catalog::zones::Zoning;
 use crate::catalog::*;
 use crate::feature::{FeatureLevel, LevelRange};
-use crate::ids::{NodeId, ReplicaId, TopicId};
+use crate::ids::{ClusterHistory, HistoryId, NodeId, ReplicaId, TopicId};
 use crate::raft::MAX_TERM;
 use crate::security::tests::{SECRET, one_of_each_change, secret, set_user};
 use crate::security::{AuthorizationMode, Founding, SecurityChange};
@@ -23,6 +23,7 @@ fn nodes(ids: &[u64]) -> Vec<NodeId> {
 fn bootstrap(feature_level: FeatureLevel) -> Command {
     Command::Bootstrap {
         cluster_id: "green".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: nodes(&[1, 2]),
         seen: vec![(NodeId(2), [2; 16])],
         feature_level,
@@ -171,6 +172,15 @@ fn commands() -> Vec<Command> {
                 observers: nodes(&[3]),
             }],
         },
+        Command::Admit {
+            node: NodeId(3),
+            directory: [5; 16],
+        },
+        Command::Reinstate {
+            node: NodeId(3),
+            incarnation: 1,
+            replaces: 2,
+        },
         Command::TestUpgrade,
     ]);
 
@@ -245,7 +255,14 @@ fn every_command_has_its_golden_bytes() {
 fn a_catalog_has_its_golden_bytes_and_keeps_its_security_through_restore_and_recovery() {
     let catalog = full_catalog();
     let survivors = nodes(&[1]);
-    let restored = catalog.restore_cluster("new", NodeId(1), &survivors);
+    let restored = catalog.restore_cluster(
+        &ClusterHistory {
+            cluster_id: "new".into(),
+            history_id: HistoryId([8; 16]),
+        },
+        NodeId(1),
+        &survivors,
+    );
     let recovered = catalog.recover_cluster(6, 7, &survivors, &[]).unwrap();
 
     let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "catalog");

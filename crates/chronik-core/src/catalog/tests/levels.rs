@@ -2,12 +2,13 @@
 
 use crate::catalog::{Catalog, CatalogError, Command, Outcome};
 use crate::feature::{Feature, FeatureLevel};
-use crate::ids::NodeId;
+use crate::ids::{HistoryId, NodeId};
 use crate::wire::WireError;
 
 fn bootstrap(feature_level: FeatureLevel) -> Command {
     Command::Bootstrap {
         cluster_id: "c".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: vec![NodeId(1)],
         seen: Vec::new(),
         feature_level,

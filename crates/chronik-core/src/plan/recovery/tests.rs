@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::catalog::{Command, Ending, NewTopic, Outcome, Partition, TopicOutcome};
-use crate::ids::TopicId;
+use crate::ids::{HistoryId, TopicId};
 use crate::raft::{Lag, Settings, Stored, eraftpb};
 
 const FIVE: [u64; 5] = [1, 2, 3, 4, 5];
@@ -33,6 +33,7 @@ fn catalog() -> Catalog {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
         cluster_id: "green".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: nodes(&FIVE),
         seen: Vec::new(),
         feature_level: crate::feature::FeatureLevel::V1,

@@ -9,7 +9,7 @@ use crate::catalog::{
     Reassignment, ReassignmentPlan, TopicOutcome, topic_config,
 };
 use crate::feature::FeatureLevel;
-use crate::ids::ReplicaId;
+use crate::ids::{HistoryId, ReplicaId};
 use crate::plan::growth;
 use crate::plan::placement::Placer;
 use crate::plan::rebalance::{self, Goal, Layout};
@@ -27,6 +27,7 @@ fn cluster(zones: &str) -> Catalog {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
+        history_id: HistoryId([7; 16]),
         voters: nodes(&[1, 2, 3]),
         seen: Vec::new(),
         feature_level: FeatureLevel::V1,

@@ -1,0 +1,291 @@
+//! Data directories from another bootstrap or another time: clusters with one id, and volumes that are missing or
+//! put back.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use chronik_local::{Listeners, Node, wait};
+
+use super::{ALL, CHANGE_BOUND, Three, run};
+use crate::support::ctl::create_on;
+use crate::support::peer::get;
+use crate::support::recovery::{assert_continues, await_output, produce, read};
+use crate::support::{drive, server, test_dir, tolerant_options};
+
+const TOPIC: &str = "orders";
+
+#[test]
+fn old_volumes_that_return_after_an_accidental_bootstrap_do_not_mix_with_it() {
+    // The first bootstrap lacks `cluster.id` only because it is quicker without.
+    let mut three = Three::with_topic(TOPIC);
+    let held = write_records(&three, TOPIC, "old");
+    let old = three.data(&["status", "-o", "json"]);
+    for id in ALL {
+        three.cluster.node_mut(id).kill().unwrap();
+        unmount(&three, id);
+        let node = three.cluster.node_mut(id);
+        node.set("cluster.id", old["cluster_id"].as_str().unwrap());
+    }
+    three.cluster.start().unwrap();
+    let new = three.data(&["status", "-o", "json"]);
+    assert_eq!(new["cluster_id"], old["cluster_id"]);
+
+    three.cluster.node_mut(3).kill().unwrap();
+    mount(&three, 3);
+    three.cluster.spawn(&[3]).unwrap();
+    await_output(&three, &["doctor"], "OTHER_CLUSTER: node 3 has the data");
+    assert_ne!(new["history_id"], old["history_id"]);
+    await_output(&three, &["doctor"], old["history_id"].as_str().unwrap());
+    await_output(&three, &["status"], new["history_id"].as_str().unwrap());
+
+    for id in [1, 2] {
+        three.cluster.node_mut(id).kill().unwrap();
+        mount(&three, id);
+        three.cluster.node_mut(id).start().unwrap();
+    }
+    assert_continues(&three, TOPIC, 0, &held);
+}
+
+#[test]
+fn a_node_that_was_once_started_without_its_volume_continues_with_it() {
+    let mut three = Three::start();
+    create_on(&three, TOPIC, &ALL);
+    create_on(&three, "single", &[3]);
+    create_on(&three, "pair", &[3, 2]);
+    let topics = [TOPIC, "single", "pair"];
+    let held = topics.map(|topic| write_records(&three, topic, "before"));
+
+    three.cluster.node_mut(3).kill().unwrap();
+    unmount(&three, 3);
+    three.cluster.node_mut(3).start().unwrap();
+    let admitted = get(three.cluster.node(3), "/v1/node/status").unwrap();
+    assert_eq!(admitted["incarnation"], 2);
+    let cluster = three.data(&["status", "-o", "json"]);
+    assert_eq!(admitted["history_id"], cluster["history_id"]);
+
+    three.cluster.node_mut(3).kill().unwrap();
+    mount(&three, 3);
+    three.cluster.node_mut(3).start().unwrap();
+    await_healthy(&three);
+
+    // The node is half of a majority again.
+    three.cluster.node_mut(1).stop().unwrap();
+    for (topic, held) in topics.into_iter().zip(&held) {
+        assert_continues(&three, topic, 0, held);
+    }
+    three.finish();
+}
+
+#[test]
+fn five_nodes_complete_a_bootstrap_that_two_began_with_different_majorities() {
+    let dir = test_dir();
+    let at = Vec::from_iter((0..5).map(|_| Listeners::free().unwrap()));
+    let dead = Vec::from_iter((0..5).map(|_| Listeners::free().unwrap()));
+    let peers_with_links_to = |reachable: &[usize]| {
+        let entries = (1..=5).map(|id| {
+            let listeners = if reachable.contains(&id) { &at } else { &dead };
+            format!("{id}@{}", listeners[id - 1].peer)
+        });
+        Vec::from_iter(entries).join(",")
+    };
+    let links: [&[usize]; 5] = [&[1, 2, 3], &[2, 4, 5], &[3], &[4], &[5]];
+    let settings_of = |id: usize| vec![("cluster.peers", peers_with_links_to(links[id - 1]))];
+    let mut cluster = tolerant_options(&dir)
+        .cluster_with_settings(&at, settings_of)
+        .unwrap();
+
+    cluster.spawn(&[1, 2, 3]).unwrap();
+    await_bootstrap_voter(cluster.node(1));
+    cluster.spawn(&[4, 5]).unwrap();
+    await_bootstrap_voter(cluster.node(2));
+
+    // The links heal, and the other three find both lists.
+    let all = cluster.ids();
+    for id in &all {
+        cluster.node_mut(*id).kill().unwrap();
+        cluster
+            .node_mut(*id)
+            .set("cluster.peers", &peers_with_links_to(&all));
+    }
+    cluster.spawn(&[1, 2]).unwrap();
+    cluster.await_listening(&[1, 2]).unwrap();
+    cluster.spawn(&[3, 4, 5]).unwrap();
+    cluster.await_ready(&all).unwrap();
+}
+
+#[test]
+#[ignore = "full: replaces two nodes first"]
+fn a_node_that_was_away_while_all_its_peers_were_replaced_follows_the_new_ones() {
+    let mut five = Three::with_later(2);
+    five.cluster.node_mut(3).stop().unwrap();
+    for (old, new) in [(1, 4), (2, 5)] {
+        five.cluster.node_mut(new).start().unwrap();
+        let old_id = old.to_string();
+        let decommission = ["node", "decommission", &old_id, "--yes", "--checks", "warn"];
+        let left = five.run_on(&[new], &decommission);
+        assert_eq!(left.code, 0, "{left:?}");
+
+        wait::until("the removal of the voter", CHANGE_BOUND, || {
+            let status = get(five.cluster.node(new), "/v1/raft/status?all=true")?;
+            let views = status["groups"][0]["views"].as_array()?;
+            let leader = views.iter().find(|view| view["role"] == "leader")?;
+            let voters = leader["voters"].as_array()?;
+            let is_joint = !leader["outgoing"].as_array()?.is_empty();
+            (!is_joint && voters.contains(&new.into()) && !voters.contains(&old.into()))
+                .then_some(())
+        })
+        .unwrap();
+        five.cluster.node_mut(old).kill().unwrap();
+    }
+
+    five.cluster.node_mut(3).start().unwrap();
+}
+
+#[test]
+fn a_node_from_a_later_volume_snapshot_than_the_majority_rejoins_and_keeps_its_data() {
+    let mut three = Three::with_topic(TOPIC);
+    put_back_snapshots_of_different_moments(&mut three);
+    let held = write_records(&three, TOPIC, "new");
+
+    three.cluster.spawn(&[3]).unwrap();
+    wait::until("a new incarnation of node 3", CHANGE_BOUND, || {
+        let status = get(three.cluster.node(3), "/v1/node/status")?;
+        (status["incarnation"] == 2 && status["ready"] == true).then_some(())
+    })
+    .unwrap();
+    let mut entries = fs::read_dir(three.cluster.node(3).data_dir())
+        .unwrap()
+        .flatten();
+    assert!(entries.any(|entry| {
+        entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with("rolled-back-")
+    }));
+
+    three.cluster.node_mut(1).kill().unwrap();
+    assert_continues(&three, TOPIC, 0, &held);
+}
+
+#[test]
+fn a_node_from_a_later_volume_snapshot_says_why_it_cannot_rejoin() {
+    let mut three = Three::with_topic(TOPIC);
+    create_on(&three, "single", &[3]);
+    put_back_snapshots_of_different_moments(&mut three);
+    write_records(&three, TOPIC, "new");
+
+    three.cluster.spawn(&[3]).unwrap();
+    for reason in ["volume snapshots of different moments", "single/0 has no"] {
+        await_output(&three, &["doctor"], reason);
+    }
+}
+
+#[test]
+#[ignore = "full: waits until a node counts as down"]
+fn a_recovery_sets_aside_the_records_of_a_replica_that_was_only_out_of_reach() {
+    let mut three = Three::start();
+    create_on(&three, TOPIC, &[3]);
+    let acknowledged = write_records(&three, TOPIC, "acknowledged");
+    three.cluster.node_mut(3).kill().unwrap();
+    let recover = [
+        "partition",
+        "recover",
+        "--all",
+        "--accept-data-loss",
+        "--yes",
+    ];
+    wait::until("the recovery", CHANGE_BOUND, || {
+        three
+            .run(&recover)
+            .stdout
+            .contains("recovered 1 partition")
+            .then_some(())
+    })
+    .unwrap();
+
+    three.cluster.node_mut(3).start().unwrap();
+    await_output(&three, &["doctor"], "REPLICAS_DISCARDED");
+    let status = get(three.cluster.node(3), "/v1/node/status").unwrap();
+    let file = status["discarded_files"][0].as_str().unwrap();
+    let dumped = run(
+        Command::new(server()).args(["wal", "dump", file]),
+        &three.dir,
+    );
+    let values = dumped.stdout.lines().map(|line| {
+        let record: serde_json::Value = serde_json::from_str(line).unwrap();
+        assert_eq!(record["topic"], TOPIC);
+        record["value"].as_str().unwrap().to_owned()
+    });
+    assert_eq!(Vec::from_iter(values), acknowledged, "{dumped:?}");
+
+    fs::remove_file(file).unwrap();
+    assert!(!three.run(&["doctor"]).stdout.contains("REPLICAS_DISCARDED"));
+}
+
+/// Takes snapshots of nodes 1 and 2, and of node 3 some records later. Then puts all back, and starts the first two.
+fn put_back_snapshots_of_different_moments(three: &mut Three) {
+    let take_snapshot = |id: usize| {
+        let node = three.cluster.node(id);
+        node.pause().unwrap();
+        let mut copy = Command::new("cp");
+        drive(
+            "cp",
+            copy.arg("-a").arg(node.data_dir()).arg(volume(three, id)),
+        );
+        node.resume().unwrap();
+    };
+    write_records(three, TOPIC, "in all snapshots");
+    await_healthy(three);
+    take_snapshot(1);
+    take_snapshot(2);
+    for _ in 0..5 {
+        write_records(three, TOPIC, "only in the last");
+    }
+
+    // A graceful stop writes the commit index.
+    await_healthy(three);
+    three.cluster.node_mut(3).stop().unwrap();
+    for id in [1, 2] {
+        three.cluster.node_mut(id).kill().unwrap();
+        mount(three, id);
+    }
+    three.cluster.spawn(&[1, 2]).unwrap();
+    three.cluster.await_ready(&[1, 2]).unwrap();
+}
+
+/// Writes a few records, and returns all that the partition holds.
+fn write_records(three: &Three, topic: &str, value: &str) -> Vec<String> {
+    for _ in 0..3 {
+        produce(three, topic, 0, value);
+    }
+    read(three, topic, 0)
+}
+
+/// Where the volume of a node is while the node runs without it.
+fn volume(three: &Three, id: usize) -> PathBuf {
+    three.dir.path().join(format!("volume-{id}"))
+}
+
+fn unmount(three: &Three, id: usize) {
+    fs::rename(three.cluster.node(id).data_dir(), volume(three, id)).unwrap();
+}
+
+fn mount(three: &Three, id: usize) {
+    let data_dir = three.cluster.node(id).data_dir();
+    fs::remove_dir_all(data_dir).unwrap();
+    fs::rename(volume(three, id), data_dir).unwrap();
+}
+
+fn await_bootstrap_voter(node: &Node) {
+    wait::until("the list of voters on disk", CHANGE_BOUND, || {
+        let identity = fs::read_to_string(node.data_dir().join("meta.toml")).ok()?;
+        identity.contains("incarnation = 1").then_some(())
+    })
+    .unwrap();
+}
+
+fn await_healthy(three: &Three) {
+    let health = three.run(&["health", "--wait=100s"]);
+    assert_eq!(health.code, 0, "{health:?}");
+}
