@@ -11,11 +11,13 @@ use serde_json::Value;
 
 use crate::support::ctl::{ALL, CHANGE_BOUND, Three, await_finding, create_on};
 use crate::support::libc_faults::{self, LibcFault};
-use crate::support::packet_filter::{FILTERED, PacketFilter};
+use crate::support::links::Links;
 use crate::support::partitions::try_produce;
 use crate::support::wire::Wire;
 use crate::support::{TestDir, server, test_dir};
 
+/// The node whose packets are lost.
+const FILTERED: usize = 3;
 const TOPIC: &str = "orders";
 /// What fits into a packet on a network with the usual MTU.
 const PACKET_BYTES: usize = 1400;
@@ -23,16 +25,16 @@ const PACKET_BYTES: usize = 1400;
 #[test]
 #[ignore = "full: waits for several timeouts"]
 fn a_node_that_loses_large_packets_stops_leading_and_is_named() {
-    let (three, filter) = start_filtered();
+    let (three, links) = start_filtered();
 
-    filter.set_max_bytes(PACKET_BYTES);
+    links.limit_packets(FILTERED, PACKET_BYTES);
     await_write_without_node_3(&three);
     await_not_ready(three.cluster.node(FILTERED), "unreachable");
     let findings = await_finding(&three, &[1], "LARGE_PACKETS_LOST");
     assert!(message_of(&findings, "LARGE_PACKETS_LOST").contains("node 3"));
     assert_eq!(liveness(three.cluster.node(FILTERED)), Some(200));
 
-    filter.set_max_bytes(usize::MAX);
+    links.heal();
     await_recovery(three);
 }
 
@@ -40,9 +42,9 @@ fn a_node_that_loses_large_packets_stops_leading_and_is_named() {
 fn a_tls_handshake_that_loses_large_packets_is_named() {
     let dir = test_dir();
     let security = Security::open(&dir.path().join("certs"), SecurityLevel::Full).unwrap();
-    let (mut cluster, filter) = PacketFilter::cluster(&options(&dir).secured(&security));
+    let (mut cluster, links) = Links::cluster(&options(&dir).secured(&security), 3);
     // Our own certificates are small.
-    filter.set_max_bytes(100);
+    links.limit_packets(FILTERED, 100);
     cluster.spawn(&[1, FILTERED]).unwrap();
 
     let warned = wait::until("the warning", CHANGE_BOUND, || {
@@ -55,9 +57,9 @@ fn a_tls_handshake_that_loses_large_packets_is_named() {
 #[test]
 #[ignore = "full: waits for several timeouts"]
 fn an_isolated_node_is_alive_but_not_ready() {
-    let (three, filter) = start_filtered();
+    let (three, links) = start_filtered();
 
-    filter.set_max_bytes(0);
+    links.limit_packets(FILTERED, 0);
     await_write_without_node_3(&three);
     await_not_ready(
         three.cluster.node(FILTERED),
@@ -68,7 +70,7 @@ fn an_isolated_node_is_alive_but_not_ready() {
     let text = Value::from(findings).to_string();
     assert!(text.contains("the network has cut it off"), "{text}");
 
-    filter.set_max_bytes(usize::MAX);
+    links.heal();
     await_recovery(three);
 }
 
@@ -193,12 +195,12 @@ fn named_nodes() -> Three {
     Three { cluster, dir }
 }
 
-fn start_filtered() -> (Three, PacketFilter) {
+fn start_filtered() -> (Three, Links) {
     let dir = test_dir();
-    let (cluster, filter) = PacketFilter::cluster(&options(&dir));
+    let (cluster, links) = Links::cluster(&options(&dir), 3);
     let three = Three::of(cluster, dir);
     create_topic_led_by_node_3(&three);
-    (three, filter)
+    (three, links)
 }
 
 fn start_with_libc_faults() -> Three {

@@ -161,7 +161,7 @@ impl Fanout {
             (SuspectReason::Frozen, _) => Some(FindingCode::ThreadFrozen),
             (_, Some(ConnectFailure::LargePacketsLost)) => Some(FindingCode::LargePacketsLost),
             (_, Some(ConnectFailure::Unresolved(_))) => Some(FindingCode::NameNotResolved),
-            (_, Some(ConnectFailure::Tls(_)) | None) => None,
+            (_, Some(ConnectFailure::Tls(_) | ConnectFailure::Mismatch(_)) | None) => None,
         }
     }
 

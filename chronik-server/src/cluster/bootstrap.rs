@@ -24,7 +24,7 @@ use crate::cluster::discovery::{Discovery, Probed};
 use crate::cluster::fencing::query_member_status;
 use crate::cluster::version::request_admission;
 use crate::config::{Bootstrap, Config};
-use crate::peer::{Limits, Peers};
+use crate::peer::{ConnectFailure, Limits, Peers};
 use crate::rpc::{BootstrapState, MemberStatus, NodeDescription, Reply, Request};
 use crate::storage::DirectoryId;
 use crate::storage::data_dir::DirectoryIdentity;
@@ -457,11 +457,21 @@ impl<'a> Bootstrapper<'a> {
         // If another node has started the bootstrap, it counts on this node.
         if !bootstrapping.is_empty() || present == nodes {
             Decision::Bootstrap
-        } else if has_majority && self.requires_all_nodes().is_none() {
+        } else if has_majority && self.requires_all_nodes().is_none() && !self.has_mismatched_peer()
+        {
             Decision::BootstrapAfterGrace
         } else {
             Decision::Wait
         }
+    }
+
+    /// Whether a node runs at the address of a peer but cannot be in one cluster with this node, for example because it
+    /// has another version. Unlike a peer that is down, it is probably serving the cluster that was meant.
+    fn has_mismatched_peer(&self) -> bool {
+        self.others().any(|node| {
+            let failure = self.peers.connect_failure(node);
+            matches!(failure, Some(ConnectFailure::Mismatch(_)))
+        })
     }
 
     /// The setting that forbids forming a cluster without every node, if there is one.

@@ -288,7 +288,7 @@ async fn probe(
         let response = peers.describe(port, &address, timeout).await;
         let node = response.and_then(|(bytes, certificate)| {
             let node = NodeDescription::decode(&bytes);
-            let node = node.map_err(|error| format!("invalid response: {error}"))?;
+            let node = node.map_err(|error| format!("invalid response: {error}; check that it runs the same version of chronik-server"))?;
             certificate.check(node.node).map(|()| node)
         });
         (address, node)

@@ -250,7 +250,7 @@ mod tests {
             },
             ..Sources::default()
         };
-        for (path, text) in [("cluster.join", "other:9192")].iter().chain(flags) {
+        for (path, text) in [("cluster.join", "127.0.0.1:9292")].iter().chain(flags) {
             sources.flags.push(((*path).to_owned(), (*text).to_owned()));
         }
         sources.load().unwrap()

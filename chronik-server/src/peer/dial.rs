@@ -142,6 +142,7 @@ fn record_failure(shared: &Shared, link: &Link, error: &DialError, large_packets
             Some(ConnectFailure::Tls(error.to_string()))
         }
         DialError::Unresolved(_) => Some(ConnectFailure::Unresolved(error.to_string())),
+        DialError::Mismatch(..) => Some(ConnectFailure::Mismatch(error.to_string())),
         _ if large_packets_lost >= FAILED_DIALS => Some(ConnectFailure::LargePacketsLost),
         _ => None,
     };

@@ -52,6 +52,9 @@ pub enum ConnectFailure {
     /// Its host name has no address.
     #[error("{0}")]
     Unresolved(String),
+    /// A node responds at its address, but of another version, id or cluster.
+    #[error("{0}")]
+    Mismatch(String),
     #[error("small packets get through, but large ones are lost")]
     LargePacketsLost,
 }

@@ -277,6 +277,41 @@ fn mount(three: &Three, id: usize) {
     fs::rename(volume(three, id), data_dir).unwrap();
 }
 
+#[test]
+fn two_empty_nodes_form_no_cluster_beside_a_running_peer_that_refuses_them() {
+    let dir = test_dir();
+    let at = Vec::from_iter((0..3).map(|_| Listeners::free().unwrap()));
+    // Node 3 has formed a cluster by itself, and the others expect a node 4 at its address.
+    let settings_of = |id: usize| {
+        let peers = if id == 3 {
+            format!("3@{}", at[2].peer)
+        } else {
+            format!("1@{},2@{},4@{}", at[0].peer, at[1].peer, at[2].peer)
+        };
+        vec![("cluster.peers", peers)]
+    };
+    let mut cluster = tolerant_options(&dir)
+        .cluster_with_settings(&at, settings_of)
+        .unwrap();
+    cluster.node_mut(3).start().unwrap();
+    cluster.spawn(&[1, 2]).unwrap();
+
+    // A waiting node repeats its reason only long after the grace period of a bootstrap has ended.
+    let node = cluster.node(1);
+    let log = wait::until("a repeated reason or a bootstrap", CHANGE_BOUND, || {
+        let log = fs::read_to_string(node.log()).ok()?;
+        let has_waited = log.matches("waits for its cluster").count() >= 2;
+        if has_waited || log.contains("bootstrapping a new cluster") {
+            Some(log)
+        } else {
+            None
+        }
+    })
+    .unwrap();
+    assert!(!log.contains("bootstrapping a new cluster"), "{log}");
+    assert!(log.contains("has a wrong `cluster.peers`"), "{log}");
+}
+
 fn await_bootstrap_voter(node: &Node) {
     wait::until("the list of voters on disk", CHANGE_BOUND, || {
         let identity = fs::read_to_string(node.data_dir().join("meta.toml")).ok()?;

@@ -1,7 +1,7 @@
-//! A cluster whose peer connections pass through proxies, so that a test can cut the link between two nodes without
-//! privileges. Clients and the admin API reach every node directly.
+//! A cluster whose peer connections pass through proxies, so that a test can cut the link between two nodes, or
+//! lose the large packets of one node, without privileges. Clients and the admin API reach every node directly.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -16,6 +16,13 @@ const SENDER_AT: usize = HELLO_MAGIC.len() + 2 + 2 + 1 + 8;
 pub(crate) struct Links {
     /// The two nodes that cannot reach each other.
     cut: Arc<Mutex<Option<[usize; 2]>>>,
+    packet_limit: Arc<Mutex<Option<PacketLimit>>>,
+}
+
+#[derive(Clone, Copy)]
+struct PacketLimit {
+    node: usize,
+    max_bytes: usize,
 }
 
 impl Links {
@@ -42,7 +49,13 @@ impl Links {
         *self.cut.lock().unwrap() = Some([first, second]);
     }
 
+    /// From now on, what is larger than `max_bytes` is lost on its way to or from a node.
+    pub(crate) fn limit_packets(&self, node: usize, max_bytes: usize) {
+        *self.packet_limit.lock().unwrap() = Some(PacketLimit { node, max_bytes });
+    }
+
     pub(crate) fn heal(&self) {
+        *self.packet_limit.lock().unwrap() = None;
         *self.cut.lock().unwrap() = None;
     }
 
@@ -91,6 +104,12 @@ impl Connection {
             while let Ok(count @ 1..) = from.read(&mut buffer) {
                 let bytes = &buffer[..count];
                 connection.identify_sender(&mut head, bytes);
+
+                // TCP repeats a lost packet for ever and delivers nothing behind it, but the connection stays open.
+                if connection.loses_packet(count) {
+                    _ = io::copy(&mut from, &mut io::sink());
+                    break;
+                }
                 if connection.is_cut() || to.write_all(bytes).is_err() {
                     break;
                 }
@@ -112,6 +131,15 @@ impl Connection {
         if let Some(hello) = windows.find(|window| window.starts_with(HELLO_MAGIC)) {
             *sender = Some(hello[SENDER_AT].into());
         }
+    }
+
+    fn loses_packet(&self, bytes: usize) -> bool {
+        let Some(limit) = *self.links.packet_limit.lock().unwrap() else {
+            return false;
+        };
+        let sender = *self.sender.lock().unwrap();
+        let has_node = self.receiver == limit.node || sender == Some(limit.node);
+        has_node && bytes > limit.max_bytes
     }
 
     fn is_cut(&self) -> bool {

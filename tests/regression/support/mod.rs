@@ -21,7 +21,6 @@ pub(crate) mod kills;
 pub(crate) mod libc_faults;
 pub(crate) mod links;
 pub(crate) mod minio;
-pub(crate) mod packet_filter;
 pub(crate) mod partitions;
 pub(crate) mod peer;
 pub(crate) mod random;
