@@ -3,6 +3,7 @@
 //! The transport feeds it the heartbeat responses of peers, and the first shard the state of the metadata replica. This
 //! module adds only the clocks and a lock, which is held for a few comparisons.
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -18,8 +19,17 @@ pub(crate) type Permit = chronik_core::deletion::Permit<Instant>;
 /// How long [`DeletionGuard::await_permit`] waits. A catalog is unconfirmed for a moment whenever it changes.
 const PERMIT_WAIT: Duration = Duration::from_secs(1);
 
+/// A wall clock that has moved by more than this against the monotonic clock has been set.
+const MAX_DRIFT_MS: u64 = 1000;
+/// Stands for a wall clock that the peers outvote.
+const OUTVOTED: i64 = i64::MIN;
+
 #[derive(Debug)]
 pub(crate) struct DeletionGuard {
+    created: Instant,
+    /// The wall time of `created`, by the clock as the last tick found it, or [`OUTVOTED`]. While the clock still gives
+    /// this result it is the cluster time, so that produce requests need not take the lock.
+    checked_origin_ms: AtomicI64,
     state: Mutex<State>,
     catalog_changed: Notify,
 }
@@ -46,6 +56,8 @@ impl DeletionGuard {
             status: Status::default(),
         };
         DeletionGuard {
+            created: Instant::now(),
+            checked_origin_ms: AtomicI64::new(OUTVOTED),
             state: Mutex::new(state),
             catalog_changed: Notify::new(),
         }
@@ -83,8 +95,19 @@ impl DeletionGuard {
     /// See [`Guard::cluster_time_ms`].
     pub(crate) fn cluster_time_ms(&self) -> u64 {
         let now = read_clocks();
-        let time_ms = self.lock().guard.cluster_time_ms(now);
+        let checked_origin_ms = self.checked_origin_ms.load(Ordering::Relaxed);
+        let time_ms = if self.origin_ms(now).abs_diff(checked_origin_ms) <= MAX_DRIFT_MS {
+            now.wall_ms
+        } else {
+            self.lock().guard.cluster_time_ms(now)
+        };
         u64::try_from(time_ms).unwrap_or(0)
+    }
+
+    /// Returns when this guard was created, by the wall clock as it is set now.
+    fn origin_ms(&self, now: Now<Instant>) -> i64 {
+        let age = now.monotonic.duration_since(self.created);
+        now.wall_ms.saturating_sub(age.as_millis() as i64)
     }
 
     /// Returns the lasting problems, as of the first shard's last tick.
@@ -106,6 +129,13 @@ impl DeletionGuard {
         let mut state = self.lock();
         let catalog = state.catalog;
         state.status = state.guard.tick(catalog, now);
+
+        let origin_ms = if state.guard.cluster_time_ms(now) == now.wall_ms {
+            self.origin_ms(now)
+        } else {
+            OUTVOTED
+        };
+        self.checked_origin_ms.store(origin_ms, Ordering::Relaxed);
         state.status
     }
 

@@ -142,6 +142,40 @@ impl View {
             && 2 * holders.iter().filter(is_available).count() > holders.len()
     }
 
+    /// Returns the nodes that have changed their data directory, and left a partition behind that cannot go on without
+    /// the earlier one. Such a node is about to get its volume back, so a new replica on it would be lost again.
+    pub fn nodes_missing_their_volume(&self) -> BTreeSet<NodeId> {
+        let catalog = &self.catalog;
+        let has_changed = |node: &&NodeId| catalog.has_had_other_incarnation(**node);
+        let mut missing = BTreeSet::new();
+        if !catalog.nodes.keys().any(|node| has_changed(&node)) {
+            return missing;
+        }
+
+        let partitions = catalog
+            .topics
+            .values()
+            .flat_map(|topic| topic.partitions.iter());
+        for partition in partitions {
+            let replicas = &partition.replicas;
+            if replicas.len() > 2 || self.leader(partition.group).node.is_some() {
+                continue;
+            }
+
+            // A partition that has just been created has not had a leader yet.
+            let mut initial_voters = partition.initial_voters.iter();
+            let may_be_new = partition.reassigned_at == 0
+                && initial_voters.all(|voter| *voter == catalog.replica_on(voter.node()));
+            let has_node_down = replicas
+                .iter()
+                .any(|node| self.unreachable.contains_key(node));
+            if !may_be_new && !has_node_down {
+                missing.extend(replicas.iter().filter(has_changed));
+            }
+        }
+        missing
+    }
+
     /// Whether this node cannot reach a majority of the metadata voters.
     pub fn is_isolated(&self) -> bool {
         let voters = self.catalog.meta_voters.iter();

@@ -15,6 +15,7 @@ use kafka_protocol::messages::{DescribeTransactionsRequest, GroupId, OffsetCommi
 use crate::support::batches::now_ms;
 use crate::support::ctl::{Three, create_on};
 use crate::support::partitions::{fetch_records, try_append};
+use crate::support::recovery::await_output;
 use crate::support::topics::{alter_configs, create_topic};
 use crate::support::transactional_producer::{GROUP_KEY, Producer, TRANSACTION_KEY};
 use crate::support::wire::Wire;
@@ -95,6 +96,29 @@ fn a_node_that_is_a_month_ahead_deletes_no_record_and_no_snapshot() {
     })
     .unwrap();
     three.finish();
+}
+
+#[test]
+#[ignore = "full: needs the server with fault injection"]
+fn a_node_whose_clock_is_wrong_stamps_records_by_the_clocks_of_its_peers() {
+    let dir = test_dir();
+    let mut cluster = options(&dir).cluster(3).unwrap();
+    let clock = Clock::attach(cluster.node_mut(1), &dir, 0);
+    let three = Three::of(cluster, dir);
+    let node = three.cluster.node(1);
+    create_on(&three, "orders", &[1]);
+    let stamped = [("message.timestamp.type", Some("LogAppendTime"))];
+    assert_eq!(alter_configs(&mut connect(node), "orders", &stamped), 0);
+
+    clock.set_offset(-MONTH_MS);
+    await_output(&three, &["health"], "DELETIONS_PAUSED");
+    let mut batch = BatchBuilder::default();
+    batch.push(now_ms() as i64, None, Some(b"value"), &[]);
+    let code = try_append(&mut connect(node), "orders", 0, batch.build().into());
+    assert_eq!(code, 0);
+
+    let records = fetch_records(&mut connect(node), "orders", 0, 0).unwrap();
+    assert!(is_today(records[0].timestamp), "{records:?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chronik_core::catalog::{Command, Ending, Outcome};
+use chronik_core::catalog::{Catalog, Command, Ending, Outcome};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::membership::without_majority;
 use futures_util::future::join_all;
@@ -163,18 +163,35 @@ impl Incarnations {
         let groups = self.shard.inspect().await?.groups;
         let meta = groups.iter().find(|view| view.group == GroupUid::META)?;
         let view = self.metadata.view();
+        let current = self.nodes_in_current_incarnation(&view.catalog).await;
         let is_in_sync = |group, other| {
             let is_in_isr = match group {
                 GroupUid::META => meta.voters.contains(&view.catalog.replica_on(other)),
                 _ => view.is_in_sync(group, other),
             };
-            is_in_isr && !view.unreachable.contains_key(&other) && counts(group, other)
+            let is_present = current.contains(&other) && !view.unreachable.contains_key(&other);
+            is_in_isr && is_present && counts(group, other)
         };
 
         Some(match without_majority(&view.catalog, node, is_in_sync) {
             None => RollbackVerdict::Rejoin,
             Some(group) => RollbackVerdict::NoMajority(group),
         })
+    }
+
+    /// Returns the nodes that respond from the data directory which the catalog expects. An ISR names only node ids,
+    /// and stays as it was while its partition has no leader, so it may list a node that now runs from another one.
+    async fn nodes_in_current_incarnation(&self, catalog: &Catalog) -> Vec<NodeId> {
+        let others = catalog.nodes.keys().filter(|node| **node != self.node);
+        let hellos = others.map(|node| self.peers.hello(*node, CALL_TIMEOUT));
+
+        let mut current = vec![self.node];
+        for identity in join_all(hellos).await.into_iter().flatten() {
+            if identity.incarnation == catalog.incarnation(identity.node) {
+                current.push(identity.node);
+            }
+        }
+        current
     }
 
     /// Up to which index a node's replica holds the log: its last index if the replica is here, or the committed part of

@@ -311,7 +311,7 @@ impl Topics {
                 .map_or(1, |partition| partition.replicas.len());
             let zones = topic.config(LEADER_ZONES).map(str::to_owned);
             let placed = run_placement(added, move || {
-                let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
+                let is_unreachable = is_avoided(&view);
                 Placer::new(&view.catalog)
                     .prefer_zones(zones.as_deref())
                     .place(is_unreachable, added, factor)
@@ -455,7 +455,7 @@ impl Topics {
             return Err(ProposeError::NotLeader(None).into());
         }
 
-        let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
+        let is_unreachable = is_avoided(view);
         let zones = spec.configs.iter().find(|(key, _)| key == LEADER_ZONES);
         placer.prefer_zones(zones.map(|(_, value)| value.as_str()));
         let placed = placer.place(is_unreachable, count as usize, factor as usize);
@@ -465,6 +465,12 @@ impl Topics {
             nodes: catalog.nodes.keys().filter(is_eligible).count(),
         })
     }
+}
+
+/// Returns whether a node gets a new replica only if no other node can take it.
+fn is_avoided(view: &View) -> impl Fn(&NodeId) -> bool {
+    let missing = view.nodes_missing_their_volume();
+    move |node| view.unreachable.contains_key(node) || missing.contains(node)
 }
 
 /// Places many partitions on a blocking thread, because the caller's thread may be serving Kafka clients.

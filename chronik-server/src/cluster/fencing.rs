@@ -90,6 +90,7 @@ impl FenceMonitor {
                 verdict if has_diverged => self.report_divergence(verdict),
                 Some(RollbackVerdict::NoMajority(group)) => self.report_blocked(Some(&group)),
                 Some(RollbackVerdict::Unconfirmed) => self.report_blocked(None),
+                None if status == MemberStatus::Replaced => self.report_superseded(),
                 None => {}
             }
 
@@ -158,6 +159,17 @@ impl FenceMonitor {
             .send_replace(Some(reason.clone()))
             .is_none()
         {
+            warn!("{reason}");
+        }
+    }
+
+    /// Says why the node waits while no metadata leader can decide between its two data directories.
+    fn report_superseded(&self) {
+        let reason = "the cluster has used another data directory of this node since this one, and no metadata leader \
+                      decides between them; if that lasts, restart the node with the directory that it had last, even \
+                      if that one began empty";
+        let before = self.waiting_for.send_replace(Some(reason.to_owned()));
+        if before.is_none() {
             warn!("{reason}");
         }
     }

@@ -18,7 +18,6 @@ use tracing::warn;
 
 use super::event::Question;
 use super::replica::{GroupName, Replica, ReplicaTable};
-use crate::clock;
 use crate::telemetry::metrics::Metrics;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,7 +93,7 @@ impl OpenTransactions {
         }
 
         self.deadline = now + CHECK_INTERVAL;
-        let now_ms = clock::wall_ms();
+        let now_ms = replicas.deletion_guard().cluster_time_ms().cast_signed();
         let mut open = 0;
         let mut oldest_ms = now_ms;
         let mut lso_lag = 0;

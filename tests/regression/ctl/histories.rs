@@ -39,12 +39,68 @@ fn old_volumes_that_return_after_an_accidental_bootstrap_do_not_mix_with_it() {
     await_output(&three, &["doctor"], old["history_id"].as_str().unwrap());
     await_output(&three, &["status"], new["history_id"].as_str().unwrap());
 
-    for id in [1, 2] {
+    // Node 1 is now the last of its bootstrap, but that does not make its data the one to keep.
+    three.cluster.node_mut(2).kill().unwrap();
+    mount(&three, 2);
+    three.cluster.node_mut(2).start().unwrap();
+    let doctor = wait::until("the report of both bootstraps", CHANGE_BOUND, || {
+        let doctor = three.run_on(&[1], &["doctor"]).stdout;
+        doctor
+            .contains("come from two bootstraps")
+            .then_some(doctor)
+    });
+    assert!(!doctor.unwrap().contains("ONLY_COPY"));
+
+    three.cluster.node_mut(1).kill().unwrap();
+    mount(&three, 1);
+    three.cluster.node_mut(1).start().unwrap();
+    assert_continues(&three, TOPIC, 0, &held);
+}
+
+#[test]
+#[ignore = "full: replaces two disks first"]
+fn nodes_whose_earlier_volumes_return_together_say_which_directory_is_needed() {
+    let mut three = Three::with_topic(TOPIC);
+    for id in [3, 2] {
+        three.cluster.node_mut(id).kill().unwrap();
+        unmount(&three, id);
+        three.cluster.node_mut(id).start().unwrap();
+        await_healthy(&three);
+    }
+
+    for id in [3, 2] {
         three.cluster.node_mut(id).kill().unwrap();
         mount(&three, id);
-        three.cluster.node_mut(id).start().unwrap();
     }
-    assert_continues(&three, TOPIC, 0, &held);
+    three.cluster.spawn(&[2, 3]).unwrap();
+    await_output(&three, &["doctor"], "the directory that it had last");
+}
+
+#[test]
+#[ignore = "full: replaces two disks first"]
+fn an_earlier_volume_is_not_given_up_on_the_strength_of_another_earlier_volume() {
+    let mut five = Three::with_later(2);
+    five.cluster.spawn(&[4, 5]).unwrap();
+    five.cluster.await_ready(&[4, 5]).unwrap();
+    create_on(&five, TOPIC, &[4, 5, 1]);
+    write_records(&five, TOPIC, "before");
+    for id in [4, 5] {
+        five.cluster.node_mut(id).kill().unwrap();
+        unmount(&five, id);
+        five.cluster.node_mut(id).start().unwrap();
+        await_healthy(&five);
+    }
+
+    for id in [4, 5] {
+        five.cluster.node_mut(id).kill().unwrap();
+        mount(&five, id);
+    }
+    five.cluster.spawn(&[4, 5]).unwrap();
+    wait::until("a verdict that keeps a volume", CHANGE_BOUND, || {
+        let logs = ALL.map(|id| fs::read_to_string(five.cluster.node(id).log()).unwrap());
+        logs.concat().find("has no majority without the node")
+    })
+    .unwrap();
 }
 
 #[test]
@@ -63,6 +119,23 @@ fn a_node_that_was_once_started_without_its_volume_continues_with_it() {
     assert_eq!(admitted["incarnation"], 2);
     let cluster = three.data(&["status", "-o", "json"]);
     assert_eq!(admitted["history_id"], cluster["history_id"]);
+
+    // A replica that went to the empty directory now would be lost when the volume comes back.
+    await_output(&three, &["doctor"], "MAJORITY_LOST");
+    create_on(&three, "elsewhere", &[2]);
+    let moved = three.run(&["partition", "reassign", "elsewhere/0", "--to=3", "--yes"]);
+    assert!(moved.stderr.contains("VOLUME_MISSING"), "{moved:?}");
+    // The cluster becomes healthy below only if this topic avoids the node too.
+    three.data(&[
+        "topic",
+        "create",
+        "new",
+        "--partitions=6",
+        "--replicas=1",
+        "--yes",
+        "-o",
+        "json",
+    ]);
 
     three.cluster.node_mut(3).kill().unwrap();
     mount(&three, 3);

@@ -42,11 +42,22 @@ pub(in crate::admin) fn find_only_copy(
         1 => "holds the only copy",
         _ => "hold the only copies",
     };
-    let state = match others.iter().find(|(_, id)| !id.cluster_id.is_empty()) {
-        // Either side may be the older one: an operator who has bootstrapped by accident puts the old volumes back.
-        Some((_, other)) if other.cluster_id == original.cluster_id => {
-            format!("started with the data of another bootstrap, {other}")
-        }
+    let other = others.iter().find(|(_, id)| !id.cluster_id.is_empty());
+
+    // Either side may be the one to keep: an operator who has bootstrapped by accident puts the old volumes back.
+    if let Some((_, other)) = other
+        && other.cluster_id == original.cluster_id
+    {
+        return Some(Reason {
+            code: FindingCode::OtherCluster.name().to_owned(),
+            count: others.len() as u64,
+            message: format!("the nodes come from two bootstraps: {keep} from {original}, and {lost} from {other}"),
+            hint: "wipe and recover no node yet: either side may be the accidental one; compare their topics, then give the nodes of that side their own volumes back (docs/runbooks/cold-start.md)".to_owned(),
+            items: others.iter().map(|(node, _)| node.to_string()).collect(),
+        });
+    }
+
+    let state = match other {
         Some((_, new)) => format!("formed the new cluster {new} without it"),
         None => "started with an empty data directory".to_owned(),
     };

@@ -47,11 +47,13 @@ impl PlacementService {
         let view = self.broker.view();
         let liveness = self.fanout.liveness().await?;
         let local = self.fanout.local_id();
+        let missing = view.nodes_missing_their_volume();
         let is_alive = move |node: NodeId| {
-            node == local
+            let is_running = node == local
                 || liveness
                     .iter()
-                    .any(|peer| peer.node == node && peer.is_alive)
+                    .any(|peer| peer.node == node && peer.is_alive);
+            is_running && !missing.contains(&node)
         };
 
         // Several plans at once must not keep the admin API from answering.
@@ -77,6 +79,7 @@ impl PlacementService {
         let view = self.broker.view();
         check_cluster(&view.catalog, request.expect.as_ref())?;
         plan::check_current(&view.catalog, &request.reassignments)?;
+        plan::check_targets(&view, &request.reassignments)?;
         let throttle = request.throttle.map(|limit| limit.bytes_per_second);
         check_throttle(throttle.flatten())?;
         if request.reassignments.is_empty() && request.mark.is_none() {
@@ -445,7 +448,7 @@ fn check_throttle(bytes_per_second: Option<u64>) -> Result<(), AdminError> {
 
 fn unfinished_removal(node: NodeId) -> AdminError {
     let message = format!(
-        "node {node} is not removed yet, and the metadata log may still need its vote; keep it running, and repeat the command"
+        "node {node} is not removed yet, and the metadata log may still need its vote; do not stop it if it runs, start the voters that are down, and repeat the command"
     );
     AdminError::new(Code::Deadline, message).hint("chronikctl raft status --group meta")
 }

@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
 use crate::broker::{Appends, Broker, NO_MARKER, PendingAppend, View};
-use crate::clock;
 use crate::coordinator::{
     CoordinatorHandle, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TransactionHandle, partition_index,
 };
@@ -43,7 +42,7 @@ impl TransactionReceiver {
     pub(crate) async fn serve(&self, requests: Vec<TransactionRequest>) -> Vec<TransactionReply> {
         let view = &self.broker.view();
         let deadline = Instant::now() + SERVE_TIMEOUT;
-        let now_ms = clock::wall_ms();
+        let now_ms = self.broker.deletion_guard().cluster_time_ms().cast_signed();
         let mut appends = Appends::default();
         let mut additions: HashMap<_, Vec<_>> = HashMap::new();
         for (producer, participant) in requests.iter().filter_map(addition) {

@@ -22,7 +22,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::redirect;
 use crate::broker::{Acks, AppendError, Appended, Appends, PendingAppend, check_batch_size};
-use crate::clock::wall_ms;
 use crate::kafka::authorization::{self, Access, Denied};
 use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
 use crate::kafka::error_code::{ErrorCode, Rejection};
@@ -61,7 +60,7 @@ pub(in crate::kafka) fn start(
     let timeout = Duration::from_millis(request.timeout_ms.clamp(0, MAX_TIMEOUT_MS) as u64);
     let deadline = Instant::now() + timeout;
     let acks = request.acks;
-    let now_ms = wall_ms();
+    let now_ms = cluster_time_ms(&context);
     let (topics, mut rows) = check_headers(&context, request);
     if validation::is_cheap(&rows) {
         validation::validate_inline(&mut rows, now_ms);
@@ -72,10 +71,16 @@ pub(in crate::kafka) fn start(
     let pause = order.pause_reading();
     Box::pin(async move {
         let rows = validation::validate_off_thread(&context, rows, now_ms).await;
-        let progress = submit(&context, rows, wall_ms());
+        let progress = submit(&context, rows, cluster_time_ms(&context));
         drop(pause);
         respond(context, acks, topics, progress, deadline).await
     })
+}
+
+/// Retention goes by the timestamps of records, so a clock that the other nodes outvote must not stamp or admit them.
+fn cluster_time_ms(context: &RequestContext) -> i64 {
+    let guard = context.broker().deletion_guard();
+    guard.cluster_time_ms().cast_signed()
 }
 
 async fn respond(

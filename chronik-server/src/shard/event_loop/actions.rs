@@ -22,7 +22,6 @@ use chronik_wal::WalEvent;
 use tracing::{info, warn};
 
 use super::Shard;
-use crate::clock;
 use crate::shard::acks::PendingAck;
 use crate::shard::creations::NewPartition;
 use crate::shard::discards::has_discarded_records;
@@ -157,7 +156,11 @@ impl Shard {
 
     /// Passes the responses of transaction coordinators to the replicas that asked.
     pub(super) fn on_enlisted(&mut self, answers: Vec<Enlisted>) {
-        let now_ms = clock::wall_ms();
+        let now_ms = self
+            .replicas
+            .deletion_guard()
+            .cluster_time_ms()
+            .cast_signed();
         for enlisted in answers {
             let group = enlisted.replica.group;
             let Some(replica) = self.replicas.touch(group) else {

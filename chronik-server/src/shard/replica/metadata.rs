@@ -108,7 +108,7 @@ impl MetadataReplica {
         CatalogState {
             confirmed_at: self.confirmed_at,
             is_applied: self.is_applied(),
-            is_sole_voter: self.group.is_sole_voter(),
+            is_sole_member: self.catalog.nodes.len() <= 1,
         }
     }
 

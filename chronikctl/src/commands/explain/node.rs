@@ -92,7 +92,13 @@ pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView, subject: Subject) -
             FindingCode::Drained,
             format!("{name} is drained and is assigned no replicas"),
         );
-        causes.push(cause.next(format!("chronikctl node undrain {}", row.node_id)));
+
+        // Only a node that is reachable can be given replicas again.
+        if row.reachable {
+            causes.push(cause.next(format!("chronikctl node undrain {}", row.node_id)));
+        } else {
+            causes.push(cause);
+        }
     }
     causes
 }
@@ -192,14 +198,14 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subjec
             .next(format!("chronikctl node describe {node}"))
     }));
 
-    // For a node that is unreachable anyway, it adds nothing that this node cannot reach it.
-    let is_unreachable = |node: u64| {
-        let mut unreachable = view.nodes.iter().filter(|row| !row.reachable);
-        unreachable.any(|row| row.node_id == node)
+    // For a node that is unreachable anyway, or was decommissioned, it adds nothing that this node cannot reach it.
+    let is_reachable = |node: u64| {
+        let mut reachable = view.nodes.iter().filter(|row| row.reachable);
+        reachable.any(|row| row.node_id == node)
     };
     // A peer with a known cause, such as a hung disk, has a finding of its own.
     let cut_off = status.peers.iter().filter(|peer| peer.cause.is_none());
-    let cut_off = cut_off.filter(|peer| !peer.alive && !is_unreachable(peer.node_id));
+    let cut_off = cut_off.filter(|peer| !peer.alive && is_reachable(peer.node_id));
     causes.extend(cut_off.map(|peer| {
         let other = peer.node_id;
         Cause::new(

@@ -105,7 +105,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
 
 /// Adds the way to recover a Raft group to its cause.
 pub(crate) fn remedy_for_lost_majority(cause: Cause, group: &str) -> Cause {
-    let start = "start the nodes that are down, and restart one that was started empty with its own volume; if their data is gone";
+    let start = "start the nodes that are down, and restart one whose data directory was emptied or exchanged with the one that it had before; if their data is gone";
     match group {
         META => cause.advise(format!(
             "{start}, use `chronik-server recover plan` (docs/runbooks/lost-majority.md)"

@@ -31,7 +31,7 @@ impl Node {
             catalog: CatalogState {
                 confirmed_at: Some(Duration::ZERO),
                 is_applied: true,
-                is_sole_voter: false,
+                is_sole_member: false,
             },
             elapsed: Duration::ZERO,
             clock_offset_ms: 0,
@@ -147,7 +147,7 @@ fn only_a_sole_voter_deletes_without_having_heard_a_peer() {
     node.catalog.confirmed_at = Some(node.elapsed);
     assert_eq!(node.pause(), Some(Pause::ClockUnchecked));
 
-    node.catalog.is_sole_voter = true;
+    node.catalog.is_sole_member = true;
     assert_eq!(node.pause(), None);
 }
 
@@ -175,8 +175,18 @@ fn a_node_is_cut_off_only_while_its_peers_follow_the_metadata_log() {
     let statuses = node.run(3 * LEASE, Following::OnlyPeers);
     assert_eq!(statuses.last(), Some(&cut_off));
 
-    // The quorum is lost as well, so the node serves again.
-    let statuses = node.run(LEASE, Following::None);
+    // Its last link fails too, which does not make its catalog any newer.
+    let statuses = node.run(10 * LEASE, Following::None);
+    assert!(statuses.iter().all(|status| status.is_cut_off));
+
+    // A peer reports that the quorum is lost, so the node serves again.
+    let report = PeerReport {
+        wall_ms: node.true_time_ms(),
+        confirmed_ago: Some(10 * LEASE),
+    };
+    node.guard
+        .on_peer_report(NodeId(2), report, node.elapsed, node.elapsed);
+    let statuses = node.run(TICK, Following::None);
     assert!(!statuses.last().unwrap().is_cut_off);
 
     node.run(3 * LEASE, Following::OnlyPeers);

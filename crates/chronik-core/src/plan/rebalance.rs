@@ -74,7 +74,7 @@ pub struct Change {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    #[error("node {0} is unknown or cannot hold replicas")]
+    #[error("node {0} is unknown, is unreachable or cannot hold replicas")]
     UnknownNode(NodeId),
     #[error(
         "{partitions} partitions need a replica on node {node}: no other reachable node can take them"
