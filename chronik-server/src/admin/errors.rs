@@ -97,6 +97,9 @@ pub(super) fn catalog_error(error: CatalogError) -> AdminError {
         CatalogError::Drained(node) => {
             blocked("DRAINED", &error).hint(format!("chronikctl node undrain {node}"))
         }
+        CatalogError::VolumeMissing(_) => {
+            blocked("VOLUME_MISSING", &error).hint("chronikctl doctor")
+        }
         CatalogError::TooManyPartitions { .. } => {
             blocked("TOO_MANY_PARTITIONS", &error).hint("chronikctl topic list")
         }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use chronik_core::catalog::zones::Zoning;
 use chronik_core::catalog::{
-    CatalogError, Command, DrainMark, Outcome, PartitionRecovery, Reassignment, ReassignmentPlan,
-    Topic, TopicOutcome,
+    CatalogError, Command, Destination, DrainMark, Outcome, PartitionRecovery, Reassignment,
+    ReassignmentPlan, Topic, TopicOutcome,
 };
 use chronik_core::ids::{NodeId, TopicId};
 use chronik_core::plan::membership::plan_voters_without;
@@ -93,6 +93,10 @@ impl Reassignments {
         plan: ReassignmentPlan,
         timeout: Duration,
     ) -> Result<Result<Vec<TopicOutcome>, CatalogError>, ProposeError> {
+        if let Err(error) = check_volumes(&self.metadata.view(), &plan.moves) {
+            return Ok(Err(error));
+        }
+
         match self
             .proposals
             .propose(Command::Reassign(plan), timeout)
@@ -186,6 +190,29 @@ impl Reassignments {
             .propose_plain(Command::RemoveNode(node), time_until(deadline))
             .await
     }
+}
+
+/// Refuses to add a replica to a node that runs without its volume.
+fn check_volumes(view: &View, moves: &[Reassignment]) -> Result<(), CatalogError> {
+    let missing = view.nodes_missing_their_volume();
+    for reassignment in moves {
+        let Destination::Nodes(targets) = &reassignment.to else {
+            continue;
+        };
+        let Some(topic) = view.catalog.topic_by_id(reassignment.topic) else {
+            continue;
+        };
+        let Some(partition) = topic.partitions.get(reassignment.partition as usize) else {
+            continue;
+        };
+
+        for node in targets {
+            if missing.contains(node) && !partition.replicas.contains(node) {
+                return Err(CatalogError::VolumeMissing(*node));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn plan_voters_for_removal(view: &View, node: NodeId) -> Result<Vec<NodeId>, CatalogError> {

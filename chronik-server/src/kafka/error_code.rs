@@ -291,7 +291,7 @@ impl From<&CatalogError> for ErrorCode {
             CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,
             CatalogError::NotMorePartitions { .. } => ErrorCode::InvalidPartitions,
             CatalogError::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
-            CatalogError::Placement | CatalogError::Drained(_) => {
+            CatalogError::Placement | CatalogError::Drained(_) | CatalogError::VolumeMissing(_) => {
                 ErrorCode::InvalidReplicaAssignment
             }
             CatalogError::NotReassigning => ErrorCode::NoReassignmentInProgress,

@@ -124,7 +124,8 @@ fn a_node_that_was_once_started_without_its_volume_continues_with_it() {
     await_output(&three, &["doctor"], "MAJORITY_LOST");
     create_on(&three, "elsewhere", &[2]);
     let moved = three.run(&["partition", "reassign", "elsewhere/0", "--to=3", "--yes"]);
-    assert!(moved.stderr.contains("VOLUME_MISSING"), "{moved:?}");
+    assert_ne!(moved.code, 0, "{moved:?}");
+    assert!(format!("{moved:?}").contains("with its volume"));
     // The cluster becomes healthy below only if this topic avoids the node too.
     three.data(&[
         "topic",

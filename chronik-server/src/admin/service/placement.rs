@@ -79,7 +79,6 @@ impl PlacementService {
         let view = self.broker.view();
         check_cluster(&view.catalog, request.expect.as_ref())?;
         plan::check_current(&view.catalog, &request.reassignments)?;
-        plan::check_targets(&view, &request.reassignments)?;
         let throttle = request.throttle.map(|limit| limit.bytes_per_second);
         check_throttle(throttle.flatten())?;
         if request.reassignments.is_empty() && request.mark.is_none() {

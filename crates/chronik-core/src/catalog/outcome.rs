@@ -114,4 +114,8 @@ pub enum CatalogError {
     VotersChanged,
     #[error("incarnation {got} of node {node} is stale; the latest is {newest}")]
     StaleIncarnation { node: NodeId, got: u64, newest: u64 },
+    #[error(
+        "node {0} runs without a data directory that some partitions need, and a new replica would be lost when that comes back; restart the node with its volume, or recover those partitions"
+    )]
+    VolumeMissing(NodeId),
 }

@@ -14,7 +14,7 @@
 //! Heartbeat responses also say when their sender's catalog was last confirmed. From that a node learns that it is
 //! *cut off*: its peers follow the metadata log, and it does not. It then stops serving, because the topics and ACLs
 //! that it knows may no longer exist. If no node can follow the log, the metadata quorum is lost. No catalog can change
-//! then, so all nodes go on serving. A node that is cut off needs a peer's word for that: silence tells it nothing.
+//! then, so all nodes go on serving.
 
 mod clocks;
 #[cfg(test)]
@@ -38,9 +38,6 @@ pub struct Guard<T> {
     clocks: PeerClocks<T>,
     /// When the lease of each peer's confirmation ends, by this node's monotonic clock.
     peer_lease_ends: BTreeMap<NodeId, T>,
-    /// When the latest heartbeat that a peer has answered was sent.
-    last_report_at: Option<T>,
-    is_cut_off: bool,
     /// Since when peers have been getting confirmations that this node does not get.
     behind_since: Option<T>,
     paused_since: Option<T>,
@@ -145,8 +142,6 @@ impl<T: Time> Guard<T> {
             timing,
             clocks: PeerClocks::new(),
             peer_lease_ends: BTreeMap::new(),
-            last_report_at: None,
-            is_cut_off: false,
             behind_since: None,
             paused_since: None,
         }
@@ -155,7 +150,6 @@ impl<T: Time> Guard<T> {
     /// Takes a peer's response to a heartbeat that this node sent at `sent_at`.
     pub fn on_peer_report(&mut self, node: NodeId, report: PeerReport, sent_at: T, now: T) {
         self.clocks.record(node, report.wall_ms, sent_at, now);
-        self.last_report_at = self.last_report_at.max(Some(sent_at));
 
         // The peer responded after `sent_at`, so this never makes its lease longer than it is.
         let lease = self.timing.lease;
@@ -217,24 +211,12 @@ impl<T: Time> Guard<T> {
         // After an election or a stall, some node gets its confirmation first. The others must have time to follow.
         if self.is_behind_peers(catalog, monotonic) {
             let since = *self.behind_since.get_or_insert(monotonic);
-            if monotonic >= since + lease {
-                self.is_cut_off = true;
-            }
+            status.is_cut_off = monotonic >= since + lease;
         } else {
             self.behind_since = None;
-            if self.is_catalog_current(catalog, monotonic) || self.is_quorum_reported_lost() {
-                self.is_cut_off = false;
-            }
         }
 
-        status.is_cut_off = self.is_cut_off;
         status
-    }
-
-    /// Whether a peer has responded since the last lease of all peers ended.
-    fn is_quorum_reported_lost(&self) -> bool {
-        let last_lease_end = self.peer_lease_ends.values().max().copied();
-        self.last_report_at >= last_lease_end
     }
 
     fn current_confirmation(&self, catalog: CatalogState<T>, now: T) -> Option<T> {

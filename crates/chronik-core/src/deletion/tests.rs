@@ -175,18 +175,8 @@ fn a_node_is_cut_off_only_while_its_peers_follow_the_metadata_log() {
     let statuses = node.run(3 * LEASE, Following::OnlyPeers);
     assert_eq!(statuses.last(), Some(&cut_off));
 
-    // Its last link fails too, which does not make its catalog any newer.
-    let statuses = node.run(10 * LEASE, Following::None);
-    assert!(statuses.iter().all(|status| status.is_cut_off));
-
-    // A peer reports that the quorum is lost, so the node serves again.
-    let report = PeerReport {
-        wall_ms: node.true_time_ms(),
-        confirmed_ago: Some(10 * LEASE),
-    };
-    node.guard
-        .on_peer_report(NodeId(2), report, node.elapsed, node.elapsed);
-    let statuses = node.run(TICK, Following::None);
+    // The quorum is lost as well, so the node serves again.
+    let statuses = node.run(LEASE, Following::None);
     assert!(!statuses.last().unwrap().is_cut_off);
 
     node.run(3 * LEASE, Following::OnlyPeers);

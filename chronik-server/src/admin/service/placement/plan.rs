@@ -10,7 +10,6 @@ use chronik_core::plan::rebalance::{self, Change, Goal, Layout, PlanError};
 
 use crate::admin::errors::{blocked, stale_plan};
 use crate::admin::names::{self, find_partition, raw_ids, replica_list};
-use crate::metadata::View;
 
 /// The same limit as for `cluster.default_replication_factor`.
 const MAX_REPLICATION_FACTOR: u32 = 15;
@@ -83,23 +82,6 @@ pub(super) fn compute(
         in_progress: in_progress.count() as u64,
         ..PlacementPlan::default()
     })
-}
-
-/// Rejects a plan that adds a replica to a node which runs without its volume.
-pub(super) fn check_targets(view: &View, plan: &[Reassignment]) -> Result<(), AdminError> {
-    for node in view.nodes_missing_their_volume() {
-        let adds_node =
-            |change: &&Reassignment| change.to.contains(&node.0) && !change.from.contains(&node.0);
-        if let Some(change) = plan.iter().find(adds_node) {
-            let message = format!(
-                "node {node} runs without a data directory that some partitions need, and a new replica of {} would be lost when that comes back",
-                change.group
-            );
-            let hint = "restart the node with its volume, or recover those partitions; see `chronikctl doctor`";
-            return Err(blocked("VOLUME_MISSING", message).hint(hint));
-        }
-    }
-    Ok(())
 }
 
 /// Rejects a plan unless every partition still has the replicas that the plan expects.
