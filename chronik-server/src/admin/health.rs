@@ -80,8 +80,14 @@ pub(super) fn assess_groups(
             group: assignment.name.clone(),
             ..election
         });
+
+        let mut target_voters = Vec::new();
+        if !assignment.adding.is_empty() || !assignment.removing.is_empty() {
+            target_voters.extend(assignment.nodes.iter().map(|node| node.0));
+        }
         RaftGroup {
             last_election,
+            target_voters,
             ..assess_group(*uid, assignment, views, max_lag_entries)
         }
     };
@@ -263,6 +269,7 @@ fn assess_group(
         views,
         last_election: None,
         min_insync_replicas: None,
+        target_voters: Vec::new(),
     }
 }
 

@@ -138,7 +138,9 @@ impl UpdateBroadcaster {
 
     /// Broadcasts the queued updates.
     pub(crate) fn run_round(&mut self, replicas: &ReplicaTable, is_ready: bool) -> Round {
-        if replicas.catalog().is_none() || replicas.is_single_node() {
+        // A single node has no one to tell, but it still has to finish its own reassignments.
+        let has_nothing_to_do = replicas.is_single_node() && self.reassigning.is_empty();
+        if replicas.catalog().is_none() || has_nothing_to_do {
             return Round::default();
         }
 

@@ -8,7 +8,7 @@ use super::{ALL, CHANGE_BOUND, Three};
 use crate::support::ctl::create_on;
 use crate::support::partitions::try_produce;
 use crate::support::reassignment::{await_settled, reassign_of};
-use crate::support::topics::{alter_configs, describe_configs};
+use crate::support::topics::{alter_configs, create_topic, describe_configs};
 use crate::support::wire::Wire;
 use crate::support::{test_dir, tolerant_options};
 
@@ -273,4 +273,16 @@ fn assert_accepts_writes(three: &Three) {
     three.cluster.await_leader(1, TOPIC, 0, &[1]).unwrap();
     let mut wire = Wire::connect_to(three.cluster.node(1).kafka_address());
     assert_eq!(try_produce(&mut wire, TOPIC, 0, "a record"), 0);
+}
+
+#[test]
+fn a_single_node_finishes_a_reassignment_that_changes_nothing() {
+    let dir = test_dir();
+    let mut cluster = tolerant_options(&dir).cluster(1).unwrap();
+    cluster.start().unwrap();
+    let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
+    create_topic(&mut wire, TOPIC, &[]);
+
+    reassign_of(&cluster, TOPIC, 1, &[0], &[1]);
+    await_settled(&cluster, 1);
 }

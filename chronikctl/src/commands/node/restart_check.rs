@@ -165,6 +165,9 @@ fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
             None
         };
     };
+    if let Some(message) = find_risk_to_reassignment(node, group) {
+        return Some(("WOULD_LOSE_QUORUM", message));
+    }
     if !leader.voters.contains(&node) {
         return None;
     }
@@ -200,6 +203,27 @@ fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
         return Some((FindingCode::UnderMinIsr.name(), message));
     }
     None
+}
+
+/// A reassignment may switch to its target voters between this check and the stop, so they need a quorum too.
+fn find_risk_to_reassignment(node: u64, group: &RaftGroup) -> Option<String> {
+    let targets = &group.target_voters;
+    if !targets.contains(&node) {
+        return None;
+    }
+
+    let others = group.views.iter().filter(|view| view.node_id != node);
+    let alive = others
+        .filter(|view| view.reachable && targets.contains(&view.node_id))
+        .count();
+    let needed = targets.len() / 2 + 1;
+    if alive >= needed {
+        return None;
+    }
+    Some(format!(
+        "{} is being reassigned, and would have {alive} of the {needed} new voters that a quorum needs",
+        group.name
+    ))
 }
 
 fn render(cluster_id: &str, checked: &RestartCheck) -> Report {
@@ -292,6 +316,17 @@ mod tests {
         assert!(!needs_every_voter(&five));
         five.min_insync_replicas = Some(5);
         assert!(needs_every_voter(&five));
+    }
+
+    #[test]
+    fn a_node_is_not_safe_to_stop_if_it_is_about_to_become_a_needed_voter() {
+        let mut moving = group("orders/0", &[(1, true), (2, true), (3, false)]);
+        moving.views[2].reachable = false;
+        moving.target_voters = vec![1, 3, 4];
+        assert_eq!(find_risk(4, &moving).unwrap().0, "WOULD_LOSE_QUORUM");
+
+        moving.target_voters = vec![1, 2, 4];
+        assert_eq!(find_risk(4, &moving), None);
     }
 
     #[test]

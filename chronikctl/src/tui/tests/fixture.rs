@@ -115,6 +115,7 @@ fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
         views: (1..=3).map(view).collect(),
         last_election: None,
         min_insync_replicas: None,
+        target_voters: Vec::new(),
     }
 }
 

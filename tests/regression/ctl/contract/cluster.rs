@@ -400,6 +400,7 @@ impl FakeCluster {
         RaftGroup {
             group_id: partition.group,
             min_insync_replicas: None,
+            target_voters: Vec::new(),
             problems: self.problems(partition, leader),
             leader,
             term: Some(term),

@@ -406,7 +406,10 @@ fn every_suggested_command_parses_as_printed() {
         let status = row.status.as_mut().unwrap();
         status.ready = false;
         status.disk.get_or_insert_with(Disk::default).used_percent = used_percent;
-        status.peers = vec![PeerLiveness::default()];
+        status.peers = vec![PeerLiveness {
+            node_id: 3,
+            ..PeerLiveness::default()
+        }];
     }
 
     for problem in [
