@@ -65,6 +65,7 @@ mod steady_state;
 mod storage;
 mod storms;
 mod supervision;
+mod tenants;
 mod tiered_storage;
 mod topic_configs;
 mod traces;

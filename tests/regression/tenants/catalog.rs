@@ -1,0 +1,1 @@
+//! What a tenant can do to the catalog and the audit log.

@@ -1,0 +1,1 @@
+//! Large consumer groups, and much state in the offsets topic.

@@ -1,0 +1,1 @@
+//! Who a client is, and the limits that follow from it.
