@@ -16,12 +16,14 @@ use crate::session::Session;
 
 const LIST: &str = "chronikctl quota list";
 /// In the order of the flags of `quota set`.
-const KEYS: [&str; 5] = [
+const KEYS: [&str; 7] = [
     "producer_byte_rate",
     "consumer_byte_rate",
     "request_percentage",
     "controller_mutation_rate",
     "connection_creation_rate",
+    "max_connections",
+    "max_partitions",
 ];
 const COLUMNS: [Column; 3] = [
     Column::text("entity"),
@@ -31,9 +33,9 @@ const COLUMNS: [Column; 3] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
-    /// Sets quotas of a user, a client id, both, or an IP address; each applies per node, and none removes it
+    /// Sets quotas of a user, a client id, both, or an IP address; all but --max-partitions apply per node, and none removes one
     #[command(
-        after_help = "Examples:\n  chronikctl quota set --user alice --producer-byte-rate 10MiB/s --consumer-byte-rate 20MiB/s\n  chronikctl quota set --default-user --default-client-id --request-percentage 50\n  chronikctl quota set --ip 10.0.0.7 --connection-creation-rate 20/s\n  chronikctl quota set --user alice --producer-byte-rate none"
+        after_help = "Examples:\n  chronikctl quota set --user alice --producer-byte-rate 10MiB/s --consumer-byte-rate 20MiB/s\n  chronikctl quota set --default-user --default-client-id --request-percentage 50\n  chronikctl quota set --ip 10.0.0.7 --connection-creation-rate 20/s\n  chronikctl quota set --default-user --max-connections 500 --max-partitions 2000\n  chronikctl quota set --user alice --producer-byte-rate none"
     )]
     Set(SetArgs),
     /// Lists all quotas, or those of the entities that have the given parts
@@ -91,6 +93,12 @@ pub(crate) struct SetArgs {
     /// New connections per second from an IP address, such as 20/s
     #[arg(long, value_name = "COUNT/s", value_parser = |text: &str| number(text, "/s"))]
     connection_creation_rate: Option<Limit>,
+    /// Open connections of a user to each node
+    #[arg(long, value_name = "COUNT", value_parser = |text: &str| number(text, ""))]
+    max_connections: Option<Limit>,
+    /// Partitions of all topics that a user has created, in the whole cluster
+    #[arg(long, value_name = "COUNT", value_parser = |text: &str| number(text, ""))]
+    max_partitions: Option<Limit>,
     #[command(flatten)]
     consent: Consent,
 }
@@ -194,6 +202,8 @@ async fn set(session: &Session, args: &SetArgs) -> Result<Report, Failure> {
         args.request_percentage,
         args.controller_mutation_rate,
         args.connection_creation_rate,
+        args.max_connections,
+        args.max_partitions,
     ];
 
     for (key, limit) in KEYS.into_iter().zip(limits) {
@@ -268,6 +278,8 @@ fn format_limit(key: &str, limit: Option<&f64>) -> String {
         None => "none".to_owned(),
         Some(limit) if key.ends_with("_byte_rate") => format!("{}/s", bytes(*limit as u64)),
         Some(limit) if key.ends_with("_percentage") => format!("{limit}%"),
+        Some(limit) if key == "max_connections" => limit.to_string(),
+        Some(limit) if key == "max_partitions" => format!("{limit} in the cluster"),
         Some(limit) => format!("{limit}/s"),
     }
 }

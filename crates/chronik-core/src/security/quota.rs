@@ -19,6 +19,10 @@ named_enum! {
         ControllerMutationRate 3 "controller_mutation_rate",
         /// The only key of an `ip` entity, and of no other.
         ConnectionCreationRate 4 "connection_creation_rate",
+        /// The open connections of a user on one node. Kafka does not have this key.
+        MaxConnections 5 "max_connections",
+        /// The partitions of the topics that a user has created, in the whole cluster. Kafka does not have this key.
+        MaxPartitions 6 "max_partitions",
     }
 }
 
@@ -44,7 +48,7 @@ enum Part {
 
 /// The quotas of one entity, in the order of [`QuotaKey`]. They are the bits of an `f64`, which has no `Eq`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QuotaValues([Option<u64>; 5]);
+pub struct QuotaValues([Option<u64>; 7]);
 
 /// Sets and removes quotas of one entity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -211,14 +215,21 @@ impl QuotaChange {
 fn check_value(entity: &QuotaEntity, key: QuotaKey, value: f64) -> Result<(), SecurityError> {
     let max_integer = match key {
         QuotaKey::ProducerByteRate | QuotaKey::ConsumerByteRate => Some(i64::MAX),
-        QuotaKey::ConnectionCreationRate => Some(i32::MAX.into()),
+        QuotaKey::ConnectionCreationRate | QuotaKey::MaxConnections | QuotaKey::MaxPartitions => {
+            Some(i32::MAX.into())
+        }
         QuotaKey::RequestPercentage | QuotaKey::ControllerMutationRate => None,
     };
     let is_integer = |max: i64| value <= max as f64 && (value - value.round()).abs() <= 1e-6;
     let is_for_ip = key == QuotaKey::ConnectionCreationRate;
+    // A client chooses its client id, so a limit by client id would bind nothing.
+    let is_for_user = matches!(key, QuotaKey::MaxConnections | QuotaKey::MaxPartitions);
     let problem = match max_integer {
         _ if is_for_ip && !entity.has(EntityType::Ip) => "can be set only for an ip".to_owned(),
         _ if !is_for_ip && entity.has(EntityType::Ip) => "cannot be set for an ip".to_owned(),
+        _ if is_for_user && entity.has(EntityType::ClientId) => {
+            "can be set only for a user, without a client-id".to_owned()
+        }
         _ if !value.is_finite() || value <= 0.0 => "must be greater than 0".to_owned(),
         Some(max) if !is_integer(max) => format!("must be a whole number up to {max}"),
         _ => return Ok(()),
@@ -323,6 +334,12 @@ impl Quotas {
         }
 
         None
+    }
+
+    /// Returns a user's `max_connections` or `max_partitions`: its own, or else that of the default user.
+    pub fn user_limit(&self, key: QuotaKey, principal: &Principal) -> Option<usize> {
+        let quota = self.client_quota(key, principal, "")?;
+        Some(quota.rate.round() as usize)
     }
 
     /// Returns the connections per second that an address may open. Each address has its own usage.
