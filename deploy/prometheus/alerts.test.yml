@@ -624,6 +624,20 @@ tests:
           - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
           - { labels: '{cluster="b", instance="b1", severity="warning"}', value: 1 }
 
+  - name: ChronikPoolNearlyFull
+    interval: 1m
+    input_series:
+      - { series: 'chronik_pool_usage_ratio{cluster="a", instance="a1", pool="transactional_ids"}', values: 0.8+0x10 }
+      - { series: 'chronik_pool_usage_ratio{cluster="a", instance="a1", pool="fetch_sessions"}', values: 0.79+0x10 }
+    promql_expr_test:
+      - expr: &PoolNearlyFull sum without (alertname, alertstate) (ALERTS{alertname="ChronikPoolNearlyFull", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *PoolNearlyFull
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", pool="transactional_ids", severity="warning"}', value: 1 }
+
   - name: ChronikDeletionsPaused
     interval: 1m
     input_series:

@@ -472,6 +472,18 @@ groups:
             for a hung disk, or a blocked reader of the node's log.
           runbook: docs/monitoring.md#audit-overflow
 
+      - alert: ChronikPoolNearlyFull
+        expr: chronik_pool_usage_ratio >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A pool that all clients share is 80 % full
+          description: >-
+            The pool {{ $labels.pool }} of {{ $labels.instance }} is {{ $value | humanizePercentage }} full. Run
+            `chronikctl health`, which names the tenant that holds the most.
+          runbook: docs/monitoring.md#full-pools
+
       # --- Hosts and versions ---
 
       - alert: ChronikClockSkew

@@ -148,7 +148,7 @@ const CORE_LAYERS: Layers = Layers {
     crate_src: "crates/chronik-core/src",
     parent: &[],
     layers: &[
-        &["ids", "time", "wire"],
+        &["ids", "pool", "time", "wire"],
         &[
             "deletion",
             "feature",

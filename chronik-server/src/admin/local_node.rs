@@ -166,6 +166,7 @@ impl LocalNode {
             fetch_latency: buckets_to_proto(self.metrics.fetch.latency.at(FetchPhase::Serve)),
             tiering: tiering_to_proto(&inspection.tier),
             deletion_pause: inspection.deletion_pause.map(super::health::pause_to_proto),
+            full_pools: super::health::list_full_pools(&self.metrics),
             disk_stalled: inspection.is_disk_stalled,
             kafka_bound_addresses: info.kafka_bound.iter().map(ToString::to_string).collect(),
         }

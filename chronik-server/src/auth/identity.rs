@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use chronik_core::pool::Tenant;
 use chronik_core::security::{Operation, Principal, Requester, Resource};
 use chronik_security::Mechanism;
 
@@ -91,6 +92,15 @@ impl Identity {
 
     pub fn is_anonymous(&self) -> bool {
         self.method == Method::None
+    }
+
+    /// The account that this client's entries in shared pools are charged to.
+    pub fn tenant(&self, client_id: &str) -> Tenant {
+        if self.is_anonymous() {
+            Tenant::anonymous(client_id, self.address)
+        } else {
+            Tenant::named(self.principal.as_str())
+        }
     }
 
     pub fn requester(&self) -> Requester<'_> {

@@ -6,6 +6,7 @@
 
 pub mod docs;
 mod label;
+mod pool;
 mod process;
 mod sampled;
 mod series;
@@ -20,9 +21,10 @@ use kafka_protocol::messages::ApiKey;
 
 pub use label::{
     AbortCause, BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label,
-    Listener, Operation, PauseCause, PeerNode, PeerRefusal, ProducePhase, Queue, QuotaKind,
+    Listener, Operation, PauseCause, PeerNode, PeerRefusal, Pool, ProducePhase, Queue, QuotaKind,
     SegmentState, SeriesKind, ShardNumber, TopicPhase, Version, Visit,
 };
+pub use pool::PoolGauge;
 pub use sampled::{
     FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
     SampledCounter, SampledGauge, TopicLabels,
@@ -237,6 +239,16 @@ metrics_table! {
         markers: Seconds = "chronik_transaction_markers_seconds";
         /// Requests refused because of `transaction.max_state_bytes`.
         state_full: Counter = "chronik_transaction_state_full_total";
+    }
+
+    /// The pools that all clients share.
+    pool: PoolMetrics {
+        /// Used fraction of each pool; for a coordinator, that of its fullest partition on this node. From 0.8 on, `chronikctl health` names the tenant that holds the most.
+        usage: Family<Pool, PoolGauge> = "chronik_pool_usage_ratio";
+        /// New entries that were refused because their tenant has used up its share of the pool.
+        refusals: Family<Pool, Counter> = "chronik_pool_refusals_total";
+        /// Fetch sessions and finished transactional ids that were evicted to make room.
+        evictions: Family<Pool, Counter> = "chronik_pool_evictions_total";
     }
 
     /// Traffic and size of each topic.

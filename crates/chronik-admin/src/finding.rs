@@ -130,6 +130,7 @@ finding_codes! {
     // Processes and their logs.
     FilesNearLimit = "FILES_NEAR_LIMIT", Warning, "raise the limit (LimitNOFILE=), and restart the node";
     MemoryLow = "MEMORY_LOW", Warning;
+    PoolNearlyFull = "POOL_NEARLY_FULL", Warning;
     LogErrors = "LOG_ERRORS", Critical;
     LogWarnings = "LOG_WARNINGS", Warning;
     PastEvents = "PAST_EVENTS", Note;

@@ -137,6 +137,7 @@ impl ClusterService {
         health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);
         health.warnings.extend(health::check_deletions(&nodes));
+        health.warnings.extend(health::check_pools(&nodes));
         health::check_advertised(&nodes, &mut health);
         health
             .warnings

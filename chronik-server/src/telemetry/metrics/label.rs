@@ -132,6 +132,22 @@ labels! {
         Clock = "clock",
     }
 
+    /// A bounded resource that all clients share.
+    Pool = "pool" {
+        /// Bytes of the members of consumer groups, in one partition of `__consumer_offsets`.
+        GroupMembers = "group_members",
+        /// Bytes of consumer groups and their committed offsets, in one such partition.
+        GroupOffsets = "group_offsets",
+        /// Bytes of transactional ids, in one partition of `__transaction_state`.
+        TransactionalIds = "transactional_ids",
+        /// Partitions in the fetch sessions of a node.
+        FetchSessions = "fetch_sessions",
+        /// Events in the audit queue of a node.
+        AuditEvents = "audit_events",
+        /// Bytes of the cluster's metadata.
+        Catalog = "catalog",
+    }
+
     /// Why a transaction was aborted.
     AbortCause = "cause" {
         /// Its producer asked for it.

@@ -89,6 +89,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         FindingCode::UploadsFailing,
         FindingCode::DeletionsOnHold,
         FindingCode::DeletionsPaused,
+        FindingCode::PoolNearlyFull,
         FindingCode::ObjectsLost,
         FindingCode::ReplicasDiscarded,
         FindingCode::ZoneLossNotTolerated,
