@@ -1,5 +1,6 @@
 //! The interface between a coordinator's state machine and the runtime that keeps its state in an internal topic.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 
 use bytes::Bytes;
@@ -95,8 +96,9 @@ pub enum Event<Request> {
         token: Token,
         result: Result<(), AppendError>,
     },
-    TopicDeleted {
-        topic: String,
+    /// One event for all topics of a catalog change, because it visits every key.
+    TopicsDeleted {
+        topics: BTreeSet<String>,
     },
     /// A timer tick, due at [`StateMachine::next_deadline_ms`].
     Tick,

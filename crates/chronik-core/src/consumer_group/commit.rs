@@ -93,8 +93,7 @@ fn check_commit(
     let is_completing = matches!(group.phase, Phase::Completing { .. });
     group
         .members
-        .expect_mut(&request.member.member_id)
-        .renew(context.now_ms);
+        .renew_session(&request.member.member_id, context.now_ms);
 
     // The member knows the new generation but not yet its assignment.
     if is_completing && kind == CommitKind::Plain {

@@ -30,6 +30,8 @@ pub struct Config {
     /// For members with the consumer protocol, unless their group has configs of its own.
     pub consumer_session_timeout_ms: u64,
     pub consumer_heartbeat_interval_ms: u64,
+    /// Minimum time between two computations of a group's target assignment.
+    pub consumer_assignment_interval_ms: u64,
     /// Maximum members of one group, including pending members that were only given an id.
     pub group_size_max: usize,
     /// Maximum memory for all members together; a join beyond it gets a retriable error.
@@ -79,6 +81,8 @@ impl Default for Config {
             consumer_session_timeout_ms: 45_000,
             // Kafka uses 5 s. A member learns of a rebalance only from a heartbeat.
             consumer_heartbeat_interval_ms: 500,
+            // One heartbeat interval: members would not learn of more frequent assignments.
+            consumer_assignment_interval_ms: 500,
             group_size_max: 10_000,
             members_bytes_max: 64 << 20,
             offset_metadata_bytes_max: 4_096,
@@ -157,9 +161,9 @@ impl StateMachine for Coordinator {
                     fetch::fetch(&mut self.context(now_ms, out).0, ticket, request);
                 }
             }
-            Event::TopicDeleted { topic } => {
+            Event::TopicsDeleted { topics } => {
                 let (mut context, groups) = self.context(now_ms, out);
-                delete::delete_topic_offsets(groups, &mut context, &topic);
+                delete::delete_topic_offsets(groups, &mut context, &topics);
             }
             Event::Tick => self.tick(now_ms, out),
         }

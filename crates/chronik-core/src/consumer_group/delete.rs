@@ -39,12 +39,16 @@ pub(super) fn delete_offsets(
     }
 }
 
-pub(super) fn delete_topic_offsets(groups: &mut Groups, context: &mut Context<'_>, topic: &str) {
+pub(super) fn delete_topic_offsets(
+    groups: &mut Groups,
+    context: &mut Context<'_>,
+    topics: &BTreeSet<String>,
+) {
     for group in groups.iter_mut() {
         let keys: Vec<(String, i32)> = group
             .known_offsets(context)
             .into_iter()
-            .filter(|(name, _)| name == topic)
+            .filter(|(name, _)| topics.contains(name))
             .collect();
         if !keys.is_empty() {
             let records = keys

@@ -8,6 +8,7 @@ use super::append::Purpose;
 use super::coordinator::Context;
 use super::error::GroupError;
 use super::image::GroupImage;
+use super::index::Deadlines;
 use super::member::Member;
 use super::members::Members;
 use super::message::{GroupState, Joined, JoinedMember, MemberRef, Protocol, Reply};
@@ -24,7 +25,7 @@ pub(super) struct ConsumerGroup {
     /// The members of a classic group.
     pub(super) members: Members,
     /// Pending member ids, given to clients that have yet to join with them (KIP-394), each with its deadline.
-    pub(super) pending_members: BTreeMap<String, u64>,
+    pub(super) pending_members: Deadlines,
     pub(super) phase: Phase,
     pub(super) phase_since_ms: u64,
     /// The deadline by which every member must have sent SyncGroup.
@@ -91,7 +92,7 @@ impl ConsumerGroup {
             protocol_type: None,
             protocol_name: None,
             members: Members::default(),
-            pending_members: BTreeMap::new(),
+            pending_members: Deadlines::default(),
             phase: Phase::Empty,
             phase_since_ms: now_ms,
             sync_ends_ms: None,
@@ -151,7 +152,7 @@ impl ConsumerGroup {
             Some(_) => Phase::Stable,
             // The coordinator assigned this generation, under the consumer protocol.
             None => Phase::Preparing {
-                ends_ms: now_ms.saturating_add(self.rebalance_timeout_ms()),
+                ends_ms: now_ms.saturating_add(self.members.rebalance_timeout_ms()),
                 first: None,
             },
         };
@@ -202,19 +203,11 @@ impl ConsumerGroup {
 
     /// Returns the approximate memory used by its members.
     pub(super) fn memory_bytes(&self) -> usize {
-        let members = self
-            .members
-            .iter()
-            .map(|(id, member)| id.len() + member.memory_bytes());
-        let pending_members = self
-            .pending_members
-            .keys()
-            .map(|id| id.len() + size_of::<(String, u64)>());
         let modern = match &self.phase {
             Phase::Modern(modern) => modern.memory_bytes(),
             _ => 0,
         };
-        members.chain(pending_members).sum::<usize>() + modern
+        self.members.memory_bytes() + self.pending_members.memory_bytes() + modern
     }
 
     /// Returns whether the group has no in-memory state beyond what the log holds.
@@ -304,7 +297,7 @@ impl ConsumerGroup {
 
         let mut topics = BTreeSet::new();
         for protocol in self.members.values().flat_map(|member| &member.protocols) {
-            topics.append(&mut subscription::topics(&protocol.metadata)?);
+            topics.extend(subscription::topics(&protocol.metadata)?);
         }
         Some(topics)
     }

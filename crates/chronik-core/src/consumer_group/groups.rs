@@ -95,25 +95,19 @@ impl Groups {
         self.schedule(id);
     }
 
-    pub(super) fn reject_all(&mut self, error: GroupError, out: &mut Vec<Action>) {
+    pub(super) fn reject_all(mut self, error: GroupError, out: &mut Vec<Action>) {
         for group in self.by_id.values_mut() {
             if let Phase::Modern(modern) = &mut group.phase {
                 let replies = modern.reject_all(error).into_iter();
                 out.extend(replies.map(|(ticket, reply)| Action::Reply { ticket, reply }));
             }
         }
-        for member in self
-            .by_id
-            .values_mut()
-            .flat_map(|group| group.members.values_mut())
-        {
+        for member in self.by_id.values().flat_map(|group| group.members.values()) {
             let join = member
                 .parked_join
-                .take()
                 .map(|ticket| (ticket, Reply::Join(Err(error.into()))));
             let sync = member
                 .parked_sync
-                .take()
                 .map(|ticket| (ticket, Reply::Sync(Err(error))));
             out.extend(
                 join.into_iter()

@@ -36,10 +36,10 @@ fn renew_session(
     }
 
     let is_preparing = matches!(group.phase, Phase::Preparing { .. });
-    let member = group.members.expect_mut(&request.member.member_id);
+    let member_id = &request.member.member_id;
     // A new member's join timeout is longer than a session timeout; only its first JoinGroup response ends it.
-    if !member.is_new {
-        member.renew(now_ms);
+    if !group.members.expect(member_id).is_new {
+        group.members.renew_session(member_id, now_ms);
     }
 
     if is_preparing {

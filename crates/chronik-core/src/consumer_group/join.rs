@@ -14,6 +14,9 @@ use crate::coordinator::Ticket;
 
 /// The end of a generated id: a dash and a UUID.
 const ID_SUFFIX_BYTES: usize = 1 + 36;
+/// A client offers one protocol for each of its assignors, so a handful. The election of a group's protocol is quadratic
+/// in this number.
+const PROTOCOLS_MAX: usize = 32;
 
 pub(super) fn join(
     groups: &mut Groups,
@@ -45,7 +48,7 @@ fn check(groups: &Groups, context: &Context<'_>, request: &JoinRequest) -> Resul
     if request.group.is_empty() || request.group.len() > TEXT_BYTES_MAX {
         return Err(GroupError::InvalidGroupId);
     }
-    if !strings_fit(request) {
+    if request.protocols.len() > PROTOCOLS_MAX || !strings_fit(request) {
         return Err(GroupError::InvalidRequest);
     }
     if !sessions_ms.contains(&request.session_timeout_ms) {
@@ -184,7 +187,7 @@ fn rejoin(
         return reject(context, ticket, &request, error);
     }
 
-    let is_unchanged = group.members.expect_mut(&request.member_id).protocols == request.protocols;
+    let is_unchanged = group.members.expect(&request.member_id).protocols == request.protocols;
     let may_keep_generation = match group.phase {
         // The member may have missed the JoinGroup response.
         Phase::Completing { .. } => is_unchanged,
@@ -196,14 +199,12 @@ fn rejoin(
     if may_keep_generation {
         group
             .members
-            .expect_mut(&request.member_id)
-            .renew(context.now_ms);
+            .renew_session(&request.member_id, context.now_ms);
         context.reply(ticket, Reply::Join(Ok(group.joined(&request.member_id))));
     } else {
-        group
-            .members
-            .expect_mut(&request.member_id)
-            .update_from_join(&request);
+        group.members.update(&request.member_id, |member| {
+            member.update_from_join(&request)
+        });
         park_join(group, context, &request.member_id, ticket);
         group.prepare_unless_preparing(context);
     }
@@ -251,12 +252,10 @@ fn park_join(
     member_id: &str,
     ticket: Ticket,
 ) {
-    if let Some(abandoned) = group
+    let earlier = group
         .members
-        .expect_mut(member_id)
-        .parked_join
-        .replace(ticket)
-    {
+        .update(member_id, |member| member.parked_join.replace(ticket));
+    if let Some(abandoned) = earlier {
         context.reply(
             abandoned,
             Reply::Join(Err(GroupError::RebalanceInProgress.into())),

@@ -100,12 +100,6 @@ impl Member {
         size_of::<Member>() + strings + protocols.sum::<usize>() + self.assignment.len()
     }
 
-    pub(super) fn supports(&self, protocol_name: &str) -> bool {
-        self.protocols
-            .iter()
-            .any(|protocol| protocol.name == protocol_name)
-    }
-
     pub(super) fn metadata_for(&self, protocol_name: &str) -> Bytes {
         let protocol = self
             .protocols

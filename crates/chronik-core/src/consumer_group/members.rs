@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::error::GroupError;
+use super::index::{ByMember, Counts, Deadlines, ProtocolSupport};
 use super::member::Member;
 use super::message::MemberRef;
 use super::records::GroupMetadata;
@@ -10,11 +11,43 @@ use super::records::GroupMetadata;
 /// Keeps the group leader and the instance ids in step with the members that join, leave or are replaced.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Members {
-    by_id: BTreeMap<String, Member>,
+    by_id: ByMember<Member>,
+    summary: Summary,
     /// Maps the instance id of each static member to the member id that holds it now.
     instances: BTreeMap<String, String>,
     /// The member that computes the assignment. A generation that the coordinator assigned has none.
     leader: Option<String>,
+}
+
+/// What requests need to know about all members. A member is taken out before it changes, and added again afterwards.
+#[derive(Clone, Debug, Default)]
+struct Summary {
+    protocols: ProtocolSupport,
+    rebalance_timeouts_ms: Counts<u64>,
+    expiries: Deadlines,
+    parked_joins: usize,
+    memory_bytes: usize,
+}
+
+impl Summary {
+    fn add(&mut self, member_id: &str, member: &Member) {
+        self.protocols.add_member(&member.protocols);
+        self.rebalance_timeouts_ms.add(member.rebalance_timeout_ms);
+        if let Some(at_ms) = member.expires_at_ms() {
+            self.expiries.insert(member_id.to_owned(), at_ms);
+        }
+        self.parked_joins += usize::from(member.parked_join.is_some());
+        self.memory_bytes += member_id.len() + member.memory_bytes();
+    }
+
+    fn remove(&mut self, member_id: &str, member: &Member) {
+        self.protocols.remove_member(&member.protocols);
+        self.rebalance_timeouts_ms
+            .remove(&member.rebalance_timeout_ms);
+        self.expiries.remove(member_id);
+        self.parked_joins -= usize::from(member.parked_join.is_some());
+        self.memory_bytes -= member_id.len() + member.memory_bytes();
+    }
 }
 
 impl Members {
@@ -49,10 +82,37 @@ impl Members {
     }
 
     /// Returns a member that the caller knows to exist.
-    pub(super) fn expect_mut(&mut self, member_id: &str) -> &mut Member {
-        self.by_id
+    pub(super) fn expect(&self, member_id: &str) -> &Member {
+        self.get(member_id).expect("the member was checked before")
+    }
+
+    /// Changes a member that the caller knows to exist.
+    pub(super) fn update<T>(
+        &mut self,
+        member_id: &str,
+        change: impl FnOnce(&mut Member) -> T,
+    ) -> T {
+        let member = self
+            .by_id
             .get_mut(member_id)
-            .expect("the member was checked before")
+            .expect("the member was checked before");
+
+        self.summary.remove(member_id, member);
+        let result = change(member);
+        self.summary.add(member_id, member);
+        result
+    }
+
+    pub(super) fn update_all(&mut self, mut change: impl FnMut(&str, &mut Member)) {
+        for (member_id, member) in self.by_id.iter_mut() {
+            self.summary.remove(member_id, member);
+            change(member_id, member);
+            self.summary.add(member_id, member);
+        }
+    }
+
+    pub(super) fn renew_session(&mut self, member_id: &str, now_ms: u64) {
+        self.update(member_id, |member| member.renew(now_ms));
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = &String> {
@@ -63,20 +123,30 @@ impl Members {
         self.by_id.iter()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&String, &mut Member)> {
-        self.by_id.iter_mut()
-    }
-
     pub(super) fn values(&self) -> impl Iterator<Item = &Member> {
         self.by_id.values()
     }
 
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Member> {
-        self.by_id.values_mut()
+    /// When the members expire, unless they are heard from.
+    pub(super) fn expiries(&self) -> &Deadlines {
+        &self.summary.expiries
     }
 
-    pub(super) fn into_values(self) -> impl Iterator<Item = Member> {
-        self.by_id.into_values()
+    pub(super) fn have_all_joined(&self) -> bool {
+        self.summary.parked_joins == self.len()
+    }
+
+    /// The longest rebalance timeout of any member.
+    pub(super) fn rebalance_timeout_ms(&self) -> u64 {
+        self.summary
+            .rebalance_timeouts_ms
+            .largest()
+            .copied()
+            .unwrap_or(0)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.summary.memory_bytes
     }
 
     pub(super) fn leader(&self) -> Option<&str> {
@@ -120,12 +190,12 @@ impl Members {
                 .insert(instance_id.clone(), member_id.clone());
         }
         self.leader.get_or_insert_with(|| member_id.clone());
-        self.by_id.insert(member_id, member);
+        self.put(member_id, member);
     }
 
     /// Removes a member. If it was the group leader, the first remaining member takes over.
     pub(super) fn remove(&mut self, member_id: &str) -> Option<Member> {
-        let member = self.by_id.remove(member_id)?;
+        let member = self.take(member_id)?;
 
         if let Some(instance_id) = &member.instance_id
             && self.holder_of(instance_id) == Some(member_id)
@@ -141,7 +211,7 @@ impl Members {
 
     /// Puts a static member with a new id in the place of an old one, also as the group leader.
     pub(super) fn replace(&mut self, old_id: &str, new_id: &str, member: Member) {
-        let replaced = self.by_id.remove(old_id);
+        let replaced = self.take(old_id);
         debug_assert!(replaced.is_some(), "only a member is replaced");
 
         let instance_id = member
@@ -152,7 +222,19 @@ impl Members {
         if self.is_leader(old_id) {
             self.leader = Some(new_id.to_owned());
         }
-        self.by_id.insert(new_id.to_owned(), member);
+        self.put(new_id.to_owned(), member);
+    }
+
+    fn put(&mut self, member_id: String, member: Member) {
+        self.take(&member_id);
+        self.summary.add(&member_id, &member);
+        self.by_id.insert(member_id, member);
+    }
+
+    fn take(&mut self, member_id: &str) -> Option<Member> {
+        let member = self.by_id.remove(member_id)?;
+        self.summary.remove(member_id, &member);
+        Some(member)
     }
 
     /// Makes sure that the group leader is a member that has joined this round. Returns false if no member has.
@@ -174,7 +256,7 @@ impl Members {
     }
 
     pub(super) fn all_support(&self, protocol_name: &str) -> bool {
-        self.values().all(|member| member.supports(protocol_name))
+        self.summary.protocols.all_support(protocol_name)
     }
 
     /// Selects the protocol that most members prefer among those that all support; the first candidate wins a tie.

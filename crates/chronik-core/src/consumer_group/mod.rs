@@ -7,6 +7,7 @@
 //! - [`message`]: requests and responses.
 //! - [`records`]: the log format, which is Kafka's; [`image`]: the state that the records add up to.
 //! - `group`, `members`, `member`: the in-memory state; `rebalance`: how one generation of a classic group follows another.
+//! - `index`: what keeps the cost of a request independent of the size of its group; `work`: the counters that show it.
 //! - `modern`: the second kind of group, with the consumer protocol (KIP-848).
 //! - `pending`: the offsets of open transactions; `transaction`: their markers.
 //! - one file per request: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
@@ -23,6 +24,7 @@ mod group;
 mod groups;
 mod heartbeat;
 pub mod image;
+mod index;
 mod join;
 mod leave;
 mod member;
@@ -38,10 +40,12 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod work;
 
 pub use coordinator::{Config, Coordinator};
 pub use error::GroupError;
 pub use image::{Image, RestoreError};
+pub use index::ByMember;
 pub use message::{Reply, Request};
 pub use modern::ModernState;
 pub use records::{Record, RecordError};

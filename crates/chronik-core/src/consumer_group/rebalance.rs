@@ -29,7 +29,7 @@ impl ConsumerGroup {
         }
         self.sync_ends_ms = None;
 
-        let round_ms = self.rebalance_timeout_ms();
+        let round_ms = self.members.rebalance_timeout_ms();
         let phase = if matches!(self.phase, Phase::Empty) {
             let delay_ms = context.config.initial_rebalance_delay_ms;
             let first = InitialDelay {
@@ -51,24 +51,30 @@ impl ConsumerGroup {
 
     /// Fails every SyncGroup that waits for an assignment of this round.
     pub(super) fn abandon_assignment(&mut self, context: &mut Context<'_>, error: GroupError) {
-        for member in self.members.values_mut() {
+        self.members.update_all(|_, member| {
             member.assignment.clear();
             if let Some(ticket) = member.parked_sync.take() {
                 member.renew(context.now_ms);
                 context.reply(ticket, Reply::Sync(Err(error)));
             }
-        }
+        });
     }
 
     /// Applies expired timeouts: removes expired members and ends a round that is over.
     pub(super) fn advance(&mut self, context: &mut Context<'_>) {
         let now_ms = context.now_ms;
-        self.pending_members.retain(|_, ends_ms| *ends_ms > now_ms);
-        self.remove_all(context, |member| {
-            member
-                .expires_at_ms()
-                .is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
-        });
+        while let Some(member_id) = self.pending_members.first_due(now_ms) {
+            self.pending_members.remove(&member_id);
+        }
+
+        let size_before = self.members.len();
+        while let Some(member_id) = self.members.expiries().first_due(now_ms) {
+            self.remove_member(context, &member_id);
+        }
+        if self.members.len() < size_before {
+            self.prepare_unless_preparing(context);
+        }
+
         if self.sync_ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms) {
             self.sync_ends_ms = None;
             self.remove_all(context, |member| !member.has_synced);
@@ -80,12 +86,8 @@ impl ConsumerGroup {
     }
 
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
-        let members_ms = self
-            .members
-            .values()
-            .filter_map(Member::expires_at_ms)
-            .min();
-        let pending_ms = self.pending_members.values().min().copied();
+        let members_ms = self.members.expiries().earliest_ms();
+        let pending_ms = self.pending_members.earliest_ms();
         let round_ms = match &self.phase {
             Phase::Preparing { ends_ms, .. } => Some(*ends_ms),
             Phase::Modern(modern) => Some(modern.next_deadline_ms()),
@@ -95,14 +97,6 @@ impl ConsumerGroup {
             .into_iter()
             .flatten()
             .min()
-    }
-
-    pub(super) fn rebalance_timeout_ms(&self) -> u64 {
-        self.members
-            .values()
-            .map(|member| member.rebalance_timeout_ms)
-            .max()
-            .unwrap_or(0)
     }
 
     /// Removes members; a group that had a generation then rebalances.
@@ -122,11 +116,7 @@ impl ConsumerGroup {
     }
 
     fn round_is_over(&mut self, context: &Context<'_>) -> bool {
-        let all_joined = self.pending_members.is_empty()
-            && self
-                .members
-                .values()
-                .all(|member| member.parked_join.is_some());
+        let all_joined = self.pending_members.is_empty() && self.members.have_all_joined();
         let Phase::Preparing { ends_ms, first } = &mut self.phase else {
             return false;
         };
@@ -158,7 +148,7 @@ impl ConsumerGroup {
             self.begin_generation(context);
         } else {
             // Only static members are left and none has rejoined yet: wait until they do or their sessions expire.
-            let wait_ms = self.rebalance_timeout_ms().max(MIN_RECHECK_MS);
+            let wait_ms = self.members.rebalance_timeout_ms().max(MIN_RECHECK_MS);
             self.phase = Phase::Preparing {
                 ends_ms: context.now_ms.saturating_add(wait_ms),
                 first: None,
@@ -191,15 +181,21 @@ impl ConsumerGroup {
                 .expect("a join without a common protocol is rejected"),
         );
         self.enter(Phase::Completing { storing: false }, context.now_ms);
-        self.sync_ends_ms = Some(context.now_ms.saturating_add(self.rebalance_timeout_ms()));
+        self.sync_ends_ms = Some(
+            context
+                .now_ms
+                .saturating_add(self.members.rebalance_timeout_ms()),
+        );
 
         let member_ids: Vec<String> = self.members.ids().cloned().collect();
         for member_id in member_ids {
-            let member = self.members.expect_mut(&member_id);
-            member.has_synced = false;
-            member.is_new = false;
-            member.renew(context.now_ms);
-            if let Some(ticket) = member.parked_join.take() {
+            let parked_join = self.members.update(&member_id, |member| {
+                member.has_synced = false;
+                member.is_new = false;
+                member.renew(context.now_ms);
+                member.parked_join.take()
+            });
+            if let Some(ticket) = parked_join {
                 context.reply(ticket, Reply::Join(Ok(self.joined(&member_id))));
             }
         }

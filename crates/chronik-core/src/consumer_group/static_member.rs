@@ -33,7 +33,7 @@ pub(super) fn replace_static(
     request: JoinRequest,
 ) {
     let old_leader = group.members.leader().map(str::to_owned);
-    let mut member = group.members.expect_mut(old_member_id).clone();
+    let mut member = group.members.expect(old_member_id).clone();
     fence(context, &mut member);
 
     let old_member = member.clone();
@@ -98,9 +98,10 @@ fn confirm_replacement(
     replacement: &Replacement,
 ) {
     let member_id = &replacement.new_member_id;
-    let member = group.members.expect_mut(member_id);
-    member.parked_join = None;
-    member.renew(context.now_ms);
+    group.members.update(member_id, |member| {
+        member.parked_join = None;
+        member.renew(context.now_ms);
+    });
 
     let joined = match replacement.stable_leader {
         StableLeader::SkipsAssignment => Joined {

@@ -48,9 +48,11 @@ fn sync_member(
     let member_id = &request.member.member_id;
     match group.phase {
         Phase::Completing { storing } => {
-            let member = group.members.expect_mut(member_id);
-            member.has_synced = true;
-            if let Some(abandoned) = member.parked_sync.replace(ticket) {
+            let earlier = group.members.update(member_id, |member| {
+                member.has_synced = true;
+                member.parked_sync.replace(ticket)
+            });
+            if let Some(abandoned) = earlier {
                 context.reply(abandoned, Reply::Sync(Err(GroupError::RebalanceInProgress)));
             }
             if group.members.is_leader(member_id) && !storing {
@@ -58,10 +60,11 @@ fn sync_member(
             }
         }
         Phase::Stable => {
-            let member = group.members.expect_mut(member_id);
-            member.has_synced = true;
-            member.renew(context.now_ms);
-            let assignment = member.assignment.clone();
+            let assignment = group.members.update(member_id, |member| {
+                member.has_synced = true;
+                member.renew(context.now_ms);
+                member.assignment.clone()
+            });
             context.reply(ticket, Reply::Sync(Ok(sync_response(group, assignment))));
         }
         Phase::Preparing { .. } | Phase::Empty | Phase::Modern(_) | Phase::Deleting => {
@@ -124,10 +127,10 @@ pub(super) fn assignment_stored(
     group.enter(Phase::Stable, context.now_ms);
     let protocol_type = group.protocol_type.clone();
     let protocol_name = group.protocol_name.clone();
-    for (member_id, member) in group.members.iter_mut() {
+    group.members.update_all(|member_id, member| {
         member.assignment = assignments.remove(member_id).unwrap_or_default();
         let Some(ticket) = member.parked_sync.take() else {
-            continue;
+            return;
         };
         member.renew(context.now_ms);
         let synced = Synced {
@@ -136,7 +139,7 @@ pub(super) fn assignment_stored(
             assignment: member.assignment.clone(),
         };
         context.reply(ticket, Reply::Sync(Ok(synced)));
-    }
+    });
 }
 
 fn sync_response(group: &ConsumerGroup, assignment: Bytes) -> Synced {

@@ -2,8 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::catalog::Catalog;
 use crate::consumer_group::message::Partitions;
+use crate::consumer_group::work::{self, Work};
 use crate::ids::TopicId;
+
+/// Bounds the search for a better balance, in lookups of a class's least loaded member. A group whose members subscribe
+/// alike needs a few per partition. Only one with very many overlapping subscriptions gets here, and is then left with
+/// an assignment that is complete but less even.
+const BALANCING_LOOKUPS_MAX: usize = 5_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Assignor {
@@ -14,7 +21,25 @@ pub(super) enum Assignor {
 }
 
 /// The topics that exist among those that a member subscribes to, with their partition counts.
-pub(super) type Subscription = BTreeMap<TopicId, i32>;
+type Subscription = BTreeMap<TopicId, i32>;
+
+/// The members that name the same topics, or that have the same pattern. A member can be in one class of each kind.
+pub(super) struct Class {
+    topics: Subscription,
+    /// The numbers of the members, in ascending order.
+    members: Vec<usize>,
+}
+
+impl Class {
+    pub(super) fn new(names: &BTreeSet<String>, members: Vec<usize>, catalog: &Catalog) -> Class {
+        let topics = names
+            .iter()
+            .filter_map(|name| catalog.topic(name))
+            .map(|topic| (topic.id, topic.partitions.len() as i32))
+            .collect();
+        Class { topics, members }
+    }
+}
 
 impl Assignor {
     pub(super) fn from_name(name: &str) -> Option<Assignor> {
@@ -29,38 +54,46 @@ impl Assignor {
         }
     }
 
-    /// Members with equal subscriptions form a class. `class_of`, `before` and the result have one element per member.
-    pub(super) fn assign(
-        self,
-        classes: &[Subscription],
-        class_of: &[usize],
-        before: &[Partitions],
-    ) -> Vec<Partitions> {
+    /// `before` and the result have one element per member.
+    pub(super) fn assign(self, classes: &[Class], before: &[Partitions]) -> Vec<Partitions> {
         match self {
-            Assignor::Uniform => assign_uniformly(classes, class_of, before),
-            Assignor::Range => assign_ranges(classes, class_of),
+            Assignor::Uniform => assign_uniformly(classes, before),
+            Assignor::Range => assign_ranges(classes, before.len()),
         }
     }
 }
 
-fn assign_ranges(classes: &[Subscription], class_of: &[usize]) -> Vec<Partitions> {
-    let mut members = vec![Vec::new(); classes.len()];
-    for (member, class) in class_of.iter().enumerate() {
-        members[*class].push(member);
-    }
+/// A topic's partition count, and the numbers of the classes that subscribe to it.
+#[derive(Default)]
+struct Subscribed {
+    partitions: i32,
+    classes: Vec<usize>,
+}
 
-    let mut subscribers: BTreeMap<(TopicId, i32), Vec<usize>> = BTreeMap::new();
-    for (members, subscription) in members.iter().zip(classes) {
-        for (topic, count) in subscription {
-            let of_topic = subscribers.entry((*topic, *count)).or_default();
-            // Further members would get nothing.
-            of_topic.extend(members.iter().take(*count as usize));
+fn index_by_topic(classes: &[Class]) -> BTreeMap<TopicId, Subscribed> {
+    let mut topics: BTreeMap<TopicId, Subscribed> = BTreeMap::new();
+    for (number, class) in classes.iter().enumerate() {
+        for (topic, partitions) in &class.topics {
+            let subscribed = topics.entry(*topic).or_default();
+            subscribed.partitions = *partitions;
+            subscribed.classes.push(number);
         }
     }
+    topics
+}
 
-    let mut targets = vec![Partitions::new(); class_of.len()];
-    for ((topic, count), mut subscribers) in subscribers {
+fn assign_ranges(classes: &[Class], member_count: usize) -> Vec<Partitions> {
+    let mut targets = vec![Partitions::new(); member_count];
+    for (topic, subscribed) in index_by_topic(classes) {
+        let count = subscribed.partitions;
+        let mut subscribers: Vec<usize> = Vec::new();
+        for class in subscribed.classes {
+            // Further members would get nothing.
+            subscribers.extend(classes[class].members.iter().take(count as usize));
+        }
         subscribers.sort_unstable();
+        subscribers.dedup();
+
         let mut left = 0..count;
         for (position, member) in subscribers.iter().enumerate() {
             let share = left.len().div_ceil(subscribers.len() - position);
@@ -73,33 +106,30 @@ fn assign_ranges(classes: &[Subscription], class_of: &[usize]) -> Vec<Partitions
 
 /// Members keep what they had, the rest goes to the least loaded subscribers, and then single partitions move until no
 /// move improves the balance.
-fn assign_uniformly(
-    classes: &[Subscription],
-    class_of: &[usize],
-    before: &[Partitions],
-) -> Vec<Partitions> {
-    let mut loads = Loads::new(classes, class_of);
+fn assign_uniformly(classes: &[Class], before: &[Partitions]) -> Vec<Partitions> {
+    let topics = index_by_topic(classes);
+    let mut loads = Loads::new(classes, before.len());
+
     let mut taken = Partitions::new();
-    for (member, (class, before)) in class_of.iter().zip(before).enumerate() {
-        let subscription = &classes[*class];
+    for (member, before) in before.iter().enumerate() {
         for (topic, index) in before.iter().copied() {
-            let exists = (0..subscription.get(&topic).copied().unwrap_or(0)).contains(&index);
+            let count = loads.classes_of[member]
+                .iter()
+                .find_map(|class| classes[*class].topics.get(&topic));
+            let exists = count.is_some_and(|count| (0..*count).contains(&index));
             if exists && taken.insert((topic, index)) {
                 loads.give(member, topic, index);
             }
         }
     }
 
-    let topics: BTreeMap<&TopicId, &i32> = classes.iter().flatten().collect();
-    for (topic, count) in topics {
-        for index in (0..*count).filter(|index| !taken.contains(&(*topic, *index))) {
-            let (_, member) = loads.least_loaded(*topic);
-            loads.give(member, *topic, index);
-        }
+    for (topic, subscribed) in &topics {
+        let free = (0..subscribed.partitions).filter(|index| !taken.contains(&(*topic, *index)));
+        loads.distribute(*topic, &subscribed.classes, free);
     }
 
     // Each move lowers the sum of the squared loads, so this ends.
-    while loads.move_from_most_loaded() {}
+    while loads.move_from_most_loaded(&topics) {}
     let flatten = |held: BTreeMap<TopicId, Vec<i32>>| {
         held.into_iter()
             .flat_map(|(topic, indexes)| indexes.into_iter().map(move |index| (topic, index)))
@@ -112,40 +142,56 @@ fn assign_uniformly(
 struct Loads {
     held: Vec<BTreeMap<TopicId, Vec<i32>>>,
     load: Vec<usize>,
-    class_of: Vec<usize>,
+    classes_of: Vec<Vec<usize>>,
     /// For each class, its members as (load, member).
     queues: Vec<BTreeSet<(usize, usize)>>,
-    classes_of_topic: BTreeMap<TopicId, Vec<usize>>,
+    lookups_left: usize,
 }
 
 impl Loads {
-    fn new(classes: &[Subscription], class_of: &[usize]) -> Loads {
+    fn new(classes: &[Class], member_count: usize) -> Loads {
         let mut loads = Loads {
-            held: vec![BTreeMap::new(); class_of.len()],
-            load: vec![0; class_of.len()],
-            class_of: class_of.to_vec(),
+            held: vec![BTreeMap::new(); member_count],
+            load: vec![0; member_count],
+            classes_of: vec![Vec::new(); member_count],
             queues: vec![BTreeSet::new(); classes.len()],
-            classes_of_topic: BTreeMap::new(),
+            lookups_left: BALANCING_LOOKUPS_MAX,
         };
 
-        for (class, subscription) in classes.iter().enumerate() {
-            for topic in subscription.keys() {
-                let of_topic = loads.classes_of_topic.entry(*topic).or_default();
-                of_topic.push(class);
+        for (number, class) in classes.iter().enumerate() {
+            for member in &class.members {
+                loads.classes_of[*member].push(number);
+                loads.queues[number].insert((0, *member));
             }
-        }
-
-        for (member, class) in class_of.iter().enumerate() {
-            loads.queues[*class].insert((0, member));
         }
         loads
     }
 
-    /// Returns the load and the number of a subscriber.
-    fn least_loaded(&self, topic: TopicId) -> (usize, usize) {
-        let classes = self.classes_of_topic[&topic].iter();
-        let first = classes.filter_map(|class| self.queues[*class].first());
-        *first.min().expect("the topic has a subscriber")
+    /// Returns the load and the number of a class's least loaded member.
+    fn least_loaded(&self, class: usize) -> (usize, usize) {
+        work::count(Work::LoadLookup);
+        *self.queues[class].first().expect("a class has a member")
+    }
+
+    /// Gives each of a topic's free partitions to the subscriber that has the least load at that point.
+    fn distribute(&mut self, topic: TopicId, classes: &[usize], free: impl Iterator<Item = i32>) {
+        let mut candidates: BTreeSet<_> = classes
+            .iter()
+            .map(|class| (self.least_loaded(*class), *class))
+            .collect();
+
+        let mut free = free.peekable();
+        while let Some(&index) = free.peek() {
+            let ((load, member), class) =
+                candidates.pop_first().expect("the topic has a subscriber");
+
+            // The entry is outdated if the member has got a partition through its other class.
+            if load == self.load[member] {
+                self.give(member, topic, index);
+                free.next();
+            }
+            candidates.insert((self.least_loaded(class), class));
+        }
     }
 
     fn give(&mut self, member: usize, topic: TopicId, index: i32) {
@@ -154,32 +200,63 @@ impl Loads {
     }
 
     fn set_load(&mut self, member: usize, load: usize) {
-        let queue = &mut self.queues[self.class_of[member]];
-        queue.remove(&(std::mem::replace(&mut self.load[member], load), member));
-        queue.insert((load, member));
+        let old_load = std::mem::replace(&mut self.load[member], load);
+        for class in &self.classes_of[member] {
+            self.queues[*class].remove(&(old_load, member));
+            self.queues[*class].insert((load, member));
+        }
     }
 
-    /// Moves partitions until each member was once unable to give any; returns whether one moved.
-    fn move_from_most_loaded(&mut self) -> bool {
+    /// Moves partitions until each member has found none of its topics worth giving away; returns whether one moved.
+    fn move_from_most_loaded(&mut self, topics: &BTreeMap<TopicId, Subscribed>) -> bool {
         let mut donors: BTreeSet<(usize, usize)> = self.queues.iter().flatten().copied().collect();
+        // A donor continues with the topic of its last move, and leaves the earlier ones to the next pass.
+        let mut cursors = vec![TopicId::ZERO; self.load.len()];
         let mut has_moved = false;
+
         while let Some((load, donor)) = donors.pop_last() {
-            let held = self.held[donor].iter();
-            let topics = held.filter(|(_, indexes)| !indexes.is_empty());
-            let mut moves = topics.map(|(topic, _)| (*topic, self.least_loaded(*topic)));
-            let Some((topic, (least, receiver))) = moves.find(|(_, (least, _))| least + 1 < load)
-            else {
+            let Some((topic, receiver)) = self.find_move(donor, cursors[donor], topics) else {
                 continue;
             };
-            let index = self.held[donor].get_mut(&topic).and_then(Vec::pop);
-            self.give(receiver, topic, index.expect("the donor has one"));
+            cursors[donor] = topic;
+            donors.remove(&(self.load[receiver], receiver));
+
+            let indexes = self.held[donor].entry(topic).or_default();
+            let index = indexes.pop().expect("the donor has one");
+            if indexes.is_empty() {
+                self.held[donor].remove(&topic);
+            }
             self.set_load(donor, load - 1);
-            donors.remove(&(least, receiver));
-            donors.extend([(load - 1, donor), (least + 1, receiver)]);
+            self.give(receiver, topic, index);
+
+            donors.insert((self.load[donor], donor));
+            donors.insert((self.load[receiver], receiver));
             has_moved = true;
         }
 
         has_moved
+    }
+
+    /// Returns a topic of the donor, and a subscriber of it that has at least two partitions less.
+    fn find_move(
+        &mut self,
+        donor: usize,
+        from: TopicId,
+        topics: &BTreeMap<TopicId, Subscribed>,
+    ) -> Option<(TopicId, usize)> {
+        for (topic, _) in self.held[donor].range(from..) {
+            let classes = &topics[topic].classes;
+            self.lookups_left = self.lookups_left.checked_sub(classes.len())?;
+
+            let (least, receiver) = classes
+                .iter()
+                .map(|class| self.least_loaded(*class))
+                .min()?;
+            if least + 1 < self.load[donor] {
+                return Some((*topic, receiver));
+            }
+        }
+        None
     }
 }
 
@@ -201,16 +278,54 @@ mod tests {
         members: &[Subscription],
         before: &[Partitions],
     ) -> Vec<Partitions> {
-        let classes = Vec::from_iter(BTreeSet::from_iter(members.iter().cloned()));
-        let class_of = Vec::from_iter(
-            members
-                .iter()
-                .map(|member| classes.binary_search(member).unwrap()),
-        );
-        let targets = assignor.assign(&classes, &class_of, before);
-        let each_its_own = Vec::from_iter(0..members.len());
-        assert_eq!(targets, assignor.assign(members, &each_its_own, before));
+        let mut before = before.to_vec();
+        before.resize(members.len(), Partitions::new());
+
+        let mut classes = Vec::new();
+        for topics in BTreeSet::from_iter(members.iter().cloned()) {
+            let members =
+                Vec::from_iter((0..members.len()).filter(|member| members[*member] == topics));
+            classes.push(Class { topics, members });
+        }
+        let targets = assignor.assign(&classes, &before);
+
+        let singles = class_for_each(members);
+        assert_eq!(targets, assignor.assign(&singles, &before));
+        classes.extend(singles);
+        assert_eq!(targets, assignor.assign(&classes, &before));
         targets
+    }
+
+    fn class_for_each(members: &[Subscription]) -> Vec<Class> {
+        members
+            .iter()
+            .enumerate()
+            .map(|(member, topics)| Class {
+                topics: topics.clone(),
+                members: vec![member],
+            })
+            .collect()
+    }
+
+    #[test]
+    fn many_different_subscriptions_cost_bounded_work() {
+        const MEMBERS: usize = 1_000;
+        const PARTITIONS: usize = 20_000;
+        let classes = class_for_each(&vec![subscription(1, &[PARTITIONS as i32]); MEMBERS]);
+
+        let mut before = vec![Partitions::new(); MEMBERS];
+        let fresh = Assignor::Uniform.assign(&classes, &before);
+        assert!(
+            fresh
+                .iter()
+                .all(|target| target.len() == PARTITIONS / MEMBERS)
+        );
+        assert!(work::take(Work::LoadLookup) < BALANCING_LOOKUPS_MAX);
+
+        before[0] = fresh.into_iter().flatten().collect();
+        let moved = Assignor::Uniform.assign(&classes, &before);
+        assert_eq!(moved.iter().map(Partitions::len).sum::<usize>(), PARTITIONS);
+        assert!(work::take(Work::LoadLookup) <= BALANCING_LOOKUPS_MAX + MEMBERS);
     }
 
     proptest! {

@@ -72,7 +72,10 @@ pub(in crate::consumer_group) fn join(
     let owned = if is_known { owned } else { Partitions::new() };
     modern.put_member(context.now_ms, &member_id, info);
     modern.renew_session(context, &member_id);
-    modern.update_targets(context);
+    if is_known {
+        // A client whose assignment does not match its new subscription joins again instead of sending heartbeats.
+        modern.update_targets(context);
+    }
 
     let known_epoch = modern.state().currents[&member_id].epoch;
     modern.reconcile(context, &member_id, known_epoch, Some(&owned));
@@ -151,7 +154,7 @@ pub(in crate::consumer_group) fn heartbeat(
     modern.renew_session(context, member_id);
     modern.update_targets(context);
     let must_rejoin = match progress {
-        _ if epoch != modern.state().group_epoch() => true,
+        _ if epoch != modern.state().assignment_epoch() => true,
         Progress::Unrevoked => true,
         Progress::Unreleased => modern.is_target_free(member_id),
         Progress::Stable => false,
@@ -204,10 +207,12 @@ fn parse_join(
     request: &JoinRequest,
 ) -> Result<(MemberInfo, Partitions), GroupError> {
     let is_compatible = request.protocol_type == CONSUMER
-        && request
-            .protocols
-            .iter()
-            .any(|protocol| migrate::is_shared(modern.state(), &protocol.name));
+        && request.protocols.iter().any(|protocol| {
+            modern
+                .state()
+                .classic_protocols()
+                .all_support(&protocol.name)
+        });
     if !is_compatible {
         return Err(GroupError::InconsistentGroupProtocol);
     }

@@ -9,15 +9,18 @@ use std::hash::Hasher;
 use chronik_fault::injected;
 use siphasher::sip::SipHasher13;
 
-use super::assignor::Subscription;
+use super::assignor::Class;
+use super::live_state::LiveState;
 use super::pattern::Matcher;
-use super::state::{ModernState, member_bytes};
+use super::state::ModernState;
 use crate::catalog::{Catalog, GroupKey};
 use crate::consumer_group::coordinator::Context;
 use crate::consumer_group::error::GroupError;
+use crate::consumer_group::index::{ByMember, Deadlines};
 use crate::consumer_group::message::*;
 use crate::consumer_group::records::modern::*;
 use crate::consumer_group::records::{GroupMetadata, Record};
+use crate::consumer_group::work::{self, Work};
 use crate::coordinator::Ticket;
 
 /// The epoch of a static member that has left and may return within its session.
@@ -30,19 +33,18 @@ const RETRY_DELAY_MS: u64 = 100;
 #[derive(Clone, Debug, Default)]
 pub(in crate::consumer_group) struct ModernGroup {
     id: String,
-    /// Every member has an entry in `currents`.
-    state: ModernState,
-    /// How many members hold each partition: more than one only if their classic group said so.
-    holders: BTreeMap<TopicPartition, u32>,
-    timers: BTreeMap<String, Timers>,
-    /// No member expires earlier.
-    due_ms: u64,
+    state: LiveState,
+    timers: ByMember<Timers>,
+    /// When each member's timers are looked at next.
+    checks: Deadlines,
+    /// No member expires earlier, whatever its timers say.
+    expiry_resumes_ms: u64,
     matchers: BTreeMap<String, Matcher>,
+    matchers_bytes: usize,
     /// The catalog version that the topics hash covers; none after a change of subscriptions.
     hashed_version: Option<u64>,
-    memory_bytes: usize,
-    /// Whether `state` has changed since the last append began.
-    is_dirty: bool,
+    /// The targets are not computed again before this time.
+    next_assignment_ms: u64,
     /// Responses that wait for the next append.
     waiting: Vec<(Ticket, Reply)>,
     /// Responses that wait for the append in flight, if there is one.
@@ -67,59 +69,53 @@ struct Timers {
 
 impl ModernGroup {
     /// Takes over from a classic or an empty group; the first append replaces that one's record.
-    pub(super) fn new(id: &str, mut state: ModernState, now_ms: u64) -> ModernGroup {
-        let mut currents = std::mem::take(&mut state.currents);
+    pub(super) fn new(id: &str, state: ModernState, now_ms: u64) -> ModernGroup {
         let members = Vec::from_iter(state.members.keys().cloned());
         let mut group = ModernGroup {
             id: id.to_owned(),
-            state,
-            due_ms: now_ms,
+            state: LiveState::new(state),
             ..ModernGroup::default()
         };
 
         for member_id in members {
-            let current = currents.remove(&member_id).unwrap_or_default();
-            let is_revoking = !current.revoking.is_empty();
             group.start_timers(&member_id, now_ms);
-            group.set_current(&member_id, Some(current));
-            if is_revoking {
+            if !group.state.currents[&member_id].revoking.is_empty() {
                 group.start_rebalance_timer(&member_id, now_ms);
             }
         }
-
-        group.memory_bytes = group.state.memory_bytes();
         group
     }
 
     /// Resumes from the log; every member has one session to reconnect.
     pub(in crate::consumer_group) fn load(id: &str, logged: &ModernState, now_ms: u64) -> Self {
-        ModernGroup {
-            is_dirty: false,
-            log_kind: LogKind::Modern,
-            ..ModernGroup::new(id, logged.clone(), now_ms)
-        }
+        let mut group = ModernGroup::new(id, logged.clone(), now_ms);
+        group.state.take_changes();
+        group.log_kind = LogKind::Modern;
+        group
     }
 
     /// Keeps the sessions running after a failed append, which could otherwise renew them for ever.
     pub(super) fn inherit_sessions(&mut self, failed: &ModernGroup, now_ms: u64) {
-        self.due_ms = now_ms.saturating_add(RETRY_DELAY_MS);
-        for (member_id, timers) in &mut self.timers {
+        self.expiry_resumes_ms = now_ms.saturating_add(RETRY_DELAY_MS);
+        self.next_assignment_ms = failed.next_assignment_ms;
+        for (member_id, timers) in self.timers.iter_mut() {
             if let Some(before) = failed.timers.get(member_id) {
                 timers.heard_at_ms = before.heard_at_ms;
             }
         }
     }
 
-    pub(in crate::consumer_group) fn state(&self) -> &ModernState {
+    pub(in crate::consumer_group) fn state(&self) -> &LiveState {
         &self.state
     }
 
     pub(in crate::consumer_group) fn memory_bytes(&self) -> usize {
-        self.memory_bytes
+        self.state.memory_bytes() + self.matchers_bytes
     }
 
     pub(in crate::consumer_group) fn next_deadline_ms(&self) -> u64 {
-        self.due_ms
+        let check_ms = self.checks.earliest_ms().unwrap_or(u64::MAX);
+        check_ms.max(self.expiry_resumes_ms)
     }
 
     /// Validates a member's identity. A static member is fenced if another member id holds its instance id.
@@ -197,19 +193,16 @@ impl ModernGroup {
             self.rename_member(&predecessor, member_id);
         }
 
-        self.is_dirty = true;
-        self.memory_bytes += member_bytes(member_id, &info);
         let is_same = self.state.members.get(member_id).is_some_and(|old| {
             (&old.topics, &old.pattern, &old.assignor)
                 == (&info.topics, &info.pattern, &info.assignor)
         });
-        if let Some(old) = self.state.members.insert(member_id.to_owned(), info) {
-            self.memory_bytes = self
-                .memory_bytes
-                .saturating_sub(member_bytes(member_id, &old));
+        if let Some(old) = self.state.set_member(member_id, Some(info)) {
+            self.forget_unused_pattern(&old);
+        } else {
+            self.state.set_current(member_id, Some(Current::default()));
         }
 
-        self.state.currents.entry(member_id.to_owned()).or_default();
         self.start_timers(member_id, now_ms);
         if !is_same {
             self.change_subscriptions(now_ms);
@@ -217,9 +210,11 @@ impl ModernGroup {
     }
 
     pub(super) fn remove_member(&mut self, now_ms: u64, member_id: &str) {
-        if self.state.members.remove(member_id).is_some() {
-            self.set_current(member_id, None);
-            self.state.targets.remove(member_id);
+        if let Some(old) = self.state.set_member(member_id, None) {
+            self.forget_unused_pattern(&old);
+            self.state.set_current(member_id, None);
+            self.state.set_target(member_id, None);
+            self.checks.remove(member_id);
             self.timers.remove(member_id);
             self.change_subscriptions(now_ms);
         }
@@ -234,16 +229,16 @@ impl ModernGroup {
             assigned: before.assigned.clone(),
             ..Current::default()
         };
-        self.set_current(member_id, Some(paused));
+        self.state.set_current(member_id, Some(paused));
         self.stop_rebalance_timer(member_id);
     }
 
     pub(super) fn renew_session(&mut self, context: &Context<'_>, member_id: &str) {
-        let timeout_ms = self.session_timeout_ms(context, &self.state.members[member_id]);
-        self.due_ms = self.due_ms.min(context.now_ms.saturating_add(timeout_ms));
         if let Some(timers) = self.timers.get_mut(member_id) {
             timers.heard_at_ms = context.now_ms;
         }
+        let expires_at_ms = self.expires_at_ms(context, member_id);
+        self.checks.insert(member_id.to_owned(), expires_at_ms);
     }
 
     /// Has no effect while the timer runs.
@@ -252,32 +247,33 @@ impl ModernGroup {
         let ends_ms = now_ms.saturating_add(u64::try_from(timeout_ms).unwrap_or(0));
         if let Some(timers) = self.timers.get_mut(member_id) {
             timers.rebalance_ends_ms.get_or_insert(ends_ms);
-            self.due_ms = self.due_ms.min(ends_ms);
+            let check_ms = self.checks.remove(member_id).unwrap_or(u64::MAX);
+            self.checks
+                .insert(member_id.to_owned(), check_ms.min(ends_ms));
         }
     }
 
     /// Removes the members whose session or rebalance timeout has passed.
     pub(super) fn expire_members(&mut self, context: &Context<'_>) {
-        if self.due_ms > context.now_ms {
+        let now_ms = context.now_ms;
+        if now_ms < self.expiry_resumes_ms {
             return;
         }
 
-        let mut expired = Vec::new();
-        let mut due_ms = u64::MAX;
-        for (member_id, timers) in &self.timers {
-            let timeout_ms = self.session_timeout_ms(context, &self.state.members[member_id]);
-            let ends_ms = timers.heard_at_ms.saturating_add(timeout_ms);
-            match ends_ms.min(timers.rebalance_ends_ms.unwrap_or(u64::MAX)) {
-                ends_ms if ends_ms <= context.now_ms && expired.len() < EXPIRED_MAX => {
-                    expired.push(member_id.clone())
-                }
-                ends_ms => due_ms = due_ms.min(ends_ms.max(context.now_ms.saturating_add(1))),
+        let mut expired = 0;
+        while let Some(member_id) = self.checks.first_due(now_ms) {
+            let expires_at_ms = self.expires_at_ms(context, &member_id);
+            if expires_at_ms > now_ms {
+                self.checks.insert(member_id, expires_at_ms);
+                continue;
             }
-        }
 
-        self.due_ms = due_ms;
-        for member_id in expired {
-            self.remove_member(context.now_ms, &member_id);
+            self.remove_member(now_ms, &member_id);
+            expired += 1;
+            if expired == EXPIRED_MAX {
+                self.expiry_resumes_ms = now_ms.saturating_add(1);
+                return;
+            }
         }
     }
 
@@ -292,38 +288,64 @@ impl ModernGroup {
             return;
         };
         let matcher = self.matchers.entry(pattern.clone()).or_default();
-        let Some(matched) = matcher.refresh(pattern, context.catalog) else {
+        self.matchers_bytes -= matcher.memory_bytes();
+        let topics = matcher.refresh(pattern, context.catalog).map(|matched| {
+            let allowed = matched.iter().filter(|topic| may_describe.allows(topic));
+            BTreeSet::from_iter(allowed.map(|topic| topic.to_string()))
+        });
+        self.matchers_bytes += matcher.memory_bytes();
+        let Some(topics) = topics else {
             return;
         };
 
-        let allowed = matched.iter().filter(|topic| may_describe.allows(topic));
-        let topics: BTreeSet<String> = allowed.map(|topic| topic.to_string()).collect();
         if self.state.patterns.get(pattern).map(|old| &old.topics) != Some(&topics) {
             let matches = Matches {
                 topics,
                 catalog_version: context.catalog.version.cast_signed(),
                 resolved_at_ms: context.now_ms.cast_signed(),
             };
-            self.state.patterns.insert(pattern.clone(), matches);
+            let pattern = pattern.clone();
+            self.state.set_matches(pattern, Some(matches));
             self.change_subscriptions(context.now_ms);
         }
     }
 
     /// Raises the group epoch if a subscribed topic has changed, and computes the targets of a new epoch.
+    ///
+    /// Both visit every member, so they happen at most once per assignment interval. Until then the members keep moving
+    /// towards the previous targets, and a new member has no partitions.
     pub(super) fn update_targets(&mut self, context: &Context<'_>) {
         let catalog = context.catalog;
-        if self.hashed_version.replace(catalog.version) != Some(catalog.version) {
-            let hash = hash_topics(self.state.subscribed_topics(), catalog);
-            if self.state.epoch.map(|epoch| epoch.topics_hash) != Some(hash) {
-                if self.state.target_epoch == Some(self.state.group_epoch()) {
-                    self.raise_epoch(context.now_ms);
-                }
-                self.state.epoch.get_or_insert_default().topics_hash = hash;
-            }
+        let is_hashed = self.hashed_version == Some(catalog.version);
+        if is_hashed && self.state.has_current_targets() {
+            return;
+        }
+        if context.now_ms < self.next_assignment_ms {
+            return;
         }
 
-        if self.state.target_epoch != Some(self.state.group_epoch()) {
+        let interval_ms = context.config.consumer_assignment_interval_ms;
+        self.next_assignment_ms = context.now_ms.saturating_add(interval_ms);
+
+        self.hashed_version = Some(catalog.version);
+        let hash = hash_topics(self.state.subscribed_topics(), catalog);
+        if self.state.epoch.map(|epoch| epoch.topics_hash) != Some(hash) {
+            if self.state.has_current_targets() {
+                self.raise_epoch(context.now_ms);
+            }
+            self.state.epoch_mut().topics_hash = hash;
+        }
+
+        if !self.state.has_current_targets() {
             self.compute_targets(catalog);
+        }
+    }
+
+    /// A join leaves the targets to the group's next heartbeat, so that it visits no other member. The exception is the
+    /// join that creates or converts the group, which has no targets yet.
+    pub(super) fn ensure_targets(&mut self, context: &Context<'_>) {
+        if self.state.target_epoch.is_none() {
+            self.update_targets(context);
         }
     }
 
@@ -338,7 +360,7 @@ impl ModernGroup {
         owned: Option<&Partitions>,
     ) -> bool {
         let before = &self.state.currents[member_id];
-        let epoch = self.state.group_epoch();
+        let epoch = self.state.assignment_epoch();
         let may_own = |held: &Held| {
             held.keys()
                 .any(|key| owned.is_none_or(|owned| owned.contains(key)))
@@ -385,7 +407,7 @@ impl ModernGroup {
         let is_revoking = !next.revoking.is_empty();
         let is_new = next != *before;
         if is_new {
-            self.set_current(member_id, Some(next));
+            self.state.set_current(member_id, Some(next));
         }
 
         self.stop_rebalance_timer(member_id);
@@ -431,14 +453,14 @@ impl ModernGroup {
         }
 
         match &mut self.in_flight {
-            Some(in_flight) if !self.is_dirty => in_flight.push((ticket, reply)),
+            Some(in_flight) if !self.state.has_changes() => in_flight.push((ticket, reply)),
             _ => self.waiting.push((ticket, reply)),
         }
     }
 
     /// Whether the log has everything.
     pub(super) fn is_settled(&self) -> bool {
-        !self.is_dirty && self.in_flight.is_none()
+        !self.state.has_changes() && self.in_flight.is_none()
     }
 
     /// Whether the log has this group as a classic one, which continues from here.
@@ -448,9 +470,14 @@ impl ModernGroup {
 
     /// Returns the records of the next append, if one is due.
     pub(super) fn begin_append(&mut self, context: &mut Context<'_>) -> Option<Vec<Record>> {
-        if !self.is_dirty || self.in_flight.is_some() {
+        if self.in_flight.is_some() {
             return None;
         }
+        let mut changes = self.state.take_changes()?;
+
+        let blank = ModernState::default();
+        let image = context.image.group(&self.id);
+        let logged = image.map_or(&blank, |image| &image.modern);
 
         let mut records = Vec::new();
         if std::mem::replace(&mut self.log_kind, LogKind::Modern) == LogKind::Classic {
@@ -458,16 +485,11 @@ impl ModernGroup {
                 group: self.id.clone(),
                 value: None,
             });
+            changes.add_all(logged);
+            changes.add_all(&self.state);
         }
+        records.extend(logged.records_of_changes(&self.state, &changes, &self.id));
 
-        let blank = ModernState::default();
-        let image = context.image.group(&self.id);
-        let logged = image.map_or(&blank, |image| &image.modern);
-        records.extend(logged.records_to(&self.state, &self.id));
-
-        let matchers = self.matchers.values().map(Matcher::memory_bytes);
-        self.memory_bytes = self.state.memory_bytes() + matchers.sum::<usize>();
-        self.is_dirty = false;
         self.in_flight = Some(std::mem::take(&mut self.waiting));
         if records.is_empty() {
             self.finish_append(context);
@@ -512,111 +534,104 @@ impl ModernGroup {
     }
 
     fn compute_targets(&mut self, catalog: &Catalog) {
-        let mut targets = std::mem::take(&mut self.state.targets);
-        let mut members = Vec::from_iter(&self.state.members);
+        work::count(Work::Assignment);
+
+        let mut members = Vec::from_iter(self.state.members.iter());
         // The order decides the ranges, and an instance id survives a restart.
         members.sort_by_key(|(id, member)| member.instance_id.as_ref().unwrap_or(id));
 
-        let subscription = |member: &MemberInfo| -> Subscription {
-            let topics = self.state.topics_of(member);
-            let topics = topics.filter_map(|name| catalog.topic(name));
-            let counted = topics.map(|topic| (topic.id, topic.partitions.len() as i32));
-            counted.collect()
+        // A short pattern can match every topic. Its members form a class apart from the topics that they name, so that
+        // its matches are listed once.
+        let mut by_names: BTreeMap<&BTreeSet<String>, Vec<usize>> = BTreeMap::new();
+        let mut by_pattern: BTreeMap<&String, Vec<usize>> = BTreeMap::new();
+        let mut member_ids = Vec::new();
+        let mut before = Vec::new();
+        for (number, (member_id, member)) in members.into_iter().enumerate() {
+            by_names.entry(&member.topics).or_default().push(number);
+            if let Some(pattern) = &member.pattern {
+                by_pattern.entry(pattern).or_default().push(number);
+            }
+            member_ids.push(member_id.clone());
+            before.push(
+                self.state
+                    .targets
+                    .get(member_id)
+                    .cloned()
+                    .unwrap_or_default(),
+            );
+        }
+
+        let mut classes = Vec::new();
+        for (names, members) in by_names {
+            classes.push(Class::new(names, members, catalog));
+        }
+        for (pattern, members) in by_pattern {
+            if let Some(matches) = self.state.patterns.get(pattern) {
+                classes.push(Class::new(&matches.topics, members, catalog));
+            }
+        }
+
+        let after = self.state.assignor().assign(&classes, &before);
+        debug_assert_eq!(after.len(), member_ids.len(), "every member gets a target");
+        for (member_id, target) in member_ids.iter().zip(after) {
+            self.state.set_target(member_id, Some(target));
+        }
+        self.state.mark_targets_current();
+    }
+
+    /// Drops the matches of the pattern that a member had, unless a member still has it.
+    fn forget_unused_pattern(&mut self, old: &MemberInfo) {
+        let Some(pattern) = &old.pattern else {
+            return;
         };
+        if self.state.is_pattern_used(pattern) {
+            return;
+        }
 
-        // Once for all members that subscribe alike: a short pattern can match every topic.
-        let mut classes = BTreeMap::new();
-        let mut subscriptions = Vec::new();
-        let (class_of, before): (Vec<_>, Vec<_>) = members
-            .iter()
-            .map(|(id, member)| {
-                let class = classes
-                    .entry((&member.topics, &member.pattern))
-                    .or_insert_with(|| {
-                        subscriptions.push(subscription(member));
-                        subscriptions.len() - 1
-                    });
-                (*class, targets.remove(*id).unwrap_or_default())
-            })
-            .unzip();
-
-        let after = self
-            .state
-            .assignor()
-            .assign(&subscriptions, &class_of, &before);
-        debug_assert_eq!(after.len(), members.len(), "every member gets a target");
-        let ids = members.into_iter().map(|(id, _)| id.clone());
-        self.state.targets = ids.zip(after).collect();
-        self.state.target_epoch = Some(self.state.group_epoch());
-        self.is_dirty = true;
+        self.state.set_matches(pattern.clone(), None);
+        if let Some(matcher) = self.matchers.remove(pattern) {
+            self.matchers_bytes -= matcher.memory_bytes();
+        }
     }
 
     fn change_subscriptions(&mut self, now_ms: u64) {
-        let members = self.state.members.values();
-        let used: BTreeSet<&String> = members
-            .filter_map(|member| member.pattern.as_ref())
-            .collect();
-        self.state.patterns.retain(|text, _| used.contains(text));
-        self.matchers.retain(|text, _| used.contains(text));
         self.hashed_version = None;
         self.raise_epoch(now_ms);
     }
 
     fn raise_epoch(&mut self, now_ms: u64) {
-        let epoch = self.state.epoch.get_or_insert_default();
+        let epoch = self.state.epoch_mut();
         epoch.epoch = epoch.epoch.checked_add(1).unwrap_or(1);
         epoch.changed_at_ms = now_ms.cast_signed();
-        self.is_dirty = true;
     }
 
     fn rename_member(&mut self, from: &str, to: &str) {
-        fn rename<T>(map: &mut BTreeMap<String, T>, from: &str, to: &str) {
-            if let Some(value) = map.remove(from) {
-                map.insert(to.to_owned(), value);
-            }
+        self.state.rename_member(from, to);
+        self.checks.remove(from);
+        if let Some(timers) = self.timers.remove(from) {
+            self.timers.insert(to.to_owned(), timers);
         }
-        rename(&mut self.state.members, from, to);
-        rename(&mut self.state.targets, from, to);
-        rename(&mut self.state.currents, from, to);
-        rename(&mut self.timers, from, to);
-    }
-
-    fn set_current(&mut self, member_id: &str, current: Option<Current>) {
-        let held = |current: &Current| {
-            let keys = current.assigned.keys().chain(current.revoking.keys());
-            keys.copied().collect::<Partitions>()
-        };
-        for key in self.state.currents.remove(member_id).iter().flat_map(held) {
-            debug_assert!(
-                self.holders.contains_key(&key),
-                "every partition that a member holds is counted"
-            );
-            match self.holders.get_mut(&key) {
-                Some(count) if *count > 1 => *count -= 1,
-                _ => _ = self.holders.remove(&key),
-            }
-        }
-
-        if let Some(current) = current {
-            for key in held(&current) {
-                *self.holders.entry(key).or_default() += 1;
-            }
-            self.state.currents.insert(member_id.to_owned(), current);
-        }
-        self.is_dirty = true;
     }
 
     /// A partition that the member itself has just revoked is free for it.
     fn is_free_for(&self, current: &Current, key: &TopicPartition) -> bool {
-        let own = u32::from(current.revoking.contains_key(key));
-        self.holders.get(key).is_none_or(|count| *count == own)
+        self.state.holder_count(key) <= usize::from(current.revoking.contains_key(key))
     }
 
+    /// The first check is due at once, because the session timeout depends on the catalog.
     fn start_timers(&mut self, member_id: &str, now_ms: u64) {
         self.timers.entry(member_id.to_owned()).or_insert(Timers {
             heard_at_ms: now_ms,
             rebalance_ends_ms: None,
         });
+        self.checks.insert(member_id.to_owned(), now_ms);
+    }
+
+    fn expires_at_ms(&self, context: &Context<'_>, member_id: &str) -> u64 {
+        let timers = &self.timers[member_id];
+        let timeout_ms = self.session_timeout_ms(context, &self.state.members[member_id]);
+        let session_ends_ms = timers.heard_at_ms.saturating_add(timeout_ms);
+        session_ends_ms.min(timers.rebalance_ends_ms.unwrap_or(u64::MAX))
     }
 
     fn stop_rebalance_timer(&mut self, member_id: &str) {

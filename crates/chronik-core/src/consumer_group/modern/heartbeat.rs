@@ -19,7 +19,7 @@ use crate::coordinator::Ticket;
 
 const JOIN_EPOCH: i32 = 0;
 const LEAVE_EPOCH: i32 = -1;
-/// The heartbeat interval of a member that waits for a partition.
+/// The heartbeat interval of a member that waits for its first target, or for a partition.
 const WAITING_INTERVAL_MS: u64 = 100;
 
 pub(in crate::consumer_group) fn heartbeat(
@@ -71,7 +71,7 @@ fn serve(
         if assignment_changed || may_have_missed {
             response.assignment = Some(current.assigned.keys().copied().collect());
         }
-        response.interval_ms = interval_ms(modern, context, &request.group, current);
+        response.interval_ms = interval_ms(modern, context, &request.group, member_id);
         response.epoch = current.epoch;
     }
 
@@ -155,7 +155,7 @@ fn join<'a>(
         modern.resolve_pattern(context, member_id, &request.may_describe);
     }
 
-    modern.update_targets(context);
+    modern.ensure_targets(context);
     modern.reconcile(context, member_id, JOIN_EPOCH, Some(&Partitions::new()));
     modern.renew_session(context, member_id);
     Ok(modern)
@@ -264,15 +264,20 @@ pub(super) fn check_info(
     }
 }
 
-fn interval_ms(modern: &ModernGroup, context: &Context<'_>, group: &str, current: &Current) -> i32 {
+fn interval_ms(modern: &ModernGroup, context: &Context<'_>, group: &str, member_id: &str) -> i32 {
     let set = context
         .catalog
         .group_configs
         .get(group, GroupKey::HeartbeatInterval);
     let usual_ms = set.map_or(context.config.consumer_heartbeat_interval_ms, u64::from);
-    let limit_ms = match current.progress {
-        Progress::Unreleased => WAITING_INTERVAL_MS,
-        Progress::Stable | Progress::Unrevoked => modern.group_session_timeout_ms(context) / 3,
+
+    let state = modern.state();
+    let is_waiting = !state.targets.contains_key(member_id)
+        || state.currents[member_id].progress == Progress::Unreleased;
+    let limit_ms = if is_waiting {
+        WAITING_INTERVAL_MS
+    } else {
+        modern.group_session_timeout_ms(context) / 3
     };
     i32::try_from(usual_ms.min(limit_ms)).unwrap_or(i32::MAX)
 }

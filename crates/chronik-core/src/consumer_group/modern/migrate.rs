@@ -4,6 +4,7 @@
 //! protocol converts back once it is stable. A group without members is in [`Phase::Empty`], whatever its kind.
 
 use super::group::ModernGroup;
+use super::live_state::LiveState;
 use super::state::{ModernState, with_names};
 use crate::catalog::Catalog;
 use crate::consumer_group::append::Purpose;
@@ -29,7 +30,7 @@ pub(super) fn upgrade<'a>(
         Phase::Modern(_) => {}
         _ => {
             let state = convert(group, context).ok_or(GroupError::NotConvertible)?;
-            for member in std::mem::take(&mut group.members).into_values() {
+            for member in group.members.values() {
                 let error = if member.is_new {
                     GroupError::UnknownMemberId
                 } else {
@@ -126,20 +127,6 @@ fn convert_member(
     Some((info, current))
 }
 
-/// Whether every classic member supports a protocol.
-pub(super) fn is_shared(state: &ModernState, name: &str) -> bool {
-    let mut classic = state
-        .members
-        .values()
-        .filter_map(|member| member.classic.as_ref());
-    classic.all(|classic| {
-        classic
-            .protocols
-            .iter()
-            .any(|protocol| protocol.name == name)
-    })
-}
-
 pub(super) fn downgrade_if_due(group: &mut ConsumerGroup, context: &mut Context<'_>) {
     if let Phase::Modern(modern) = &mut group.phase
         && modern.is_settled()
@@ -152,20 +139,16 @@ pub(super) fn downgrade_if_due(group: &mut ConsumerGroup, context: &mut Context<
 }
 
 /// The generation has no group leader, so loading it begins a rebalance.
-fn to_classic(state: &ModernState, context: &Context<'_>) -> Option<GroupMetadata> {
-    if !state
-        .members
-        .values()
-        .all(|member| member.classic.is_some())
-        || state.group_state() != GroupState::Stable
-    {
+fn to_classic(state: &LiveState, context: &Context<'_>) -> Option<GroupMetadata> {
+    let support = state.classic_protocols();
+    if support.member_count() < state.members.len() || state.group_state() != GroupState::Stable {
         return None;
     }
 
     let protocols = &state.members.values().next()?.classic.as_ref()?.protocols;
     let name = &protocols
         .iter()
-        .find(|protocol| is_shared(state, &protocol.name))?
+        .find(|protocol| support.all_support(&protocol.name))?
         .name;
     let convert = |(member_id, member): (&String, &MemberInfo)| {
         let classic = member.classic.as_ref()?;

@@ -15,7 +15,7 @@ const COMPILED_BYTES: [usize; 4] = [2 << 10, 8 << 10, 32 << 10, 128 << 10];
 /// A search needs memory for each capture group in each state.
 const GROUPS_MAX: usize = 128;
 /// Bounds one refresh, in bytes of names times bytes of the compiled pattern: all groups share the thread.
-const WORK_MAX: usize = 1 << 30;
+const WORK_MAX: usize = 1 << 28;
 
 /// The matches of a pattern; each name is matched once. The compiled pattern is not kept: that of a few characters can
 /// be large.
@@ -99,10 +99,10 @@ mod tests {
 
         let mut catalog = Catalog::default();
         catalog.apply(Command::CreateTopics {
-            topics: (1..=60).map(topic).collect(),
+            topics: (1..=20).map(topic).collect(),
             max_partitions: 60,
         });
-        for (pattern, expected) in [("x.*0", [Some(6), None]), ("x.*0|a{2000}", [None, Some(6)])] {
+        for (pattern, expected) in [("x.*0", [Some(2), None]), ("x.*0|a{2000}", [None, Some(2)])] {
             let mut matcher = Matcher::default();
             let counts = [(); 2].map(|()| matcher.refresh(pattern, &catalog).map(BTreeSet::len));
             assert_eq!(counts, expected);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::assignor::Assignor;
 use crate::catalog::Catalog;
+use crate::consumer_group::index::ByMember;
 use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
 use crate::consumer_group::records::modern::*;
@@ -13,12 +14,29 @@ use crate::consumer_group::subscription::CONSUMER;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ModernState {
     pub epoch: Option<GroupEpoch>,
-    pub members: BTreeMap<String, MemberInfo>,
+    pub members: ByMember<MemberInfo>,
     /// The group epoch for which the targets were computed.
     pub target_epoch: Option<i32>,
-    pub targets: BTreeMap<String, Partitions>,
-    pub currents: BTreeMap<String, Current>,
+    pub targets: ByMember<Partitions>,
+    pub currents: ByMember<Current>,
     pub patterns: BTreeMap<String, Matches>,
+}
+
+/// The members and the patterns in which two states may differ.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Changes {
+    pub(super) members: BTreeSet<String>,
+    pub(super) patterns: BTreeSet<String>,
+}
+
+impl Changes {
+    /// Adds everything that a state has.
+    pub(super) fn add_all(&mut self, state: &ModernState) {
+        self.members.extend(state.members.keys().cloned());
+        self.members.extend(state.targets.keys().cloned());
+        self.members.extend(state.currents.keys().cloned());
+        self.patterns.extend(state.patterns.keys().cloned());
+    }
 }
 
 impl ModernState {
@@ -39,17 +57,31 @@ impl ModernState {
 
     /// Returns the records that turn this state into `new`.
     pub(in crate::consumer_group) fn records_to(&self, new: &Self, group: &str) -> Vec<Record> {
+        let mut changes = Changes::default();
+        changes.add_all(self);
+        changes.add_all(new);
+        self.records_of_changes(new, &changes, group)
+    }
+
+    /// Like [`Self::records_to`], for states that are equal apart from their epochs and `changes`.
+    pub(super) fn records_of_changes(
+        &self,
+        new: &Self,
+        changes: &Changes,
+        group: &str,
+    ) -> Vec<Record> {
         use ModernRecord as Kind;
 
         let epoch = (self.epoch != new.epoch).then_some(Kind::Epoch(new.epoch));
         let target_epoch =
             (self.target_epoch != new.target_epoch).then_some(Kind::TargetEpoch(new.target_epoch));
-        let records = diff(&self.members, &new.members, Kind::Member)
-            .chain(diff(&self.patterns, &new.patterns, Kind::Pattern))
+        let Changes { members, patterns } = changes;
+        let records = diff(members, &self.members, &new.members, Kind::Member)
+            .chain(diff(patterns, &self.patterns, &new.patterns, Kind::Pattern))
             .chain(epoch)
-            .chain(diff(&self.targets, &new.targets, Kind::Target))
+            .chain(diff(members, &self.targets, &new.targets, Kind::Target))
             .chain(target_epoch)
-            .chain(diff(&self.currents, &new.currents, Kind::Current));
+            .chain(diff(members, &self.currents, &new.currents, Kind::Current));
 
         records
             .map(|record| Record::Modern {
@@ -67,10 +99,19 @@ impl ModernState {
         self.epoch.map_or(0, |epoch| epoch.epoch)
     }
 
+    /// The epoch that a member has once it has reached its target.
+    pub(super) fn assignment_epoch(&self) -> i32 {
+        self.target_epoch.unwrap_or(0)
+    }
+
+    pub(super) fn has_current_targets(&self) -> bool {
+        self.target_epoch == Some(self.group_epoch())
+    }
+
     pub(in crate::consumer_group) fn group_state(&self) -> GroupState {
         if self.members.is_empty() {
             GroupState::Empty
-        } else if self.target_epoch != Some(self.group_epoch()) {
+        } else if !self.has_current_targets() {
             GroupState::Assigning
         } else if self.currents.values().all(|current| {
             current.progress == Progress::Stable && Some(current.epoch) == self.target_epoch
@@ -79,16 +120,6 @@ impl ModernState {
         } else {
             GroupState::Reconciling
         }
-    }
-
-    /// Returns the topics that a member subscribes to, by name or by pattern, whether or not they exist.
-    pub(super) fn topics_of<'a>(&'a self, member: &'a MemberInfo) -> impl Iterator<Item = &'a str> {
-        let matches = member
-            .pattern
-            .as_ref()
-            .and_then(|pattern| self.patterns.get(pattern));
-        let matched = matches.into_iter().flat_map(|matches| &matches.topics);
-        member.topics.iter().chain(matched).map(String::as_str)
     }
 
     pub(in crate::consumer_group) fn subscribed_topics(&self) -> BTreeSet<&str> {
@@ -110,27 +141,6 @@ impl ModernState {
         } else {
             Assignor::Uniform
         }
-    }
-
-    /// Returns the member that has this instance id.
-    pub(super) fn holder_of(&self, instance_id: Option<&str>) -> Option<&String> {
-        let instance_id = instance_id?;
-        let mut members = self.members.iter();
-        let holder = members.find(|(_, member)| member.instance_id.as_deref() == Some(instance_id));
-        holder.map(|(id, _)| id)
-    }
-
-    /// Returns the approximate memory used.
-    pub(super) fn memory_bytes(&self) -> usize {
-        let members = self.members.iter();
-        let members = members.map(|(id, member)| member_bytes(id, member));
-        let currents = self.currents.values();
-        let held = currents.map(|current| current.assigned.len() + current.revoking.len());
-        let targets = self.targets.values().map(Partitions::len);
-        let partitions = held.chain(targets).sum::<usize>() * 2 * size_of::<TopicPartition>();
-        let matches = self.patterns.values();
-        let matches = matches.map(|matches| names_bytes(&matches.topics));
-        members.chain(matches).sum::<usize>() + partitions
     }
 
     pub(in crate::consumer_group) fn describe(
@@ -178,7 +188,7 @@ impl ModernState {
             members: self.members.iter().map(describe).collect(),
             epochs: Some(GroupEpochs {
                 group: self.group_epoch(),
-                assignment: self.target_epoch.unwrap_or(0),
+                assignment: self.assignment_epoch(),
             }),
         }
     }
@@ -217,7 +227,11 @@ pub(super) fn member_bytes(member_id: &str, member: &MemberInfo) -> usize {
         + member.pattern.as_ref().map_or(0, String::len) * COMPILED_BYTES
 }
 
-fn names_bytes(names: &BTreeSet<String>) -> usize {
+pub(super) fn partitions_bytes(count: usize) -> usize {
+    count * 2 * size_of::<TopicPartition>()
+}
+
+pub(super) fn names_bytes(names: &BTreeSet<String>) -> usize {
     names
         .iter()
         .map(|name| size_of::<String>() + name.len())
@@ -232,14 +246,18 @@ fn set<T>(map: &mut BTreeMap<String, T>, key: String, value: Option<T>) {
 }
 
 fn diff<'a, T: Clone + PartialEq>(
+    keys: &'a BTreeSet<String>,
     old: &'a BTreeMap<String, T>,
     new: &'a BTreeMap<String, T>,
     record: fn(String, Option<T>) -> ModernRecord,
 ) -> impl Iterator<Item = ModernRecord> {
-    let removed = old.keys().filter(|key| !new.contains_key(*key));
-    let changed = new
+    let (written, removed): (Vec<_>, Vec<_>) = keys
         .iter()
-        .filter(|(key, value)| old.get(*key) != Some(*value));
-    let removed = removed.map(move |key| record(key.clone(), None));
-    removed.chain(changed.map(move |(key, value)| record(key.clone(), Some(value.clone()))))
+        .filter(|key| old.get(*key) != new.get(*key))
+        .partition(|key| new.contains_key(*key));
+
+    removed
+        .into_iter()
+        .chain(written)
+        .map(move |key| record(key.clone(), new.get(key).cloned()))
 }

@@ -165,8 +165,8 @@ impl World {
             Step::Append { fails } => self.end_append(fails),
             Step::Wait { ms } => self.wait(u64::from(ms)),
             Step::Restart => self.restart(),
-            Step::DeleteTopic => self.step(Event::TopicDeleted {
-                topic: "t".to_owned(),
+            Step::DeleteTopic => self.step(Event::TopicsDeleted {
+                topics: ["t".to_owned()].into(),
             }),
             request => {
                 let request = self.request(request);

@@ -1,4 +1,4 @@
-//! Rules of the consumer protocol that the simulator's well-behaved members do not meet.
+//! Rules of the consumer protocol that the simulator's well-behaved members do not meet, and the work of a join.
 
 use std::collections::VecDeque;
 
@@ -8,6 +8,7 @@ use crate::catalog::{Catalog, Command, NewTopic};
 use crate::consumer_group::GroupError::*;
 use crate::consumer_group::coordinator::{Action, Event};
 use crate::consumer_group::message::*;
+use crate::consumer_group::work::{self, Work};
 use crate::consumer_group::{Config, Coordinator, GroupError, Image};
 use crate::coordinator::{AppendError, StateMachine, Ticket};
 use crate::ids::{NodeId, TopicId};
@@ -22,6 +23,15 @@ struct Harness {
 
 impl Harness {
     fn new() -> Harness {
+        Harness::with_config(Config {
+            initial_rebalance_delay_ms: 0,
+            consumer_assignment_interval_ms: 0,
+            group_size_max: 2,
+            ..Config::default()
+        })
+    }
+
+    fn with_config(config: Config) -> Harness {
         let topic = |number| NewTopic {
             name: format!("t{number}"),
             id: TopicId([number; 16]),
@@ -36,11 +46,6 @@ impl Harness {
             max_partitions: 9,
         });
 
-        let config = Config {
-            initial_rebalance_delay_ms: 0,
-            group_size_max: 2,
-            ..Config::default()
-        };
         let mut coordinator = Coordinator::load(config, Image::default(), 0);
         coordinator.observe_catalog(&catalog);
         Harness {
@@ -97,23 +102,27 @@ impl Harness {
     }
 
     fn join_classic(&mut self, protocol_type: &str) -> Reply {
-        self.call(Request::Join(JoinRequest {
-            group: "g".to_owned(),
-            member_id: String::new(),
-            instance_id: None,
-            client_id: String::new(),
-            client_host: String::new(),
-            session_timeout_ms: 10_000,
-            rebalance_timeout_ms: 10_000,
-            protocol_type: protocol_type.to_owned(),
-            protocols: vec![Protocol {
-                name: "p".to_owned(),
-                metadata: Bytes::new(),
-            }],
-            first_join: FirstJoin::Admit,
-            stable_leader: StableLeader::NotAnnounced,
-            fresh_id: 1,
-        }))
+        self.call(Request::Join(classic_join(protocol_type)))
+    }
+}
+
+fn classic_join(protocol_type: &str) -> JoinRequest {
+    JoinRequest {
+        group: "g".to_owned(),
+        member_id: String::new(),
+        instance_id: None,
+        client_id: String::new(),
+        client_host: String::new(),
+        session_timeout_ms: 10_000,
+        rebalance_timeout_ms: 10_000,
+        protocol_type: protocol_type.to_owned(),
+        protocols: vec![Protocol {
+            name: "p".to_owned(),
+            metadata: Bytes::from_static(b"\0\0\0\0\0\x01\0\x02t1"),
+        }],
+        first_join: FirstJoin::Admit,
+        stable_leader: StableLeader::NotAnnounced,
+        fresh_id: 1,
     }
 }
 
@@ -141,13 +150,13 @@ fn join(member_id: &str) -> ConsumerHeartbeatRequest {
 fn a_member_that_does_not_revoke_is_removed() {
     let mut harness = Harness::new();
     assert_eq!(harness.send(join("a")), Ok((1, Some(2))));
-    assert_eq!(harness.send(join("b")), Ok((2, Some(0))));
+    assert_eq!(harness.send(join("b")), Ok((1, Some(0))));
     assert_eq!(harness.send(join("c")), Err(GroupMaxSizeReached));
     assert_eq!(harness.send(heartbeat("a", 1)), Ok((1, Some(1))));
 
     harness.pass(REBALANCE_TIMEOUT_MS - 1);
     assert_eq!(harness.send(heartbeat("a", 1)), Ok((1, None)));
-    assert_eq!(harness.send(heartbeat("b", 2)), Ok((2, None)));
+    assert_eq!(harness.send(heartbeat("b", 1)), Ok((2, Some(0))));
     harness.pass(1);
     assert_eq!(harness.send(heartbeat("a", 1)), Err(UnknownMemberId));
     assert_eq!(harness.send(heartbeat("b", 2)), Ok((3, Some(2))));
@@ -253,4 +262,73 @@ fn an_empty_group_expires() {
     (0..2).for_each(|_| harness.pass(Config::default().offsets_check_interval_ms));
     assert_eq!(harness.coordinator.image(), &Image::default());
     assert_eq!(harness.send(heartbeat("a", 1)), Err(GroupIdNotFound));
+}
+
+#[test]
+fn a_join_visits_no_other_member() {
+    let mut harness = Harness::with_config(Config::default());
+    harness.send(join("first")).unwrap();
+    work::take(Work::MemberVisit);
+
+    // The joins span many assignment intervals, and are static and dynamic, by name and by pattern.
+    for number in 0..600 {
+        let mut request = join(&format!("m{number}"));
+        if number % 2 == 0 {
+            request.member.instance_id = Some(format!("i{number}"));
+        }
+        if number % 3 == 0 {
+            request.topics = None;
+            request.pattern = Some(format!("t.*|{number}"));
+        }
+        harness.send(request).unwrap();
+        harness.pass(10);
+    }
+    assert!(matches!(
+        harness.join_classic("consumer"),
+        Reply::Join(Ok(_))
+    ));
+    assert_eq!(work::take(Work::MemberVisit), 0);
+
+    // One heartbeat computes the targets. After it, heartbeats and leaves visit no other member either.
+    harness.send(heartbeat("first", 1)).unwrap();
+    assert!(work::take(Work::MemberVisit) > 600);
+    harness.send(heartbeat("m1", 1)).unwrap();
+    harness.send(heartbeat("m3", -1)).unwrap();
+    assert_eq!(work::take(Work::MemberVisit), 0);
+}
+
+#[test]
+fn a_join_of_a_classic_group_visits_no_other_member() {
+    let mut harness = Harness::with_config(Config::default());
+    for number in 0..600 {
+        let request = Request::Join(JoinRequest {
+            fresh_id: number.into(),
+            ..classic_join("consumer")
+        });
+        let ticket = Ticket(number);
+        assert_eq!(harness.step(Event::Request { ticket, request }), None);
+    }
+    assert_eq!(work::take(Work::MemberVisit), 0);
+
+    // The end of the round answers all of them.
+    harness.pass(500);
+    harness.pass(500);
+    assert!(work::take(Work::MemberVisit) >= 600);
+}
+
+#[test]
+fn the_targets_are_computed_at_most_once_per_interval() {
+    const JOINS_PER_INTERVAL: u64 = 50;
+    let interval_ms = Config::default().consumer_assignment_interval_ms;
+    let mut harness = Harness::with_config(Config::default());
+
+    for interval in 0..4 {
+        for number in 0..JOINS_PER_INTERVAL {
+            let member_id = format!("m{interval}-{number}");
+            let (epoch, _) = harness.send(join(&member_id)).unwrap();
+            harness.send(heartbeat(&member_id, epoch)).unwrap();
+            harness.pass(interval_ms / JOINS_PER_INTERVAL);
+        }
+        assert_eq!(work::take(Work::Assignment), 1);
+    }
 }

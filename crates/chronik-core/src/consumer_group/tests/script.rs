@@ -89,8 +89,8 @@ impl Player {
             }),
             "hold" => self.held = Some(VecDeque::new()),
             "append" => self.append(command.arguments[1]),
-            "delete-topic" => self.step(Event::TopicDeleted {
-                topic: command.arguments[1].to_owned(),
+            "delete-topic" => self.step(Event::TopicsDeleted {
+                topics: [command.arguments[1].to_owned()].into(),
             }),
             "restart" => {
                 let image = Image::restore(&self.coordinator.image().snapshot()).unwrap();

@@ -165,8 +165,8 @@ impl World {
                 group: group.to_owned(),
             },
             Step::DeleteTopic => {
-                return self.step(Event::TopicDeleted {
-                    topic: "t".to_owned(),
+                return self.step(Event::TopicsDeleted {
+                    topics: ["t".to_owned()].into(),
                 });
             }
             Step::Complete(result) => return self.complete(result),
