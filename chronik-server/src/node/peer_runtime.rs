@@ -1,6 +1,6 @@
 //! A runtime apart from that of the clients. One, with a single thread, is for liveness traffic: the control lanes and
 //! the heartbeat to the watchdog. They never wait behind other work, and an idle node wakes one thread for them instead
-//! of two. Another is for the bulk lanes.
+//! of two. Another is for the bulk lanes, and a third for the coordinators.
 
 use std::convert::Infallible;
 use std::future::Future;

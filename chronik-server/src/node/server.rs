@@ -142,6 +142,8 @@ struct Process {
     traces: Option<Exporter>,
     _peer_runtime: PeerRuntime,
     _bulk_runtime: PeerRuntime,
+    /// One thread for each coordinator. A step can be slow, and must not delay produce requests or `/healthz`.
+    coordinator_runtime: PeerRuntime,
     _admin_runtime: AdminRuntime,
     /// Tasks that outlast the services. The admin API, for example, reports that the node is stopping.
     background: JoinSet<()>,
@@ -330,6 +332,7 @@ async fn bind_node(
         traces,
         _peer_runtime: peer_runtime,
         _bulk_runtime: bulk_runtime,
+        coordinator_runtime: PeerRuntime::start("coordinator", 2).map_err(ServerError::System)?,
         _admin_runtime: admin_runtime,
         background,
         readiness,
@@ -526,11 +529,18 @@ async fn start_services(
         "lifecycle",
         lifecycle.run(discovery, exit, stopping.clone()),
     ));
-    tasks.spawn(named("coordinator", coordinators.run(stopping.clone())));
-    tasks.spawn(named(
-        "transaction-coordinator",
-        transaction_coordinators.run(stopping.clone()),
-    ));
+    let coordinator_threads = process.coordinator_runtime.handle();
+    tasks.spawn_on(
+        named("coordinator", coordinators.run(stopping.clone())),
+        &coordinator_threads,
+    );
+    tasks.spawn_on(
+        named(
+            "transaction-coordinator",
+            transaction_coordinators.run(stopping.clone()),
+        ),
+        &coordinator_threads,
+    );
     tasks.spawn(named("events", admin_executor.clone().run(watch)));
     tasks.spawn(named(
         "consumer-lag",
@@ -1426,6 +1436,7 @@ fn coordinator_options(config: &Config) -> coordinator::Options {
         initial_rebalance_delay_ms: millis(config.group.initial_rebalance_delay),
         consumer_session_timeout_ms: millis(config.group.consumer_session_timeout),
         consumer_heartbeat_interval_ms: millis(config.group.consumer_heartbeat_interval),
+        consumer_assignment_interval_ms: millis(config.group.consumer_assignment_interval),
         group_size_max: config.group.max_size as usize,
         ..consumer_group::Config::default()
     };

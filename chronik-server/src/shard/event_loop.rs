@@ -300,17 +300,8 @@ impl Shard {
                 offset,
                 state,
             } => {
-                let max_bytes = self.settings.max_batch_bytes;
                 let replicas = &mut self.replicas;
-                maintenance::keep_state(
-                    group,
-                    epoch,
-                    offset,
-                    state,
-                    max_bytes,
-                    replicas,
-                    &self.metrics,
-                );
+                maintenance::keep_state(group, epoch, offset, state, replicas, &self.metrics);
             }
         }
     }

@@ -1,5 +1,7 @@
 //! The interface between a coordinator's state machine and the runtime that keeps its state in an internal topic.
 
+mod fair_queue;
+
 use std::collections::BTreeSet;
 use std::error::Error;
 
@@ -7,6 +9,7 @@ use bytes::Bytes;
 
 use crate::catalog::Catalog;
 use crate::transaction::{End, Grant, Outcome, ProducerEpoch};
+pub use fair_queue::FairQueue;
 
 /// The coordinator of the keys (such as group ids) that hash to one partition of an internal topic.
 ///

@@ -1,9 +1,8 @@
 //! The event loop that owns all partitions: it handles requests, append results, loads, catalog changes and timers.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::topic_config::LogConfig;
@@ -414,13 +413,12 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         let mut appends = Appends::default();
         let mut in_flight = Vec::new();
         for serving in self.partitions.values_mut().filter_map(Partition::serving) {
-            // A batch that is rejected immediately lets the state machine request more writes.
-            while serving.has_writes() {
-                serving.write(now_ms, &mut appends, &mut in_flight);
-            }
-            if serving.is_snapshot_due(self.options.snapshot_after_bytes) {
-                serving.begin_snapshot(now_ms, &mut appends, &mut in_flight);
-            }
+            serving.flush(
+                now_ms,
+                self.options.snapshot_after_bytes,
+                &mut appends,
+                &mut in_flight,
+            );
             if let Some((group, epoch, offset, state)) = serving.take_snapshot(now_ms) {
                 let offsets = self.broker.offsets();
                 offsets.save_snapshot(group, epoch, offset, state);
@@ -445,28 +443,30 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     fn report_deleted_topics(&mut self) {
         let view = self.broker.view();
         let is_same = |old: &Topic, new: &Topic| old.id == new.id;
-        let removed: Vec<Arc<str>> = self
+        let removed: BTreeSet<String> = self
             .seen
             .topics
             .diff(&view.catalog.topics)
             .filter_map(|change| match change {
-                DiffItem::Remove(name, _) => Some(name.clone()),
+                DiffItem::Remove(name, _) => Some(name.to_string()),
                 // Deleted and recreated since the last scan.
                 DiffItem::Update {
                     old: (name, old),
                     new: (_, new),
-                } if !is_same(old, new) => Some(name.clone()),
+                } if !is_same(old, new) => Some(name.to_string()),
                 DiffItem::Update { .. } | DiffItem::Add(..) => None,
             })
             .collect();
 
+        self.seen = view.catalog.clone();
+        if removed.is_empty() {
+            return;
+        }
+
         let now_ms = self.clock.now_ms();
         for serving in self.partitions.values_mut().filter_map(Partition::serving) {
-            removed
-                .iter()
-                .for_each(|topic| serving.on_topic_deleted(now_ms, topic));
+            serving.on_topics_deleted(now_ms, removed.clone());
         }
-        self.seen = view.catalog.clone();
     }
 
     fn next_deadline(&mut self) -> Instant {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use chronik_core::coordinator::StateMachine;
 use chronik_core::ids::GroupUid;
 use chronik_core::transaction::Outcome;
@@ -9,6 +10,7 @@ use chronik_records::{BatchHeader, Marker};
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
+use super::pieces::{self, Assembly};
 use super::{batch, topic};
 use crate::broker::{
     Broker, FetchLimits, Fetched, GroupError, ReadError, ReadPartition, ReadSession, Source,
@@ -138,7 +140,13 @@ impl Loader<'_> {
         let offsets = self.broker.offsets();
         let stalled = |_| LoadError::TimedOut(self.timeout);
         let snapshot = timeout(self.timeout, offsets.load_snapshot(self.group, self.source));
-        let snapshot = snapshot.await.map_err(stalled)??;
+        let mut snapshot = snapshot.await.map_err(stalled)??;
+        if let Some(kept) = &snapshot.state
+            && let Some(assembly) = Assembly::from_reference(snapshot.offset, kept)
+        {
+            snapshot.state = self.read_pieces(snapshot.offset, assembly).await?;
+        }
+
         let image = match snapshot.state.as_deref() {
             Some(state) => M::restore(state).map_err(|error| LoadError::Snapshot(error.into()))?,
             None => M::Image::default(),
@@ -175,6 +183,42 @@ impl Loader<'_> {
                 return Err(LoadError::Stuck(offset));
             }
         }
+    }
+
+    /// Reads a large snapshot from the records that follow its offset. They are missing only if a recovery has cut off the
+    /// log.
+    async fn read_pieces(
+        &self,
+        mut offset: i64,
+        mut assembly: Assembly,
+    ) -> Result<Option<Bytes>, LoadError> {
+        while !assembly.is_complete() {
+            let fetched = timeout(self.timeout, self.fetch(offset)).await;
+            let fetched = fetched.map_err(|_| LoadError::TimedOut(self.timeout))??;
+            if offset >= fetched.bounds.high_watermark {
+                let partition = topic::partition_name(self.broker, self.topic, self.group);
+                warn!(
+                    partition,
+                    "the log lacks a part of the coordinator's snapshot; loading the state from the remaining records"
+                );
+                return Ok(None);
+            }
+
+            let fetched_from = offset;
+            for bytes in &fetched.batches {
+                for (header, batch) in chronik_records::batch::each(bytes).map_while(Result::ok) {
+                    offset = offset.max(header.next_offset());
+                    for (key, value) in batch::decode(&header, batch).unwrap_or_default() {
+                        assembly.offer(key, value.unwrap_or_default());
+                    }
+                }
+            }
+            if offset == fetched_from {
+                return Err(LoadError::Stuck(offset));
+            }
+        }
+
+        Ok(Some(assembly.into_state()))
     }
 
     async fn fetch(&self, offset: i64) -> Result<Fetched, ReadError> {
@@ -233,6 +277,9 @@ impl Loader<'_> {
                 warn!(partition = name(), offset, %error, "cannot decode a batch of coordinator state; skipping it");
             });
             for (key, value) in records.unwrap_or_default() {
+                if pieces::is_piece(key) {
+                    continue;
+                }
                 if let Some(image) = from_records {
                     _ = replay_record::<M>(image, &header, key, value);
                 }

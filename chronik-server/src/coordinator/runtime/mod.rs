@@ -14,6 +14,7 @@ mod event_loop;
 mod handle;
 mod load;
 mod partition;
+mod pieces;
 #[cfg(test)]
 mod tests;
 mod topic;
@@ -30,7 +31,7 @@ pub(crate) use topic::partition_index;
 
 #[derive(Clone, Debug)]
 pub struct RuntimeOptions {
-    /// Maximum number of queued requests; further ones are rejected with a retriable error.
+    /// Maximum number of queued requests; beyond it, the tenant with the most gets a retriable error.
     pub inbox: usize,
     /// How long a request waits for a load before it gets a retriable error, and how long a load may make no progress.
     pub load_timeout: Duration,

@@ -1,6 +1,6 @@
 //! One partition of an internal topic that this node leads: first it loads, then it serves.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use chronik_core::catalog::Catalog;
@@ -16,7 +16,7 @@ use chronik_records::batch::HEADER_LEN;
 use tokio::sync::oneshot;
 
 use super::load::Loaded;
-use super::{RuntimeError, batch};
+use super::{RuntimeError, batch, pieces};
 use crate::broker::{self, Acks, Appended, Appends, PendingAppend};
 
 /// Maximum number of requests that wait while a partition loads.
@@ -92,8 +92,7 @@ struct PendingSnapshot {
 struct SubmittedBatch {
     batch: u64,
     tokens: Vec<Token>,
-    /// The key of each record; none for a marker.
-    keys: Vec<Bytes>,
+    records: usize,
     bytes: usize,
     outcome: Option<Result<Appended, AppendError>>,
 }
@@ -246,13 +245,8 @@ impl<M: StateMachine> Serving<M> {
         self.machine.observe_catalog(catalog);
     }
 
-    pub(super) fn on_topic_deleted(&mut self, now_ms: u64, topic: &str) {
-        self.step(
-            now_ms,
-            Event::TopicDeleted {
-                topic: topic.to_owned(),
-            },
-        );
+    pub(super) fn on_topics_deleted(&mut self, now_ms: u64, topics: BTreeSet<String>) {
+        self.step(now_ms, Event::TopicsDeleted { topics });
     }
 
     pub(super) fn machine_mut(&mut self) -> &mut M {
@@ -300,11 +294,11 @@ impl<M: StateMachine> Serving<M> {
                 if appended.base_offset > self.next_offset {
                     return Err(StaleImage);
                 }
-                self.next_offset = appended.base_offset + submitted.keys.len().max(1) as i64;
+                self.next_offset = appended.base_offset + submitted.records as i64;
                 if !submitted.tokens.is_empty() {
                     self.bytes_since_snapshot += submitted.bytes as u64;
                 }
-            } else if !submitted.keys.is_empty() {
+            } else {
                 // The trim would remove the only records of the keys in this batch.
                 self.snapshot
                     .take_if(|snapshot| submitted.batch <= snapshot.last_batch);
@@ -325,12 +319,7 @@ impl<M: StateMachine> Serving<M> {
     }
 
     /// Packs all pending writes into as few batches as possible, to be submitted to the log together.
-    pub(super) fn write(
-        &mut self,
-        now_ms: u64,
-        appends: &mut Appends,
-        in_flight: &mut Vec<InFlightBatch>,
-    ) {
+    fn write(&mut self, now_ms: u64, appends: &mut Appends, in_flight: &mut Vec<InFlightBatch>) {
         let timestamp = i64::try_from(now_ms).unwrap_or(i64::MAX);
         let mut writes = std::mem::take(&mut self.to_write).into_iter().peekable();
         while let Some((token, write)) = writes.next() {
@@ -340,7 +329,7 @@ impl<M: StateMachine> Serving<M> {
                 Write::Marker(end) => {
                     appends.expect_epoch(self.epoch);
                     let pending = Ok(appends.push_marker(self.group, end, timestamp));
-                    self.track(now_ms, (tokens, Vec::new(), HEADER_LEN), pending, in_flight);
+                    self.track(now_ms, (tokens, 1, HEADER_LEN), pending, in_flight);
                     continue;
                 }
             };
@@ -369,30 +358,53 @@ impl<M: StateMachine> Serving<M> {
 
     /// A snapshot is due once enough was written since the last one. Large states are snapshotted less often, so that
     /// snapshots and their records stay a fraction of client writes.
-    pub(super) fn is_snapshot_due(&self, after_bytes: u64) -> bool {
+    fn is_snapshot_due(&self, after_bytes: u64) -> bool {
         let due_bytes = after_bytes.max(self.snapshot_bytes.saturating_mul(4));
         let due_bytes = due_bytes.max(self.machine.omitted_bytes().saturating_mul(2));
         self.snapshot.is_none() && (self.lacks_records || self.bytes_since_snapshot >= due_bytes)
     }
 
-    /// Takes a snapshot, and appends again the live records that it will trim. All writes must have been submitted.
-    pub(super) fn begin_snapshot(
+    /// Submits the state machine's writes, after a snapshot if one is due.
+    ///
+    /// The snapshot waits until nothing is in flight, and new writes wait for it. So it depends on no write of a client,
+    /// and a client cannot keep the log from being trimmed by having its writes rejected.
+    pub(super) fn flush(
+        &mut self,
+        now_ms: u64,
+        snapshot_after_bytes: u64,
+        appends: &mut Appends,
+        in_flight: &mut Vec<InFlightBatch>,
+    ) {
+        if self.is_snapshot_due(snapshot_after_bytes) {
+            if !self.submitted.is_empty() {
+                return;
+            }
+            self.begin_snapshot(now_ms, appends, in_flight);
+        }
+
+        // A batch that is rejected immediately lets the state machine request more writes.
+        while !self.to_write.is_empty() {
+            self.write(now_ms, appends, in_flight);
+        }
+    }
+
+    /// Takes a snapshot, and appends again the live records that it will trim.
+    fn begin_snapshot(
         &mut self,
         now_ms: u64,
         appends: &mut Appends,
         in_flight: &mut Vec<InFlightBatch>,
     ) {
-        // These keys have a newer record in flight, which the image's older one must not follow.
-        let changing: HashSet<&Bytes> = self
-            .submitted
-            .iter()
-            .flat_map(|batch| &batch.keys)
-            .collect();
+        let state = self.machine.snapshot();
+        self.snapshot_bytes = state.len() as u64;
+        let (state, pieces) = pieces::split(self.next_offset, state);
+        let pieces = pieces
+            .into_iter()
+            .map(|piece| (now_ms.cast_signed(), piece));
+
         let mut batches = Vec::<Vec<_>>::new();
         let mut bytes = 0;
-        let live = self.machine.live_records();
-
-        for (at_ms, record) in live.filter(|(_, record)| !changing.contains(&record.key)) {
+        for (at_ms, record) in pieces.chain(self.machine.live_records()) {
             let size = payload_bytes(std::slice::from_ref(&record));
             bytes += size;
             match batches.last_mut() {
@@ -404,8 +416,6 @@ impl<M: StateMachine> Serving<M> {
             }
         }
 
-        let state = self.machine.snapshot();
-        self.snapshot_bytes = state.len() as u64;
         self.bytes_since_snapshot = 0;
         self.lacks_records = false;
         self.snapshot = Some(PendingSnapshot {
@@ -448,8 +458,7 @@ impl<M: StateMachine> Serving<M> {
     ) {
         let encoded = batch::encode(&records, transaction.map(|(producer, _)| producer));
         let header = BatchHeader::read(&encoded).expect("the batch was just encoded");
-        let keys = records.into_iter().map(|(_, record)| record.key).collect();
-        let contents = (tokens, keys, encoded.len());
+        let contents = (tokens, records.len(), encoded.len());
 
         // This still means a majority has it. Requiring more would block the coordinator as soon as one replica is down.
         let acks = Acks::All { min_replicas: 1 };
@@ -482,7 +491,7 @@ impl<M: StateMachine> Serving<M> {
     fn track(
         &mut self,
         now_ms: u64,
-        (tokens, keys, bytes): (Vec<Token>, Vec<Bytes>, usize),
+        (tokens, records, bytes): (Vec<Token>, usize, usize),
         pending: Result<PendingAppend, broker::AppendError>,
         in_flight: &mut Vec<InFlightBatch>,
     ) {
@@ -493,7 +502,7 @@ impl<M: StateMachine> Serving<M> {
         self.submitted.push_back(SubmittedBatch {
             batch,
             tokens,
-            keys,
+            records,
             bytes,
             outcome: None,
         });
@@ -508,10 +517,6 @@ impl<M: StateMachine> Serving<M> {
             // Only a batch that was appended can show a stale image.
             Err(error) => _ = self.on_append_result(now_ms, batch, Err(append_error(&error))),
         }
-    }
-
-    pub(super) fn has_writes(&self) -> bool {
-        !self.to_write.is_empty()
     }
 
     fn unload(mut self) {

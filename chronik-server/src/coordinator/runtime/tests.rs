@@ -134,7 +134,7 @@ fn commit(
     partition.submit(0, PendingRequest { request, reply });
     let mut appends = Appends::default();
     let serving = partition.serving().unwrap();
-    serving.write(0, &mut appends, &mut Vec::new());
+    serving.flush(0, u64::MAX, &mut appends, &mut Vec::new());
     (appends, response)
 }
 
@@ -175,19 +175,29 @@ fn an_append_of_unknown_outcome_forces_a_reload_and_a_rejected_one_does_not() {
     );
 }
 
-/// "billing" and "audit" have committed in batches 1 and 2, and "audit" commits again in batch 3. Then a snapshot
-/// begins, whose records are returned as batch 4.
+/// "billing" has committed in batch 1, which makes a snapshot due. The snapshot waits for a commit of "audit" in batch 2,
+/// which is rejected. Its own records are returned as batch 3.
 fn snapshotting() -> (Partition<Coordinator>, Appends) {
     let (mut partition, _, _) = committing();
     _ = commit(&mut partition, "audit");
-    _ = commit(&mut partition, "audit");
     complete(&mut partition, 1);
-    complete(&mut partition, 2);
+    assert!(
+        flush_with_snapshot(&mut partition)
+            .into_batches()
+            .is_empty()
+    );
+
+    let overloaded = Err(AppendError::Overloaded);
+    assert_eq!(partition.on_append_result(0, 2, overloaded), Ok(()));
+    let appends = flush_with_snapshot(&mut partition);
+    (partition, appends)
+}
+
+fn flush_with_snapshot(partition: &mut Partition<Coordinator>) -> Appends {
     let mut appends = Appends::default();
     let serving = partition.serving().unwrap();
-    assert!(serving.is_snapshot_due(1));
-    serving.begin_snapshot(9, &mut appends, &mut Vec::new());
-    (partition, appends)
+    serving.flush(9, 1, &mut appends, &mut Vec::new());
+    appends
 }
 
 /// Each batch of these tests has one record.
@@ -224,27 +234,27 @@ fn trimmed_below(partition: &mut Partition<Coordinator>) -> Option<i64> {
 }
 
 #[test]
-fn a_snapshot_appends_the_live_records_again_except_those_with_a_newer_one_in_flight() {
+fn a_snapshot_appends_the_live_records_again_and_outlasts_the_rejected_writes_of_clients() {
     let (mut partition, appends) = snapshotting();
     let again = appends.into_batches();
     let first = committing().1.into_batches();
     assert_eq!(again.len(), 1);
     assert_eq!(again[0].payload, first[0].payload, "also the timestamp");
-    complete(&mut partition, 3);
     assert_eq!(trimmed_below(&mut partition), None);
-    complete(&mut partition, 4);
-    assert_eq!(trimmed_below(&mut partition), Some(2));
+
+    _ = commit(&mut partition, "audit");
+    let overloaded = Err(AppendError::Overloaded);
+    assert_eq!(partition.on_append_result(0, 4, overloaded), Ok(()));
+    assert_eq!(complete_at(&mut partition, 3, 1), Ok(()));
+    assert_eq!(trimmed_below(&mut partition), Some(1));
 }
 
 #[test]
 fn nothing_is_trimmed_if_a_record_that_the_snapshot_relies_on_is_rejected() {
-    for (rejected, appended) in [(3, 4), (4, 3)] {
-        let (mut partition, _) = snapshotting();
-        let overloaded = Err(AppendError::Overloaded);
-        assert_eq!(partition.on_append_result(0, rejected, overloaded), Ok(()));
-        assert_eq!(complete_at(&mut partition, appended, 2), Ok(()));
-        assert_eq!(trimmed_below(&mut partition), None);
-    }
+    let (mut partition, _) = snapshotting();
+    let overloaded = Err(AppendError::Overloaded);
+    assert_eq!(partition.on_append_result(0, 3, overloaded), Ok(()));
+    assert_eq!(trimmed_below(&mut partition), None);
 }
 
 #[test]

@@ -15,7 +15,6 @@ use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::Control;
 use tokio::sync::oneshot;
-use tracing::warn;
 
 use super::passes::FullPass;
 use crate::deletion::Permit;
@@ -269,21 +268,16 @@ pub(crate) fn delete_records(
 }
 
 /// Proposes a coordinator's snapshot, which replaces the records below `offset` in its partition. It travels through
-/// the log, so every replica has it before it trims those records.
+/// the log, so every replica has it before it trims those records. The coordinator keeps it far below the size of a
+/// WAL segment.
 pub(crate) fn keep_state(
     group: GroupUid,
     epoch: i32,
     offset: i64,
     state: Bytes,
-    max_bytes: u32,
     replicas: &mut ReplicaTable,
     metrics: &Metrics,
 ) {
-    if state.len() > max_bytes as usize {
-        warn!(partition = %replicas.name(group), bytes = state.len(), "the coordinator's snapshot exceeds half of `wal.segment_size`; the partition is not trimmed");
-        return;
-    }
-
     metrics.raft.record_snapshot(state.len());
     replicas.propose_control(
         group,
