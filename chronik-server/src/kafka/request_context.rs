@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use chronik_core::catalog::Node;
 use chronik_core::ids::NodeId;
+use chronik_core::pool::Tenant;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use tokio::time::Instant;
@@ -88,6 +89,11 @@ impl RequestContext {
         &self.client.identity
     }
 
+    /// The account for what the request adds to a shared pool.
+    pub(super) fn tenant(&self) -> Tenant {
+        self.identity().tenant(self.client_id())
+    }
+
     /// A node's host and port on the listener that was asked. A node may lack it, as during a rolling restart that adds it.
     pub(super) fn address_of<'a>(&'a self, node: &'a Node) -> Option<(&'a str, u16)> {
         let listener = &self.client.listener;
@@ -148,12 +154,12 @@ impl RequestContext {
         self.kafka.broker()
     }
 
-    pub(super) fn coordinator(&self) -> &CoordinatorHandle {
-        self.kafka.coordinator()
+    pub(super) fn coordinator(&self) -> CoordinatorHandle {
+        self.kafka.coordinator().for_tenant(self.tenant())
     }
 
-    pub(super) fn transactions(&self) -> &TransactionHandle {
-        self.kafka.transactions()
+    pub(super) fn transactions(&self) -> TransactionHandle {
+        self.kafka.transactions().for_tenant(self.tenant())
     }
 
     /// Counts an error carried by any part of the response.

@@ -18,6 +18,7 @@ pub(crate) mod home;
 pub(crate) mod idempotent_load;
 pub(crate) mod kcat;
 pub(crate) mod kills;
+pub(crate) mod large_groups;
 pub(crate) mod libc_faults;
 pub(crate) mod links;
 pub(crate) mod minio;

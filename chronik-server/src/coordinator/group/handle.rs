@@ -6,6 +6,7 @@ use chronik_core::catalog::Node;
 use chronik_core::consumer_group::message::*;
 use chronik_core::consumer_group::{Coordinator, GroupError};
 use chronik_core::ids::GroupUid;
+use chronik_core::pool::Tenant;
 use chronik_core::transaction::End;
 
 use crate::coordinator::runtime::{Leadership, RuntimeError, RuntimeHandle};
@@ -35,6 +36,13 @@ impl CoordinatorHandle {
     pub async fn find(&self, group: &str) -> Result<Arc<Node>, GroupError> {
         let node = self.runtime.find_coordinator(group).await;
         node.ok_or(GroupError::CoordinatorNotAvailable)
+    }
+
+    /// Returns a handle whose requests count against this tenant's share of the coordinator's time.
+    pub(crate) fn for_tenant(&self, tenant: Tenant) -> CoordinatorHandle {
+        let mut handle = self.clone();
+        handle.runtime = self.runtime.for_tenant(tenant);
+        handle
     }
 
     /// The Raft group that stores a consumer group; `None` until the offsets topic exists.

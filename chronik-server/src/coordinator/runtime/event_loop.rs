@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::catalog::{Catalog, Topic};
-use chronik_core::coordinator::{Expiry, StateMachine};
+use chronik_core::coordinator::{Expiry, FairQueue, StateMachine};
 use chronik_core::deletion::MAX_CLOCK_OFFSET_MS;
 use chronik_core::ids::GroupUid;
+use chronik_core::pool::Tenant;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use imbl::ordmap::DiffItem;
@@ -26,8 +27,8 @@ use super::topic::{self, InternalTopic};
 use crate::broker::{AppendError, Appended, Appends, Broker};
 use crate::telemetry::metrics::Queue;
 
-/// Maximum number of requests handled before their records are submitted to the log.
-const BURST: usize = 256;
+/// How long requests are served before their records are submitted to the log, and other events are handled.
+const SLICE: Duration = Duration::from_millis(2);
 /// Interval of a full rescan, regardless of notifications; it retries failed loads.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,6 +39,8 @@ pub struct CoordinatorRuntime<M: StateMachine> {
     config: M::Config,
     options: RuntimeOptions,
     inbox: mpsc::Receiver<Message<M>>,
+    /// The requests that were taken from the inbox, and wait for their turn.
+    queue: FairQueue<Tenant, Message<M>>,
     partitions: BTreeMap<GroupUid, Partition<M>>,
     loads: JoinSet<Load<M>>,
     in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = AppendResult> + Send>>>,
@@ -88,6 +91,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             broker,
             topic,
             config,
+            queue: FairQueue::new(options.inbox),
             options,
             inbox,
             partitions: BTreeMap::new(),
@@ -124,14 +128,21 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
                 Some(result) = self.in_flight.next(), if !self.in_flight.is_empty() => self.on_append_result(result),
                 Some((group, request)) = self.calls.next(), if !self.calls.is_empty() => self.finish_call(group, request),
                 Some(load) = self.loads.join_next() => self.finish_load(load.expect("loading does not panic")),
-                message = self.inbox.recv() => match message {
-                    Some(message) => self.drain_inbox(message),
-                    None => break,
-                },
-                Ok(()) = changes.changed() => self.reconcile(),
-                Ok(()) = leaders.changed() => self.reconcile(),
-                _ = rescans.tick() => self.reconcile(),
-                () = tokio::time::sleep_until(deadline) => self.tick(),
+                // These come before requests, so that a busy coordinator still sees them. Each comes with a slice of
+                // requests, so that they cannot crowd those out either.
+                _ = rescans.tick() => self.reconcile_and_serve(),
+                () = tokio::time::sleep_until(deadline) => {
+                    self.serve_requests();
+                    self.tick();
+                }
+                Ok(()) = changes.changed() => self.reconcile_and_serve(),
+                Ok(()) = leaders.changed() => self.reconcile_and_serve(),
+                () = tokio::task::yield_now(), if !self.queue.is_empty() => self.serve_requests(),
+                message = self.inbox.recv(), if self.queue.is_empty() => {
+                    let Some(message) = message else { break };
+                    self.enqueue(message);
+                    self.serve_requests();
+                }
             }
             self.submit_writes();
             self.start_calls();
@@ -142,23 +153,43 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         }
     }
 
-    fn drain_inbox(&mut self, first: Message<M>) {
-        let waiting = self.inbox.len() as u64 + 1;
-        self.broker
-            .metrics()
-            .queue
-            .record_depth(Queue::Coordinator, waiting);
-        self.route_request(first);
+    fn reconcile_and_serve(&mut self) {
+        self.reconcile();
+        self.serve_requests();
+    }
 
-        for _ in 1..BURST {
-            match self.inbox.try_recv() {
-                Ok(message) => self.route_request(message),
-                Err(_) => break,
-            }
+    fn enqueue(&mut self, message: Message<M>) {
+        if let Some(excess) = self.queue.push(message.tenant.clone(), message) {
+            let rejected = &self.broker.metrics().queue.rejected;
+            rejected.at(Queue::Coordinator).increment();
+            excess.request.reject(RuntimeError::Unavailable);
         }
     }
 
-    fn route_request(&mut self, (route, request): Message<M>) {
+    /// Empties the inbox, and serves the tenants in turn for one slice of time.
+    fn serve_requests(&mut self) {
+        for _ in 0..self.inbox.len() {
+            if let Ok(message) = self.inbox.try_recv() {
+                self.enqueue(message);
+            }
+        }
+        let metrics = &self.broker.metrics().queue;
+        metrics.record_depth(Queue::Coordinator, self.queue.len() as u64);
+
+        let mut used = Duration::ZERO;
+        while used < SLICE
+            && let Some((tenant, message)) = self.queue.pop()
+        {
+            let started = Instant::now();
+            self.route_request(message.route, message.request);
+
+            let took = started.elapsed();
+            self.queue.charge(tenant, took);
+            used += took;
+        }
+    }
+
+    fn route_request(&mut self, route: Route, request: PendingRequest<M>) {
         let topic = self.topic.get(&self.broker);
         let mut required = None;
         let partition = match route {

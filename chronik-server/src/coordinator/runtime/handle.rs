@@ -5,6 +5,7 @@ use std::sync::Arc;
 use chronik_core::catalog::Node;
 use chronik_core::coordinator::StateMachine;
 use chronik_core::ids::GroupUid;
+use chronik_core::pool::Tenant;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
@@ -40,17 +41,24 @@ pub(crate) struct Leadership {
     pub(super) high_watermark: i64,
 }
 
-pub(super) type Message<M> = (Route, PendingRequest<M>);
+pub(super) struct Message<M: StateMachine> {
+    pub(super) tenant: Tenant,
+    pub(super) route: Route,
+    pub(super) request: PendingRequest<M>,
+}
 
 pub(crate) struct RuntimeHandle<M: StateMachine> {
-    broker: Broker,
+    /// Whose turn the requests wait for. The nodes' own requests and the admin API share the default.
+    tenant: Tenant,
+    /// Shared, because a handle is copied for every request.
+    broker: Arc<Broker>,
     topic: InternalTopic,
     inbox: mpsc::Sender<Message<M>>,
 }
 
 impl<M: StateMachine> Clone for RuntimeHandle<M> {
     fn clone(&self) -> Self {
-        RuntimeHandle::new(self.broker.clone(), self.topic, self.inbox.clone())
+        self.for_tenant(self.tenant.clone())
     }
 }
 
@@ -61,9 +69,19 @@ impl<M: StateMachine> RuntimeHandle<M> {
         inbox: mpsc::Sender<Message<M>>,
     ) -> Self {
         RuntimeHandle {
-            broker,
+            tenant: Tenant::default(),
+            broker: Arc::new(broker),
             topic,
             inbox,
+        }
+    }
+
+    pub(crate) fn for_tenant(&self, tenant: Tenant) -> Self {
+        RuntimeHandle {
+            tenant,
+            broker: self.broker.clone(),
+            topic: self.topic,
+            inbox: self.inbox.clone(),
         }
     }
 
@@ -187,10 +205,12 @@ impl<M: StateMachine> RuntimeHandle<M> {
     /// Rejects the request if the inbox is full: the client retries, and by then the queue is shorter.
     async fn send_to(&self, route: Route, request: M::Request) -> Result<M::Reply, RuntimeError> {
         let (reply, response) = oneshot::channel();
-        if let Err(error) = self
-            .inbox
-            .try_send((route, PendingRequest { request, reply }))
-        {
+        let message = Message {
+            tenant: self.tenant.clone(),
+            route,
+            request: PendingRequest { request, reply },
+        };
+        if let Err(error) = self.inbox.try_send(message) {
             if matches!(error, TrySendError::Full(_)) {
                 let rejected = &self.broker.metrics().queue.rejected;
                 rejected.at(Queue::Coordinator).increment();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chronik_core::catalog::Node;
 use chronik_core::ids::GroupUid;
+use chronik_core::pool::Tenant;
 use chronik_core::transaction::{Outcome, ProducerEpoch, Serial};
 use chronik_core::transaction_coordinator::{
     Connection, Coordinator, Description, Filter, Participant, Reply, Request, TransactionError,
@@ -19,7 +20,7 @@ const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sends requests to this node's transaction coordinator. Cheap to clone.
 #[derive(Clone)]
 pub struct TransactionHandle {
-    broker: Broker,
+    broker: Arc<Broker>,
     runtime: RuntimeHandle<Coordinator>,
     created_at: Instant,
 }
@@ -37,7 +38,7 @@ macro_rules! expect_reply {
 impl TransactionHandle {
     pub(super) fn new(broker: Broker, runtime: RuntimeHandle<Coordinator>) -> TransactionHandle {
         TransactionHandle {
-            broker,
+            broker: Arc::new(broker),
             runtime,
             created_at: Instant::now(),
         }
@@ -47,6 +48,13 @@ impl TransactionHandle {
     pub async fn find(&self, id: &str) -> Result<Arc<Node>, TransactionError> {
         let node = self.runtime.find_coordinator(id).await;
         node.ok_or(TransactionError::Unavailable)
+    }
+
+    /// Returns a handle whose requests count against this tenant's share of the coordinator's time.
+    pub(crate) fn for_tenant(&self, tenant: Tenant) -> TransactionHandle {
+        let mut handle = self.clone();
+        handle.runtime = self.runtime.for_tenant(tenant);
+        handle
     }
 
     /// The Raft group that stores an id; `None` until the state topic exists.

@@ -110,7 +110,9 @@ impl ModernGroup {
     }
 
     pub(in crate::consumer_group) fn memory_bytes(&self) -> usize {
-        self.state.memory_bytes() + self.matchers_bytes
+        // Each of a member's three records repeats the group id, and one append can carry those of all members.
+        let keys_bytes = 3 * self.state.members.len() * self.id.len();
+        self.state.memory_bytes() + self.matchers_bytes + keys_bytes
     }
 
     pub(in crate::consumer_group) fn next_deadline_ms(&self) -> u64 {

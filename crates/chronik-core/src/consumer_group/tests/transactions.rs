@@ -255,7 +255,7 @@ impl World {
         }
     }
 
-    /// As the runtime does: the live records are appended again, except those whose key has a record in flight.
+    /// The live records are appended again, except those whose key has a record in flight.
     fn take_snapshot(&mut self) {
         let changing: BTreeSet<&Bytes> = self
             .in_flight
