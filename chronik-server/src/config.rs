@@ -268,6 +268,10 @@ config_table! {
         max_size: u32 = "10000", range "1" to "100000", change Restart;
         /// Number of partitions of the internal topic that stores committed offsets; fixed when that topic is created.
         offsets_partitions: u32 = "8", range "1" to "1000", change Immutable;
+        /// Memory for the members of the groups in one such partition. A tenant that has used up its share gets a retriable error for new members.
+        max_members_bytes: Size = "64MiB", range "64KiB" to "16GiB", change Restart;
+        /// Memory for the groups in one such partition and their committed offsets, at about 2 KiB per group, 800 bytes per topic and 150 bytes per offset. A tenant that has used up its share gets a retriable error for new groups and offsets.
+        max_offsets_bytes: Size = "128MiB", range "64KiB" to "16GiB", change Restart;
     }
 
     /// Transactions.
@@ -278,7 +282,7 @@ config_table! {
         id_expiration: Duration = "7d", range "1s" to "365d", change Restart;
         /// Number of partitions of the internal topic that stores transactional ids; fixed when that topic is created.
         state_partitions: u32 = "8", range "1" to "1000", change Immutable;
-        /// Memory for the transactional ids of one such partition, at about 300 bytes each. Beyond it new ids get a retriable error.
+        /// Memory for the transactional ids of one such partition, at about 500 bytes each. When it is full, the tenant that holds the most loses its oldest ids without an unfinished transaction. The partitions of unfinished transactions get as much memory again.
         max_state_bytes: Size = "64MiB", range "64KiB" to "1GiB", change Restart;
         /// The last epoch that a producer id gets before it is replaced; tests lower it.
         last_epoch: u16 = "32766", range "1" to "32766", change Restart;

@@ -14,6 +14,7 @@ use crate::support::{Broker, JAVA_CLIENTS, counter, drive, java, server, test_di
 
 const TOPIC: &str = "wide";
 const VISITED: &str = "chronik_fetch_partitions_visited_total";
+const REFUSALS: &str = r#"chronik_pool_refusals_total{pool="fetch_sessions"}"#;
 const SESSION_PARTITIONS: &str = "chronik_fetch_session_partitions";
 
 const UNKNOWN_TOPIC: i16 = 3;
@@ -122,7 +123,7 @@ fn sessions_are_refused_closed_and_limited() {
     assert_eq!(rows(response).len(), 2);
     let grown = request(id, epoch + 1, TOPIC, &[(2, 0), (3, 0)]);
     assert_eq!(outcome(wire, VERSION, &grown), (ID_NOT_FOUND, 0));
-    assert_eq!(counter(&broker, "chronik_fetch_sessions_refused_total"), 2);
+    assert_eq!(counter(&broker, REFUSALS), 2);
 
     let closing: [fn(i32) -> FetchRequest; 2] = [
         |id| request(id, -1, TOPIC, &[]),

@@ -25,7 +25,7 @@ pub struct KafkaContext {
     login_budget: Budget,
     /// Budget for fetched records that wait to be written to possibly slow clients.
     response_budget: Budget,
-    session_budget: SessionBudget,
+    session_budget: Arc<SessionBudget>,
     produce_decompression: Decompression,
     /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
     lookup_decompression: Decompression,
@@ -44,7 +44,7 @@ impl KafkaContext {
     ) -> KafkaContext {
         let request_budget = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
         let response_budget = Budget::new(limits.request_bytes);
-        let session_budget = SessionBudget::new(limits.fetch_session_partitions);
+        let session_budget = SessionBudget::new(limits.fetch_session_partitions, metrics.clone());
         let (small_threads, large_threads) = limits.decompression_threads;
         let quota_usage = Usage::new(
             broker.view_changes(),
@@ -111,7 +111,7 @@ impl KafkaContext {
         &self.response_budget
     }
 
-    pub(super) fn session_budget(&self) -> &SessionBudget {
+    pub(super) fn session_budget(&self) -> &Arc<SessionBudget> {
         &self.session_budget
     }
 

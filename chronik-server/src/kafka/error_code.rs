@@ -375,7 +375,9 @@ impl From<consumer_group::GroupError> for ErrorCode {
         use consumer_group::GroupError as Error;
         match error {
             Error::CoordinatorLoadInProgress => ErrorCode::CoordinatorLoadInProgress,
-            Error::CoordinatorNotAvailable => ErrorCode::CoordinatorNotAvailable,
+            Error::CoordinatorNotAvailable | Error::NoRoomForMembers | Error::NoRoomForOffsets => {
+                ErrorCode::CoordinatorNotAvailable
+            }
             Error::NotCoordinator => ErrorCode::NotCoordinator,
             Error::IllegalGeneration => ErrorCode::IllegalGeneration,
             Error::InconsistentGroupProtocol => ErrorCode::InconsistentGroupProtocol,

@@ -1438,6 +1438,8 @@ fn coordinator_options(config: &Config) -> coordinator::Options {
         consumer_heartbeat_interval_ms: millis(config.group.consumer_heartbeat_interval),
         consumer_assignment_interval_ms: millis(config.group.consumer_assignment_interval),
         group_size_max: config.group.max_size as usize,
+        members_bytes_max: usize::try_from(config.group.max_members_bytes.0).unwrap_or(usize::MAX),
+        offsets_bytes_max: usize::try_from(config.group.max_offsets_bytes.0).unwrap_or(usize::MAX),
         ..consumer_group::Config::default()
     };
 

@@ -177,8 +177,6 @@ metrics_table! {
         sessions: Gauge = "chronik_fetch_sessions";
         /// Partitions in all fetch sessions; see `limits.fetch_session_partitions`.
         session_partitions: Gauge = "chronik_fetch_session_partitions";
-        /// Fetches that could not open or extend a session because of `limits.fetch_session_partitions`. Their clients use full fetches.
-        sessions_refused: Counter = "chronik_fetch_sessions_refused_total";
         /// Reads served from memory.
         cache_hits: Counter = "chronik_fetch_cache_hits_total";
         /// Reads that went to the log's files.
@@ -237,8 +235,6 @@ metrics_table! {
         decision: Seconds = "chronik_transaction_decision_seconds";
         /// Time from the request to end a transaction until all its markers are committed, in whole milliseconds.
         markers: Seconds = "chronik_transaction_markers_seconds";
-        /// Requests refused because of `transaction.max_state_bytes`.
-        state_full: Counter = "chronik_transaction_state_full_total";
     }
 
     /// The pools that all clients share.

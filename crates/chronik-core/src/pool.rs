@@ -61,6 +61,10 @@ impl Tenant {
         Tenant(format!("Client:{client_id}@{address}").into())
     }
 
+    pub fn is_known(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -15,6 +15,7 @@ use chronik_core::consumer_group::{Image, Record};
 use chronik_core::ids::TopicId;
 use chronik_core::partition::control::Expiry;
 use chronik_core::partition::{Control, Log, Open};
+use chronik_core::pool::Tenant;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{HardState, Install, Members, Stored, TermStart, Trim};
 use chronik_core::transaction::{ProducerEpoch, Serial};
@@ -260,10 +261,15 @@ fn modern_records() -> [(&'static str, ModernRecord); 6] {
 
 #[test]
 fn the_group_coordinator_has_its_golden_bytes() {
+    let owner = Record::Owner {
+        group: "shipping".to_owned(),
+        value: Some(Tenant::named("User:alice")),
+    };
     let mut records = vec![
         ("offset", offset_record(0, None)),
         ("expiring offset", offset_record(1, Some(NOW_MS + 1))),
         ("classic group", classic_group_record()),
+        ("owner", owner),
     ];
     for (name, record) in modern_records() {
         let group = "shipping".to_owned();

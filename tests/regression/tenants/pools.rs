@@ -1,1 +1,449 @@
-//! The pools that all tenants share.
+//! The pools that all tenants share: one tenant takes all that it can, and another is still served.
+
+use std::time::Duration;
+
+use chronik_client::{Connection, requests, text, topic_name};
+use chronik_local::{Cluster, Node, probe, wait};
+use chronik_security::certificate::Validity;
+use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::create_acls_request::AclCreation;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::*;
+use serde_json::Value;
+
+use crate::support::fetch_session::{self, Session};
+use crate::support::security::{log_in, secured_broker};
+use crate::support::transactional_producer::{GROUP_KEY, LONG_MS, TRANSACTION_KEY};
+use crate::support::wire::Wire;
+use crate::support::{Broker, cluster, counter, test_dir, tolerant_options};
+
+const BOUND: Duration = Duration::from_secs(60);
+const TOPIC: &str = "orders";
+const MIN_POOL_BYTES: usize = 64 << 10;
+
+const COORDINATOR_NOT_AVAILABLE: i16 = 15;
+const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+const PRODUCER_FENCED: i16 = 90;
+
+/// A secured node with one partition per coordinator, and a connection for each of three users.
+struct SharedNode {
+    broker: Broker,
+    /// These two may use the topic, and the groups and transactional ids that begin with their name.
+    greedy: Wire,
+    modest: Wire,
+    /// Has no ACL.
+    stranger: Wire,
+}
+
+/// A producer of the old dialect, whose transactions have one partition.
+struct Producer {
+    name: TransactionalId,
+    id: ProducerId,
+    epoch: i16,
+}
+
+#[test]
+fn a_user_that_fills_the_memory_for_members_leaves_room_for_others() {
+    let mut node = SharedNode::start();
+
+    // Ever smaller members take what the large ones have left.
+    let first = join(&mut node.greedy, "greedy-first", 0);
+    let mut groups = (0..1_000).map(|number| format!("greedy-{number}"));
+    for metadata_bytes in [512 << 10, 32 << 10, 2 << 10, 0] {
+        let refusal = groups
+            .by_ref()
+            .map(|group| join(&mut node.greedy, &group, metadata_bytes).error_code)
+            .find(|error| *error != 0);
+        assert_eq!(refusal, Some(COORDINATOR_NOT_AVAILABLE));
+    }
+
+    let joined = join(&mut node.modest, "modest-billing", 1_000);
+    assert_eq!(joined.error_code, 0);
+    assert_eq!(sync(&mut node.modest, "modest-billing", joined), 0);
+    assert_eq!(commit(&mut node.modest, "modest-reports", 1), 0);
+
+    // An assignment is no way around the limit.
+    assert_eq!(
+        sync(&mut node.greedy, "greedy-first", first),
+        COORDINATOR_NOT_AVAILABLE
+    );
+    await_warning(&node.broker, "group_members", "User:CN=greedy");
+    assert_eq!(pool_counter(&node.broker, "refusals", "group_members"), 5);
+    node.broker.finish();
+}
+
+#[test]
+fn a_job_with_a_new_transactional_id_for_every_transaction_outlasts_the_limit() {
+    let mut node = SharedNode::start();
+    let idle = Producer::init(&mut node.modest, "modest-idle").unwrap();
+    let unfinished = Producer::init(&mut node.greedy, "greedy-unfinished").unwrap();
+    assert_eq!(unfinished.begin(&mut node.greedy), 0);
+    let zombie = Producer::init(&mut node.greedy, "greedy-restarted").unwrap();
+    Producer::init(&mut node.greedy, "greedy-restarted").unwrap();
+
+    // The names alone take three times the limit.
+    const NAME_BYTES: usize = 1_024;
+    for number in 0..3 * MIN_POOL_BYTES / NAME_BYTES {
+        let name = format!("greedy-{number:0NAME_BYTES$}");
+        let producer = Producer::init(&mut node.greedy, &name).unwrap();
+        assert_eq!(producer.begin(&mut node.greedy), 0);
+        assert_eq!(producer.commit(&mut node.greedy), 0);
+    }
+    await_warning(&node.broker, "transactional_ids", "User:CN=greedy");
+    assert!(pool_counter(&node.broker, "evictions", "transactional_ids") > 0);
+
+    // Neither the other user's older id nor the unfinished transaction was evicted.
+    assert_eq!(idle.begin(&mut node.modest), 0);
+    assert_eq!(idle.commit(&mut node.modest), 0);
+    assert_eq!(unfinished.commit(&mut node.greedy), 0);
+    assert_eq!(zombie.raise_epoch(&mut node.greedy), PRODUCER_FENCED);
+    node.broker.finish();
+}
+
+#[test]
+fn a_user_with_too_many_open_transactions_is_refused_and_others_are_not() {
+    let mut node = SharedNode::start();
+    let mut open = Vec::new();
+    let refusal = loop {
+        assert!(open.len() < 1_000, "the pool has no limit");
+        match Producer::init(&mut node.greedy, &format!("greedy-{}", open.len())) {
+            Ok(producer) => {
+                assert_eq!(producer.begin(&mut node.greedy), 0);
+                open.push(producer);
+            }
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(refusal, COORDINATOR_NOT_AVAILABLE);
+
+    let producer = Producer::init(&mut node.modest, "modest-billing").unwrap();
+    assert_eq!(producer.begin(&mut node.modest), 0);
+    assert_eq!(producer.commit(&mut node.modest), 0);
+    assert_eq!(open[0].commit(&mut node.greedy), 0);
+    node.broker.finish();
+}
+
+#[test]
+fn a_user_without_acls_loses_its_fetch_session_to_a_smaller_one() {
+    let mut node = SharedNode::start();
+    let positions: Vec<(i32, i64)> = (0..100).map(|partition| (partition, 0)).collect();
+    let full_fetch = fetch_session::request(0, 0, TOPIC, &positions);
+    let taken = node.stranger.call(fetch_session::VERSION, &full_fetch);
+    assert_ne!(taken.session_id, 0);
+
+    let mut session = Session::open(node.modest, TOPIC, 1);
+    assert_ne!(session.id, 0);
+    assert_eq!(counter(&node.broker, "chronik_fetch_session_partitions"), 1);
+    assert_eq!(pool_counter(&node.broker, "evictions", "fetch_sessions"), 1);
+
+    // The stranger learns that its session is gone, and can take only what is free.
+    let next = fetch_session::request(taken.session_id, 1, TOPIC, &[]);
+    let response = node.stranger.call(fetch_session::VERSION, &next);
+    assert_eq!(response.error_code, FETCH_SESSION_ID_NOT_FOUND);
+    let response = node.stranger.call(fetch_session::VERSION, &full_fetch);
+    assert_eq!(response.session_id, 0);
+    let smaller = fetch_session::request(0, 0, TOPIC, &positions[1..]);
+    node.stranger.call(fetch_session::VERSION, &smaller);
+
+    await_warning(&node.broker, "fetch_sessions", "User:CN=stranger");
+    assert!(session.fetch(&[]).is_empty());
+    node.broker.finish();
+}
+
+#[test]
+fn the_next_coordinator_knows_the_owners_and_fences_evicted_producers() {
+    let dir = test_dir();
+    let mut cluster = tolerant_options(&dir)
+        .with("group.offsets_partitions", "1")
+        .with("group.max_offsets_bytes", "64KiB")
+        .with("transaction.state_partitions", "1")
+        .with("transaction.max_state_bytes", "64KiB")
+        .cluster(3)
+        .unwrap();
+    cluster.start().unwrap();
+    assert_eq!(
+        probe::create_topic(cluster.node(1).kafka_address(), TOPIC, 1, 3).unwrap(),
+        0
+    );
+    let all = [1, 2, 3];
+
+    // Groups and offsets. Without authentication, the client id tells the tenants apart.
+    create_coordinator(&mut connect_as(cluster.node(1), "admin"), GROUP_KEY);
+    cluster
+        .await_preferred_leaders(&all, "__consumer_offsets")
+        .unwrap();
+    let first = await_coordinator(&cluster, &all, serves_groups);
+    let mut greedy = connect_as(cluster.node(first), "greedy");
+    let refusal = (100..200)
+        .map(|number| commit(&mut greedy, &format!("greedy-{number}"), 1))
+        .find(|error| *error != 0);
+    assert_eq!(refusal, Some(COORDINATOR_NOT_AVAILABLE));
+
+    let next = fail_over(&mut cluster, first, serves_groups);
+    let mut greedy = connect_as(cluster.node(next), "greedy");
+    let mut modest = connect_as(cluster.node(next), "modest");
+    assert_eq!(
+        commit(&mut greedy, "greedy-200", 1),
+        COORDINATOR_NOT_AVAILABLE
+    );
+    assert_eq!(commit(&mut greedy, "greedy-100", 2), 0);
+    assert_eq!(commit(&mut modest, "modest-100", 1), 0);
+    await_warning(cluster.node(next), "group_offsets", "Client:greedy@");
+
+    let unused = ["greedy-101", "greedy-102"].map(|group| GroupId(text(group)));
+    greedy.call(
+        2,
+        &DeleteGroupsRequest::default().with_groups_names(unused.into()),
+    );
+    assert_eq!(commit(&mut greedy, "greedy-200", 1), 0);
+    cluster.node_mut(first).start().unwrap();
+
+    // Transactional ids.
+    create_coordinator(&mut greedy, TRANSACTION_KEY);
+    cluster
+        .await_preferred_leaders(&all, "__transaction_state")
+        .unwrap();
+    let first = await_coordinator(&cluster, &all, serves_transactions);
+    let mut greedy = connect_as(cluster.node(first), "greedy");
+    let mut modest = connect_as(cluster.node(first), "modest");
+    let idle = Producer::init(&mut modest, "modest-idle").unwrap();
+    let evicted = Producer::init(&mut greedy, "greedy-first").unwrap();
+    for number in 0..30 {
+        Producer::init(&mut greedy, &format!("greedy-{number:02000}")).unwrap();
+    }
+
+    let next = fail_over(&mut cluster, first, serves_transactions);
+    let mut greedy = connect_as(cluster.node(next), "greedy");
+    let mut modest = connect_as(cluster.node(next), "modest");
+    await_warning(cluster.node(next), "transactional_ids", "Client:greedy@");
+    assert_eq!(evicted.raise_epoch(&mut greedy), PRODUCER_FENCED);
+    for number in 30..40 {
+        Producer::init(&mut greedy, &format!("greedy-{number:02000}")).unwrap();
+    }
+    assert_eq!(idle.raise_epoch(&mut modest), 0);
+
+    cluster.node_mut(first).start().unwrap();
+    cluster::finish(cluster, &[]);
+}
+
+impl SharedNode {
+    fn start() -> SharedNode {
+        let (broker, security) = secured_broker(|options| {
+            options
+                .with_listener("users", "ssl")
+                .with("listener.users.client_auth", "required")
+                .with("group.offsets_partitions", "1")
+                .with("transaction.state_partitions", "1")
+                .with("transaction.max_state_bytes", "64KiB")
+                .with("limits.fetch_session_partitions", "100")
+        });
+        assert_eq!(
+            probe::create_topic(broker.kafka_endpoint(), TOPIC, 1, 1).unwrap(),
+            0
+        );
+
+        let mut admin = Wire::connect(&broker);
+        allow_own_prefix(&mut admin, "greedy");
+        allow_own_prefix(&mut admin, "modest");
+        create_coordinator(&mut admin, GROUP_KEY);
+        create_coordinator(&mut admin, TRANSACTION_KEY);
+        wait::until("both coordinators", BOUND, || {
+            (serves_groups(&mut admin) && serves_transactions(&mut admin)).then_some(())
+        })
+        .unwrap();
+
+        let [greedy, modest, stranger] = ["greedy", "modest", "stranger"].map(|user| {
+            let credentials = security.issue_client(user, Validity::days(1)).unwrap();
+            Wire::from(log_in(broker.listener("users"), &credentials).unwrap())
+        });
+        SharedNode {
+            broker,
+            greedy,
+            modest,
+            stranger,
+        }
+    }
+}
+
+/// Unlike the producer in `support`, this one never repeats a request, so that a test sees every refusal.
+impl Producer {
+    fn init(wire: &mut Wire, name: &str) -> Result<Producer, i16> {
+        let name = TransactionalId(text(name));
+        let response = wire.call(4, &init_request(&name));
+        if response.error_code != 0 {
+            return Err(response.error_code);
+        }
+
+        Ok(Producer {
+            name,
+            id: response.producer_id,
+            epoch: response.producer_epoch,
+        })
+    }
+
+    /// Asks for the next epoch, as a client does to recover from an error.
+    fn raise_epoch(&self, wire: &mut Wire) -> i16 {
+        let request = init_request(&self.name)
+            .with_producer_id(self.id)
+            .with_producer_epoch(self.epoch);
+        wire.call(4, &request).error_code
+    }
+
+    fn begin(&self, wire: &mut Wire) -> i16 {
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(topic_name(TOPIC))
+            .with_partitions(vec![0]);
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(self.name.clone())
+            .with_v3_and_below_producer_id(self.id)
+            .with_v3_and_below_producer_epoch(self.epoch)
+            .with_v3_and_below_topics(vec![topic]);
+        let topics = wire.call(3, &request).results_by_topic_v3_and_below;
+        topics[0].results_by_partition[0].partition_error_code
+    }
+
+    fn commit(&self, wire: &mut Wire) -> i16 {
+        let request = EndTxnRequest::default()
+            .with_transactional_id(self.name.clone())
+            .with_producer_id(self.id)
+            .with_producer_epoch(self.epoch)
+            .with_committed(true);
+        wire.call(3, &request).error_code
+    }
+}
+
+fn init_request(name: &TransactionalId) -> InitProducerIdRequest {
+    InitProducerIdRequest::default()
+        .with_transactional_id(Some(name.clone()))
+        .with_transaction_timeout_ms(LONG_MS)
+}
+
+fn allow_own_prefix(admin: &mut Wire, user: &str) {
+    const TOPICS: i8 = 2;
+    const GROUPS: i8 = 3;
+    const TRANSACTIONAL_IDS: i8 = 5;
+    const PREFIXED: i8 = 4;
+    const ALL_OPERATIONS: i8 = 2;
+    const ALLOW: i8 = 3;
+
+    let resources = [(TOPICS, TOPIC), (GROUPS, user), (TRANSACTIONAL_IDS, user)];
+    let creations = resources.map(|(resource_type, prefix)| {
+        AclCreation::default()
+            .with_resource_type(resource_type)
+            .with_resource_name(text(prefix))
+            .with_resource_pattern_type(PREFIXED)
+            .with_principal(text(&format!("User:CN={user}")))
+            .with_host(text("*"))
+            .with_operation(ALL_OPERATIONS)
+            .with_permission_type(ALLOW)
+    });
+    let response = admin.call(
+        2,
+        &CreateAclsRequest::default().with_creations(creations.into()),
+    );
+    assert!(response.results.iter().all(|result| result.error_code == 0));
+}
+
+fn connect_as(node: &Node, client_id: &'static str) -> Wire {
+    Wire::from(Connection::open(node.kafka_address(), client_id, BOUND).unwrap())
+}
+
+/// The first lookup creates the coordinator's topic.
+fn create_coordinator(wire: &mut Wire, key_type: i8) {
+    let request = FindCoordinatorRequest::default()
+        .with_key_type(key_type)
+        .with_key(text("any"));
+    wait::until("a coordinator", BOUND, || {
+        (wire.call(3, &request).error_code == 0).then_some(())
+    })
+    .unwrap();
+}
+
+fn serves_groups(wire: &mut Wire) -> bool {
+    wire.call(5, &requests::offset_fetch("any", TOPIC, &[0]))
+        .error_code
+        == 0
+}
+
+fn serves_transactions(wire: &mut Wire) -> bool {
+    Producer::init(wire, "any").is_ok()
+}
+
+fn await_coordinator(cluster: &Cluster, nodes: &[usize], serves: fn(&mut Wire) -> bool) -> usize {
+    wait::until("a loaded coordinator", BOUND, || {
+        nodes
+            .iter()
+            .copied()
+            .find(|id| serves(&mut connect_as(cluster.node(*id), "admin")))
+    })
+    .unwrap()
+}
+
+/// Stops a coordinator, and returns its successor.
+fn fail_over(cluster: &mut Cluster, coordinator: usize, serves: fn(&mut Wire) -> bool) -> usize {
+    cluster.node_mut(coordinator).stop().unwrap();
+    let mut others = cluster.ids();
+    others.retain(|id| *id != coordinator);
+    await_coordinator(cluster, &others, serves)
+}
+
+fn join(wire: &mut Wire, group: &str, metadata_bytes: usize) -> JoinGroupResponse {
+    let protocol = JoinGroupRequestProtocol::default()
+        .with_name(text("range"))
+        .with_metadata(vec![0; metadata_bytes].into());
+    let request = JoinGroupRequest::default()
+        .with_group_id(GroupId(text(group)))
+        .with_session_timeout_ms(LONG_MS)
+        .with_rebalance_timeout_ms(LONG_MS)
+        .with_protocol_type(text("connect"))
+        .with_protocols(vec![protocol]);
+    wire.call(3, &request)
+}
+
+/// The only member of a group assigns 100 KiB to itself.
+fn sync(wire: &mut Wire, group: &str, joined: JoinGroupResponse) -> i16 {
+    let assignment = SyncGroupRequestAssignment::default()
+        .with_member_id(joined.member_id.clone())
+        .with_assignment(vec![0; 100 << 10].into());
+    let request = SyncGroupRequest::default()
+        .with_group_id(GroupId(text(group)))
+        .with_generation_id(joined.generation_id)
+        .with_member_id(joined.member_id)
+        .with_assignments(vec![assignment]);
+    wire.call(2, &request).error_code
+}
+
+fn commit(wire: &mut Wire, group: &str, offset: i64) -> i16 {
+    let response = wire.call(7, &requests::offset_commit(group, TOPIC, [(0, offset)]));
+    response.topics[0].partitions[0].error_code
+}
+
+fn pool_counter(node: &Node, what: &str, pool: &str) -> u64 {
+    counter(
+        node,
+        &format!("chronik_pool_{what}_total{{pool=\"{pool}\"}}"),
+    )
+}
+
+/// Waits until `health` warns about a pool and names its largest tenant, and checks the metric that the alert uses.
+fn await_warning(node: &Node, pool: &str, tenant: &str) {
+    wait::until("the warning", BOUND, || {
+        let (_, health) = probe::http(node.admin_endpoint()?, "/v1/cluster/health").ok()?;
+        let health: Value = serde_json::from_str(&health).ok()?;
+        let is_warned = health["warnings"].as_array()?.iter().any(|warning| {
+            let message = warning["message"].as_str().unwrap();
+            warning["code"] == "POOL_NEARLY_FULL"
+                && message.contains(pool)
+                && message.contains(tenant)
+        });
+        is_warned.then_some(())
+    })
+    .unwrap();
+
+    let metrics = probe::http_ok(node.admin_endpoint().unwrap(), "/metrics").unwrap();
+    let series = format!("chronik_pool_usage_ratio{{pool=\"{pool}\"}} ");
+    let ratio = metrics.lines().find_map(|line| line.strip_prefix(&series));
+    let ratio: f64 = ratio.unwrap().parse().unwrap();
+    assert!((0.8..=1.0).contains(&ratio), "{ratio}");
+}

@@ -13,6 +13,7 @@ use chronik_core::consumer_group::message::{
 };
 use chronik_core::consumer_group::{GroupError, consumed_partitions};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::pool::Tenant;
 use futures_util::{StreamExt, stream};
 use tracing::info;
 
@@ -334,6 +335,7 @@ impl GroupService {
 
         let request = CommitRequest {
             group: group.group.clone(),
+            tenant: Tenant::default(),
             member: MemberRef::default(),
             generation: NO_GENERATION,
             retention_ms: None,

@@ -9,12 +9,15 @@ use chronik_core::ids::GroupUid;
 use chronik_core::pool::Tenant;
 use chronik_core::transaction::End;
 
+use crate::broker::Broker;
 use crate::coordinator::runtime::{Leadership, RuntimeError, RuntimeHandle};
+use crate::telemetry::metrics::Pool;
 
 /// Sends requests to this node's group coordinator. Cheap to clone.
 #[derive(Clone)]
 pub struct CoordinatorHandle {
     runtime: RuntimeHandle<Coordinator>,
+    broker: Broker,
 }
 
 /// Sends a request and unwraps the reply of the same name.
@@ -28,8 +31,8 @@ macro_rules! send {
 }
 
 impl CoordinatorHandle {
-    pub(super) fn new(runtime: RuntimeHandle<Coordinator>) -> CoordinatorHandle {
-        CoordinatorHandle { runtime }
+    pub(super) fn new(runtime: RuntimeHandle<Coordinator>, broker: Broker) -> CoordinatorHandle {
+        CoordinatorHandle { runtime, broker }
     }
 
     /// Returns the node that coordinates a group. Creates the offsets topic on first use.
@@ -107,6 +110,7 @@ impl CoordinatorHandle {
             .runtime
             .send_during(leadership, request)
             .await
+            .inspect(|reply| self.count_refusal(reply))
             .map_err(group_error)?
         {
             Reply::CommitOffsets(response) => response,
@@ -184,7 +188,30 @@ impl CoordinatorHandle {
     }
 
     async fn send(&self, group: String, request: Request) -> Result<Reply, GroupError> {
-        self.runtime.send(group, request).await.map_err(group_error)
+        let reply = self
+            .runtime
+            .send(group, request)
+            .await
+            .map_err(group_error)?;
+        self.count_refusal(&reply);
+        Ok(reply)
+    }
+
+    fn count_refusal(&self, reply: &Reply) {
+        let (Reply::Join(Err(JoinError { error, .. }))
+        | Reply::Sync(Err(error))
+        | Reply::ConsumerHeartbeat(Err(error))
+        | Reply::CommitOffsets(Err(error))) = reply
+        else {
+            return;
+        };
+
+        let pool = match error {
+            GroupError::NoRoomForMembers => Pool::GroupMembers,
+            GroupError::NoRoomForOffsets => Pool::GroupOffsets,
+            _ => return,
+        };
+        self.broker.metrics().pool.refusals.at(pool).increment();
     }
 }
 

@@ -1,5 +1,6 @@
 //! The consumer group coordinator, with its state in `__consumer_offsets`.
 
+mod driver;
 mod handle;
 
 use chronik_core::catalog::name;
@@ -8,6 +9,7 @@ use chronik_core::ids::GroupUid;
 
 use super::runtime::{self, CoordinatorRuntime, InternalTopic, LoadError, RuntimeOptions};
 use crate::broker::Broker;
+use driver::GroupDriver;
 pub use handle::CoordinatorHandle;
 
 pub const OFFSETS_TOPIC: &str = name::CONSUMER_OFFSETS;
@@ -29,8 +31,10 @@ pub fn new(
         partitions: broker.settings().offsets_partitions,
         report_key_count: |metrics, groups| metrics.catalog.consumer_groups.set_len(groups),
     };
-    let (handle, runtime) = CoordinatorRuntime::new(broker, topic, options.groups, options.runtime);
-    (CoordinatorHandle::new(handle), runtime)
+    let (handle, runtime) =
+        CoordinatorRuntime::new(broker.clone(), topic, options.groups, options.runtime);
+    let runtime = runtime.with_driver(GroupDriver::new(broker.clone()));
+    (CoordinatorHandle::new(handle, broker), runtime)
 }
 
 /// Reads a partition's consumer groups from the local replica, whether or not it is the leader.

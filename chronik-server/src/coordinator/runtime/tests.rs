@@ -9,6 +9,7 @@ use chronik_core::consumer_group::message::{
 use chronik_core::consumer_group::{Config, Coordinator, GroupError, Image, Reply, Request};
 use chronik_core::coordinator::RawRecord;
 use chronik_core::ids::{GroupUid, TopicId};
+use chronik_core::pool::Tenant;
 use chronik_records::BatchHeader;
 use proptest::prelude::*;
 use tokio::sync::oneshot;
@@ -121,6 +122,7 @@ fn commit(
 
     let request = Request::CommitOffsets(CommitRequest {
         group: group.to_owned(),
+        tenant: Tenant::default(),
         member: MemberRef::default(),
         generation: -1,
         retention_ms: None,

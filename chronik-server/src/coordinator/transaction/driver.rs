@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use super::TRANSACTIONS_TOPIC;
 use crate::broker::Broker;
 use crate::coordinator::runtime::{Call, Driver};
-use crate::telemetry::metrics::AbortCause;
+use crate::telemetry::metrics::{AbortCause, Pool};
 
 pub(super) struct TransactionDriver {
     broker: Broker,
@@ -39,6 +39,10 @@ impl Driver<Coordinator> for TransactionDriver {
         metrics
             .oldest_open
             .set_unsigned((now_ms - oldest_ms) / 1_000);
+
+        let usages = machines.iter().map(|machine| machine.usage());
+        let pools = &self.broker.metrics().pool;
+        pools.usage.at(Pool::TransactionalIds).set_fullest(usages);
     }
 }
 
@@ -49,6 +53,7 @@ impl TransactionDriver {
 
     fn perform(&self, group: GroupUid, epoch: i32, effect: Effect) -> Option<Call<Request>> {
         let metrics = &self.broker.metrics().transaction;
+        let pools = &self.broker.metrics().pool;
         match effect {
             Effect::Markers {
                 id,
@@ -94,13 +99,15 @@ impl TransactionDriver {
             Effect::Completed { took_ms } => {
                 metrics.markers.observe(Duration::from_millis(took_ms));
             }
+            Effect::Evicted => pools.evictions.at(Pool::TransactionalIds).increment(),
             Effect::Full => {
-                metrics.state_full.increment();
-                let refused = metrics.state_full.get();
+                let refusals = pools.refusals.at(Pool::TransactionalIds);
+                refusals.increment();
+                let refused = refusals.get();
                 if refused.is_power_of_two() {
                     warn!(
                         refused,
-                        "the transaction coordinator's state is full, so new transactional ids are refused; raise `transaction.max_state_bytes` or lower `transaction.id_expiration`"
+                        "the unfinished transactions of a tenant fill its share of `transaction.max_state_bytes`, so its requests are refused; see `chronikctl health`"
                     );
                 }
             }

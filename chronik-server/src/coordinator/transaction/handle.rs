@@ -74,11 +74,13 @@ impl TransactionHandle {
     pub async fn init(
         &self,
         id: &str,
+        tenant: Tenant,
         timeout_ms: i32,
         expected: Option<ProducerEpoch>,
     ) -> Result<ProducerEpoch, TransactionError> {
         let request = |new_producer_id| Request::Init {
             id: id.to_owned(),
+            tenant: tenant.clone(),
             timeout_ms,
             expected,
             new_producer_id,

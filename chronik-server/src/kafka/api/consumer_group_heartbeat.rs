@@ -85,6 +85,7 @@ fn heartbeat_request(
 
     ConsumerHeartbeatRequest {
         group: request.group_id.to_string(),
+        tenant: context.tenant(),
         member: MemberRef {
             member_id,
             instance_id: request.instance_id.map(|id| id.to_string()),

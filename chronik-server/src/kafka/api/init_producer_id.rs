@@ -62,7 +62,10 @@ async fn init_transactional(
         (id, epoch) => Some(ProducerEpoch { id, epoch }),
     };
     let timeout_ms = request.transaction_timeout_ms;
-    let producer = context.transactions().init(id, timeout_ms, expected).await;
+    let producer = context
+        .transactions()
+        .init(id, context.tenant(), timeout_ms, expected)
+        .await;
     producer.map_err(|error| ErrorCode::of_transaction(error, context.version() >= FENCED_FROM))
 }
 

@@ -1,5 +1,6 @@
 //! JoinGroup: adds a member and responds when the join phase of the rebalance completes.
 
+use bytes::Bytes;
 use chronik_core::consumer_group::message::{
     FirstJoin, JoinError, JoinRequest, Joined, JoinedMember, Protocol, StableLeader,
 };
@@ -55,12 +56,14 @@ fn join_request(context: &RequestContext, request: JoinGroupRequest) -> JoinRequ
         |protocol: kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol| {
             Protocol {
                 name: protocol.name.to_string(),
-                metadata: protocol.metadata,
+                // A slice would keep the whole request in memory, and the member is charged only for this part.
+                metadata: Bytes::copy_from_slice(&protocol.metadata),
             }
         };
 
     JoinRequest {
         group: request.group_id.to_string(),
+        tenant: context.tenant(),
         member_id: request.member_id.to_string(),
         instance_id: request.group_instance_id.map(|id| id.to_string()),
         client_id: context.client_id().to_owned(),

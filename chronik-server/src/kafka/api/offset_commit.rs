@@ -24,6 +24,7 @@ pub(in crate::kafka) async fn handle(
     });
     let mut commit = CommitRequest {
         group: request.group_id.to_string(),
+        tenant: context.tenant(),
         member: member(request.member_id, request.group_instance_id),
         generation: request.generation_id_or_member_epoch,
         retention_ms: u64::try_from(request.retention_time_ms).ok(),

@@ -1,5 +1,6 @@
 //! SyncGroup: the group leader submits the assignments, and each member receives its own.
 
+use bytes::Bytes;
 use chronik_core::consumer_group::message::SyncRequest;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
@@ -46,7 +47,11 @@ fn sync_request(request: SyncGroupRequest) -> SyncRequest {
         assignments: request
             .assignments
             .into_iter()
-            .map(|assignment| (assignment.member_id.to_string(), assignment.assignment))
+            .map(|assignment| {
+                // A slice would keep the whole request in memory, and the member is charged only for this part.
+                let bytes = Bytes::copy_from_slice(&assignment.assignment);
+                (assignment.member_id.to_string(), bytes)
+            })
             .collect(),
     }
 }

@@ -15,6 +15,11 @@ impl PoolGauge {
         *self.lock() = usage;
     }
 
+    /// For a pool that exists once per partition of a coordinator.
+    pub fn set_fullest(&self, usages: impl Iterator<Item = PoolUsage>) {
+        self.set(usages.max_by_key(|usage| usage.used).unwrap_or_default());
+    }
+
     pub fn get(&self) -> PoolUsage {
         self.lock().clone()
     }

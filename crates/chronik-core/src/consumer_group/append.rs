@@ -54,6 +54,7 @@ pub(super) enum Purpose {
         ticket: Ticket,
         outcome: Vec<TopicOutcome>,
         offsets: Vec<(String, i32)>,
+        reserved_bytes: usize,
     },
     DeleteOffsets {
         group: String,
@@ -63,6 +64,10 @@ pub(super) enum Purpose {
     DeleteGroup {
         group: String,
         ticket: Ticket,
+    },
+    /// The owner of a group is stored or removed. Unlike the others, this append may outlive its group.
+    Owner {
+        group: String,
     },
     /// Not caused by a request: offsets expired, or their topic was deleted.
     Tombstones {
@@ -117,6 +122,16 @@ impl Purpose {
         result: Result<(), AppendError>,
     ) {
         let group_id = self.group().to_owned();
+        if matches!(self, Purpose::Owner { .. }) {
+            // The group's next event tries again. Doing so at once would spin while the log rejects appends.
+            if result.is_err()
+                && let Some(group) = groups.get_mut(&group_id)
+            {
+                group.is_owner_stored = false;
+            }
+            return;
+        }
+
         let group = groups
             .get_mut(&group_id)
             .expect("a group outlives its appends");
@@ -139,8 +154,10 @@ impl Purpose {
                 ticket,
                 outcome,
                 offsets,
+                reserved_bytes,
                 ..
             } => {
+                group.reserved_bytes -= reserved_bytes;
                 for (topic, partition) in &offsets {
                     group.finish_in_flight(topic, *partition);
                 }
@@ -155,7 +172,7 @@ impl Purpose {
                 group.enter(Phase::Empty, context.now_ms);
                 context.reply(ticket, Reply::DeleteGroup(error.map_or(Ok(()), Err)));
             }
-            Purpose::Emptied { .. } | Purpose::Tombstones { .. } => {}
+            Purpose::Emptied { .. } | Purpose::Owner { .. } | Purpose::Tombstones { .. } => {}
         }
 
         groups.advance(context, &group_id);
@@ -171,7 +188,7 @@ impl Purpose {
             Purpose::DeleteGroup { ticket, .. } => Some((ticket, Reply::DeleteGroup(Err(error)))),
             // These wait as parked members.
             Purpose::Assignment { .. } | Purpose::Replacement(_) | Purpose::Modern { .. } => None,
-            Purpose::Emptied { .. } | Purpose::Tombstones { .. } => None,
+            Purpose::Emptied { .. } | Purpose::Owner { .. } | Purpose::Tombstones { .. } => None,
         }
     }
 
@@ -181,6 +198,7 @@ impl Purpose {
             Purpose::Assignment { group, .. }
             | Purpose::Modern { group }
             | Purpose::Emptied { group }
+            | Purpose::Owner { group }
             | Purpose::Commit { group, .. }
             | Purpose::DeleteOffsets { group, .. }
             | Purpose::DeleteGroup { group, .. }

@@ -5,6 +5,7 @@
 
 use chronik_fault::injected;
 
+use super::accounts::{TOPIC_BYTES, offset_bytes, pending_offset_bytes};
 use super::append::Purpose;
 use super::coordinator::Context;
 use super::error::GroupError;
@@ -33,16 +34,21 @@ pub(super) fn commit(
         return context.reply(ticket, Reply::CommitOffsets(Err(error)));
     }
 
-    let group = groups.get_or_new(&request.group, context.now_ms);
+    let free_bytes = groups.room_for_offsets(&request.group, &request.tenant);
+    let group = match groups.get_or_new(&request.group, &request.tenant, context.now_ms) {
+        Ok(group) => group,
+        Err(error) => return context.reply(ticket, Reply::CommitOffsets(Err(error))),
+    };
+
     let kind = transaction.map_or(CommitKind::Plain, |_| CommitKind::Transactional);
     let checked = if injected!(NoGenerationFencing) {
         Ok(())
     } else {
         check_commit(group, context, &request, kind)
     };
-    match checked {
+    match checked.and_then(|()| check_room(context, &request, kind, free_bytes)) {
         Err(error) => context.reply(ticket, Reply::CommitOffsets(Err(error))),
-        Ok(()) => append_offsets(group, context, ticket, &request, transaction),
+        Ok(bytes) => append_offsets(group, context, ticket, &request, transaction, bytes),
     }
 
     groups.advance(context, &request.group);
@@ -103,12 +109,51 @@ fn check_commit(
     }
 }
 
+/// Returns the memory that a commit adds, if it fits. A plain commit that only advances offsets adds none.
+fn check_room(
+    context: &Context<'_>,
+    request: &CommitRequest,
+    kind: CommitKind,
+    free_bytes: usize,
+) -> Result<usize, GroupError> {
+    let image = context.image.group(&request.group);
+    let mut added_bytes = 0;
+    for topic in &request.topics {
+        let stored = image.and_then(|image| image.offsets.get(&topic.topic));
+        if stored.is_none() && !topic.partitions.is_empty() {
+            added_bytes += TOPIC_BYTES;
+        }
+
+        for committed in &topic.partitions {
+            if rejection(context, &topic.topic, committed).is_some() {
+                continue;
+            }
+
+            let metadata = &committed.metadata;
+            let old = stored.and_then(|stored| stored.get(&committed.partition));
+            added_bytes += if kind == CommitKind::Transactional {
+                pending_offset_bytes(&request.group, &topic.topic, metadata)
+            } else if let Some(old) = old {
+                metadata.len().saturating_sub(old.metadata.len())
+            } else {
+                offset_bytes(&request.group, &topic.topic, metadata)
+            };
+        }
+    }
+
+    if added_bytes > free_bytes {
+        return Err(GroupError::NoRoomForOffsets);
+    }
+    Ok(added_bytes)
+}
+
 fn append_offsets(
     group: &mut ConsumerGroup,
     context: &mut Context<'_>,
     ticket: Ticket,
     request: &CommitRequest,
     transaction: Option<Enlistment>,
+    reserved_bytes: usize,
 ) {
     let mut records = Vec::new();
     let mut offsets = Vec::new();
@@ -156,7 +201,9 @@ fn append_offsets(
         ticket,
         outcome,
         offsets,
+        reserved_bytes,
     };
+    group.reserved_bytes += reserved_bytes;
     group.appends_in_flight += 1;
     context.append_in(transaction, records, purpose);
 }

@@ -16,6 +16,7 @@ use super::transaction::Waiting;
 use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, modern, sync};
 use crate::catalog::Catalog;
 use crate::coordinator::{self, AppendError, Expiry, RawRecord, StateMachine, Ticket, Token};
+use crate::pool::PoolUsage;
 use crate::transaction::Outcome;
 
 /// The settings of a coordinator; Kafka's defaults unless a comment says why not.
@@ -34,8 +35,10 @@ pub struct Config {
     pub consumer_assignment_interval_ms: u64,
     /// Maximum members of one group, including pending members that were only given an id.
     pub group_size_max: usize,
-    /// Maximum memory for all members together; a join beyond it gets a retriable error.
+    /// Maximum memory for all members together; a join beyond its tenant's share gets a retriable error.
     pub members_bytes_max: usize,
+    /// The same for the groups themselves and their offsets.
+    pub offsets_bytes_max: usize,
     pub offset_metadata_bytes_max: usize,
     pub offsets_retention_ms: u64,
     pub offsets_check_interval_ms: u64,
@@ -85,6 +88,7 @@ impl Default for Config {
             consumer_assignment_interval_ms: 500,
             group_size_max: 10_000,
             members_bytes_max: 64 << 20,
+            offsets_bytes_max: 128 << 20,
             offset_metadata_bytes_max: 4_096,
             offsets_retention_ms: 7 * 24 * 3_600_000,
             offsets_check_interval_ms: 600_000,
@@ -127,7 +131,7 @@ impl StateMachine for Coordinator {
         } else {
             image
         };
-        let groups = Groups::load(&image, now_ms);
+        let groups = Groups::load(&config, &image, now_ms);
         let next_check_ms = now_ms.saturating_add(config.offsets_check_interval_ms);
 
         Coordinator {
@@ -212,6 +216,14 @@ impl Coordinator {
     /// Returns the state whose appends have completed.
     pub fn image(&self) -> &Image {
         &self.image
+    }
+
+    pub fn members_usage(&self) -> PoolUsage {
+        self.groups.accounts().members_usage()
+    }
+
+    pub fn offsets_usage(&self) -> PoolUsage {
+        self.groups.accounts().offsets_usage()
     }
 
     fn serve(&mut self, now_ms: u64, ticket: Ticket, request: Request, out: &mut Vec<Action>) {
@@ -299,6 +311,7 @@ impl Coordinator {
         }
         if check_is_due && !expiry.is_paused {
             expire::expire(groups, &mut context, expiry.clock_set_at_ms);
+            groups.remove_stale_owners(&mut context);
         }
     }
 

@@ -7,6 +7,10 @@ pub enum GroupError {
     CoordinatorLoadInProgress,
     #[error("the coordinator is not available; retry")]
     CoordinatorNotAvailable,
+    #[error("the group's owner has used up its share of `group.max_members_bytes`")]
+    NoRoomForMembers,
+    #[error("the group's owner has used up its share of `group.max_offsets_bytes`")]
+    NoRoomForOffsets,
     #[error("another node coordinates this group")]
     NotCoordinator,
     #[error("the generation is not the group's current one")]

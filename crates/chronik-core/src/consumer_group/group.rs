@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::accounts::Charge;
 use super::append::Purpose;
 use super::coordinator::Context;
 use super::error::GroupError;
@@ -15,6 +16,7 @@ use super::message::{GroupState, Joined, JoinedMember, MemberRef, Protocol, Repl
 use super::modern::{ModernGroup, ModernState};
 use super::records::{GroupMetadata, MemberMetadata, OffsetKey, Record};
 use super::subscription;
+use crate::pool::Tenant;
 
 #[derive(Clone, Debug)]
 pub(super) struct ConsumerGroup {
@@ -34,8 +36,13 @@ pub(super) struct ConsumerGroup {
     pub(super) offsets_in_flight: BTreeMap<(String, i32), u32>,
     /// Number of in-flight appends of any kind.
     pub(super) appends_in_flight: u32,
-    /// The memory of its members, as counted in the total of all groups.
-    pub(super) counted_bytes: usize,
+    /// The tenant that created the group. If an operator did, it is the first tenant that joins or commits.
+    pub(super) owner: Tenant,
+    /// Whether the record of the owner is in the log or in flight.
+    pub(super) is_owner_stored: bool,
+    pub(super) charge: Charge,
+    /// The memory that the commits in flight are going to add.
+    pub(super) reserved_bytes: usize,
     /// The deadline under which the group is queued.
     pub(super) due_ms: Option<u64>,
 }
@@ -98,7 +105,10 @@ impl ConsumerGroup {
             sync_ends_ms: None,
             offsets_in_flight: BTreeMap::new(),
             appends_in_flight: 0,
-            counted_bytes: 0,
+            owner: Tenant::default(),
+            is_owner_stored: false,
+            charge: Charge::default(),
+            reserved_bytes: 0,
             due_ms: None,
         }
     }

@@ -2,31 +2,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::coordinator::{Action, Context};
+use super::accounts::{Accounts, group_bytes};
+use super::append::Purpose;
+use super::coordinator::{Action, Config, Context};
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::image::Image;
 use super::message::Reply;
 use super::modern::migrate;
+use super::records::Record;
+use crate::pool::Tenant;
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     by_id: BTreeMap<String, ConsumerGroup>,
     /// Each group's next deadline, soonest first.
     due: BTreeSet<(u64, String)>,
-    /// Total memory used by all members.
-    members_bytes: usize,
+    accounts: Accounts,
 }
 
 impl Groups {
-    pub(super) fn load(image: &Image, now_ms: u64) -> Groups {
-        let mut groups = Groups::default();
+    pub(super) fn load(config: &Config, image: &Image, now_ms: u64) -> Groups {
+        let mut groups = Groups {
+            accounts: Accounts::new(config),
+            ..Groups::default()
+        };
         for (id, logged) in image.groups() {
-            groups.by_id.insert(
-                id.to_owned(),
-                ConsumerGroup::from_log(id.to_owned(), logged, now_ms),
-            );
-            groups.update_memory(id);
+            let mut group = ConsumerGroup::from_log(id.to_owned(), logged, now_ms);
+            if let Some(owner) = image.owners.get(id) {
+                group.owner = owner.clone();
+                group.is_owner_stored = true;
+            }
+
+            groups.accounts.update(&mut group, image);
+            groups.by_id.insert(id.to_owned(), group);
             groups.schedule(id);
         }
         groups
@@ -40,10 +49,26 @@ impl Groups {
         self.by_id.get_mut(id)
     }
 
-    pub(super) fn get_or_new(&mut self, id: &str, now_ms: u64) -> &mut ConsumerGroup {
-        self.by_id
+    /// Returns a group, after creating it for this tenant if necessary. The caller must then call [`Self::advance`].
+    pub(super) fn get_or_new(
+        &mut self,
+        id: &str,
+        tenant: &Tenant,
+        now_ms: u64,
+    ) -> Result<&mut ConsumerGroup, GroupError> {
+        if !self.by_id.contains_key(id) && group_bytes(id) > self.accounts.room_for_offsets(tenant)
+        {
+            return Err(GroupError::NoRoomForOffsets);
+        }
+
+        let group = self
+            .by_id
             .entry(id.to_owned())
-            .or_insert_with(|| ConsumerGroup::new(id.to_owned(), now_ms))
+            .or_insert_with(|| ConsumerGroup::new(id.to_owned(), now_ms));
+        if !group.owner.is_known() {
+            group.owner = tenant.clone();
+        }
+        Ok(group)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &ConsumerGroup> {
@@ -54,8 +79,41 @@ impl Groups {
         self.by_id.values_mut()
     }
 
-    pub(super) fn members_bytes(&self) -> usize {
-        self.members_bytes
+    pub(super) fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// Returns by how many bytes a request of this tenant may enlarge the members of a group.
+    pub(super) fn room_for_members(&self, id: &str, tenant: &Tenant) -> usize {
+        self.accounts
+            .room_for_members(self.owner_of(id).unwrap_or(tenant))
+    }
+
+    /// Like [`Self::room_for_members`], for a request that cannot create the group.
+    pub(super) fn room_of_owner(&self, id: &str) -> usize {
+        self.get(id)
+            .map_or(0, |group| self.accounts.room_for_members(&group.owner))
+    }
+
+    /// Returns by how many bytes a request of this tenant may enlarge the offsets of a group.
+    pub(super) fn room_for_offsets(&self, id: &str, tenant: &Tenant) -> usize {
+        match self.owner_of(id) {
+            Some(owner) => self.accounts.room_for_offsets(owner),
+            None => self
+                .accounts
+                .room_for_offsets(tenant)
+                .saturating_sub(group_bytes(id)),
+        }
+    }
+
+    /// Removes the owners of groups that no longer exist. A failover or a failed append can leave them behind.
+    pub(super) fn remove_stale_owners(&self, context: &mut Context<'_>) {
+        let image = context.image;
+        for id in image.owners.keys() {
+            if !self.by_id.contains_key(id) {
+                store_owner(context, id, None);
+            }
+        }
     }
 
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
@@ -79,17 +137,25 @@ impl Groups {
 
         migrate::advance(group, context);
         group.advance(context);
-        self.update_memory(id);
-        let Some(group) = self.by_id.get(id) else {
-            return;
-        };
+        self.accounts.update(group, context.image);
 
         if group.is_blank() && context.image.group(id).is_none() {
             if let Some(due_ms) = group.due_ms {
                 self.due.remove(&(due_ms, id.to_owned()));
             }
+            if group.is_owner_stored {
+                store_owner(context, id, None);
+            }
+            self.accounts.release(&group.charge);
             self.by_id.remove(id);
             return;
+        }
+
+        // The owner follows the group's first record, usually in the same batch.
+        let is_durable = group.appends_in_flight > 0 || context.image.group(id).is_some();
+        if is_durable && group.owner.is_known() && !group.is_owner_stored {
+            group.is_owner_stored = true;
+            store_owner(context, id, Some(group.owner.clone()));
         }
 
         self.schedule(id);
@@ -117,12 +183,9 @@ impl Groups {
         }
     }
 
-    fn update_memory(&mut self, id: &str) {
-        if let Some(group) = self.by_id.get_mut(id) {
-            let bytes = group.memory_bytes();
-            self.members_bytes = self.members_bytes - group.counted_bytes + bytes;
-            group.counted_bytes = bytes;
-        }
+    fn owner_of(&self, id: &str) -> Option<&Tenant> {
+        let owner = &self.by_id.get(id)?.owner;
+        if owner.is_known() { Some(owner) } else { None }
     }
 
     fn schedule(&mut self, id: &str) {
@@ -141,4 +204,15 @@ impl Groups {
             self.due.insert((due_ms, id.to_owned()));
         }
     }
+}
+
+fn store_owner(context: &mut Context<'_>, id: &str, owner: Option<Tenant>) {
+    let record = Record::Owner {
+        group: id.to_owned(),
+        value: owner,
+    };
+    let purpose = Purpose::Owner {
+        group: id.to_owned(),
+    };
+    context.append(vec![record], purpose);
 }

@@ -14,10 +14,11 @@ pub(super) fn heartbeat(
     ticket: Ticket,
     request: HeartbeatRequest,
 ) {
+    let free_bytes = groups.room_of_owner(&request.group);
     let result = match groups.get_mut(&request.group) {
         None => Err(GroupError::UnknownMemberId),
         Some(group) if matches!(group.phase, Phase::Modern(_)) => {
-            classic::heartbeat(group, context, &request)
+            classic::heartbeat(group, context, &request, free_bytes)
         }
         Some(group) => renew_session(group, context.now_ms, &request),
     };

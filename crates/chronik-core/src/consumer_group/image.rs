@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::accounts::{TOPIC_BYTES, metadata_bytes, offset_bytes};
 use super::modern::ModernState;
 use super::pending::PendingOffsets;
 use super::records::{GroupMetadata, OffsetKey, OffsetValue, Record, RecordError};
+use crate::pool::Tenant;
 use crate::transaction::Outcome;
 use crate::wire::{Reader, WireError, Writer};
 
@@ -16,6 +18,8 @@ pub struct Image {
     groups: BTreeMap<String, GroupImage>,
     /// Each of their groups has an entry in `groups`.
     pub(super) pending: PendingOffsets,
+    /// By group. An owner alone does not make a group exist.
+    pub(super) owners: BTreeMap<String, Tenant>,
 }
 
 /// One group as stored in the log. A group that only commits offsets has no metadata.
@@ -24,6 +28,9 @@ pub struct GroupImage {
     pub metadata: Option<GroupMetadata>,
     pub modern: ModernState,
     pub offsets: Offsets,
+    /// The sizes of `metadata` and `offsets`, so that charging a group need not visit them.
+    metadata_bytes: usize,
+    offsets_bytes: usize,
 }
 
 /// Committed offsets by topic and partition.
@@ -62,12 +69,26 @@ impl Image {
             Record::Group {
                 group,
                 value: Some(value),
-            } => self.groups.entry(group).or_default().metadata = Some(value),
+            } => {
+                let image = self.groups.entry(group).or_default();
+                image.metadata_bytes = metadata_bytes(&value);
+                image.metadata = Some(value);
+            }
             Record::Group { group, value: None } => {
                 if let Some(image) = self.groups.get_mut(&group) {
                     image.metadata = None;
+                    image.metadata_bytes = 0;
                 }
                 self.drop_if_blank(&group);
+            }
+            Record::Owner {
+                group,
+                value: Some(owner),
+            } => {
+                self.owners.insert(group, owner);
+            }
+            Record::Owner { group, value: None } => {
+                self.owners.remove(&group);
             }
             Record::Modern { group, record } => {
                 let image = self.groups.entry(group.clone()).or_default();
@@ -112,6 +133,18 @@ impl Image {
 
     pub fn group(&self, group: &str) -> Option<&GroupImage> {
         self.groups.get(group)
+    }
+
+    pub(super) fn metadata_bytes(&self, group: &str) -> usize {
+        self.group(group).map_or(0, |image| image.metadata_bytes)
+    }
+
+    /// Returns the charge for a group's committed and pending offsets.
+    pub(super) fn offsets_bytes(&self, group: &str) -> usize {
+        let Some(image) = self.group(group) else {
+            return 0;
+        };
+        image.offsets_bytes + image.offsets.len() * TOPIC_BYTES + self.pending.bytes_of(group)
     }
 
     pub fn groups(&self) -> impl Iterator<Item = (&str, &GroupImage)> {
@@ -175,7 +208,11 @@ impl Image {
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = Record> {
-        self.groups.iter().flat_map(|(group, image)| {
+        let owners = self.owners.iter().map(|(group, owner)| Record::Owner {
+            group: group.clone(),
+            value: Some(owner.clone()),
+        });
+        let groups = self.groups.iter().flat_map(|(group, image)| {
             let metadata = image.metadata.clone().map(|value| Record::Group {
                 group: group.clone(),
                 value: Some(value),
@@ -185,15 +222,19 @@ impl Image {
                 .into_iter()
                 .chain(modern)
                 .chain(image.keys_and_values(group))
-        })
+        });
+        owners.chain(groups)
     }
 
     fn set_offset(&mut self, key: OffsetKey, value: OffsetValue) {
-        let offsets = &mut self.groups.entry(key.group).or_default().offsets;
-        offsets
-            .entry(key.topic)
-            .or_default()
-            .insert(key.partition, value);
+        let key_bytes = offset_bytes(&key.group, &key.topic, "");
+        let image = self.groups.entry(key.group).or_default();
+        image.offsets_bytes += key_bytes + value.metadata.len();
+
+        let partitions = image.offsets.entry(key.topic).or_default();
+        if let Some(old) = partitions.insert(key.partition, value) {
+            image.offsets_bytes -= key_bytes + old.metadata.len();
+        }
     }
 
     fn clear_offset(&mut self, key: &OffsetKey) {
@@ -201,7 +242,9 @@ impl Image {
             return;
         };
         if let Some(partitions) = image.offsets.get_mut(&key.topic) {
-            partitions.remove(&key.partition);
+            if let Some(old) = partitions.remove(&key.partition) {
+                image.offsets_bytes -= offset_bytes(&key.group, &key.topic, &old.metadata);
+            }
             if partitions.is_empty() {
                 image.offsets.remove(&key.topic);
             }

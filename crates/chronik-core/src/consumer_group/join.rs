@@ -29,11 +29,11 @@ pub(super) fn join(
     }
 
     let group_id = request.group.clone();
-    let free_bytes = context
-        .config
-        .members_bytes_max
-        .saturating_sub(groups.members_bytes());
-    let group = groups.get_or_new(&group_id, context.now_ms);
+    let free_bytes = groups.room_for_members(&request.group, &request.tenant);
+    let group = match groups.get_or_new(&group_id, &request.tenant, context.now_ms) {
+        Ok(group) => group,
+        Err(error) => return reject(context, ticket, &request, error),
+    };
     if !matches!(group.phase, Phase::Modern(_)) {
         join_classic_group(group, context, ticket, request);
     } else if let Err(rejected) = classic::join(group, context, ticket, &request, free_bytes) {
@@ -56,8 +56,8 @@ fn check(groups: &Groups, context: &Context<'_>, request: &JoinRequest) -> Resul
     }
 
     let added_bytes = added_bytes(groups, request);
-    if added_bytes > 0 && groups.members_bytes() + added_bytes > context.config.members_bytes_max {
-        return Err(GroupError::CoordinatorNotAvailable);
+    if added_bytes > groups.room_for_members(&request.group, &request.tenant) {
+        return Err(GroupError::NoRoomForMembers);
     }
     if groups.get(&request.group).is_none() && !request.member_id.is_empty() {
         return Err(GroupError::UnknownMemberId);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::error::GroupError;
 use crate::ids::TopicId;
+use crate::pool::Tenant;
 use crate::transaction::{End, Grant, ProducerEpoch};
 
 pub type TopicPartition = (TopicId, i32);
@@ -61,6 +62,8 @@ pub struct Protocol {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
     pub group: String,
+    /// Becomes the owner of a group that has none.
+    pub tenant: Tenant,
     /// Empty on the first join.
     pub member_id: String,
     /// The group instance id of a static member (KIP-345).
@@ -152,6 +155,8 @@ pub struct HeartbeatRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerHeartbeatRequest {
     pub group: String,
+    /// Becomes the owner of a group that has none.
+    pub tenant: Tenant,
     pub member: MemberRef,
     /// 0 joins, -1 leaves, and -2 says that a static member will return.
     pub epoch: i32,
@@ -202,6 +207,8 @@ pub struct LeftMember {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitRequest {
     pub group: String,
+    /// Becomes the owner of a group that has none.
+    pub tenant: Tenant,
     pub member: MemberRef,
     /// Negative for a client that is not a member of the group.
     pub generation: i32,

@@ -10,8 +10,10 @@
 //! - `index`: what keeps the cost of a request independent of the size of its group; `work`: the counters that show it.
 //! - `modern`: the second kind of group, with the consumer protocol (KIP-848).
 //! - `pending`: the offsets of open transactions; `transaction`: their markers.
+//! - `accounts`: the memory of each tenant.
 //! - one file per request: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
 
+mod accounts;
 mod append;
 mod commit;
 mod coordinator;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::accounts::pending_offset_bytes;
 use super::records::{OffsetKey, OffsetValue};
 use crate::transaction::Outcome;
 
@@ -13,6 +14,7 @@ pub(super) struct PendingOffsets {
     /// Producer ids with their values, in the order of the log. All are newer than the key's committed offset.
     by_key: BTreeMap<OffsetKey, Vec<(i64, OffsetValue)>>,
     by_producer: BTreeMap<i64, BTreeSet<OffsetKey>>,
+    bytes_by_group: BTreeMap<String, usize>,
 }
 
 impl PendingOffsets {
@@ -21,14 +23,15 @@ impl PendingOffsets {
             .entry(producer_id)
             .or_default()
             .insert(key.clone());
-        let values = self.by_key.entry(key).or_default();
+        let mut values = self.take_values(&key);
         values.retain(|(producer, _)| *producer != producer_id);
         values.push((producer_id, value));
+        self.put_values(key, values);
     }
 
     /// Drops the values that a plain commit or a tombstone of this key supersedes.
     pub(super) fn supersede(&mut self, key: &OffsetKey) {
-        for (producer_id, _) in self.by_key.remove(key).unwrap_or_default() {
+        for (producer_id, _) in self.take_values(key) {
             self.unlink(producer_id, key);
         }
     }
@@ -41,7 +44,7 @@ impl PendingOffsets {
     ) -> Vec<(OffsetKey, Option<OffsetValue>)> {
         let mut ended = Vec::new();
         for key in self.by_producer.remove(&producer_id).unwrap_or_default() {
-            let mut values = self.by_key.remove(&key).unwrap_or_default();
+            let mut values = self.take_values(&key);
             let position = values
                 .iter()
                 .position(|(producer, _)| *producer == producer_id);
@@ -53,7 +56,7 @@ impl PendingOffsets {
                     .for_each(|(older, _)| self.unlink(older, &key));
             }
             if !values.is_empty() {
-                self.by_key.insert(key.clone(), values);
+                self.put_values(key.clone(), values);
             }
             let committed = match outcome {
                 Outcome::Commit => Some(value),
@@ -86,6 +89,26 @@ impl PendingOffsets {
         })
     }
 
+    pub(super) fn bytes_of(&self, group: &str) -> usize {
+        self.bytes_by_group.get(group).copied().unwrap_or(0)
+    }
+
+    fn take_values(&mut self, key: &OffsetKey) -> Vec<(i64, OffsetValue)> {
+        let values = self.by_key.remove(key).unwrap_or_default();
+        if let Some(bytes) = self.bytes_by_group.get_mut(&key.group) {
+            *bytes -= values_bytes(key, &values);
+            if *bytes == 0 {
+                self.bytes_by_group.remove(&key.group);
+            }
+        }
+        values
+    }
+
+    fn put_values(&mut self, key: OffsetKey, values: Vec<(i64, OffsetValue)>) {
+        *self.bytes_by_group.entry(key.group.clone()).or_default() += values_bytes(&key, &values);
+        self.by_key.insert(key, values);
+    }
+
     fn unlink(&mut self, producer_id: i64, key: &OffsetKey) {
         let keys = self.by_producer.entry(producer_id).or_default();
         keys.remove(key);
@@ -93,6 +116,13 @@ impl PendingOffsets {
             self.by_producer.remove(&producer_id);
         }
     }
+}
+
+fn values_bytes(key: &OffsetKey, values: &[(i64, OffsetValue)]) -> usize {
+    values
+        .iter()
+        .map(|(_, value)| pending_offset_bytes(&key.group, &key.topic, &value.metadata))
+        .sum()
 }
 
 fn key(group: &str, topic: &str, partition: i32) -> OffsetKey {

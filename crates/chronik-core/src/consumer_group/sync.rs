@@ -20,10 +20,11 @@ pub(super) fn sync(
     request: SyncRequest,
 ) {
     let group_id = request.group.clone();
+    let free_bytes = groups.room_of_owner(&group_id);
     match groups.get_mut(&group_id) {
         None => context.reply(ticket, Reply::Sync(Err(GroupError::UnknownMemberId))),
         Some(group) => {
-            sync_member(group, context, ticket, request);
+            sync_member(group, context, ticket, request, free_bytes);
             groups.advance(context, &group_id);
         }
     }
@@ -34,6 +35,7 @@ fn sync_member(
     context: &mut Context<'_>,
     ticket: Ticket,
     request: SyncRequest,
+    free_bytes: usize,
 ) {
     if let Phase::Modern(modern) = &mut group.phase {
         if let Err(error) = classic::sync(modern, context, ticket, request) {
@@ -56,7 +58,7 @@ fn sync_member(
                 context.reply(abandoned, Reply::Sync(Err(GroupError::RebalanceInProgress)));
             }
             if group.members.is_leader(member_id) && !storing {
-                store_assignment(group, context, request.assignments);
+                store_assignment(group, context, request.assignments, free_bytes);
             }
         }
         Phase::Stable => {
@@ -93,9 +95,22 @@ fn store_assignment(
     group: &mut ConsumerGroup,
     context: &mut Context<'_>,
     submitted: Vec<(String, Bytes)>,
+    free_bytes: usize,
 ) {
     let mut assignments: BTreeMap<String, Bytes> = submitted.into_iter().collect();
     assignments.retain(|member_id, _| group.members.contains(member_id));
+
+    let new_bytes: usize = assignments.values().map(Bytes::len).sum();
+    let old_bytes: usize = group
+        .members
+        .values()
+        .map(|member| member.assignment.len())
+        .sum();
+    if new_bytes > old_bytes + free_bytes {
+        group.abandon_assignment(context, GroupError::NoRoomForMembers);
+        return group.prepare(context);
+    }
+
     let record =
         group.to_record(|member_id, _| assignments.get(member_id).cloned().unwrap_or_default());
     group.phase = Phase::Completing { storing: true };

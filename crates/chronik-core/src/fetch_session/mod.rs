@@ -5,9 +5,11 @@
 //! it ready again. So a fetch costs what has changed, however many partitions are idle.
 
 mod marks;
+mod pool;
 mod session;
 #[cfg(test)]
 mod tests;
 
 pub use marks::{Marks, ReadNumber};
+pub use pool::{SessionKey, SessionPool};
 pub use session::{FINAL_EPOCH, INITIAL_EPOCH, Offsets, Position, Served, Session, SessionError};

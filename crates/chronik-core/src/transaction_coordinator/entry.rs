@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::ids::GroupUid;
+use crate::pool::Tenant;
 use crate::transaction::{Outcome, ProducerEpoch, Serial};
 
 /// Estimates of the memory that an entry and a participant take, with their indexes.
-const ENTRY_BYTES: usize = 256;
+const ENTRY_BYTES: usize = 448;
 const PARTICIPANT_BYTES: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
+    /// The tenant that created the id, and is charged for it.
+    pub owner: Tenant,
     /// While markers are written, the pair that they carry; see [`Entry::current`].
     pub producer: ProducerEpoch,
     /// Replaces a producer id whose epochs are used up, once its last markers are written.
@@ -68,6 +71,7 @@ impl Entry {
             return self.clone();
         };
         Entry {
+            owner: self.owner.clone(),
             producer: self.current(),
             next_producer_id: None,
             phase: Phase::Complete(outcome),
@@ -83,7 +87,15 @@ impl Entry {
     }
 
     pub(super) fn memory_bytes(&self, id: &str) -> usize {
-        ENTRY_BYTES + id.len() + self.participants.len() * PARTICIPANT_BYTES
+        self.id_bytes(id) + self.participant_bytes()
+    }
+
+    pub(super) fn id_bytes(&self, id: &str) -> usize {
+        ENTRY_BYTES + id.len() + self.owner.as_str().len()
+    }
+
+    pub(super) fn participant_bytes(&self) -> usize {
+        self.participants.len() * PARTICIPANT_BYTES
     }
 }
 

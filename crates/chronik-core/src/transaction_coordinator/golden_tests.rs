@@ -6,6 +6,7 @@ use chronik_golden::Golden;
 
 use super::{Decision, Entry, Participant, Phase, record};
 use crate::ids::GroupUid;
+use crate::pool::Tenant;
 use crate::transaction::{Outcome, ProducerEpoch, Serial};
 
 #[test]
@@ -18,6 +19,7 @@ fn the_record_of_each_phase_has_its_golden_bytes() {
         partition: 3,
     };
     let mut entry = Entry {
+        owner: Tenant::named("User:alice"),
         producer,
         next_producer_id: Some(7),
         previous: Some(ProducerEpoch { id: 6, epoch: 1 }),
@@ -36,6 +38,7 @@ fn the_record_of_each_phase_has_its_golden_bytes() {
 
     let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "transaction_coordinator");
     golden.add("key", record::encode("billing", None).key);
+    golden.add("eviction", record::encode_eviction().key);
     for phase in [
         Phase::Empty,
         Phase::Ongoing,

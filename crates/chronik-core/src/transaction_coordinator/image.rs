@@ -15,11 +15,18 @@ pub struct Image {
     unfinished: BTreeMap<i64, Arc<str>>,
     by_update: BTreeSet<(u64, Arc<str>)>,
     memory_bytes: usize,
+    /// Whether an id was ever removed before its expiry.
+    has_evicted: bool,
 }
 
 impl Image {
     /// Applies the next record of the log, tombstones included.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
+        if key == record::EVICTION_KEY {
+            self.note_eviction();
+            return Ok(());
+        }
+
         let id = record::decode_key(key)?;
         self.apply(id.into(), value.map(record::decode_value).transpose()?);
         Ok(())
@@ -51,6 +58,14 @@ impl Image {
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    pub(super) fn has_evicted(&self) -> bool {
+        self.has_evicted
+    }
+
+    pub(super) fn note_eviction(&mut self) {
+        self.has_evicted = true;
     }
 
     pub(super) fn apply(&mut self, id: Arc<str>, entry: Option<Entry>) {

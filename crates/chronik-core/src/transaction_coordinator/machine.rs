@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chronik_fault::injected;
 
+use super::accounts::Accounts;
 use super::entry::{Entry, Phase};
 use super::image::Image;
 use super::message::{
@@ -19,6 +20,7 @@ use super::record;
 use super::rules::{Rules, Step};
 use crate::coordinator::{self, AppendError, Expiry, RawRecord, StateMachine, Ticket, Token};
 use crate::ids::GroupUid;
+use crate::pool::PoolUsage;
 use crate::transaction::{Outcome, Serial};
 use crate::wire::{Reader, WireError};
 
@@ -34,6 +36,8 @@ const COMPLETE_DELAY_MS: u64 = 500;
 /// At most this many ids expire per interval.
 const EXPIRY_BATCH: usize = 1_000;
 const EXPIRY_INTERVAL_MS: u64 = 1_000;
+/// At most this many ids are evicted for one request. More are needed only after the limit was lowered.
+const EVICTION_BATCH: usize = 1_000;
 /// Serials follow the clock, so that they keep rising even after a recovery that lost the end of the log.
 const SERIALS_PER_MS: i64 = 1_024;
 const SNAPSHOT_VERSION: u8 = 1;
@@ -44,7 +48,7 @@ pub struct Config {
     pub id_expiration_ms: u64,
     /// The last epoch that a producer id gets; at most 32766.
     pub last_epoch: i16,
-    /// Memory beyond which new ids are refused. Partitions are added up to twice as much, so that known ids keep working.
+    /// Memory for the ids of all tenants. The participants of their transactions get as much again.
     pub state_bytes_max: usize,
 }
 
@@ -60,7 +64,8 @@ pub struct Coordinator {
     active: BTreeMap<Arc<str>, Active>,
     timers: BTreeSet<(u64, Arc<str>)>,
     writes: BTreeMap<Token, Write>,
-    writing_bytes: usize,
+    /// Follows the newest entry of each id, committed or not.
+    accounts: Accounts,
     tokens: u64,
     last_serial: Serial,
     loaded_ms: u64,
@@ -97,6 +102,8 @@ struct Write {
     entry: Option<Entry>,
     /// Set for a decision.
     cause: Option<Cause>,
+    /// Set for the tombstone of an id that has not expired.
+    is_eviction: bool,
     responses: Vec<(Ticket, Response)>,
 }
 
@@ -135,6 +142,13 @@ impl StateMachine for Coordinator {
     fn load(config: Config, image: Image, now_ms: u64) -> Coordinator {
         let serials = image.entries().map(|(_, entry)| entry.serial);
         let unfinished: Vec<_> = image.unfinished().map(|(id, _)| id.clone()).collect();
+
+        let mut accounts = Accounts::new(config.state_bytes_max);
+        for (_, id) in image.by_update() {
+            let entry = image.get(id).expect("the index has only stored ids");
+            accounts.charge(id, entry, false);
+        }
+
         let mut coordinator = Coordinator {
             last_serial: serials.max().unwrap_or(Serial(0)),
             config,
@@ -142,7 +156,7 @@ impl StateMachine for Coordinator {
             active: BTreeMap::new(),
             timers: BTreeSet::new(),
             writes: BTreeMap::new(),
-            writing_bytes: 0,
+            accounts,
             tokens: 0,
             loaded_ms: now_ms,
             next_expiry_ms: now_ms,
@@ -200,10 +214,16 @@ impl StateMachine for Coordinator {
     }
 
     fn live_records(&self) -> impl Iterator<Item = (i64, RawRecord)> {
-        self.image.entries().map(|(id, entry)| {
+        let mut eviction = None;
+        if self.image.has_evicted() {
+            eviction = Some((0, record::encode_eviction()));
+        }
+
+        let entries = self.image.entries().map(|(id, entry)| {
             let at_ms = i64::try_from(entry.updated_ms).unwrap_or(0);
             (at_ms, record::encode(id, Some(entry)))
-        })
+        });
+        eviction.into_iter().chain(entries)
     }
 
     fn key_count(&self) -> usize {
@@ -224,6 +244,10 @@ impl Coordinator {
     /// Returns the state whose appends have completed.
     pub fn image(&self) -> &Image {
         &self.image
+    }
+
+    pub fn usage(&self) -> PoolUsage {
+        self.accounts.usage()
     }
 
     /// Returns what the driver has to do since the last call.
@@ -267,6 +291,10 @@ impl Coordinator {
             Request::List(filter) => return respond(ticket, Ok(self.list(now_ms, filter)), out),
         };
         let step = self.plan(now_ms, &id, &pending.request);
+        if let Ok(Step::Write(entry, _)) = &step {
+            self.evict_for(&id, entry, out);
+        }
+
         let confirms = matches!(step, Ok(Step::Reply(_))) && may_mean_next(&pending.request);
         let response = match step {
             // A write from before the request does not show that this coordinator still leads.
@@ -318,15 +346,27 @@ impl Coordinator {
             Step::Decide(rules.abort(entry, Cause::Operator), Cause::Operator, reply)
         };
         match (request, self.newest(id)) {
+            // The producer of an evicted id may have been fenced, or may have missed the response to its last commit.
+            // After `UnknownProducer` it would ask for a new epoch and repeat its transaction, which duplicates records.
             (
-                &Request::Init {
+                Request::Init {
+                    expected: Some(_), ..
+                }
+                | Request::Add { .. }
+                | Request::Verify { .. }
+                | Request::End { .. },
+                None,
+            ) if self.may_be_evicted(id) => Err(TransactionError::Fenced),
+            (
+                Request::Init {
+                    tenant,
                     timeout_ms,
                     expected,
                     new_producer_id,
                     ..
                 },
                 entry,
-            ) => rules.init(entry, timeout_ms, expected, new_producer_id),
+            ) => rules.init(entry, tenant, *timeout_ms, *expected, *new_producer_id),
             (
                 Request::Add {
                     producer,
@@ -388,11 +428,59 @@ impl Coordinator {
     }
 
     fn has_room(&self, id: &str, entry: &Entry) -> bool {
-        let used = self.image.memory_bytes() + self.writing_bytes + entry.memory_bytes(id);
-        match self.image.get(id) {
-            None => used <= self.config.state_bytes_max,
-            Some(_) => entry.participants.is_empty() || used / 2 <= self.config.state_bytes_max,
+        if self.accounts.contains(id) {
+            self.accounts.has_room_for_participants(entry)
+        } else {
+            self.accounts.has_room_for_id(id, entry)
         }
+    }
+
+    /// If this id is new, evicts idle ids until it fits or no more may be evicted for it.
+    fn evict_for(&mut self, id: &str, entry: &Entry, out: &mut Vec<Action>) {
+        if self.accounts.contains(id) {
+            return;
+        }
+
+        for _ in 0..EVICTION_BATCH {
+            if self.accounts.has_room_for_id(id, entry) {
+                return;
+            }
+            let Some(victim) = self.accounts.choose_eviction(id, entry) else {
+                return;
+            };
+
+            self.assert_legal_change(&victim, None);
+            let write = Write {
+                id: victim,
+                entry: None,
+                cause: None,
+                is_eviction: true,
+                responses: Vec::new(),
+            };
+            self.append_as_newest(write, out);
+        }
+    }
+
+    /// Whether an id that does not exist may have been evicted. Remembering which ones were would take the memory that
+    /// eviction frees.
+    fn may_be_evicted(&self, id: &str) -> bool {
+        self.image.has_evicted()
+            || self
+                .newest_write(id)
+                .is_some_and(|token| self.writes[&token].is_eviction)
+    }
+
+    fn update_account(&mut self, id: &Arc<str>) {
+        self.accounts.release(id);
+        let Some(entry) = self.newest(id) else {
+            return;
+        };
+
+        let is_busy = self
+            .active
+            .get(id)
+            .is_some_and(|active| active.newest_write.is_some() || !active.waiting.is_empty());
+        self.accounts.charge(id, &entry, is_busy);
     }
 
     /// The entry as of the id's newest write, committed or not.
@@ -479,6 +567,7 @@ impl Coordinator {
             id: Arc::default(),
             entry: None,
             cause: None,
+            is_eviction: false,
             responses: vec![(ticket, response)],
         };
         self.append(write, out);
@@ -509,7 +598,9 @@ impl Coordinator {
         if let Some(entry) = &mut entry {
             entry.updated_ms = now_ms;
             self.last_serial = self.last_serial.max(entry.serial);
-            self.writing_bytes += entry.memory_bytes(id);
+            if entry.phase == Phase::Ongoing {
+                self.accounts.charge_write(entry);
+            }
             if injected!(MarkerBeforeDecision) {
                 let groups = entry.participants.keys();
                 self.effects.extend(markers(id, entry, groups));
@@ -520,10 +611,17 @@ impl Coordinator {
             id: id.clone(),
             entry,
             cause,
+            is_eviction: false,
             responses: Vec::new(),
         };
+        self.append_as_newest(write, out);
+    }
+
+    fn append_as_newest(&mut self, write: Write, out: &mut Vec<Action>) {
+        let id = write.id.clone();
         let token = self.append(write, out);
         self.active.entry(id.clone()).or_default().newest_write = Some(token);
+        self.update_account(&id);
     }
 
     /// Checks an entry that is about to be written, or a tombstone, against the newest entry of its id.
@@ -561,7 +659,12 @@ impl Coordinator {
     fn append(&mut self, write: Write, out: &mut Vec<Action>) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
-        let records = vec![record::encode(&write.id, write.entry.as_ref())];
+        let mut records = vec![record::encode(&write.id, write.entry.as_ref())];
+        // Both records are in one batch, so no later coordinator sees the tombstone alone.
+        if write.is_eviction && !self.image.has_evicted() {
+            records.push(record::encode_eviction());
+        }
+
         out.push(Action::Append { token, records });
         self.writes.insert(token, write);
         token
@@ -581,7 +684,11 @@ impl Coordinator {
             .expect("an append completes once");
         let id = write.id;
         let entry = write.entry;
-        self.writing_bytes -= entry.as_ref().map_or(0, |entry| entry.memory_bytes(&id));
+        if let Some(entry) = &entry
+            && entry.phase == Phase::Ongoing
+        {
+            self.accounts.release_write(entry);
+        }
         if let Some(active) = self.active.get_mut(&id) {
             active.newest_write.take_if(|newest| *newest == token);
         }
@@ -611,6 +718,11 @@ impl Coordinator {
                 cause,
                 took_ms: now_ms.saturating_sub(entry.updated_ms),
             });
+        }
+
+        if write.is_eviction {
+            self.image.note_eviction();
+            self.effects.push(Effect::Evicted);
         }
 
         self.image.apply(id.clone(), entry);
@@ -728,8 +840,9 @@ impl Coordinator {
         active.map_or_else(Vec::new, |active| std::mem::take(&mut active.waiting))
     }
 
-    /// Sets the timer of an id, or forgets the id if it is idle.
+    /// Updates the account and the timer of an id, or forgets the id if it is idle.
     fn schedule(&mut self, id: &Arc<str>) {
+        self.update_account(id);
         let Some(active) = self.active.get_mut(id) else {
             return;
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::entry::{Entry, Participant, Phase};
 use crate::ids::GroupUid;
+use crate::pool::Tenant;
 use crate::transaction::{Outcome, ProducerEpoch, Serial};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,6 +13,8 @@ pub enum Request {
     /// InitProducerId. The response is [`Reply::Producer`].
     Init {
         id: String,
+        /// Becomes the owner of a new id.
+        tenant: Tenant,
         timeout_ms: i32,
         expected: Option<ProducerEpoch>,
         /// An unused id, after [`TransactionError::NeedsProducerId`].
@@ -171,6 +174,8 @@ pub enum Effect {
     Completed { took_ms: u64 },
     /// A request was refused because of `Config::state_bytes_max`.
     Full,
+    /// An idle id was removed to make room for a new one.
+    Evicted,
 }
 
 impl Filter {

@@ -6,7 +6,9 @@
 //! - `message`: requests, responses and effects.
 //! - `entry`: the durable state of one id; `record`: its format, which is Kafka's; `image`: all entries.
 //! - `rules`: what a request does to an entry; `machine`: writes in flight, markers, timers and waiting requests.
+//! - `accounts`: the memory of each tenant, and which id is evicted.
 
+mod accounts;
 mod entry;
 #[cfg(test)]
 mod golden_tests;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::entry::{Decision, Entry, Participant, Phase};
 use crate::coordinator::RawRecord;
 use crate::ids::GroupUid;
+use crate::pool::Tenant;
 use crate::transaction::{Outcome, ProducerEpoch, Serial};
 use crate::wire::{Reader, WireError, Writer};
 
@@ -20,6 +21,16 @@ const VALUE_VERSION: i16 = 1;
 const NEXT_PRODUCER_ID_TAG: usize = 1;
 /// Far above the tags that Kafka assigns.
 const CHRONIK_TAG: usize = 10_000;
+/// The key of the record which says that this partition has evicted an id. It is a key version that Kafka does not have.
+pub(super) const EVICTION_KEY: &[u8] = &10_000_i16.to_be_bytes();
+
+pub(super) fn encode_eviction() -> RawRecord {
+    RawRecord {
+        key: Bytes::from_static(EVICTION_KEY),
+        // The value has only a version.
+        value: Some(Bytes::from_static(&[0, 0])),
+    }
+}
 
 pub(super) fn encode(id: &str, entry: Option<&Entry>) -> RawRecord {
     let len = i16::try_from(id.len()).expect("the coordinator rejects longer ids");
@@ -71,6 +82,7 @@ fn encode_value(entry: &Entry) -> Bytes {
     for participant in &participants {
         own.u64(participant.group.0);
     }
+    own.text(entry.owner.as_str());
     write_tagged(&mut out, CHRONIK_TAG, &own.finish());
     out.finish()
 }
@@ -130,8 +142,10 @@ pub(super) fn decode_value(value: &[u8]) -> Result<Entry, WireError> {
         Ok((group, participant))
     });
     let participants = Arc::new(participants.collect::<Result<_, WireError>>()?);
+    let owner = Tenant::named(&own.text()?);
     own.end()?;
     Ok(Entry {
+        owner,
         producer,
         next_producer_id,
         previous,

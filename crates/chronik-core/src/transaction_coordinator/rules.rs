@@ -8,6 +8,7 @@ use super::entry::{Decision, Entry, Participant, Phase};
 use super::machine::Config;
 use super::message::{Cause, Reply, TransactionError};
 use crate::ids::GroupUid;
+use crate::pool::Tenant;
 use crate::transaction::{Outcome, ProducerEpoch, Serial};
 
 pub(super) enum Step {
@@ -30,6 +31,7 @@ impl Rules<'_> {
     pub(super) fn init(
         &self,
         entry: Option<Entry>,
+        tenant: &Tenant,
         timeout_ms: i32,
         expected: Option<ProducerEpoch>,
         new_producer_id: Option<i64>,
@@ -68,6 +70,7 @@ impl Rules<'_> {
         };
 
         let entry = Entry {
+            owner: entry.as_ref().map_or(tenant, |entry| &entry.owner).clone(),
             producer,
             next_producer_id: None,
             previous: expected,

@@ -10,6 +10,7 @@ use crate::coordinator::{
     Action, AppendError, Event, Expiry, RawRecord, StateMachine, Ticket, Token,
 };
 use crate::ids::GroupUid;
+use crate::pool::Tenant;
 use crate::transaction::Outcome::{self, Abort, Commit};
 use crate::transaction::{ProducerEpoch, Serial};
 
@@ -96,7 +97,8 @@ impl World {
     }
 
     fn persist(&mut self, records: Vec<RawRecord>) {
-        for value in records.iter().filter_map(|record| record.value.as_ref()) {
+        let entries = records.iter().filter(|raw| raw.key != record::EVICTION_KEY);
+        for value in entries.filter_map(|record| record.value.as_ref()) {
             let entry = record::decode_value(value).unwrap();
             if let Phase::Prepare(outcome) = entry.phase {
                 let groups = entry.participants.keys().copied().collect();
@@ -195,10 +197,23 @@ impl World {
     fn init_request(&mut self, id: &str, expected: Option<ProducerEpoch>) -> Request {
         Request::Init {
             id: id.to_owned(),
+            tenant: Tenant::default(),
             timeout_ms: TIMEOUT_MS,
             expected,
             new_producer_id: self.new_producer_id(),
         }
+    }
+
+    /// Sends the first InitProducerId of a producer.
+    fn send_init_as(&mut self, tenant: &str, id: &str) -> Ticket {
+        let request = Request::Init {
+            id: id.to_owned(),
+            tenant: Tenant::named(tenant),
+            timeout_ms: TIMEOUT_MS,
+            expected: None,
+            new_producer_id: self.new_producer_id(),
+        };
+        self.send(request)
     }
 
     fn end_request(&mut self, producer: ProducerEpoch, outcome: Outcome, version: i16) -> Request {
@@ -291,6 +306,7 @@ fn init_raises_the_epoch_and_repeats_its_response() {
     let mut init = |id: &str, timeout_ms| {
         world.call(Request::Init {
             id: id.to_owned(),
+            tenant: Tenant::default(),
             timeout_ms,
             expected: None,
             new_producer_id: None,
@@ -542,7 +558,7 @@ fn an_operator_aborts_only_an_ongoing_transaction() {
 fn ids_are_bounded_and_idle_ones_expire() {
     let config = Config {
         id_expiration_ms: 2_000,
-        state_bytes_max: 500,
+        state_bytes_max: 800,
         ..Config::default()
     };
     let (mut world, producer, _) = ongoing(config);
@@ -564,6 +580,52 @@ fn ids_are_bounded_and_idle_ones_expire() {
 }
 
 #[test]
+fn the_producers_of_an_evicted_id_stay_fenced() {
+    let (mut world, zombie, _) = ongoing(Config {
+        state_bytes_max: 800,
+        ..Config::default()
+    });
+    let successor = world.init(None).unwrap();
+    world.add(successor).unwrap();
+    world.end(successor, Commit, 4).unwrap();
+
+    // The zombie's request arrives while the tombstone is in flight.
+    world.send_init_as("", "other");
+    assert_eq!(world.init(Some(zombie)), Err(Fenced));
+    assert_eq!(world.phase(), Err(NotFound));
+
+    world.log = world.machine.live_records().map(|(_, raw)| raw).collect();
+    world.fail_over(0);
+    for producer in [zombie, successor] {
+        assert_eq!(world.add(producer), Err(Fenced));
+        assert_eq!(world.end(producer, Abort, 5), Err(Fenced));
+        assert_eq!(world.init(Some(producer)), Err(Fenced));
+    }
+
+    assert_ne!(world.init(None).unwrap().id, zombie.id);
+    assert_eq!(world.init(Some(zombie)), Err(Fenced));
+}
+
+#[test]
+fn among_small_tenants_the_oldest_id_is_evicted() {
+    let mut world = World::new(Config {
+        state_bytes_max: 64 << 10,
+        ..Config::default()
+    });
+    for number in 0..400 {
+        let id = format!("job-{number}");
+        let ticket = world.send_init_as(&format!("producer-{id}"), &id);
+        world.settle();
+        world.pass(1);
+        assert!(world.responses[&ticket].is_ok());
+    }
+
+    let image = world.machine.image();
+    assert!(image.get("job-0").is_none());
+    assert!((300..400).all(|number| image.get(&format!("job-{number}")).is_some()));
+}
+
+#[test]
 fn a_record_has_its_golden_bytes() {
     let (world, ..) = ongoing(Config::default());
     let record = world.log.last().unwrap();
@@ -575,8 +637,8 @@ fn a_record_has_its_golden_bytes() {
         "0001 0000000000000001 0000 00001388 01",
         // Topic "t1" with partition 1, then the times of the update and the start.
         "02 037431 02 00000001 00 00000000000003e8 00000000000003e8",
-        // One tagged field: the serial, no previous pair, no decision, the Raft group.
-        "01 904e 12 00a00f0000000000 00 00 0100000000000000",
+        // One tagged field: the serial, no previous pair, no decision, the Raft group, no owner.
+        "01 904e 16 00a00f0000000000 00 00 0100000000000000 00000000",
     ];
     assert_eq!(value, golden.concat().replace(' ', ""));
 }
@@ -596,7 +658,7 @@ fn check_history(config: Config, operations: &[(u8, u8)]) {
         let producer = clients[client];
         let number = usize::from(choice / 8);
         let outcome = [Commit, Abort][number % 2];
-        let request = match operation % 24 {
+        let request = match operation % 25 {
             0 => Some(world.init_request(ID, (number % 2 == 0).then_some(producer))),
             1..=4 => Some(add(producer, number as u64 % 3)),
             5..=7 => Some(world.end_request(producer, outcome, 4 + number as i16 / 16)),
@@ -606,6 +668,7 @@ fn check_history(config: Config, operations: &[(u8, u8)]) {
                     17 => world.finish_append(Err(AppendError::Unavailable)),
                     18..=20 => world.finish_markers(number % 4),
                     21 => world.fail_over(number % 3),
+                    22 => _ = world.send_init_as("", &format!("other-{number}")),
                     _ => world.pass(number as u64 * 100),
                 }
                 None
@@ -658,6 +721,10 @@ fn check_history(config: Config, operations: &[(u8, u8)]) {
     }
 
     assert_eq!(kept, world.replayed());
+
+    let usage = world.machine.usage();
+    world.fail_over(0);
+    assert_eq!(world.machine.usage(), usage);
 }
 
 proptest! {
@@ -665,8 +732,9 @@ proptest! {
     fn every_enlisted_partition_gets_the_one_committed_outcome(
         operations in prop::collection::vec(any::<(u8, u8)>(), 0..400),
         last_epoch in 0..6i16,
+        state_bytes_max in prop::sample::select(vec![1_500, 64_usize << 20]),
     ) {
-        check_history(Config { last_epoch, ..Config::default() }, &operations);
+        check_history(Config { last_epoch, state_bytes_max, ..Config::default() }, &operations);
     }
 
     #[test]

@@ -62,6 +62,7 @@ while unread:
         raise KafkaException(message.error())
 consumer.close()
 for raw, value in newest.items():
-    if value is not None:
+    # Like Burrow, skip the kinds of records that are neither offsets nor classic groups.
+    if value is not None and number(io.BytesIO(raw), "h") <= 2:
         key = decode_key(io.BytesIO(raw))
         print(f"{key}: {decode_value(key, io.BytesIO(value))}")

@@ -1,39 +1,44 @@
 //! The fetch session of a connection (KIP-227), within the node's limit on partitions in sessions.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use chronik_core::fetch_session::{Offsets, Position, Served, Session, SessionError};
+use chronik_core::fetch_session::{
+    Offsets, Position, Served, Session, SessionError, SessionKey, SessionPool,
+};
 use chronik_core::ids::NodeId;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::request::{FetchPartition, FetchRequest, FetchTopic, TopicKey};
 use super::response::{PartitionResponse, TopicResponse};
 use crate::broker::{SessionMarks, View};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Pool};
 
 const TOPIC_IDS_FROM: i16 = 13;
 /// No topic has a longer name. A session keeps none, so that its partition count bounds its memory.
 const MAX_NAME_BYTES: usize = 249;
 
 type Key = (TopicKey, i32);
+/// Empty once the session is evicted. The evicting request frees it, because the session's own connection may be idle.
+/// This lock and that of the pool are never held together.
+type SharedState = Arc<Mutex<Option<Session<Key>>>>;
 
 /// What the sessions of a node share.
 pub(in crate::kafka) struct SessionBudget {
-    partitions: Arc<Semaphore>,
+    pool: Mutex<SessionPool<SharedState>>,
+    metrics: Arc<Metrics>,
     opened: AtomicU32,
 }
 
 pub(in crate::kafka) struct FetchSession {
-    state: Session<Key>,
+    id: i32,
+    state: SharedState,
     marks: Arc<SessionMarks>,
     conditions: Conditions,
-    /// One permit for each partition.
-    reserved: OwnedSemaphorePermit,
-    metrics: Arc<Metrics>,
+    key: SessionKey,
+    budget: Arc<SessionBudget>,
 }
 
 /// What the result of a read depends on besides its partition. After a change, all partitions are read again.
@@ -46,11 +51,12 @@ struct Conditions {
 }
 
 impl SessionBudget {
-    pub(in crate::kafka) fn new(partitions: usize) -> SessionBudget {
-        SessionBudget {
-            partitions: Arc::new(Semaphore::new(partitions)),
+    pub(in crate::kafka) fn new(partitions: usize, metrics: Arc<Metrics>) -> Arc<SessionBudget> {
+        Arc::new(SessionBudget {
+            pool: Mutex::new(SessionPool::new(partitions)),
+            metrics,
             opened: AtomicU32::new(0),
-        }
+        })
     }
 
     /// Ids are positive. They differ between connections, in case a proxy mixes those.
@@ -59,9 +65,31 @@ impl SessionBudget {
         (number % i32::MAX as u32) as i32 + 1
     }
 
-    fn try_reserve(&self, partitions: usize) -> Option<OwnedSemaphorePermit> {
-        let count = u32::try_from(partitions).ok()?;
-        self.partitions.clone().try_acquire_many_owned(count).ok()
+    /// Sets the size of a session, if necessary by evicting sessions of larger tenants.
+    fn resize(&self, key: &SessionKey, partitions: usize) -> Result<(), SessionError> {
+        let metrics = &self.metrics.pool;
+        let Some(evicted) = self.change_pool(|pool| pool.try_resize(key, partitions)) else {
+            metrics.refusals.at(Pool::FetchSessions).increment();
+            return Err(SessionError::NotFound);
+        };
+
+        for state in evicted {
+            *lock(&state) = None;
+            metrics.evictions.at(Pool::FetchSessions).increment();
+        }
+        Ok(())
+    }
+
+    /// Changes the pool, and publishes its new usage.
+    fn change_pool<T>(&self, change: impl FnOnce(&mut SessionPool<SharedState>) -> T) -> T {
+        let mut pool = lock(&self.pool);
+        let result = change(&mut pool);
+
+        let usage = pool.usage();
+        self.metrics.fetch.sessions.set_len(pool.session_count());
+        self.metrics.fetch.session_partitions.set_len(usage.used);
+        self.metrics.pool.usage.at(Pool::FetchSessions).set(usage);
+        result
     }
 }
 
@@ -69,21 +97,22 @@ impl FetchSession {
     /// Opens a session with the partitions of a full fetch, if it has any and they fit the budget.
     pub(super) fn open(context: &RequestContext, request: &FetchRequest) -> Option<Box<Self>> {
         let budget = context.kafka().session_budget();
-        let metrics = context.kafka().metrics();
+        let id = budget.next_id();
         let uses_topic_ids = context.version() >= TOPIC_IDS_FROM;
-        let mut session = Box::new(FetchSession {
-            state: Session::new(budget.next_id(), uses_topic_ids),
+        let state = Arc::new(Mutex::new(Some(Session::new(id, uses_topic_ids))));
+        let key = budget.change_pool(|pool| pool.open(context.tenant(), state.clone()));
+        let session = Box::new(FetchSession {
+            id,
+            state,
             marks: SessionMarks::new(),
             conditions: Conditions::default(),
-            reserved: budget.try_reserve(0)?,
-            metrics: metrics.clone(),
+            key,
+            budget: budget.clone(),
         });
-        metrics.fetch.sessions.add(1);
-        let fits = session.try_update(budget, &request.topics, &[]);
-        if fits && session.state.partition_count() > 0 {
-            Some(session)
-        } else {
-            None
+
+        match session.update_partitions(&request.topics, &[]) {
+            Ok(0) | Err(_) => None,
+            Ok(_) => Some(session),
         }
     }
 
@@ -96,25 +125,21 @@ impl FetchSession {
     ) -> Result<(), SessionError> {
         let session = slot.as_mut().ok_or(SessionError::NotFound)?;
         let uses_topic_ids = context.version() >= TOPIC_IDS_FROM;
-        session
-            .state
+        lock(&session.state)
+            .as_mut()
+            .ok_or(SessionError::NotFound)?
             .advance(request.session_id, request.session_epoch, uses_topic_ids)?;
 
-        let budget = context.kafka().session_budget();
         let topics = std::mem::take(&mut request.topics);
-        let fits = session.try_update(budget, &topics, &request.forgotten);
-        if !fits || session.state.partition_count() == 0 {
+        let partition_count = session.update_partitions(&topics, &request.forgotten);
+        if matches!(partition_count, Ok(0) | Err(_)) {
             *slot = None;
         }
-        if fits {
-            Ok(())
-        } else {
-            Err(SessionError::NotFound)
-        }
+        partition_count.map(drop)
     }
 
     pub(super) fn id(&self) -> i32 {
-        self.state.id()
+        self.id
     }
 
     pub(super) fn marks(&self) -> &Arc<SessionMarks> {
@@ -123,6 +148,11 @@ impl FetchSession {
 
     /// Returns the partitions that a fetch begins with, in order.
     pub(super) fn list_ready(&mut self, view: &View, read_committed: bool) -> Vec<FetchTopic> {
+        let mut state = lock(&self.state);
+        let Some(state) = state.as_mut() else {
+            return Vec::new();
+        };
+
         let conditions = Conditions {
             read_committed,
             security_version: view.catalog.security.version(),
@@ -130,41 +160,50 @@ impl FetchSession {
         };
         if conditions != self.conditions {
             self.conditions = conditions;
-            self.state.mark_all();
+            state.mark_all();
         }
 
         for group in self.marks.take() {
-            self.state.mark(group);
+            state.mark(group);
         }
-        group_by_topic(self.state.ready())
+        group_by_topic(state.ready())
     }
 
     /// Returns the partitions that have become ready while the fetch waited.
     pub(super) fn take_marked(&mut self) -> Vec<FetchTopic> {
+        let mut state = lock(&self.state);
+        let Some(state) = state.as_mut() else {
+            return Vec::new();
+        };
+
         let marked = self.marks.take().into_iter();
-        group_by_topic(marked.filter_map(|group| self.state.mark(group)))
+        group_by_topic(marked.filter_map(|group| state.mark(group)))
     }
 
     /// Records the results, and removes those that tell the client nothing new.
     pub(super) fn settle(&mut self, topics: &mut Vec<TopicResponse>) {
+        let mut state = lock(&self.state);
+        let Some(state) = state.as_mut() else {
+            return;
+        };
+
         let read_committed = self.conditions.read_committed;
         topics.retain_mut(|TopicResponse { topic, partitions }| {
             let mut key = (topic.clone(), 0);
             partitions.retain(|row| {
                 key.1 = row.index;
-                self.state.settle(&key, served(row, read_committed))
+                state.settle(&key, served(row, read_committed))
             });
             !partitions.is_empty()
         });
     }
 
-    /// Returns false, and changes nothing, if the session cannot hold the new partitions.
-    fn try_update(
-        &mut self,
-        budget: &SessionBudget,
+    /// Returns the new number of partitions. Fails if the session cannot hold them, or has been evicted.
+    fn update_partitions(
+        &self,
         topics: &[FetchTopic],
         forgotten: &[(TopicKey, Vec<i32>)],
-    ) -> bool {
+    ) -> Result<usize, SessionError> {
         let requested = topics.iter().flat_map(|FetchTopic { topic, partitions }| {
             partitions
                 .iter()
@@ -173,42 +212,44 @@ impl FetchSession {
         if topics.iter().any(
             |topic| matches!(&topic.topic, TopicKey::Name(name) if name.len() > MAX_NAME_BYTES),
         ) {
-            return false;
+            return Err(SessionError::NotFound);
         }
 
+        let guard = lock(&self.state);
+        let state = guard.as_ref().ok_or(SessionError::NotFound)?;
         let added = requested
             .clone()
-            .filter(|(key, _)| !self.state.contains(key));
-        let Some(reserved) = budget.try_reserve(added.count()) else {
-            self.metrics.fetch.sessions_refused.increment();
-            return false;
-        };
+            .filter(|(key, _)| !state.contains(key))
+            .count();
+        let reserved = state.partition_count() + added;
+        drop(guard);
 
-        let before = self.state.partition_count();
-        requested.for_each(|(key, position)| self.state.set_position(key, position));
-        for (topic, indexes) in forgotten {
-            for index in indexes {
-                self.state.forget(&(topic.clone(), *index));
-            }
+        // Most fetches only move offsets, and do not touch the pool.
+        if added > 0 {
+            self.budget.resize(&self.key, reserved)?;
         }
 
-        let count = self.state.partition_count();
-        self.reserved.merge(reserved);
-        drop(self.reserved.split(self.reserved.num_permits() - count));
-        self.metrics
-            .fetch
-            .session_partitions
-            .add(count as i64 - before as i64);
-        true
+        let mut guard = lock(&self.state);
+        let state = guard.as_mut().ok_or(SessionError::NotFound)?;
+        requested.for_each(|(key, position)| state.set_position(key, position));
+        for (topic, indexes) in forgotten {
+            for index in indexes {
+                state.forget(&(topic.clone(), *index));
+            }
+        }
+        let count = state.partition_count();
+        drop(guard);
+
+        if count < reserved {
+            self.budget.resize(&self.key, count)?;
+        }
+        Ok(count)
     }
 }
 
 impl Drop for FetchSession {
     fn drop(&mut self) {
-        let metrics = &self.metrics.fetch;
-        let count = self.state.partition_count();
-        metrics.sessions.add(-1);
-        metrics.session_partitions.add(-(count as i64));
+        self.budget.change_pool(|pool| pool.close(&self.key));
     }
 }
 
@@ -216,6 +257,10 @@ impl fmt::Debug for FetchSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "fetch session {}", self.id())
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn served(row: &PartitionResponse, read_committed: bool) -> Option<Served> {

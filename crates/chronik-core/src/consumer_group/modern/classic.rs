@@ -74,7 +74,7 @@ pub(in crate::consumer_group) fn join(
     modern.renew_session(context, &member_id);
     if is_known {
         // A client whose assignment does not match its new subscription joins again instead of sending heartbeats.
-        modern.update_targets(context);
+        modern.update_targets(context, free_bytes);
     }
 
     let known_epoch = modern.state().currents[&member_id].epoch;
@@ -134,6 +134,7 @@ pub(in crate::consumer_group) fn heartbeat(
     group: &mut ConsumerGroup,
     context: &mut Context<'_>,
     request: &HeartbeatRequest,
+    free_bytes: usize,
 ) -> Result<(), GroupError> {
     let Phase::Modern(modern) = &mut group.phase else {
         unreachable!("the caller has checked the phase");
@@ -152,7 +153,7 @@ pub(in crate::consumer_group) fn heartbeat(
     }
 
     modern.renew_session(context, member_id);
-    modern.update_targets(context);
+    modern.update_targets(context, free_bytes);
     let must_rejoin = match progress {
         _ if epoch != modern.state().assignment_epoch() => true,
         Progress::Unrevoked => true,

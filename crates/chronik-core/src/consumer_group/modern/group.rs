@@ -316,13 +316,15 @@ impl ModernGroup {
     ///
     /// Both visit every member, so they happen at most once per assignment interval. Until then the members keep moving
     /// towards the previous targets, and a new member has no partitions.
-    pub(super) fn update_targets(&mut self, context: &Context<'_>) {
+    ///
+    /// The size of the targets is not known in advance, so they also wait while the group's owner has no memory left.
+    pub(super) fn update_targets(&mut self, context: &Context<'_>, free_bytes: usize) {
         let catalog = context.catalog;
         let is_hashed = self.hashed_version == Some(catalog.version);
         if is_hashed && self.state.has_current_targets() {
             return;
         }
-        if context.now_ms < self.next_assignment_ms {
+        if context.now_ms < self.next_assignment_ms || free_bytes == 0 {
             return;
         }
 
@@ -345,9 +347,9 @@ impl ModernGroup {
 
     /// A join leaves the targets to the group's next heartbeat, so that it visits no other member. The exception is the
     /// join that creates or converts the group, which has no targets yet.
-    pub(super) fn ensure_targets(&mut self, context: &Context<'_>) {
+    pub(super) fn ensure_targets(&mut self, context: &Context<'_>, free_bytes: usize) {
         if self.state.target_epoch.is_none() {
-            self.update_targets(context);
+            self.update_targets(context, free_bytes);
         }
     }
 

@@ -42,12 +42,9 @@ fn serve(
 ) -> Result<(), GroupError> {
     check_request(request)?;
     let member_id = &request.member.member_id;
-    let free_bytes = context
-        .config
-        .members_bytes_max
-        .saturating_sub(groups.members_bytes());
+    let free_bytes = groups.room_for_members(&request.group, &request.tenant);
     let (modern, assignment_changed) = if request.epoch == JOIN_EPOCH {
-        let group = groups.get_or_new(&request.group, context.now_ms);
+        let group = groups.get_or_new(&request.group, &request.tenant, context.now_ms)?;
         (join(group, context, request, free_bytes)?, true)
     } else {
         let group = groups.get_mut(&request.group);
@@ -151,11 +148,11 @@ fn join<'a>(
     let resolves_later = is_new && !info.topics.is_empty();
     let modern = migrate::upgrade(group, context)?;
     modern.put_member(context.now_ms, member_id, info);
-    if !resolves_later {
+    if !resolves_later && free_bytes > 0 {
         modern.resolve_pattern(context, member_id, &request.may_describe);
     }
 
-    modern.ensure_targets(context);
+    modern.ensure_targets(context, free_bytes);
     modern.reconcile(context, member_id, JOIN_EPOCH, Some(&Partitions::new()));
     modern.renew_session(context, member_id);
     Ok(modern)
@@ -200,8 +197,10 @@ fn update(
     }
 
     modern.renew_session(context, member_id);
-    modern.resolve_pattern(context, member_id, &request.may_describe);
-    modern.update_targets(context);
+    if free_bytes > 0 {
+        modern.resolve_pattern(context, member_id, &request.may_describe);
+    }
+    modern.update_targets(context, free_bytes);
     Ok(modern.reconcile(context, member_id, request.epoch, request.owned.as_ref()))
 }
 
@@ -260,7 +259,7 @@ pub(super) fn check_info(
     if member_bytes(member_id, info) <= used_bytes + free_bytes {
         Ok(())
     } else {
-        Err(GroupError::CoordinatorNotAvailable)
+        Err(GroupError::NoRoomForMembers)
     }
 }
 

@@ -4,10 +4,14 @@
 use bytes::Bytes;
 
 use super::{GroupMetadata, MemberMetadata, OffsetKey, OffsetValue, RecordError};
+use crate::pool::Tenant;
 
 /// Versions 0 and 1 of a key both name an offset; 2 names a group.
 const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;
+/// Far above the key versions that Kafka assigns.
+const OWNER_KEY: i16 = 10_000;
+const OWNER_VALUE: i16 = 0;
 /// The value version with an expiry, which later ones dropped.
 const OFFSET_VALUE_EXPIRING: i16 = 1;
 const OFFSET_VALUE: i16 = 3;
@@ -18,6 +22,7 @@ const MEMBER_BYTES_MIN: usize = 2 + 2 + 2 + 4 + 4 + 4;
 pub(super) enum Key {
     Offset(OffsetKey),
     Group(String),
+    Owner(String),
 }
 
 pub(super) fn offset_key(key: &OffsetKey) -> Bytes {
@@ -32,6 +37,18 @@ pub(super) fn offset_key(key: &OffsetKey) -> Bytes {
 pub(super) fn group_key(group: &str) -> Bytes {
     let mut out = Writer::default();
     out.i16(GROUP_KEY).text(group);
+    out.finish()
+}
+
+pub(super) fn owner_key(group: &str) -> Bytes {
+    let mut out = Writer::default();
+    out.i16(OWNER_KEY).text(group);
+    out.finish()
+}
+
+pub(super) fn owner_value(owner: &Tenant) -> Bytes {
+    let mut out = Writer::default();
+    out.i16(OWNER_VALUE).blob(owner.as_str().as_bytes());
     out.finish()
 }
 
@@ -86,6 +103,7 @@ pub(super) fn read_key(bytes: &[u8]) -> Result<Key, RecordError> {
             partition: input.i32()?,
         }),
         GROUP_KEY => Key::Group(input.text()?),
+        OWNER_KEY => Key::Owner(input.text()?),
         version => {
             return Err(RecordError::Version {
                 what: "key",
@@ -95,6 +113,22 @@ pub(super) fn read_key(bytes: &[u8]) -> Result<Key, RecordError> {
     };
     input.end()?;
     Ok(key)
+}
+
+pub(super) fn read_owner_value(bytes: &[u8]) -> Result<Tenant, RecordError> {
+    let mut input = Reader::new(bytes);
+    let version = input.i16()?;
+    if version != OWNER_VALUE {
+        return Err(RecordError::Version {
+            what: "owner",
+            version,
+        });
+    }
+
+    let name = input.blob()?;
+    input.end()?;
+    let name = std::str::from_utf8(&name).map_err(|_| RecordError::NotText)?;
+    Ok(Tenant::named(name))
 }
 
 pub(super) fn read_offset_value(bytes: &[u8]) -> Result<OffsetValue, RecordError> {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::coordinator::RawRecord;
+use crate::pool::Tenant;
 
 mod codec;
 pub mod modern;
@@ -26,6 +27,11 @@ pub enum Record {
     Modern {
         group: String,
         record: modern::ModernRecord,
+    },
+    /// The tenant that a group is charged to. Kafka has no such record, and its tools skip unknown keys.
+    Owner {
+        group: String,
+        value: Option<Tenant>,
     },
 }
 
@@ -97,6 +103,10 @@ impl Record {
                 value: value.as_ref().map(codec::group_value),
             },
             Record::Modern { group, record } => modern::encode(group, record),
+            Record::Owner { group, value } => RawRecord {
+                key: codec::owner_key(group),
+                value: value.as_ref().map(codec::owner_value),
+            },
         }
     }
 
@@ -105,7 +115,7 @@ impl Record {
         let timestamp_ms = match self {
             Record::Offset { value, .. } => value.as_ref()?.committed_at_ms,
             Record::Group { value, .. } => value.as_ref()?.state_since_ms,
-            Record::Modern { .. } => return None,
+            Record::Modern { .. } | Record::Owner { .. } => return None,
         };
         if timestamp_ms < 0 {
             return None;
@@ -123,6 +133,10 @@ impl Record {
             codec::Key::Offset(key) => Ok(Record::Offset {
                 key,
                 value: value.map(codec::read_offset_value).transpose()?,
+            }),
+            codec::Key::Owner(group) => Ok(Record::Owner {
+                group,
+                value: value.map(codec::read_owner_value).transpose()?,
             }),
             codec::Key::Group(group) => Ok(Record::Group {
                 group,

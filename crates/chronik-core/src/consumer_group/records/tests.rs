@@ -170,9 +170,16 @@ fn modern() -> impl Strategy<Value = Record> {
     )
 }
 
+fn owner() -> impl Strategy<Value = Record> {
+    (text(), prop::option::of(text())).prop_map(|(group, name)| Record::Owner {
+        group,
+        value: name.as_deref().map(Tenant::named),
+    })
+}
+
 proptest! {
     #[test]
-    fn a_record_survives_the_round_trip(record in prop_oneof![offset(), group(), modern()]) {
+    fn a_record_survives_the_round_trip(record in prop_oneof![offset(), group(), modern(), owner()]) {
         let raw = record.encode();
         prop_assert_eq!(Record::decode(&raw.key, raw.value.as_deref()), Ok(record));
     }
@@ -185,10 +192,11 @@ proptest! {
         }
         _ = codec::read_offset_value(&value);
         _ = codec::read_group_value(&value);
+        _ = codec::read_owner_value(&value);
     }
 
     #[test]
-    fn a_damaged_record_is_an_error_or_another_record(record in prop_oneof![offset(), group(), modern()], at in any::<prop::sample::Index>(), with in any::<u8>()) {
+    fn a_damaged_record_is_an_error_or_another_record(record in prop_oneof![offset(), group(), modern(), owner()], at in any::<prop::sample::Index>(), with in any::<u8>()) {
         let raw = record.encode();
         let mut value = raw.value.unwrap_or_default().to_vec();
         if !value.is_empty() {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use crate::consumer_group::accounts::group_bytes;
 use crate::consumer_group::coordinator::{Action, Event};
 use crate::consumer_group::group::{ConsumerGroup, Phase};
 use crate::consumer_group::image::Image;
@@ -12,6 +13,7 @@ use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
 use crate::consumer_group::{Config, Coordinator};
 use crate::coordinator::{AppendError, StateMachine, Ticket, Token};
+use crate::pool::Tenant;
 
 /// The next step of a client or the log. Numbers index into the existing state, so that most steps are meaningful.
 #[derive(Clone, Debug)]
@@ -301,9 +303,22 @@ impl World {
             .coordinator
             .groups
             .iter()
-            .map(ConsumerGroup::memory_bytes)
+            .map(|group| {
+                group
+                    .memory_bytes()
+                    .max(self.logged.metadata_bytes(&group.id))
+            })
             .sum();
-        assert_eq!(memory, self.coordinator.groups.members_bytes());
+        assert_eq!(memory, self.coordinator.members_usage().used);
+
+        let mut offsets_bytes = 0;
+        for group in self.coordinator.groups.iter() {
+            assert!(group.appends_in_flight > 0 || group.reserved_bytes == 0);
+            offsets_bytes += group_bytes(&group.id) + group.reserved_bytes;
+            offsets_bytes += self.logged.offsets_bytes(&group.id);
+        }
+        assert_eq!(offsets_bytes, self.coordinator.offsets_usage().used);
+
         let groups = &self.coordinator.groups;
         self.generations.retain(|id, _| groups.get(id).is_some());
     }
@@ -377,6 +392,7 @@ impl World {
                 partition,
             } => Request::CommitOffsets(CommitRequest {
                 group: name(group),
+                tenant: Tenant::named("User:alice"),
                 member: MemberRef {
                     member_id: if outsider {
                         String::new()
@@ -429,6 +445,7 @@ impl World {
         let chosen = (0..3).filter(|bit| protocols & (1 << bit) != 0);
         JoinRequest {
             group: name(group),
+            tenant: Tenant::named("User:alice"),
             member_id: self.id(group, member),
             instance_id: instance.map(|instance| format!("{}-static{instance}", name(group))),
             client_id: name(group),

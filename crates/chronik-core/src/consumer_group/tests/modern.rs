@@ -12,6 +12,7 @@ use crate::consumer_group::work::{self, Work};
 use crate::consumer_group::{Config, Coordinator, GroupError, Image};
 use crate::coordinator::{AppendError, StateMachine, Ticket};
 use crate::ids::{NodeId, TopicId};
+use crate::pool::Tenant;
 
 const REBALANCE_TIMEOUT_MS: u64 = 5_000;
 
@@ -109,6 +110,7 @@ impl Harness {
 fn classic_join(protocol_type: &str) -> JoinRequest {
     JoinRequest {
         group: "g".to_owned(),
+        tenant: Tenant::default(),
         member_id: String::new(),
         instance_id: None,
         client_id: String::new(),
@@ -253,6 +255,56 @@ fn only_consumers_mix_and_an_empty_group_changes_its_kind() {
     ));
     assert_eq!(harness.coordinator.image(), &Image::default());
     assert_eq!(harness.send(join("a")), Err(NotConvertible));
+}
+
+#[test]
+fn a_tenant_without_room_gets_no_new_targets_and_others_do() {
+    let mut harness = Harness::with_config(Config {
+        members_bytes_max: 64 << 10,
+        consumer_assignment_interval_ms: 0,
+        ..Config::default()
+    });
+    let join_as = |tenant: &str, group: &str| ConsumerHeartbeatRequest {
+        group: group.to_owned(),
+        tenant: Tenant::named(tenant),
+        ..join("a")
+    };
+
+    assert_eq!(harness.send(join_as("greedy", "g")), Ok((1, Some(2))));
+    let refusal =
+        (0..1_000).find_map(|number| harness.send(join_as("greedy", &format!("g{number}"))).err());
+    assert_eq!(refusal, Some(NoRoomForMembers));
+    for group in ["billing", "shipping"] {
+        assert_eq!(harness.send(join_as("modest", group)), Ok((1, Some(2))));
+    }
+
+    // The member does not grow, but the other topic could have any number of partitions.
+    let resubscribe = ConsumerHeartbeatRequest {
+        topics: Some(["t2".to_owned()].into()),
+        ..heartbeat("a", 1)
+    };
+    assert_eq!(harness.send(resubscribe), Ok((1, None)));
+}
+
+#[test]
+fn the_owner_is_removed_with_its_group() {
+    let mut harness = Harness::new();
+    let request = ConsumerHeartbeatRequest {
+        tenant: Tenant::named("User:alice"),
+        ..join("a")
+    };
+    harness.send(request).unwrap();
+    harness.send(heartbeat("a", -1)).unwrap();
+    assert_eq!(
+        harness.coordinator.image().owners["g"].as_str(),
+        "User:alice"
+    );
+
+    harness.call(Request::DeleteGroup {
+        group: "g".to_owned(),
+    });
+    assert_eq!(harness.coordinator.image(), &Image::default());
+    assert_eq!(harness.coordinator.offsets_usage().used, 0);
 }
 
 #[test]

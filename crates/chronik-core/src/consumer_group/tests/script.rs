@@ -15,6 +15,7 @@ use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
 use crate::consumer_group::{Config, Coordinator, GroupError};
 use crate::coordinator::{AppendError, StateMachine, Ticket, Token};
+use crate::pool::Tenant;
 use crate::transaction::Outcome;
 
 const ZEROS: &str = "-00000000-0000-0000-0000-00000000000";
@@ -223,6 +224,7 @@ impl Player {
             }),
             "commit" => Request::CommitOffsets(CommitRequest {
                 group,
+                tenant: Tenant::default(),
                 member,
                 generation,
                 retention_ms: command
@@ -284,6 +286,7 @@ impl Player {
 
         JoinRequest {
             group,
+            tenant: Tenant::default(),
             member_id: member.member_id,
             instance_id: member.instance_id,
             client_id: command.arguments[1].to_owned(),
@@ -550,6 +553,7 @@ fn render_record(record: &Record) -> String {
                 key.group, key.topic, key.partition
             )
         }
+        Record::Owner { group, value } => format!("group {group} owner {value:?}"),
         Record::Modern { group, record } => format!("group {group} {record:?}"),
         Record::Group { group, value: None } => format!("group {group} tombstone"),
         Record::Group {

@@ -11,6 +11,7 @@ use crate::consumer_group::coordinator::{Action, Event};
 use crate::consumer_group::message::*;
 use crate::consumer_group::{Config, Coordinator, GroupError, Image, Record};
 use crate::coordinator::{AppendError, RawRecord, StateMachine, Ticket};
+use crate::pool::Tenant;
 use crate::transaction::{End, Grant, Outcome, ProducerEpoch, Serial};
 
 const GROUPS: [&str; 2] = ["a", "b"];
@@ -374,6 +375,7 @@ fn commit_request(group: &str, partition: i32, offset: i64) -> CommitRequest {
     };
     CommitRequest {
         group: group.to_owned(),
+        tenant: Tenant::default(),
         member: MemberRef::default(),
         generation: -1,
         retention_ms: None,

@@ -6,6 +6,7 @@ use bytes::{Buf, BufMut, Bytes};
 use chronik_core::catalog::Catalog;
 use chronik_core::consumer_group::GroupError;
 use chronik_core::consumer_group::message::*;
+use chronik_core::pool::Tenant;
 
 use super::{GROUP, SESSION_MS};
 
@@ -272,6 +273,7 @@ impl Client {
         put_partitions(&mut metadata, self.owned.keys(), catalog);
         JoinRequest {
             group: GROUP.to_owned(),
+            tenant: Tenant::default(),
             member_id: self.member.member_id.clone(),
             instance_id: self.member.instance_id.clone(),
             client_id: "classic".to_owned(),

@@ -16,6 +16,7 @@ use chronik_core::coordinator::{
     Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token,
 };
 use chronik_core::ids::{NodeId, TopicId};
+use chronik_core::pool::Tenant;
 use chronik_fault::Fault;
 
 use self::client::{Client, Kind};
@@ -396,6 +397,7 @@ impl World {
 
         let request = CommitRequest {
             group: GROUP.to_owned(),
+            tenant: Tenant::default(),
             member: client.member.clone(),
             generation,
             retention_ms: None,

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use chronik_core::pool::Tenant;
 use chronik_core::transaction::{Enlist, Outcome, ProducerEpoch};
 use chronik_core::transaction_coordinator::{
     Connection, Participant, Reply, Request, TransactionError,
@@ -108,6 +109,7 @@ impl Client {
         let call = match self.steps[0] {
             Step::Init => Call::Coordinator(Request::Init {
                 id,
+                tenant: Tenant::default(),
                 timeout_ms: TRANSACTION_TIMEOUT_MS as i32,
                 expected: self.producer,
                 new_producer_id: None,

@@ -15,6 +15,7 @@ use chronik_core::partition::{
     self, Action, Admission, Control, Outcome, Overdue, Rejected, Restore,
 };
 use chronik_core::plan::membership::{LeaderView, Step, Target, next_step};
+use chronik_core::pool::Tenant;
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{Members, RaftAction};
 use chronik_core::transaction::{self, End, Enlist, EnlistError, Grant};
@@ -707,6 +708,7 @@ fn to_commit(write: Write) -> CommitRequest {
     };
     CommitRequest {
         group: "g".to_owned(),
+        tenant: Tenant::default(),
         member: MemberRef::default(),
         generation: -1,
         retention_ms: None,

@@ -1,0 +1,137 @@
+//! Charges the memory of each group to its owner, the tenant that created it.
+//!
+//! There are two pools. Members end with their sessions. The groups themselves and their offsets stay for days, so a
+//! tenant that has too many of those can still restart the consumers of its existing groups. Nothing is evicted.
+
+use super::coordinator::Config;
+use super::group::ConsumerGroup;
+use super::image::Image;
+use super::records::GroupMetadata;
+use crate::pool::{Ledger, PoolUsage, Tenant};
+
+/// Estimates of the memory of a group, of a topic in it and of an offset, with their indexes but without their strings.
+const GROUP_BYTES: usize = 2_048;
+pub(super) const TOPIC_BYTES: usize = 768;
+const OFFSET_BYTES: usize = 96;
+/// How many maps have a group's id as their key.
+const GROUP_ID_COPIES: usize = 5;
+
+#[derive(Debug, Default)]
+pub(super) struct Accounts {
+    members: Pool,
+    offsets: Pool,
+}
+
+/// What one group has been charged, and to whom.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Charge {
+    owner: Tenant,
+    members_bytes: usize,
+    offsets_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Pool {
+    ledger: Ledger,
+    capacity: usize,
+}
+
+impl Accounts {
+    pub(super) fn new(config: &Config) -> Accounts {
+        let mut accounts = Accounts::default();
+        accounts.members.capacity = config.members_bytes_max;
+        accounts.offsets.capacity = config.offsets_bytes_max;
+        accounts
+    }
+
+    pub(super) fn room_for_members(&self, tenant: &Tenant) -> usize {
+        self.members.room_for(tenant)
+    }
+
+    pub(super) fn room_for_offsets(&self, tenant: &Tenant) -> usize {
+        self.offsets.room_for(tenant)
+    }
+
+    pub(super) fn members_usage(&self) -> PoolUsage {
+        self.members.ledger.usage(self.members.capacity)
+    }
+
+    pub(super) fn offsets_usage(&self) -> PoolUsage {
+        self.offsets.ledger.usage(self.offsets.capacity)
+    }
+
+    /// Brings the charge of a group up to date.
+    pub(super) fn update(&mut self, group: &mut ConsumerGroup, image: &Image) {
+        if group.charge.owner != group.owner {
+            self.release(&group.charge);
+            group.charge = Charge {
+                owner: group.owner.clone(),
+                ..Charge::default()
+            };
+        }
+
+        // The image keeps the members of the last generation until the next one is stored.
+        let members_bytes = group.memory_bytes().max(image.metadata_bytes(&group.id));
+        let offsets_bytes =
+            group_bytes(&group.id) + image.offsets_bytes(&group.id) + group.reserved_bytes;
+
+        let charge = &mut group.charge;
+        self.members
+            .adjust(&charge.owner, &mut charge.members_bytes, members_bytes);
+        self.offsets
+            .adjust(&charge.owner, &mut charge.offsets_bytes, offsets_bytes);
+    }
+
+    pub(super) fn release(&mut self, charge: &Charge) {
+        self.members
+            .ledger
+            .release(&charge.owner, charge.members_bytes);
+        self.offsets
+            .ledger
+            .release(&charge.owner, charge.offsets_bytes);
+    }
+}
+
+impl Pool {
+    fn room_for(&self, tenant: &Tenant) -> usize {
+        self.ledger.room_for(tenant, self.capacity)
+    }
+
+    /// A group can be larger than what was admitted, for example after the limit was lowered, or by the assignment that
+    /// the coordinator computes. The charge then stops at the owner's share: the owner is refused, and others are not.
+    fn adjust(&mut self, owner: &Tenant, charged: &mut usize, actual: usize) {
+        if actual < *charged {
+            self.ledger.release(owner, *charged - actual);
+            *charged = actual;
+        } else if actual > *charged {
+            let added = (actual - *charged).min(self.room_for(owner));
+            self.ledger.charge(owner, added);
+            *charged += added;
+        }
+    }
+}
+
+/// Returns the charge for a group without members and offsets.
+pub(super) fn group_bytes(group: &str) -> usize {
+    GROUP_BYTES + GROUP_ID_COPIES * group.len()
+}
+
+/// Returns the charge for one offset. It includes the names, because each offset's record repeats them.
+pub(super) fn offset_bytes(group: &str, topic: &str, metadata: &str) -> usize {
+    OFFSET_BYTES + group.len() + topic.len() + metadata.len()
+}
+
+/// An offset of an open transaction is indexed twice, by its key and by its producer.
+pub(super) fn pending_offset_bytes(group: &str, topic: &str, metadata: &str) -> usize {
+    2 * offset_bytes(group, topic, metadata)
+}
+
+/// Returns the size of the strings and byte arrays in a stored generation.
+pub(super) fn metadata_bytes(metadata: &GroupMetadata) -> usize {
+    let mut bytes = metadata.protocol_type.len();
+    for member in &metadata.members {
+        bytes += member.member_id.len() + member.client_id.len();
+        bytes += member.subscription.len() + member.assignment.len();
+    }
+    bytes
+}
