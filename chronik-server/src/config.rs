@@ -188,7 +188,7 @@ config_table! {
 
     /// The audit log: changes, denials, failed logins, downloads and reloads, one event per line.
     audit: Audit {
-        /// File for the events, as JSON; empty means the node's log, under the target `audit` and regardless of `log.level`.
+        /// File for the events, as JSON; empty means the node's log, under the target `audit` and regardless of `log.level`. `FILE.security` has a copy of the security changes, and `FILE.access` of the logins and denials; each of the three is rotated by itself.
         file: Option<PathBuf> = "", change Restart;
         /// Size at which the file is renamed to `FILE.1` and a new one is started.
         max_file_size: Size = "100MiB", range "4KiB" to "64GiB", change Restart;
@@ -196,6 +196,8 @@ config_table! {
         keep_files: u32 = "10", range "1" to "1000", change Restart;
         /// Whether allowed reads and writes of topics are recorded too, as one count per minute, principal, address and topic.
         data_requests: bool = "false", change Restart;
+        /// Whether successful logins are recorded too, as one count per minute, principal, mechanism and address.
+        logins: bool = "false", change Restart;
     }
 
     /// The cluster this node belongs to.

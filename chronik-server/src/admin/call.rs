@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use chronik_admin::v1::ConfigAlterRequest;
 use chronik_admin::{AdminError, Code, Form, Impact, Method};
+use chronik_core::catalog::topic_config::{self, ConfigKey};
 use chronik_core::security::Role;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
@@ -17,15 +18,6 @@ use super::errors::audit_full;
 use super::local_security::LocalSecurity;
 use crate::audit::{Change, Event, Outcome};
 use crate::auth::Identity;
-
-/// Topic configs with which records that are already stored can be deleted, or deleted earlier.
-const DROP_RECORDS: [&str; 5] = [
-    "cleanup.policy",
-    "delete.retention.ms",
-    "min.compaction.lag.ms",
-    "retention.bytes",
-    "retention.ms",
-];
 
 /// What a request acts on: the start of its path, the field with the name, and the type. The first row that fits counts.
 const RESOURCES: [(&str, &str, &str); 12] = [
@@ -130,7 +122,15 @@ impl Call {
 
     pub(super) fn event(&self, action: &str, resource: impl Display, id_in_body: &str) -> Event {
         let event = self.caller.identity.event(action, resource);
-        event.request_id(self.request_id(id_in_body))
+        let event = event.request_id(self.request_id(id_in_body));
+
+        // A download is a snapshot, which has the credentials of all users.
+        match self.method {
+            Some(method) if method.service == "Security" || method.form == Form::Bytes => {
+                event.concerning_security()
+            }
+            _ => event,
+        }
     }
 
     /// Runs between parsing a request and serving it. A change or a download gets its place in the audit log here, or is
@@ -148,8 +148,8 @@ impl Call {
 
         let fields = serde_json::to_value(request).unwrap_or_default();
         let resource = find_resource(method, &fields);
-        if let Some(key) = find_config_that_drops_records(request) {
-            self.require(Role::Admin, &format!("changing {key}"), &resource)?;
+        if let Some(key) = find_most_restricted_config(request) {
+            self.require(key.role, &format!("changing {}", key.name), &resource)?;
         }
 
         if fields["dry_run"] == true {
@@ -236,10 +236,15 @@ pub(super) fn finish<T>(
     result
 }
 
-fn find_config_that_drops_records(request: &dyn Any) -> Option<&String> {
+/// Of the topic configs that a request changes, returns one that needs the highest role. The service rejects unknown keys.
+fn find_most_restricted_config(request: &dyn Any) -> Option<&'static ConfigKey> {
     let request: &ConfigAlterRequest = request.downcast_ref()?;
-    let mut keys = request.set.keys().chain(&request.reset);
-    keys.find(|key| DROP_RECORDS.contains(&key.as_str()))
+    request
+        .set
+        .keys()
+        .chain(&request.reset)
+        .filter_map(|name| topic_config::definition(name).ok())
+        .max_by_key(|key| key.role)
 }
 
 fn find_resource(method: &Method, fields: &Value) -> String {
@@ -267,7 +272,6 @@ fn describe_arguments(method: &Method, fields: Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::catalog::topic_config::KEYS;
     use serde_json::json;
 
     use super::*;
@@ -306,14 +310,5 @@ mod tests {
             assert_eq!(find_resource(method, &fields), resource);
             assert!(!describe_arguments(method, fields).contains("hunter2"));
         }
-    }
-
-    #[test]
-    fn the_configs_that_drop_records_exist() {
-        assert!(
-            DROP_RECORDS
-                .iter()
-                .all(|key| KEYS.iter().any(|row| row.name == *key))
-        );
     }
 }

@@ -103,6 +103,7 @@ pub(super) fn catalog_error(error: CatalogError) -> AdminError {
         CatalogError::TooManyPartitions { .. } => {
             blocked("TOO_MANY_PARTITIONS", &error).hint("chronikctl topic list")
         }
+        CatalogError::Full { .. } => blocked("METADATA_FULL", &error).hint("chronikctl health"),
         CatalogError::NodeHasReplicas { node, .. } => {
             blocked("NODE_HAS_REPLICAS", &error).hint(format!("chronikctl node drain {node}"))
         }

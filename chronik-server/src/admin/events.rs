@@ -546,6 +546,7 @@ mod tests {
             internal: false,
             partitions: Vec::new(),
             defaults: Default::default(),
+            owners: Default::default(),
             configs: configs
                 .iter()
                 .map(|(name, value)| (Arc::from(*name), Arc::from(*value)))

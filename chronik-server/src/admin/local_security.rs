@@ -176,6 +176,7 @@ impl LocalSecurity {
             .find(|method| method.name() == caller.mechanism);
         let resource = format!("node:{}", self.configured.node_id);
         let mut event = Event::new("Security.ReloadCertificates", resource)
+            .concerning_security()
             .by(caller.principal, method.unwrap_or(Method::None).name())
             .request_id(caller.request_id)
             .detail(format_args!("forwarded by node {}", caller.node_id));

@@ -1,6 +1,7 @@
 //! The audit log: who changed what, and who was refused. Events wait in a bounded queue for a thread that writes them.
 
 mod queue;
+mod repeats;
 mod sink;
 #[cfg(test)]
 mod tests;
@@ -12,9 +13,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use chronik_core::pool::Tenant;
 use serde::Serialize;
 
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Pool};
 use crate::{clock, config};
 use queue::Queue;
 use sink::Sink;
@@ -25,6 +27,8 @@ const FOLD_INTERVAL: Duration = Duration::from_secs(60);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of each text of an event; clients choose most of them.
 const MAX_TEXT_BYTES: usize = 512;
+/// The mechanism of a client that has not authenticated.
+pub const NO_MECHANISM: &str = "none";
 
 /// A cheap handle for recording events.
 #[derive(Clone)]
@@ -52,6 +56,8 @@ pub struct Event {
     request_id: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     detail: String,
+    #[serde(skip)]
+    concerns_security: bool,
 }
 
 /// How an event ended.
@@ -67,12 +73,26 @@ pub enum Outcome {
     /// Allowed only because the authorization mode is `audit`.
     WouldDeny,
     LoginFailed,
+    LoginSucceeded,
+}
+
+/// Events are kept by class, so that a flood of one class does not rotate another out of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Class {
+    /// Changes of users, tokens, roles, ACLs, quotas, the authorization mode and certificates, and downloads. Only
+    /// clients with rights on the cluster cause them.
+    Security,
+    /// Logins and denials, which any client can cause.
+    Access,
+    /// All other changes, and reads and writes of records.
+    Activity,
 }
 
 /// The changes that one request is making, with their place in the queue. They are recorded when it is dropped.
 #[must_use = "call `finish` with the result of the change"]
 pub struct Change {
     audit: Audit,
+    account: Tenant,
     events: Vec<(Event, Outcome)>,
 }
 
@@ -114,6 +134,8 @@ impl Audit {
             changed: Condvar::new(),
             metrics,
         }));
+        audit.publish_usage(&audit.state().queue);
+
         let writer = audit.clone();
         let thread = thread::Builder::new().name("audit".to_owned());
         thread.spawn(move || writer.write_until_closed(sink))?;
@@ -124,8 +146,8 @@ impl Audit {
         AuditGuard(self.clone())
     }
 
-    /// Records an event that changes nothing, without waiting. Repeats are counted, except those that succeeded, and the
-    /// event is dropped if the queue is full.
+    /// Records an event that changes nothing, without waiting. Repeats are counted, except those that succeeded.
+    /// Only such an event is dropped if its account has no place in the queue.
     pub fn record(&self, event: Event, outcome: Outcome) {
         let pushed = self.state().queue.push(Record::new(event, outcome));
         match pushed {
@@ -142,11 +164,19 @@ impl Audit {
 
     /// The same for all changes of a request, which may be more than the queue has places: they share one.
     pub fn begin_changes(&self, events: Vec<Event>) -> Result<Change, AuditFull> {
-        let reserved = self.state().queue.reserve();
-        reserved.inspect_err(|_| self.0.metrics.audit.refused_changes.increment())?;
+        let account = events.first().map(Event::account).unwrap_or_default();
+        let reserved = self.state().queue.reserve(&account);
+        if let Err(full) = reserved {
+            let metrics = &self.0.metrics;
+            metrics.audit.refused_changes.increment();
+            metrics.pool.refusals.at(Pool::AuditEvents).increment();
+            return Err(full);
+        }
+
         let events = events.into_iter().map(|event| (event, Outcome::Unknown));
         Ok(Change {
             audit: self.clone(),
+            account,
             events: events.collect(),
         })
     }
@@ -168,6 +198,7 @@ impl Audit {
                 fold_at = Instant::now() + FOLD_INTERVAL;
             }
 
+            self.publish_usage(&state.queue);
             drop(state);
             sink.write(&records);
             if is_last {
@@ -175,6 +206,11 @@ impl Audit {
                 return self.0.changed.notify_all();
             }
         }
+    }
+
+    fn publish_usage(&self, queue: &Queue) {
+        let gauge = self.0.metrics.pool.usage.at(Pool::AuditEvents);
+        gauge.set(queue.usage());
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -236,6 +272,32 @@ impl Event {
         let detail = truncate(detail);
         Event { detail, ..self }
     }
+
+    /// Marks a change as a security event, which no other event pushes out of the log.
+    #[must_use]
+    pub fn concerning_security(self) -> Event {
+        Event {
+            concerns_security: true,
+            ..self
+        }
+    }
+
+    /// Whose share of the log the event uses: its principal's, or without a login its address's.
+    fn account(&self) -> Tenant {
+        if self.mechanism == NO_MECHANISM {
+            self.address_account()
+        } else {
+            Tenant::named(&self.principal)
+        }
+    }
+
+    /// The client id is no part of it, because a stranger could take a new share with each one.
+    fn address_account(&self) -> Tenant {
+        match self.address {
+            Some(address) => Tenant::anonymous("*", address),
+            None => Tenant::default(),
+        }
+    }
 }
 
 impl Change {
@@ -274,7 +336,11 @@ impl Drop for Change {
         let events = self.events.drain(..);
         let records = events.map(|(event, outcome)| Record::new(event, outcome));
         let records: Vec<Record> = records.collect();
-        self.audit.state().queue.push_reserved(records);
+
+        let mut state = self.audit.state();
+        state.queue.push_reserved(&self.account, records);
+        self.audit.publish_usage(&state.queue);
+        drop(state);
         self.audit.0.changed.notify_all();
     }
 }
@@ -289,6 +355,17 @@ impl Outcome {
             Outcome::Denied => "denied",
             Outcome::WouldDeny => "would_deny",
             Outcome::LoginFailed => "login_failed",
+            Outcome::LoginSucceeded => "login_succeeded",
+        }
+    }
+}
+
+impl Class {
+    fn name(self) -> &'static str {
+        match self {
+            Class::Security => "security",
+            Class::Access => "access",
+            Class::Activity => "activity",
         }
     }
 }
@@ -300,6 +377,42 @@ impl Record {
             event,
             outcome,
             count: 1,
+        }
+    }
+
+    fn class(&self) -> Class {
+        match self.outcome {
+            Outcome::Denied
+            | Outcome::WouldDeny
+            | Outcome::LoginFailed
+            | Outcome::LoginSucceeded => Class::Access,
+            _ if self.event.concerns_security => Class::Security,
+            _ => Class::Activity,
+        }
+    }
+
+    /// Whether its repeats are counted instead of written. A change that may have been applied always gets its own line.
+    fn is_folded(&self) -> bool {
+        match self.outcome {
+            Outcome::Succeeded | Outcome::Unknown => false,
+            // The admin API also reports a timeout as a failure.
+            Outcome::Failed => {
+                self.class() != Class::Security && self.event.listener != config::ADMIN_PORT
+            }
+            _ => true,
+        }
+    }
+
+    /// The principal of a failed login is only a claim, and must not use the share of the real user.
+    fn is_authenticated(&self) -> bool {
+        self.outcome != Outcome::LoginFailed && self.event.mechanism != NO_MECHANISM
+    }
+
+    fn account(&self) -> Tenant {
+        if self.is_authenticated() {
+            self.event.account()
+        } else {
+            self.event.address_account()
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where audit events are written: a rotated file, or the node's log.
+//! Where audit events are written: rotated files, or the node's log.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::Serialize;
 use tracing::{error, info};
 
-use super::{Event, Record};
+use super::{Class, Event, Record};
 use crate::config;
 use crate::telemetry::logging::AUDIT_TARGET;
 use crate::telemetry::metrics::Metrics;
@@ -18,13 +18,16 @@ use crate::telemetry::metrics::Metrics;
 const FILE_MODE: u32 = 0o600;
 
 pub(super) struct Sink {
-    file: Option<RotatedFile>,
+    /// Empty if the events go to the node's log.
+    files: Vec<RotatedFile>,
     is_failing: bool,
     metrics: Arc<Metrics>,
 }
 
 struct RotatedFile {
     path: PathBuf,
+    /// The class of which it has a copy; none for `audit.file` itself, which has all events.
+    class: Option<Class>,
     max_bytes: u64,
     keep_files: u32,
 }
@@ -34,23 +37,22 @@ struct Line<'a> {
     timestamp: String,
     #[serde(flatten)]
     event: &'a Event,
+    class: &'static str,
     outcome: &'static str,
     count: u64,
 }
 
 impl Sink {
     pub(super) fn open(settings: &config::Audit, metrics: Arc<Metrics>) -> io::Result<Sink> {
-        let file = settings.file.clone().map(|path| RotatedFile {
-            path,
-            max_bytes: settings.max_file_size.bytes(),
-            keep_files: settings.keep_files,
-        });
-        if let Some(file) = &file {
-            open(&file.path)?.set_permissions(Permissions::from_mode(FILE_MODE))?;
+        let mut files = Vec::new();
+        if let Some(path) = &settings.file {
+            for class in [None, Some(Class::Security), Some(Class::Access)] {
+                files.push(RotatedFile::create(path, class, settings)?);
+            }
         }
 
         Ok(Sink {
-            file,
+            files,
             is_failing: false,
             metrics,
         })
@@ -62,25 +64,54 @@ impl Sink {
             return;
         }
 
-        match self.file.as_ref().map(|file| file.append(records)) {
-            Some(Ok(())) => self.is_failing = false,
-            Some(Err(error)) => {
-                self.metrics.audit.write_failures.increment();
-                if !std::mem::replace(&mut self.is_failing, true) {
-                    error!(%error, "cannot write `audit.file`; audit events go to this log until it works again");
-                }
-                records.iter().for_each(log);
+        let mut failure = None;
+        for file in &self.files {
+            if let Err(error) = file.append(records) {
+                failure = Some(format!("{}: {error}", file.path.display()));
             }
-            None => records.iter().for_each(log),
         }
 
+        if let Some(error) = &failure {
+            self.metrics.audit.write_failures.increment();
+            if !self.is_failing {
+                error!(%error, "cannot write `audit.file`; audit events go to this log until it works again");
+            }
+        }
+        self.is_failing = failure.is_some();
+
+        if self.is_failing || self.files.is_empty() {
+            records.iter().for_each(log);
+        }
         self.metrics.audit.written.add(records.len() as u64);
     }
 }
 
 impl RotatedFile {
+    fn create(base: &Path, class: Option<Class>, settings: &config::Audit) -> io::Result<Self> {
+        let mut path = base.to_owned();
+        if let Some(class) = class {
+            path.as_mut_os_string().push(format!(".{}", class.name()));
+        }
+        open(&path)?.set_permissions(Permissions::from_mode(FILE_MODE))?;
+
+        Ok(RotatedFile {
+            path,
+            class,
+            max_bytes: settings.max_file_size.bytes(),
+            keep_files: settings.keep_files,
+        })
+    }
+
     /// The file is opened for each batch, so it is created again if an operator has moved it away.
     fn append(&self, records: &[Record]) -> io::Result<()> {
+        let mut records = records
+            .iter()
+            .filter(|record| self.class.is_none_or(|class| class == record.class()))
+            .peekable();
+        if records.peek().is_none() {
+            return Ok(());
+        }
+
         let mut file = open(&self.path)?;
         let mut size = file.metadata()?.len();
         for record in records {
@@ -133,6 +164,7 @@ fn to_json_line(record: &Record) -> io::Result<Vec<u8>> {
     let mut line = serde_json::to_vec(&Line {
         timestamp: humantime::format_rfc3339_millis(at).to_string(),
         event: &record.event,
+        class: record.class().name(),
         outcome: record.outcome.name(),
         count: record.count,
     })?;
@@ -157,6 +189,7 @@ fn log(record: &Record) {
         resource = present(&event.resource),
         request_id = present(&event.request_id),
         detail = present(&event.detail),
+        class = record.class().name(),
         outcome = record.outcome.name(),
         count = record.count,
         "audit event"

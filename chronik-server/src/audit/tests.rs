@@ -6,7 +6,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::queue::{CAPACITY, DISTINCT_LOGINS};
+use super::queue::CAPACITY;
+use super::repeats::{LISTED_REFUSALS, TABLE_ENTRIES};
 use super::*;
 use crate::config::{Config, Size};
 
@@ -97,7 +98,7 @@ fn varied_names_are_counted_by_address() {
 
     let mut records = queue.take_records();
     records.extend(queue.take_repeats(0));
-    assert_eq!(records.len(), DISTINCT_LOGINS + 2);
+    assert_eq!(records.len(), LISTED_REFUSALS + 2);
     assert_eq!(
         records.iter().map(|record| record.count).sum::<u64>(),
         100_000
@@ -106,17 +107,36 @@ fn varied_names_are_counted_by_address() {
 }
 
 #[test]
-fn a_full_queue_drops_events_before_it_refuses_changes() {
+fn strangers_with_many_addresses_are_bounded_and_leave_the_events_of_users_whole() {
     let mut queue = Queue::default();
-    let download = || Record::new(event("User:a"), Outcome::Succeeded);
-    let queued = (0..CAPACITY).filter(|_| queue.push(download()).is_ok());
-    assert_eq!(queued.count(), CAPACITY / 2);
-    let reserved = (0..CAPACITY).filter(|_| queue.reserve().is_ok());
-    assert_eq!(reserved.count(), CAPACITY / 2);
-    queue.push_reserved(vec![download()]);
-    assert_eq!(queue.reserve(), Err(AuditFull));
-    assert_eq!(queue.take_records().len(), CAPACITY / 2 + 1);
-    assert_eq!(queue.reserve(), Ok(()));
+    for number in 0..20_000_u32 {
+        let claim = event("User:a").via("default", number.to_be_bytes().into());
+        queue
+            .push(Record::new(claim, Outcome::LoginFailed))
+            .unwrap();
+    }
+    assert_eq!(queue.take_records().len(), TABLE_ENTRIES + 1);
+
+    queue
+        .push(Record::new(event("User:a"), Outcome::Denied))
+        .unwrap();
+    assert_eq!(queue.take_records()[0].event, event("User:a"));
+}
+
+#[test]
+fn a_full_queue_refuses_only_the_changes_of_its_largest_users() {
+    let mut queue = Queue::default();
+    let mallory = event("User:mallory").account();
+    let reserved = (0..2 * CAPACITY).filter(|_| queue.reserve(&mallory).is_ok());
+    assert_eq!(reserved.count(), CAPACITY);
+    assert!(queue.usage().is_nearly_full());
+
+    let alice = event("User:alice").account();
+    let reserved = (0..CAPACITY).filter(|_| queue.reserve(&alice).is_ok());
+    assert_eq!(reserved.count(), CAPACITY / 3);
+
+    let denial = Record::new(event("User:mallory"), Outcome::Denied);
+    assert_eq!(queue.push(denial), Ok(true));
 }
 
 #[test]
@@ -132,6 +152,7 @@ fn one_request_records_more_changes_than_the_queue_has_places() {
     let results = [(Outcome::Succeeded, None), (Outcome::Failed, Some("no"))];
     change.unwrap().finish_each(results);
     assert!(audit.begin_change(event("User:a")).is_err());
+    let _in_progress = audit.begin_change(event("User:b")).unwrap();
 
     let records = audit.state().queue.take_records();
     assert_eq!(records.len(), CAPACITY + 1);
@@ -150,7 +171,7 @@ fn the_file_is_rotated_and_the_oldest_is_deleted() {
             audit.record(event("User:a").request_id(id), Outcome::Succeeded);
         }
     });
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
+    assert!(!dir.path().join("audit.log.3").exists());
 
     let mut ids = Vec::new();
     for name in ["audit.log.2", "audit.log.1", "audit.log"] {

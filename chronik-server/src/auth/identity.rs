@@ -8,7 +8,7 @@ use chronik_core::pool::Tenant;
 use chronik_core::security::{Operation, Principal, Requester, Resource};
 use chronik_security::Mechanism;
 
-use crate::audit::Event;
+use crate::audit::{Event, NO_MECHANISM};
 
 /// Only [`super::Auth`] makes one that is not anonymous. A clone does not allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,7 +128,7 @@ impl Identity {
 impl Method {
     pub fn name(self) -> &'static str {
         match self {
-            Method::None => "none",
+            Method::None => NO_MECHANISM,
             Method::Certificate => "certificate",
             Method::Sasl(mechanism) => mechanism.name(),
             Method::Basic => "basic",

@@ -240,9 +240,15 @@ impl<'a> Attempt<'a> {
         }
         let principal = Principal::user(user);
         let is_super_user = self.auth.is_super_user(principal.as_str());
-        Ok(self
-            .connection
-            .authenticated(principal, self.method, expires_at_ms, is_super_user))
+        let identity =
+            self.connection
+                .authenticated(principal, self.method, expires_at_ms, is_super_user);
+
+        if self.auth.0.records_logins {
+            let event = identity.event("login", "");
+            self.auth.0.audit.record(event, Outcome::LoginSucceeded);
+        }
+        Ok(identity)
     }
 
     /// `user` is the name that the client claimed, if that is known.

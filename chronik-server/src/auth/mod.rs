@@ -79,6 +79,7 @@ struct Shared {
     session_max: Duration,
     has_security_settings: bool,
     records_data_requests: bool,
+    records_logins: bool,
     /// Unset until the node has recovered.
     view: OnceLock<watch::Receiver<Arc<View>>>,
     /// The security state's version and whether it has caught up. Connections wait on this: the view changes far more often.
@@ -135,6 +136,7 @@ impl Auth {
             session_max: config.sasl.session_max,
             has_security_settings: config.has_security_settings(),
             records_data_requests: config.audit.data_requests,
+            records_logins: config.audit.logins,
             view: OnceLock::new(),
             changes: watch::Sender::new(None),
             passwords: Passwords::new(ThreadCounts::of(config).passwords),

@@ -126,6 +126,7 @@ impl Broker {
             shard.clone(),
             peers.clone(),
             metadata.clone(),
+            metrics.clone(),
         );
 
         let leadership = Leadership::new(node, shard.clone(), peers.clone(), metadata.clone());

@@ -20,6 +20,7 @@ use crate::rpc::{Reply, Request};
 use crate::shard::ShardRouter;
 use crate::shard::event::ControlEvent;
 use crate::storage::DirectoryId;
+use crate::telemetry::metrics::{Metrics, Pool};
 use crate::telemetry::traces::{ErrorName, Span, VariantName};
 
 /// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
@@ -39,6 +40,7 @@ pub struct Proposals {
     shard: ShardRouter,
     peers: Peers,
     metadata: MetadataWatch,
+    metrics: Arc<Metrics>,
     next_number: Arc<AtomicU64>,
 }
 
@@ -48,12 +50,14 @@ impl Proposals {
         shard: ShardRouter,
         peers: Peers,
         metadata: MetadataWatch,
+        metrics: Arc<Metrics>,
     ) -> Self {
         Proposals {
             settings,
             shard,
             peers,
             metadata,
+            metrics,
             // Proposal 0 bootstraps the cluster.
             next_number: Arc::new(AtomicU64::new(1)),
         }
@@ -85,7 +89,7 @@ impl Proposals {
             .run(applied)
             .await
             .unwrap_or(Err(ProposeError::TimedOut));
-        record_failure(&span, &result);
+        record_failure(&span, &self.metrics, &result);
         result
     }
 
@@ -277,17 +281,27 @@ impl Proposals {
     }
 }
 
-fn record_failure(span: &Span, result: &Result<Outcome, ProposeError>) {
+fn record_failure(span: &Span, metrics: &Metrics, result: &Result<Outcome, ProposeError>) {
     match result {
         Err(error) => span.fail(ErrorName(error)),
-        Ok(Outcome::Rejected(error)) => span.fail(ErrorName(error)),
+        Ok(Outcome::Rejected(error)) => record_rejection(span, metrics, error),
         Ok(Outcome::Topics(topics)) => {
             for topic in topics {
                 if let TopicOutcome::Rejected(error) = topic {
-                    span.fail(ErrorName(error));
+                    record_rejection(span, metrics, error);
                 }
             }
         }
         Ok(_) => {}
+    }
+}
+
+fn record_rejection(span: &Span, metrics: &Metrics, error: &CatalogError) {
+    span.fail(ErrorName(error));
+    if matches!(
+        error,
+        CatalogError::Full { .. } | CatalogError::ShareExceeded { .. }
+    ) {
+        metrics.pool.refusals.at(Pool::Catalog).increment();
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chronik_core::catalog::name::{self, InvalidTopicName};
 use chronik_core::catalog::topic_config::{self, ConfigKey, InvalidConfig};
 use chronik_core::catalog::zones::LEADER_ZONES;
-use chronik_core::catalog::{CatalogError, Command, NewTopic, Outcome, Topic, TopicOutcome};
+use chronik_core::catalog::{CatalogError, Command, NewTopic, Outcome, Owner, Topic, TopicOutcome};
 use chronik_core::ids::{NodeId, TopicId};
 use chronik_core::plan::growth;
 use chronik_core::plan::placement::{self, Placer};
@@ -79,6 +79,8 @@ pub struct Topics {
     metadata: MetadataWatch,
     proposals: Proposals,
     metrics: Arc<Metrics>,
+    /// Who is charged for what this handle adds to the catalog.
+    owner: Owner,
 }
 
 impl Topics {
@@ -93,6 +95,16 @@ impl Topics {
             metadata,
             proposals,
             metrics,
+            owner: Owner::Cluster,
+        }
+    }
+
+    /// Returns a handle whose changes count towards the limits of `owner`.
+    #[must_use]
+    pub fn charged_to(&self, owner: Owner) -> Topics {
+        Topics {
+            owner,
+            ..self.clone()
         }
     }
 
@@ -148,7 +160,7 @@ impl Topics {
         }
         let configs = spec.configs.iter();
         let configs = configs.map(|(key, value)| (key.as_str(), Some(value.as_str())));
-        view.catalog.changed_configs(None, configs)?;
+        let configs = view.catalog.changed_configs(None, configs)?;
 
         let partitions = if spec.assignments.is_empty() {
             self.place(view, placer, spec)?
@@ -162,7 +174,11 @@ impl Topics {
             id: new_topic_id(),
             internal: spec.internal,
             partitions,
-            configs: spec.configs.clone(),
+            // A request may repeat a key. Only its last value goes into the metadata log.
+            configs: configs
+                .iter()
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect(),
         })
     }
 
@@ -182,6 +198,7 @@ impl Topics {
         } else {
             self.propose_topics(
                 Command::CreateTopics {
+                    owner: self.owner.clone(),
                     topics: wanted,
                     max_partitions: self.settings.max_partitions,
                 },
@@ -333,6 +350,7 @@ impl Topics {
     ) -> Result<Arc<Topic>, AddPartitionsError> {
         let replicas = self.plan_partitions(topic, total, assignments).await?;
         let command = Command::AddPartitions {
+            owner: self.owner.clone(),
             topic: topic.id,
             total,
             replicas,
@@ -359,7 +377,14 @@ impl Topics {
             }
         }
         self.proposals
-            .propose_plain(Command::SetConfigs { topic, changes }, timeout)
+            .propose_plain(
+                Command::SetConfigs {
+                    owner: self.owner.clone(),
+                    topic,
+                    changes,
+                },
+                timeout,
+            )
             .await
     }
 
@@ -369,7 +394,11 @@ impl Topics {
         changes: chronik_core::catalog::GroupChanges,
         timeout: Duration,
     ) -> Result<Result<(), CatalogError>, ProposeError> {
-        let command = Command::SetGroupConfigs { group, changes };
+        let command = Command::SetGroupConfigs {
+            owner: self.owner.clone(),
+            group,
+            changes,
+        };
         self.proposals.propose_plain(command, timeout).await
     }
 
@@ -410,9 +439,12 @@ impl Topics {
         is_internal: bool,
         added: usize,
     ) -> Result<(), CatalogError> {
-        let checked =
-            view.catalog
-                .check_partition_cap(is_internal, added, self.settings.max_partitions);
+        let checked = view.catalog.check_partition_cap(
+            &self.owner,
+            is_internal,
+            added,
+            self.settings.max_partitions,
+        );
         checked.inspect_err(|error| {
             let rejections = &self.metrics.catalog.partition_cap_rejections;
             rejections.increment();

@@ -300,7 +300,9 @@ impl From<&CatalogError> for ErrorCode {
             | CatalogError::NodeIsVoter(_)
             | CatalogError::NoMajorityWithout { .. }
             | CatalogError::TooManyPartitions { .. }
-            | CatalogError::TooManyGroupConfigs(_) => ErrorCode::PolicyViolation,
+            | CatalogError::TooManyUserPartitions { .. }
+            | CatalogError::Full { .. }
+            | CatalogError::ShareExceeded { .. } => ErrorCode::PolicyViolation,
             // Errors about reassignment plans and operations, which the Kafka protocol does not have.
             CatalogError::AssignmentChanged { .. }
             | CatalogError::AlreadyReassigning { .. }

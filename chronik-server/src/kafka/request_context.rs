@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use chronik_core::catalog::Node;
+use chronik_core::catalog::{Node, Owner};
 use chronik_core::ids::NodeId;
 use chronik_core::pool::Tenant;
 use kafka_protocol::ResponseError;
@@ -12,7 +12,7 @@ use kafka_protocol::messages::ApiKey;
 use tokio::time::Instant;
 
 use crate::auth::Identity;
-use crate::broker::{Broker, View};
+use crate::broker::{Broker, Topics, View};
 use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::telemetry::metrics::ErrorNumber;
 use crate::telemetry::traces::{ErrorName, Span};
@@ -152,6 +152,17 @@ impl RequestContext {
 
     pub(super) fn broker(&self) -> &Broker {
         self.kafka.broker()
+    }
+
+    /// Changes topics and configs within the limits of this client's user.
+    pub(super) fn topics(&self) -> Topics {
+        let identity = self.identity();
+        let owner = if identity.is_super_user() {
+            Owner::Cluster
+        } else {
+            Owner::User(identity.principal().clone())
+        };
+        self.broker().topics().charged_to(owner)
     }
 
     pub(super) fn coordinator(&self) -> CoordinatorHandle {

@@ -71,6 +71,9 @@ enum DialError {
     /// The same for certificates and TLS settings.
     #[error("TLS: {0}")]
     Tls(String),
+    /// The peer has refused a frame of this node, or this node a response of the peer.
+    #[error("a frame was too large: {0}")]
+    Oversized(String),
     #[error("its certificate is refused since the reload: {0}")]
     Untrusted(TlsError),
     #[error("the peer closed the stream")]
@@ -528,6 +531,7 @@ fn classify_status(status: Status) -> DialError {
             DialError::Mismatch(status.message().to_owned(), code)
         }
         Code::PermissionDenied => DialError::Tls(status.message().to_owned()),
+        Code::OutOfRange => DialError::Oversized(status.message().to_owned()),
         _ => DialError::Stream(status),
     }
 }
@@ -549,6 +553,11 @@ impl ConnectionLog {
     fn on_disconnect(&mut self, link: &Link, lane: LaneId, error: &DialError) {
         match error {
             DialError::Mismatch(..) => self.failed(link, lane, error),
+            DialError::Oversized(_) => error!(
+                peer = link.node().0,
+                ?lane,
+                "connection to peer lost: {error}"
+            ),
             _ => info!(
                 peer = link.node().0,
                 ?lane,

@@ -9,7 +9,7 @@ pub struct Limits {
     pub lane_bytes: usize,
     /// Number of bulk lanes to each peer, from 1 to 8.
     pub bulk_lanes: usize,
-    /// Maximum size of a received frame: the largest batch that clients may send, plus overhead.
+    /// Maximum size of a received frame: the largest batch or Raft snapshot, plus overhead.
     pub frame_bytes: usize,
     /// Timeout for connecting and the handshake.
     pub connect_timeout: Duration,
@@ -28,7 +28,7 @@ impl Default for Limits {
         Self {
             lane_bytes: 64 << 20,
             bulk_lanes: 1,
-            frame_bytes: 128 << 20,
+            frame_bytes: RECEIVED_FRAME_BYTES,
             connect_timeout: Duration::from_secs(1),
             call_timeout: CALL_TIMEOUT,
             remote_failure_timeout: None,
@@ -41,6 +41,8 @@ impl Default for Limits {
 /// Maximum number of bulk lanes of one peer.
 pub(super) const BULK_LANES_MAX: u8 = 8;
 
+/// The default of [`Limits::frame_bytes`].
+pub(crate) const RECEIVED_FRAME_BYTES: usize = 128 << 20;
 /// Queued messages are split into frames of about this size.
 pub(super) const FRAME_BYTES: usize = 256 << 10;
 /// A sender flushes its batch once it reaches this size, without waiting for the end of its loop iteration.

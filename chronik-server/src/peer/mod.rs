@@ -41,7 +41,7 @@ use crate::telemetry::metrics::Metrics;
 pub use call::CallError;
 pub use frame::{Condition, NodeIdentity};
 pub use limits::Limits;
-pub(crate) use limits::{ADDRESS_BYTES, CALL_BYTES};
+pub(crate) use limits::{ADDRESS_BYTES, CALL_BYTES, RECEIVED_FRAME_BYTES};
 pub use link::ConnectFailure;
 pub use liveness::{Liveness, SuspectReason};
 pub use message::GroupMessage;

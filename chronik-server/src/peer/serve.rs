@@ -405,6 +405,9 @@ impl StreamReader {
                 received = timeout(STREAM_IDLE, frames.message()) => match received {
                     Ok(Ok(Some(received))) => self.handle_frame(received),
                     Ok(Ok(None)) | Err(_) => return,
+                    Ok(Err(status)) if status.code() == tonic::Code::OutOfRange => {
+                        Err(self.reject_oversized_frame(&status))
+                    }
                     Ok(Err(status)) => {
                         debug!(peer = self.peer.node.0, lane = ?self.lane, %status, "a peer's stream broke");
                         return;
@@ -423,6 +426,21 @@ impl StreamReader {
                 }
             }
         }
+    }
+
+    /// The sender will send the same message again, so this does not heal by itself. Both nodes log it as an error.
+    fn reject_oversized_frame(&self, cause: &Status) -> StreamError {
+        let peer = self.peer.node.0;
+        let limit = self.shared.options().limits.frame_bytes;
+        let event = format!(
+            "node {peer} sent a frame that exceeds the limit of {limit} bytes; the replica that needs it cannot catch up. Please report this as a bug"
+        );
+
+        let refusals = self.shared.refusals();
+        if refusals.count(PeerRefusal::OversizedFrame, self.address, &event) {
+            error!(peer, address = %self.address, cause = cause.message(), "{event}");
+        }
+        StreamError::Rejected(Status::out_of_range(event))
     }
 
     fn handle_frame(&mut self, received: Received) -> Result<(), StreamError> {

@@ -327,6 +327,7 @@ fn the_leader_appends_no_upgrade_that_could_be_rejected() {
 #[test]
 fn a_partition_keeps_its_name_offline_if_its_deletion_may_be_uncommitted() {
     let create = |id: u8| Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![NewTopic {
             id: TopicId([id; 16]),
             name: "orders".to_owned(),

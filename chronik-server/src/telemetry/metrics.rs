@@ -143,9 +143,9 @@ metrics_table! {
     audit: AuditMetrics {
         /// Lines written; one may stand for many repeats of an event.
         written: Counter = "chronik_audit_events_total";
-        /// Events other than changes that were dropped because the queue was full.
+        /// Events of the node itself that were dropped because the queue was full.
         dropped: Counter = "chronik_audit_events_dropped_total";
-        /// Changes that were refused because the queue was full.
+        /// Changes that were refused because the queue was full and their principal had used up its share.
         refused_changes: Counter = "chronik_audit_refused_changes_total";
         /// Failed writes to `audit.file`; their events went to the node's log.
         write_failures: Counter = "chronik_audit_write_failures_total";
@@ -209,7 +209,7 @@ metrics_table! {
         partitions: Gauge = "chronik_partitions";
         /// Recoveries from a lost majority in the history of the cluster; each may have lost records.
         recoveries: Gauge = "chronik_recoveries";
-        /// Topic creations and partition additions that this node rejected because of `cluster.max_partitions`.
+        /// Topic creations and partition additions that this node rejected because of `cluster.max_partitions` or a user's limit of partitions.
         partition_cap_rejections: Counter = "chronik_partition_cap_rejections_total";
         /// Time to create a topic, by phase.
         topic_creation: Family<TopicPhase, Seconds> = "chronik_topic_creation_seconds";
@@ -423,7 +423,7 @@ metrics_table! {
         breaker: Family<PeerNode, State> = "chronik_circuit_breaker_state";
         /// Times that the circuit breaker of a node left the closed state.
         breaker_trips: Family<PeerNode, Counter> = "chronik_circuit_breaker_trips_total";
-        /// Connections, frames of Raft messages and requests that were refused because their sender is no member of the cluster, or not the node that it claims to be.
+        /// Connections, frames of Raft messages and requests that were refused because their sender is no member of the cluster, or not the node that it claims to be; and frames that were too large.
         refused: Family<PeerRefusal, Counter> = "chronik_peer_refused_total";
         /// Attempts to connect to a node that failed because of a certificate, or because only one side uses TLS.
         tls_failures: Family<PeerNode, Counter> = "chronik_peer_tls_failures_total";

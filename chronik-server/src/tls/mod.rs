@@ -194,7 +194,9 @@ impl Tls {
                 port.current.send_replace(Arc::new(certificates));
                 self.0.metrics.tls.reloads.increment();
                 info!(listener = name, expires, "TLS files reloaded");
-                self.0.audit.record(event(), Outcome::Succeeded);
+                self.0
+                    .audit
+                    .record(event().concerning_security(), Outcome::Succeeded);
                 Ok(true)
             }
             Err(error) => {

@@ -45,6 +45,13 @@ pub struct Holding {
     pub amount: usize,
 }
 
+/// Returns how much of a pool one tenant may hold. Every node applies this rule to the metadata log, so changing it
+/// takes a new feature level.
+pub(crate) fn fair_share(capacity: usize, held_by_others: usize) -> usize {
+    let left_by_others = capacity.saturating_sub(held_by_others);
+    left_by_others - left_by_others / RESERVE_DIVISOR
+}
+
 impl Tenant {
     /// Takes an authenticated principal like `User:alice`, or what [`Self::as_str`] has returned.
     pub fn named(name: &str) -> Tenant {
@@ -85,6 +92,11 @@ impl Ledger {
         self.total
     }
 
+    /// The number of tenants that hold anything.
+    pub fn tenant_count(&self) -> usize {
+        self.held.len()
+    }
+
     pub fn held_by(&self, tenant: &Tenant) -> usize {
         self.held.get(tenant).copied().unwrap_or(0)
     }
@@ -92,9 +104,7 @@ impl Ledger {
     /// Returns how much more a tenant may take of a pool of this capacity before it exceeds its fair share.
     pub fn room_for(&self, tenant: &Tenant, capacity: usize) -> usize {
         let held = self.held_by(tenant);
-        let left_by_others = capacity.saturating_sub(self.total - held);
-        let share = left_by_others - left_by_others / RESERVE_DIVISOR;
-        share.saturating_sub(held)
+        fair_share(capacity, self.total - held).saturating_sub(held)
     }
 
     /// Adds to what a tenant holds. It checks no limit, because state that is loaded from a log cannot be refused.

@@ -376,6 +376,12 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedSequence<T> {
 /// The limit for [`Reader::value`] where the layer below has limited the input already.
 pub const ANY_SIZE: usize = usize::MAX;
 
+/// Returns the length of a value's derived encoding, without building it.
+pub(crate) fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
+        .expect("every sequence in our formats knows its length")
+}
+
 /// Returns the frame that [`Writer::value`] makes of one value.
 #[cfg(test)]
 pub(crate) fn encode_value<T: Serialize>(value: &T) -> Vec<u8> {

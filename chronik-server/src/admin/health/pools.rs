@@ -92,7 +92,7 @@ fn hint_for(pool: Pool) -> &'static str {
             "lower `transaction.id_expiration`, or raise `transaction.max_state_bytes`"
         }
         Pool::FetchSessions => "raise `limits.fetch_session_partitions`",
-        Pool::AuditEvents => "look in the audit log for a client that repeats refused requests",
-        Pool::Catalog => "delete unused topics, configs, users or ACLs",
+        Pool::AuditEvents => "check the disk of `audit.file`, or the reader of the node's log",
+        Pool::Catalog => "delete unused topics, and the configs of unused consumer groups",
     }
 }

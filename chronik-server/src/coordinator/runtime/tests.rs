@@ -86,6 +86,7 @@ fn committing() -> (
         partitions: Vec::new(),
         configs: Default::default(),
         defaults: Default::default(),
+        owners: Default::default(),
     };
 
     let loaded = Loaded {

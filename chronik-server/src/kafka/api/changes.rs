@@ -18,11 +18,23 @@ const OUTSIDE_CATALOG: [ApiKey; 4] = [
     ApiKey::ElectLeaders,
 ];
 
+/// The APIs whose changes are security events.
+const SECURITY_CHANGES: [ApiKey; 4] = [
+    ApiKey::CreateAcls,
+    ApiKey::DeleteAcls,
+    ApiKey::AlterUserScramCredentials,
+    ApiKey::AlterClientQuotas,
+];
+
 /// An event of this request on a resource like `topic:orders`.
 pub(super) fn event(context: &RequestContext, resource: impl Display) -> Event {
     let api = context.api();
     let correlation_id = context.header().correlation_id;
-    let event = context.identity().event(format_args!("{api:?}"), resource);
+    let mut event = context.identity().event(format_args!("{api:?}"), resource);
+    if SECURITY_CHANGES.contains(&api) {
+        event = event.concerning_security();
+    }
+
     event.request_id(format_args!("{correlation_id}@{:.64}", context.client_id()))
 }
 

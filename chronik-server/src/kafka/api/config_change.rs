@@ -153,7 +153,7 @@ async fn change_topic(
     }
 
     let event = changes::topic_event(context, &topic.name).detail(describe(&changes));
-    let topics = context.broker().topics();
+    let topics = context.topics();
     let set = topics.set_configs(topic.id, changes.into_iter().collect(), CHANGE_TIMEOUT);
     changes::run(context, event, flatten(set)).await
 }
@@ -263,7 +263,7 @@ async fn change_group(
     }
 
     let event = changes::event(context, format!("group:{group}")).detail(describe(&changes));
-    let topics = context.broker().topics();
+    let topics = context.topics();
     let set = topics.set_group_configs(group.to_owned(), parsed, CHANGE_TIMEOUT);
     changes::run(context, event, flatten(set)).await
 }

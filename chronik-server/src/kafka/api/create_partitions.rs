@@ -66,7 +66,7 @@ async fn extend(
     let assignments: Vec<Vec<_>> = nodes
         .map(|assignment| assignment.broker_ids.iter().copied().map(node_id).collect())
         .collect();
-    let topics = context.broker().topics();
+    let topics = context.topics();
     if validate_only {
         let planned = topics.plan_partitions(&topic, total, &assignments).await;
         return planned.map(drop).map_err(rejection);

@@ -75,7 +75,6 @@ pub(in crate::kafka) async fn handle(
 
     let mut outcomes = if request.validate_only {
         context
-            .broker()
             .topics()
             .plan_all(&specs)
             .await
@@ -112,7 +111,7 @@ async fn create(context: &RequestContext, specs: &[TopicSpec], timeout_ms: i32) 
         Err(rejection) => return specs.iter().map(|_| Err(rejection.clone())).collect(),
     };
     let broker = context.broker();
-    let created = broker.topics().create(specs, timeout(timeout_ms)).await;
+    let created = context.topics().create(specs, timeout(timeout_ms)).await;
     let created: Vec<Created> = created
         .into_iter()
         .map(|result| created_topic(broker, result))

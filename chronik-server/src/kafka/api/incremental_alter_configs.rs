@@ -1,5 +1,7 @@
 //! IncrementalAlterConfigs: sets, deletes, appends to or subtracts from individual config keys.
 
+use std::collections::HashSet;
+
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -72,7 +74,13 @@ async fn alter(
     for config in &resource.configs {
         let value = new_value(broker, &target, config)?;
         changes.insert(config.name.to_string(), value);
+
+        // A few bytes of a request can make the node go through a long list, and a request may name many topics.
+        if matches!(config.config_operation, APPEND | SUBTRACT) {
+            tokio::task::yield_now().await;
+        }
     }
+
     target.apply(context, changes, validate_only).await
 }
 
@@ -97,19 +105,20 @@ fn new_value(
 }
 
 fn append_items(list: &str, added: &str) -> String {
-    let mut items: Vec<&str> = items(list).collect();
-    for item in self::items(added) {
-        if !items.contains(&item) {
-            items.push(item);
+    let mut result: Vec<&str> = items(list).collect();
+    let mut present: HashSet<&str> = result.iter().copied().collect();
+    for item in items(added) {
+        if present.insert(item) {
+            result.push(item);
         }
     }
-    items.join(",")
+
+    result.join(",")
 }
 
 fn subtract_items(list: &str, removed: &str) -> String {
-    let kept: Vec<&str> = items(list)
-        .filter(|item| items(removed).all(|removed| removed != *item))
-        .collect();
+    let removed: HashSet<&str> = items(removed).collect();
+    let kept: Vec<&str> = items(list).filter(|item| !removed.contains(item)).collect();
     kept.join(",")
 }
 
@@ -121,4 +130,19 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
 
 fn key(resource: &AlterConfigsResource) -> (i8, StrBytes) {
     (resource.resource_type, resource.resource_name.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Comparing each item with every other would take hours here.
+    #[test]
+    fn long_lists_are_changed_in_one_pass() {
+        let numbers: Vec<String> = (0..300_000).map(|number| number.to_string()).collect();
+        let list = numbers.join(",");
+
+        assert!(append_items(&list, &format!("new, {list},new")) == format!("{list},new"));
+        assert_eq!(subtract_items(&format!("a,{list},b"), &list), "a,b");
+    }
 }

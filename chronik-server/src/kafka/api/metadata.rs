@@ -227,11 +227,7 @@ async fn create(context: &RequestContext, specs: &[TopicSpec]) -> Vec<Option<Err
         return vec![Some(ErrorCode::LeaderNotAvailable); specs.len()];
     };
 
-    let created = context
-        .broker()
-        .topics()
-        .create(specs, CREATION_TIMEOUT)
-        .await;
+    let created = context.topics().create(specs, CREATION_TIMEOUT).await;
     let errors = created.iter().map(|result| result.as_ref().err());
     changes::finish(
         change,

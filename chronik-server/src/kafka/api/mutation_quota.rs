@@ -28,7 +28,7 @@ pub(super) async fn admit_topics(
         return vec![Ok(()); specs.len()];
     }
 
-    let plans = context.broker().topics().plan_all(specs).await.into_iter();
+    let plans = context.topics().plan_all(specs).await.into_iter();
     let results = plans.map(|plan| match plan {
         Ok(topic) => admit(context, topic.partitions.len(), strictness),
         Err(_) => Ok(()),

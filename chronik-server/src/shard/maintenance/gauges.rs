@@ -8,7 +8,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_wal::{Index, Stats};
 
 use crate::shard::replica::{Replica, ReplicaTable};
-use crate::telemetry::metrics::{Metrics, Queue, SegmentState};
+use crate::telemetry::metrics::{Metrics, Pool, Queue, SegmentState};
 
 /// Measures the age of reassignments, for which the catalog has no timestamp.
 #[derive(Default)]
@@ -89,6 +89,7 @@ pub(crate) fn publish_shard(metrics: &Metrics, replicas: &ReplicaTable, stats: &
     if let Some(catalog) = replicas.catalog() {
         let level = catalog.feature_level.0;
         metrics.catalog.feature_level.set(level.into());
+        metrics.pool.usage.at(Pool::Catalog).set(catalog.usage());
         metrics.catalog.topics.set_len(catalog.topics.len());
         metrics
             .catalog

@@ -74,6 +74,11 @@ const STATE_VERSION: u8 = 2;
 /// Number of applied entries kept in memory for slightly lagging nodes.
 const CACHED_ENTRIES: u64 = 256;
 
+// A follower that needs a snapshot gets the whole catalog in one frame, together with the Raft membership.
+const _: () = assert!(
+    chronik_core::catalog::MAX_ENCODED_BYTES + (1 << 20) <= crate::peer::RECEIVED_FRAME_BYTES
+);
+
 impl MetadataReplica {
     pub(crate) fn new(group: RaftGroup, catalog: Catalog, applied: u64) -> MetadataReplica {
         MetadataReplica {

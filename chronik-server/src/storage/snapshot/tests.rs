@@ -64,6 +64,7 @@ pub(crate) fn meta() -> Part {
         security: Default::default(),
     });
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![NewTopic {
             name: "orders".to_owned(),
             id: TopicId([7; 16]),

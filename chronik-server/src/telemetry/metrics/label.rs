@@ -144,7 +144,7 @@ labels! {
         FetchSessions = "fetch_sessions",
         /// Events in the audit queue of a node.
         AuditEvents = "audit_events",
-        /// Bytes of the cluster's metadata.
+        /// Bytes of the topics and configs in the cluster's metadata.
         Catalog = "catalog",
     }
 
@@ -194,6 +194,8 @@ labels! {
         Connection = "connection",
         /// A frame of Raft messages.
         Messages = "messages",
+        /// A frame that is larger than a node receives.
+        OversizedFrame = "oversized_frame",
         /// A proposal, a forwarded admin request or any other request.
         Request = "request",
     }

@@ -66,12 +66,13 @@ impl Catalog {
             }
 
             Command::CreateTopics {
+                owner,
                 topics,
                 max_partitions,
             } => {
                 let results = topics
                     .into_iter()
-                    .map(|topic| lifecycle::create_topic(self, topic, max_partitions));
+                    .map(|topic| lifecycle::create_topic(self, &owner, topic, max_partitions));
                 return Ok(topic_outcomes(results));
             }
             Command::DeleteTopics(ids) => {
@@ -79,6 +80,7 @@ impl Catalog {
                 return Ok(topic_outcomes(results));
             }
             Command::AddPartitions {
+                owner,
                 topic,
                 total,
                 replicas,
@@ -86,6 +88,7 @@ impl Catalog {
             } => {
                 let result = lifecycle::add_partitions(
                     self,
+                    &owner,
                     topic,
                     total as usize,
                     replicas,
@@ -93,16 +96,20 @@ impl Catalog {
                 );
                 return Ok(topic_outcomes([result]));
             }
-            Command::SetConfigs { topic, changes } => {
-                configs::set_topic_configs(self, topic, &changes)?
-            }
+            Command::SetConfigs {
+                owner,
+                topic,
+                changes,
+            } => configs::set_topic_configs(self, &owner, topic, &changes)?,
             Command::SetTopicDefaults(changes) => {
                 let defaults = self.changed_topic_defaults(&changes)?;
                 configs::replace_topic_defaults(self, defaults);
             }
-            Command::SetGroupConfigs { group, changes } => {
-                self.group_configs.apply(&group, changes)?
-            }
+            Command::SetGroupConfigs {
+                owner,
+                group,
+                changes,
+            } => configs::set_group_configs(self, &owner, &group, changes)?,
 
             Command::Reassign(plan) => {
                 return reassignment::start_plan(self, plan).map(Outcome::Topics);

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::Configs;
+use super::owner::{Owned, OwnedMap};
 use super::tiering::is_enabled;
+use super::{Configs, Topic};
 use crate::ids::TopicId;
+use crate::pool::Ledger;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketState {
@@ -16,9 +17,9 @@ pub struct BucketState {
     hold: Option<Hold>,
     /// The clusters that this one was restored from, oldest first. The position of one is the origin of its objects.
     inherited: Vec<Inherited>,
-    /// Deleted topics whose prefixes are not empty yet, each with its number among the deletions.
-    #[serde(with = "crate::wire::as_sequence")]
-    deleted: OrdMap<TopicId, u64>,
+    /// Deleted topics whose prefixes are not empty yet, each with its number among the deletions. They stay charged to
+    /// their owners, who could otherwise fill the catalog by creating and deleting topics.
+    deleted: OwnedMap<TopicId, u64, 0>,
     deletions: u64,
 }
 
@@ -96,10 +97,15 @@ impl BucketState {
         }
 
         self.deleted
+            .entries()
             .iter()
-            .filter(|(_, number)| **number < below)
+            .filter(|(_, deletion)| deletion.value < below)
             .map(|(topic, _)| *topic)
             .collect()
+    }
+
+    pub(super) fn bytes(&self) -> &Ledger {
+        self.deleted.bytes()
     }
 
     pub(super) fn apply(&mut self, change: BucketChange) {
@@ -132,9 +138,13 @@ impl BucketState {
         }
     }
 
-    pub(super) fn on_topic_deleted(&mut self, topic: TopicId) {
+    pub(super) fn on_topic_deleted(&mut self, topic: &Topic) {
         if self.is_used {
-            self.deleted.insert(topic, self.deletions);
+            let deletion = Owned {
+                owner: topic.owners.configs.clone(),
+                value: self.deletions,
+            };
+            self.deleted.insert(topic.id, deletion);
             self.deletions += 1;
         }
     }

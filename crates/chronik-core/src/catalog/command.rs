@@ -5,13 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use super::group_config::GroupChanges;
 use super::zones::Zoning;
-use super::{BucketChange, Node, NodeVersion, PartitionRecovery};
+use super::{BucketChange, Node, NodeVersion, Owner, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel, LevelRange};
 use crate::ids::{HistoryId, NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, SecurityChange};
 use crate::wire::{ANY_SIZE, Reader, WireError, Writer};
 
 /// One change of the catalog. A variant is encoded as its position, so a new one goes at the end.
+///
+/// The `owner` of a command is charged for what the command adds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Bootstraps the cluster: sets its ids, once.
@@ -43,12 +45,14 @@ pub enum Command {
     /// `max_partitions` is the proposing node's cap on the cluster's partitions. It is part of the command so that all
     /// nodes reach the same result, regardless of their own configuration.
     CreateTopics {
+        owner: Owner,
         topics: Vec<NewTopic>,
         max_partitions: u32,
     },
     DeleteTopics(Vec<TopicId>),
     /// Grows a topic to `total` partitions; `replicas` is the assignment of the new ones.
     AddPartitions {
+        owner: Owner,
         topic: TopicId,
         total: u32,
         replicas: Vec<Vec<NodeId>>,
@@ -56,12 +60,14 @@ pub enum Command {
     },
     /// A value sets a key; none restores its default.
     SetConfigs {
+        owner: Owner,
         topic: TopicId,
         changes: Vec<(String, Option<String>)>,
     },
     /// Like `SetConfigs`, for the cluster's defaults.
     SetTopicDefaults(Vec<(String, Option<String>)>),
     SetGroupConfigs {
+        owner: Owner,
         group: String,
         changes: GroupChanges,
     },

@@ -1,8 +1,10 @@
-//! Changes to the configs of a topic, and to the cluster's defaults for them.
+//! Changes to the configs of a topic or a consumer group, and to the cluster's defaults for topics.
 
+use super::capacity::{Growth, check_growth};
 use super::tiering::{check_configs, is_enabled};
+use super::topic::config_bytes;
 use super::zones::check_observer_zones;
-use super::{Catalog, CatalogError, Configs, Topic, Topics};
+use super::{Catalog, CatalogError, Configs, GroupChanges, Owner, Topic, Topics};
 use crate::ids::TopicId;
 
 /// Returns the configs that a topic, or a new one, has after these changes, unless they break a rule between keys.
@@ -48,15 +50,45 @@ pub(super) fn check_default_changes(
 
 pub(super) fn set_topic_configs(
     catalog: &mut Catalog,
+    owner: &Owner,
     id: TopicId,
     changes: &[(String, Option<String>)],
 ) -> Result<(), CatalogError> {
     let topic = catalog.topic_by_id(id).ok_or(CatalogError::UnknownTopic)?;
-    let name = topic.name.clone();
-    let configs = check_topic_changes(catalog, Some(topic), borrow_changes(changes))?;
+    let mut changed = Topic::clone(topic);
+    changed.configs = check_topic_changes(catalog, Some(topic), borrow_changes(changes))?;
 
-    catalog.bucket.on_topic_configured(&configs);
-    catalog.topics.set_configs(&name, configs);
+    // A change that needs no more space is never refused, so that a user can get back under its share.
+    if config_bytes(&changed.configs) > config_bytes(&topic.configs) {
+        changed.owners.configs = owner.clone();
+        let mut growth = Growth::by(changed.head_bytes().saturating_sub(topic.head_bytes()));
+        if topic.owners.configs != *owner {
+            growth.taken_over = topic.head_bytes();
+        }
+        check_growth(catalog, owner, growth)?;
+    }
+
+    catalog.bucket.on_topic_configured(&changed.configs);
+    catalog.topics.replace_configs(changed);
+    Ok(())
+}
+
+pub(super) fn set_group_configs(
+    catalog: &mut Catalog,
+    owner: &Owner,
+    group: &str,
+    changes: GroupChanges,
+) -> Result<(), CatalogError> {
+    let mut changed = catalog.group_configs.clone();
+    changed.apply(owner, group, changes);
+
+    let before = catalog.group_configs.bytes().total();
+    let after = changed.bytes().total();
+    if after > before {
+        check_growth(catalog, owner, Growth::by(after - before))?;
+    }
+
+    catalog.group_configs = changed;
     Ok(())
 }
 
@@ -115,6 +147,7 @@ mod tests {
         };
 
         catalog.apply(Command::CreateTopics {
+            owner: Default::default(),
             topics: vec![topic],
             max_partitions: u32::MAX,
         });

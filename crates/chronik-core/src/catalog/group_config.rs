@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use imbl::OrdMap;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
-use super::CatalogError;
-use crate::wire::{as_sequence, at_most};
+use super::owner::{Owned, OwnedMap, Owner};
+use crate::pool::Ledger;
 
-/// Maximum number of groups with overrides; every node holds them all.
-const GROUPS_MAX: usize = 10_000;
+/// The overrides of a group take far more memory than their encoding, so each group is charged this much more.
+const GROUP_OVERHEAD_BYTES: usize = 256;
 
 /// A config of a group that uses the consumer protocol (KIP-848). Values are milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -27,11 +26,7 @@ type Overrides = BTreeMap<GroupKey, u32>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupConfigs {
-    #[serde(
-        serialize_with = "as_sequence::serialize",
-        deserialize_with = "deserialize_groups"
-    )]
-    by_group: OrdMap<Arc<str>, Overrides>,
+    by_group: OwnedMap<Arc<str>, Overrides, GROUP_OVERHEAD_BYTES>,
 }
 
 impl GroupKey {
@@ -67,40 +62,35 @@ impl GroupKey {
 
 impl GroupConfigs {
     pub fn get(&self, group: &str, key: GroupKey) -> Option<u32> {
-        self.by_group.get(group)?.get(&key).copied()
+        self.by_group.entries().get(group)?.value.get(&key).copied()
     }
 
     /// The groups that override something.
     pub fn groups(&self) -> impl Iterator<Item = &str> {
-        self.by_group.keys().map(|group| &**group)
+        self.by_group.entries().keys().map(|group| &**group)
     }
 
-    pub(super) fn apply(&mut self, group: &str, changes: GroupChanges) -> Result<(), CatalogError> {
-        let mut values = self.by_group.remove(group).unwrap_or_default();
+    pub(super) fn bytes(&self) -> &Ledger {
+        self.by_group.bytes()
+    }
+
+    /// A group is charged to the user who set its first override.
+    pub(super) fn apply(&mut self, owner: &Owner, group: &str, changes: GroupChanges) {
+        let mut entry = self.by_group.remove(group).unwrap_or_else(|| Owned {
+            owner: owner.clone(),
+            value: Overrides::new(),
+        });
         for (key, value) in changes {
             match value {
-                Some(value) => values.insert(key, value),
-                None => values.remove(&key),
+                Some(value) => entry.value.insert(key, value),
+                None => entry.value.remove(&key),
             };
         }
 
-        if values.is_empty() {
-            return Ok(());
+        if !entry.value.is_empty() {
+            self.by_group.insert(group.into(), entry);
         }
-        if self.by_group.len() >= GROUPS_MAX {
-            return Err(CatalogError::TooManyGroupConfigs(GROUPS_MAX));
-        }
-        self.by_group.insert(group.into(), values);
-        Ok(())
     }
-}
-
-fn deserialize_groups<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<OrdMap<Arc<str>, Overrides>, D::Error> {
-    let mut groups: Vec<(Arc<str>, Overrides)> = at_most::<GROUPS_MAX, _, _>(deserializer)?;
-    groups.retain(|(_, overrides)| !overrides.is_empty());
-    Ok(groups.into_iter().collect())
 }
 
 #[cfg(test)]
@@ -111,6 +101,7 @@ mod tests {
     #[test]
     fn overrides_survive_encoding_and_a_reset_leaves_nothing() {
         let set = |value| Command::SetGroupConfigs {
+            owner: Default::default(),
             group: "g".to_owned(),
             changes: vec![(GroupKey::SessionTimeout, value)],
         };

@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
+use super::capacity::{Growth, check_growth};
 use super::membership::check_not_drained;
 use super::reassignment::forget_finished_operations;
-use super::{Catalog, CatalogError, Configs, NewTopic, Partition, Topic, TopicOutcome};
+use super::{
+    Catalog, CatalogError, Configs, NewTopic, Owner, Partition, Topic, TopicOutcome, TopicOwners,
+};
 use crate::ids::{GroupUid, NodeId, TopicId};
 
 pub(super) fn create_topic(
     catalog: &mut Catalog,
+    owner: &Owner,
     new: NewTopic,
     max_partitions: u32,
 ) -> Result<TopicOutcome, CatalogError> {
@@ -20,34 +24,35 @@ pub(super) fn create_topic(
         return Err(CatalogError::NameCollides(other.clone()));
     }
     check_not_drained(catalog, new.partitions.iter().flatten())?;
-    catalog.check_partition_cap(new.internal, new.partitions.len(), max_partitions)?;
+    catalog.check_partition_cap(owner, new.internal, new.partitions.len(), max_partitions)?;
 
     let changes = new
         .configs
         .iter()
         .map(|(key, value)| (key.as_str(), Some(value.as_str())));
     let configs = catalog.changed_configs(None, changes)?;
-    catalog.bucket.on_topic_configured(&configs);
 
     let defaults = if new.internal {
         Configs::new()
     } else {
         catalog.topic_defaults.clone()
     };
-    let partitions = new
-        .partitions
-        .into_iter()
-        .map(|replicas| create_partition(catalog, replicas))
-        .collect();
-    let topic = catalog.topics.add(Topic {
+    let topic = Topic {
         id: new.id,
         name,
         internal: new.internal,
-        partitions,
+        partitions: plan_partitions(catalog, new.partitions),
         configs,
+        owners: TopicOwners::new(owner),
         defaults,
-    });
-    Ok(TopicOutcome::Created(topic))
+    };
+    if !topic.internal {
+        check_growth(catalog, owner, Growth::by(topic.charged_bytes()))?;
+    }
+
+    catalog.next_uid += topic.partitions.len() as u64;
+    catalog.bucket.on_topic_configured(&topic.configs);
+    Ok(TopicOutcome::Created(catalog.topics.add(topic)))
 }
 
 pub(super) fn delete_topic(
@@ -60,7 +65,7 @@ pub(super) fn delete_topic(
         .ok_or(CatalogError::UnknownTopic)?;
 
     forget_finished_operations(catalog);
-    catalog.bucket.on_topic_deleted(id);
+    catalog.bucket.on_topic_deleted(&topic);
     for partition in &topic.partitions {
         catalog.recoveries.forget_group(partition.group);
     }
@@ -70,6 +75,7 @@ pub(super) fn delete_topic(
 /// Grows a topic to `total` partitions. `assignments` has the replicas of the new ones.
 pub(super) fn add_partitions(
     catalog: &mut Catalog,
+    owner: &Owner,
     id: TopicId,
     total: usize,
     assignments: Vec<Vec<NodeId>>,
@@ -84,22 +90,32 @@ pub(super) fn add_partitions(
         });
     }
     check_not_drained(catalog, assignments.iter().flatten())?;
-    catalog.check_partition_cap(topic.internal, assignments.len(), max_partitions)?;
+    catalog.check_partition_cap(owner, topic.internal, assignments.len(), max_partitions)?;
 
-    let mut topic = Topic::clone(topic);
-    for replicas in assignments {
-        topic.partitions.push(create_partition(catalog, replicas));
-    }
+    let mut extended = Topic::clone(topic);
+    extended
+        .partitions
+        .extend(plan_partitions(catalog, assignments));
+    extended.owners.add_partitions(first, owner);
+    let growth = Growth::by(extended.charged_bytes() - topic.charged_bytes());
+    check_growth(catalog, owner, growth)?;
 
-    let topic = catalog.topics.replace(topic);
+    catalog.next_uid += (total - first) as u64;
+    let topic = catalog.topics.replace(extended);
     Ok(TopicOutcome::Extended { topic, first })
 }
 
-/// Allocates the Raft group of a new partition, and chooses its first voters.
-fn create_partition(catalog: &mut Catalog, replicas: Vec<NodeId>) -> Partition {
-    let group = GroupUid(catalog.next_uid);
-    catalog.next_uid += 1;
+/// Returns partitions with the next Raft group ids. A caller that keeps them advances `next_uid`.
+fn plan_partitions(catalog: &Catalog, assignments: Vec<Vec<NodeId>>) -> Vec<Partition> {
+    assignments
+        .into_iter()
+        .zip(catalog.next_uid..)
+        .map(|(replicas, uid)| plan_partition(catalog, GroupUid(uid), replicas))
+        .collect()
+}
 
+/// Chooses the first voters of a new partition.
+fn plan_partition(catalog: &Catalog, group: GroupUid, replicas: Vec<NodeId>) -> Partition {
     // A replica that a recovery has barred will never vote. Its successor joins the group as a learner.
     let (barred, others): (Vec<_>, Vec<_>) = replicas
         .iter()

@@ -9,12 +9,14 @@
 //! | `topics`, `incarnations`, `bucket`, `group_config` | parts of the catalog that own their state |
 //! | `topic`, `node`, `listener`, `totals` | the values in those parts |
 //! | `lifecycle`, `configs`, `reassignment`, [`zones`] | the rules of the commands for topics and partitions |
+//! | `owner`, `capacity` | who is charged for an entry, and how large the catalog and each user's share may grow |
 //! | `membership`, `upgrade` | the rules of the commands for nodes |
 //! | `recovery`, `restore_cluster` | continuing after the loss of a majority, or of the whole cluster |
 //! | [`name`], [`topic_config`], `tiering` | which topic names and configs are valid |
 
 mod apply;
 mod bucket;
+mod capacity;
 pub mod command;
 mod configs;
 mod group_config;
@@ -25,6 +27,7 @@ mod membership;
 pub mod name;
 mod node;
 mod outcome;
+mod owner;
 mod reassignment;
 mod recovery;
 mod restore_cluster;
@@ -41,6 +44,7 @@ pub mod zones;
 mod tests;
 
 pub use bucket::{BucketChange, BucketState, Hold, Inherited};
+pub use capacity::MAX_ENCODED_BYTES;
 pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
     ReassignmentPlan,
@@ -51,6 +55,7 @@ pub use incarnations::Ending;
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};
 pub use node::Node;
 pub use outcome::{CatalogError, Outcome, TopicOutcome};
+pub use owner::{Owner, TopicOwners};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
 pub use state::Catalog;
 pub use tiering::InvalidTiering;

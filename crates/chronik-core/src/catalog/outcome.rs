@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{InvalidTiering, Topic, UpgradeError};
 use crate::feature::FeatureDisabled;
 use crate::ids::NodeId;
-use crate::security::{SecurityError, SecurityOutcome};
+use crate::security::{Principal, SecurityError, SecurityOutcome};
 
 /// The result of a command. It names the Raft groups to create or destroy, so that callers need not diff catalogs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,8 +86,23 @@ pub enum CatalogError {
     NoPreviousAssignment { topic: Arc<str>, partition: u32 },
     #[error("operation {0} has no reassignment in progress")]
     NoOperation(u64),
-    #[error("{0} groups already have configs of their own; delete those of unused groups first")]
-    TooManyGroupConfigs(usize),
+    #[error(
+        "{user} has created {held} partitions, and {added} more would exceed its limit of {limit}; delete topics, or raise the limit with `chronikctl quota set --max-partitions`"
+    )]
+    TooManyUserPartitions {
+        user: Principal,
+        held: usize,
+        added: usize,
+        limit: usize,
+    },
+    #[error(
+        "the cluster's topics and configs would take more than {max} bytes of metadata; delete unused topics or configs"
+    )]
+    Full { max: usize },
+    #[error(
+        "the topics and configs of {user} would exceed its share of the cluster's metadata, which is {share} bytes; delete unused topics or configs"
+    )]
+    ShareExceeded { user: Principal, share: usize },
     #[error("the throttle was changed concurrently")]
     ThrottleChanged,
     #[error("the replicas of {topic}/{partition} have changed since the plan was made")]

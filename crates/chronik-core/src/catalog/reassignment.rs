@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use super::capacity::check_reserve;
 use super::membership::{check_assignment, check_not_drained};
 use super::topic::without;
 use super::zones::{Zoning, set_zoning};
@@ -76,6 +77,7 @@ fn start_reassignment(
     let target = find_target(catalog, topic, partition, &wanted)?;
 
     let name = topic.name.clone();
+    let bytes_before = partition.charged_bytes();
     let mut partition = partition.clone();
     if !partition.is_reassigning() {
         partition.stable_replicas.clone_from(&partition.replicas);
@@ -91,6 +93,9 @@ fn start_reassignment(
     partition.replicas = target;
     partition.reassigned_at = catalog.version;
 
+    if wanted.to != Destination::Cancel {
+        check_reserve(catalog, bytes_before, partition.charged_bytes())?;
+    }
     catalog
         .topics
         .replace_partition(&name, wanted.partition, partition);

@@ -11,10 +11,12 @@ use super::incarnations::Incarnations;
 use super::zones::{LEADER_ZONES, OBSERVER_ZONES, parse_leader_zones, parse_observers};
 use super::{
     BucketState, CatalogError, Command, Configs, Ending, GroupConfigs, Load, Node, NodeVersion,
-    Partition, Recoveries, Topic, Topics, UpgradeError, configs, membership, upgrade,
+    Owner, Partition, Recoveries, Topic, Topics, UpgradeError, capacity, configs, membership,
+    upgrade,
 };
 use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{ClusterHistory, GroupUid, HistoryId, NodeId, ReplicaId, TopicId};
+use crate::pool::PoolUsage;
 use crate::security::Security;
 use crate::wire::{ANY_SIZE, Reader, WireError, Writer};
 
@@ -160,24 +162,24 @@ impl Catalog {
         self.topics.load(node)
     }
 
-    /// Checks whether `added` more partitions fit under the cluster's cap. Internal topics neither count nor are
-    /// rejected.
+    /// Checks whether `added` more partitions fit under the cluster's cap and their owner's limit. Internal topics
+    /// neither count nor are rejected.
     pub fn check_partition_cap(
         &self,
+        owner: &Owner,
         is_internal: bool,
         added: usize,
         max: u32,
     ) -> Result<(), CatalogError> {
-        let present = self.topics.totals().user_partitions;
-        if is_internal || present + added <= max as usize {
-            Ok(())
-        } else {
-            Err(CatalogError::TooManyPartitions {
-                present,
-                added,
-                max,
-            })
+        if is_internal {
+            return Ok(());
         }
+        capacity::check_partitions(self, owner, added, max)
+    }
+
+    /// Returns how many of the bytes for topics and configs are in use.
+    pub fn usage(&self) -> PoolUsage {
+        capacity::measure_usage(self)
     }
 
     /// Returns the partitions that are being reassigned.

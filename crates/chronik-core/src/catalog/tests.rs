@@ -1,5 +1,6 @@
 //! Tests of the catalog's rules and of its encoding round trips.
 
+mod capacity;
 mod formats;
 mod levels;
 
@@ -25,6 +26,7 @@ fn topic(name: &str, partitions: usize) -> NewTopic {
 fn raft_group_ids_are_never_reused() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![topic("orders", 2), topic("pay", 1)],
         max_partitions: u32::MAX,
     });
@@ -37,6 +39,7 @@ fn raft_group_ids_are_never_reused() {
     let id = catalog.topic("orders").unwrap().id;
     catalog.apply(Command::DeleteTopics(vec![id]));
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![topic("orders", 1)],
         max_partitions: u32::MAX,
     });
@@ -51,11 +54,13 @@ fn raft_group_ids_are_never_reused() {
 fn one_bad_topic_does_not_stop_the_others() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![topic("a.b", 1)],
         max_partitions: u32::MAX,
     });
 
     let outcome = catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![topic("a_b", 1), topic("c", 1), topic("a.b", 1)],
         max_partitions: u32::MAX,
     });
@@ -246,6 +251,7 @@ fn a_cancelled_reassignment_restores_the_original_replicas() {
 fn only_one_of_two_conflicting_plans_is_applied() {
     let mut catalog = four_nodes();
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![NewTopic {
             partitions: vec![vec![NodeId(1)]],
             ..topic("alone", 1)
@@ -322,6 +328,7 @@ fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
     let error = Outcome::Topics(vec![TopicOutcome::Rejected(drained.clone())]);
     assert_eq!(
         catalog.apply(Command::CreateTopics {
+            owner: Default::default(),
             topics: vec![new],
             max_partitions: u32::MAX
         }),
@@ -329,6 +336,7 @@ fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
     );
 
     let more = Command::AddPartitions {
+        owner: Default::default(),
         max_partitions: u32::MAX,
         topic: catalog.topic("moved").unwrap().id,
         total: 2,
@@ -603,6 +611,7 @@ fn four_nodes() -> Catalog {
     });
     (1..=4).for_each(|id| _ = catalog.apply(Command::RegisterNode(node(id, 1))));
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![NewTopic {
             partitions: vec![voters],
             ..topic("moved", 1)
@@ -701,7 +710,7 @@ proptest! {
         let mut catalog = Catalog::default();
         catalog.apply(Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "c".to_owned(), history_id: HistoryId([7; 16]), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new(), security: Default::default() });
         catalog.apply(Command::Admit { node: NodeId(2), directory: [7; 16] });
-        let create = Command::CreateTopics { topics: names.iter().map(|name| topic(name, count)).collect(), max_partitions: u32::MAX };
+        let create = Command::CreateTopics { owner: Default::default(), topics: names.iter().map(|name| topic(name, count)).collect(), max_partitions: u32::MAX };
         prop_assert_eq!(&Command::decode(&create.encode()).unwrap(), &create);
         catalog.apply(create);
         catalog.apply(Command::TakeProducerIds { count: 7 });
@@ -755,6 +764,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
         vec![NodeId(2), NodeId(3)],
     ];
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![orders],
         max_partitions: u32::MAX,
     });
@@ -841,6 +851,7 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
     };
     let topics = vec![topic("a", 3), topic("bb", 3), internal, topic("ccc", 2)];
     let extend = |max_partitions| Command::AddPartitions {
+        owner: Default::default(),
         topic: topic("a", 0).id,
         total: 4,
         replicas: vec![vec![NodeId(1)]],
@@ -849,6 +860,7 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
 
     assert_eq!(
         rejections(Command::CreateTopics {
+            owner: Default::default(),
             topics,
             max_partitions: 5
         }),
@@ -859,7 +871,9 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
 
     rejections(Command::DeleteTopics(vec![topic("a", 0).id]));
     assert_eq!(
-        catalog.check_partition_cap(false, 4, 5).err(),
+        catalog
+            .check_partition_cap(&Owner::Cluster, false, 4, 5)
+            .err(),
         too_many(2, 4)
     );
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);

@@ -5,9 +5,17 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::TopicOwners;
 use super::topic_config::definition;
 use super::zones::OBSERVER_MAX_LAG;
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
+use crate::wire::encoded_len;
+
+/// A topic's id and flag, and the lengths of its lists.
+const TOPIC_FIXED_BYTES: usize = 24;
+/// What a recovery may add to the catalog for a partition. It is charged in advance, because a recovery is never
+/// refused.
+const RECOVERY_BYTES: usize = 32;
 
 /// Config values by key.
 pub type Configs = OrdMap<Arc<str>, Arc<str>>;
@@ -22,6 +30,7 @@ pub struct Topic {
     /// Config overrides of this topic, by Kafka's names; any other key has its default.
     #[serde(with = "crate::wire::as_sequence")]
     pub configs: Configs,
+    pub owners: TopicOwners,
     /// A shared copy of the cluster's topic defaults, so that a topic alone gives its settings; empty in an internal topic.
     #[serde(skip)]
     pub defaults: Configs,
@@ -63,13 +72,16 @@ impl Topic {
             .min()
     }
 
-    /// Number of partitions that count towards the cluster's cap.
-    pub(super) fn user_partitions(&self) -> usize {
-        if self.internal {
-            0
-        } else {
-            self.partitions.len()
-        }
+    /// The bytes of the catalog that are charged for this topic.
+    pub(super) fn charged_bytes(&self) -> usize {
+        let partitions: usize = self.partitions.iter().map(Partition::charged_bytes).sum();
+        self.head_bytes() + partitions
+    }
+
+    /// The same without its partitions.
+    pub(super) fn head_bytes(&self) -> usize {
+        let configs = config_bytes(&self.configs);
+        TOPIC_FIXED_BYTES + encoded_len(&self.name) + encoded_len(&self.owners) + configs
     }
 
     /// How far an observer may be behind the leader and still serve consumers.
@@ -98,6 +110,11 @@ impl Partition {
             observers: Vec::new(),
             is_ranked: false,
         }
+    }
+
+    /// The bytes of the catalog that are charged for this partition.
+    pub(super) fn charged_bytes(&self) -> usize {
+        encoded_len(self) + RECOVERY_BYTES
     }
 
     /// Whether the node has a replica of any kind, or is about to get one.
@@ -178,6 +195,10 @@ impl Partition {
             && !self.original_replicas.contains(&node)
             && self.removal_count(node) < ReplicaId::MAX_REMOVAL_COUNT
     }
+}
+
+pub(super) fn config_bytes(configs: &Configs) -> usize {
+    configs.iter().map(|config| encoded_len(&config)).sum()
 }
 
 /// Returns those of `nodes` that are not among `others`.

@@ -4,6 +4,7 @@
 //! says why: rejecting the value would stop MirrorMaker or an operator's manifest from creating the topic at all.
 
 use super::{Topic, zones};
+use crate::security::Role;
 
 /// The type of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +22,9 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug)]
 pub struct ConfigKey {
     pub name: &'static str,
+    /// The role that the admin API requires to change the key of an existing topic. An operator deletes no data, so this
+    /// is `Admin` for every key that has a say in when stored records, or a copy of them, are deleted.
+    pub role: Role,
     pub kind: Kind,
     pub default: &'static str,
     pub allowed: Allowed,
@@ -72,10 +76,21 @@ pub struct CompactionConfig {
 /// The largest batch that is accepted, whatever `max.message.bytes` says.
 const MAX_BATCH_BYTES: i64 = 64 << 20;
 
+/// The longest value of most keys. Values are parsed often, some for every produce request.
+const MAX_VALUE_BYTES: usize = 1024;
+/// Kafka's limit. It applies to the lists of throttled replicas, which Kafka's tools fill and Chronik never parses.
+const MAX_UNUSED_LIST_BYTES: usize = i16::MAX as usize;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidConfig {
     #[error("unknown topic config {0:?}")]
     Unknown(String),
+    #[error("the value of {key} has {bytes} bytes, and at most {max} are allowed")]
+    TooLong {
+        key: &'static str,
+        bytes: usize,
+        max: usize,
+    },
     #[error("{key}={value:?} is not {expected}")]
     Malformed {
         key: &'static str,
@@ -100,6 +115,7 @@ pub enum InvalidConfig {
 pub const KEYS: &[ConfigKey] = &[
     ConfigKey {
         name: "cleanup.policy",
+        role: Role::Admin,
         kind: Kind::List,
         default: "delete",
         allowed: Allowed::OneOf(&["delete", "compact"]),
@@ -107,6 +123,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "compression.gzip.level",
+        role: Role::Operator,
         kind: Kind::Int,
         default: "-1",
         allowed: Allowed::Range { min: -1, max: 9 },
@@ -114,6 +131,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "compression.lz4.level",
+        role: Role::Operator,
         kind: Kind::Int,
         default: "9",
         allowed: Allowed::Range { min: 1, max: 17 },
@@ -121,6 +139,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "compression.type",
+        role: Role::Operator,
         kind: Kind::Text,
         default: "producer",
         allowed: Allowed::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
@@ -128,6 +147,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "compression.zstd.level",
+        role: Role::Operator,
         kind: Kind::Int,
         default: "3",
         allowed: Allowed::Range {
@@ -138,6 +158,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "delete.retention.ms",
+        role: Role::Admin,
         kind: Kind::Long,
         default: "86400000",
         allowed: Allowed::Range {
@@ -148,6 +169,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "file.delete.delay.ms",
+        role: Role::Operator,
         kind: Kind::Long,
         default: "60000",
         allowed: Allowed::Range {
@@ -158,6 +180,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "flush.messages",
+        role: Role::Operator,
         kind: Kind::Long,
         default: "1",
         allowed: Allowed::Range {
@@ -168,6 +191,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "flush.ms",
+        role: Role::Operator,
         kind: Kind::Long,
         default: "0",
         allowed: Allowed::Range {
@@ -178,6 +202,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "follower.replication.throttled.replicas",
+        role: Role::Operator,
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
@@ -185,6 +210,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "index.interval.bytes",
+        role: Role::Operator,
         kind: Kind::Int,
         default: "4096",
         allowed: Allowed::Range {
@@ -195,6 +221,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "leader.replication.throttled.replicas",
+        role: Role::Operator,
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
@@ -202,6 +229,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: zones::LEADER_ZONES,
+        role: Role::Operator,
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
@@ -209,6 +237,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "local.retention.bytes",
+        role: Role::Admin,
         kind: Kind::Long,
         default: "-2",
         allowed: Allowed::Range {
@@ -219,6 +248,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "local.retention.ms",
+        role: Role::Admin,
         kind: Kind::Long,
         default: "-2",
         allowed: Allowed::Range {
@@ -229,6 +259,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "max.compaction.lag.ms",
+        role: Role::Admin,
         kind: Kind::Long,
         default: "9223372036854775807",
         allowed: Allowed::Range {
@@ -239,6 +270,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "max.message.bytes",
+        role: Role::Operator,
         kind: Kind::Int,
         default: "1048588",
         allowed: Allowed::Range {
@@ -249,6 +281,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "message.timestamp.after.max.ms",
+        role: Role::Operator,
         kind: Kind::Long,
         default: "3600000",
         allowed: Allowed::Range {
@@ -259,6 +292,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "message.timestamp.before.max.ms",
+        role: Role::Operator,
         kind: Kind::Long,
         default: "9223372036854775807",
         allowed: Allowed::Range {
@@ -269,6 +303,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "message.timestamp.type",
+        role: Role::Operator,
         kind: Kind::Text,
         default: "CreateTime",
         allowed: Allowed::OneOf(&["CreateTime", "LogAppendTime"]),
@@ -276,6 +311,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "min.cleanable.dirty.ratio",
+        role: Role::Admin,
         kind: Kind::Double,
         default: "0.5",
         allowed: Allowed::Any,
@@ -283,6 +319,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "min.compaction.lag.ms",
+        role: Role::Admin,
         kind: Kind::Long,
         default: "0",
         allowed: Allowed::Range {
@@ -293,6 +330,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "min.insync.replicas",
+        role: Role::Operator,
         kind: Kind::Int,
         default: "1",
         allowed: Allowed::Range {
@@ -303,6 +341,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: zones::OBSERVER_MAX_LAG,
+        role: Role::Operator,
         kind: Kind::Long,
         default: "30000",
         allowed: Allowed::Range {
@@ -313,6 +352,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: zones::OBSERVER_ZONES,
+        role: Role::Operator,
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
@@ -320,6 +360,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "preallocate",
+        role: Role::Operator,
         kind: Kind::Boolean,
         default: "true",
         allowed: Allowed::Any,
@@ -327,6 +368,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "remote.log.copy.disable",
+        role: Role::Admin,
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
@@ -334,6 +376,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "remote.log.delete.on.disable",
+        role: Role::Admin,
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
@@ -341,6 +384,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "remote.storage.enable",
+        role: Role::Admin,
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
@@ -348,6 +392,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "retention.bytes",
+        role: Role::Admin,
         kind: Kind::Long,
         default: "-1",
         allowed: Allowed::Range {
@@ -358,6 +403,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "retention.ms",
+        role: Role::Admin,
         kind: Kind::Long,
         default: "604800000",
         allowed: Allowed::Range {
@@ -368,6 +414,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "segment.bytes",
+        role: Role::Operator,
         kind: Kind::Int,
         default: "1073741824",
         allowed: Allowed::Range {
@@ -378,6 +425,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "segment.index.bytes",
+        role: Role::Operator,
         kind: Kind::Int,
         default: "10485760",
         allowed: Allowed::Range {
@@ -388,6 +436,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "segment.jitter.ms",
+        role: Role::Operator,
         kind: Kind::Long,
         default: "0",
         allowed: Allowed::Range {
@@ -398,6 +447,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "segment.ms",
+        role: Role::Operator,
         kind: Kind::Long,
         default: "604800000",
         allowed: Allowed::Range {
@@ -408,6 +458,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "unclean.leader.election.enable",
+        role: Role::Operator,
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
@@ -480,7 +531,9 @@ pub fn key_of_broker_name(name: &str) -> Option<&'static ConfigKey> {
 /// Checks one assignment.
 pub fn check(name: &str, value: &str) -> Result<(), InvalidConfig> {
     let key = definition(name)?;
+    check_length(key, value)?;
     check_kind(key, value)?;
+
     match key.allowed {
         Allowed::Any => Ok(()),
         Allowed::OneOf(allowed) => check_one_of(key, value, allowed),
@@ -565,6 +618,23 @@ impl LogConfig {
             timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
         }
     }
+}
+
+fn check_length(key: &ConfigKey, value: &str) -> Result<(), InvalidConfig> {
+    let max = if key.kind == Kind::List && !key.has_effect() {
+        MAX_UNUSED_LIST_BYTES
+    } else {
+        MAX_VALUE_BYTES
+    };
+
+    if value.len() > max {
+        return Err(InvalidConfig::TooLong {
+            key: key.name,
+            bytes: value.len(),
+            max,
+        });
+    }
+    Ok(())
 }
 
 fn check_kind(key: &'static ConfigKey, value: &str) -> Result<(), InvalidConfig> {

@@ -101,23 +101,23 @@ impl Topics {
             .by_name
             .get_mut(name)
             .expect("the caller has looked up the partition");
-        let previous = &mut Arc::make_mut(topic).partitions[number];
+        let topic = Arc::make_mut(topic);
         assert_eq!(
-            previous.group, partition.group,
+            topic.partitions[number].group, partition.group,
             "a partition keeps its Raft group"
         );
 
-        self.totals.remove_partition(name, number, previous);
-        self.totals.add_partition(name, number, &partition);
-        *previous = partition;
+        self.totals.remove_partition(topic, number);
+        topic.partitions[number] = partition;
+        self.totals.add_partition(topic, number);
     }
 
-    pub(super) fn set_configs(&mut self, name: &str, configs: Configs) {
-        let topic = self
-            .by_name
-            .get_mut(name)
-            .expect("the caller has looked up the topic");
-        Arc::make_mut(topic).configs = configs;
+    /// Replaces a topic of which only the configs and their owner have changed.
+    pub(super) fn replace_configs(&mut self, topic: Topic) {
+        self.totals.charge_head(&topic);
+        let previous = self.by_name.insert(topic.name.clone(), Arc::new(topic));
+        let previous = previous.expect("only an existing topic is replaced");
+        self.totals.release_head(&previous);
     }
 
     /// Gives every topic that is not internal a copy of the cluster's defaults.

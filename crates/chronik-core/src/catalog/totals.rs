@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{Partition, Topic};
+use super::Topic;
 use crate::ids::NodeId;
+use crate::pool::Ledger;
 
 /// The partitions assigned to a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,8 +21,10 @@ pub(crate) struct Load {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) partitions: usize,
-    /// Partitions of all topics that are not internal.
-    pub(super) user_partitions: usize,
+    /// Partitions of all topics that are not internal, by owner.
+    pub(super) user_partitions: Arc<Ledger>,
+    /// Bytes of all topics, by owner.
+    pub(super) bytes: Arc<Ledger>,
     /// Partitions that have observers or an election order.
     pub(super) zoned_partitions: usize,
     /// Without the nodes that hold nothing.
@@ -44,27 +47,44 @@ pub(super) fn metric_name(name: &str) -> Option<String> {
 impl Totals {
     pub(super) fn add_topic(&mut self, topic: &Topic) {
         self.partitions += topic.partitions.len();
-        self.user_partitions += topic.user_partitions();
+        self.charge_head(topic);
         if let Some(name) = metric_name(&topic.name) {
             self.metric_names.insert(name, topic.name.clone());
         }
-        for (number, partition) in topic.partitions.iter().enumerate() {
-            self.add_partition(&topic.name, number, partition);
+        for number in 0..topic.partitions.len() {
+            self.add_partition(topic, number);
         }
     }
 
     pub(super) fn remove_topic(&mut self, topic: &Topic) {
         self.partitions -= topic.partitions.len();
-        self.user_partitions -= topic.user_partitions();
+        self.release_head(topic);
         if let Some(name) = metric_name(&topic.name) {
             self.metric_names.remove(&name);
         }
-        for (number, partition) in topic.partitions.iter().enumerate() {
-            self.remove_partition(&topic.name, number, partition);
+        for number in 0..topic.partitions.len() {
+            self.remove_partition(topic, number);
         }
     }
 
-    pub(super) fn add_partition(&mut self, topic: &Arc<str>, number: usize, partition: &Partition) {
+    pub(super) fn charge_head(&mut self, topic: &Topic) {
+        let tenant = topic.owners.configs.tenant();
+        Arc::make_mut(&mut self.bytes).charge(&tenant, topic.head_bytes());
+    }
+
+    pub(super) fn release_head(&mut self, topic: &Topic) {
+        let tenant = topic.owners.configs.tenant();
+        Arc::make_mut(&mut self.bytes).release(&tenant, topic.head_bytes());
+    }
+
+    pub(super) fn add_partition(&mut self, topic: &Topic, number: usize) {
+        let partition = &topic.partitions[number];
+        let tenant = topic.owners.of_partition(number).tenant();
+        Arc::make_mut(&mut self.bytes).charge(&tenant, partition.charged_bytes());
+        if !topic.internal {
+            Arc::make_mut(&mut self.user_partitions).charge(&tenant, 1);
+        }
+
         for (position, node) in partition.replicas.iter().enumerate() {
             let load = self.loads.entry(*node).or_default();
             load.holds += 1;
@@ -72,16 +92,18 @@ impl Totals {
         }
         self.zoned_partitions += usize::from(partition.is_zoned());
         if partition.is_reassigning() {
-            self.reassigning.insert((topic.clone(), number));
+            self.reassigning.insert((topic.name.clone(), number));
         }
     }
 
-    pub(super) fn remove_partition(
-        &mut self,
-        topic: &Arc<str>,
-        number: usize,
-        partition: &Partition,
-    ) {
+    pub(super) fn remove_partition(&mut self, topic: &Topic, number: usize) {
+        let partition = &topic.partitions[number];
+        let tenant = topic.owners.of_partition(number).tenant();
+        Arc::make_mut(&mut self.bytes).release(&tenant, partition.charged_bytes());
+        if !topic.internal {
+            Arc::make_mut(&mut self.user_partitions).release(&tenant, 1);
+        }
+
         for (position, node) in partition.replicas.iter().enumerate() {
             let load = self
                 .loads
@@ -96,7 +118,7 @@ impl Totals {
 
         self.zoned_partitions -= usize::from(partition.is_zoned());
         if partition.is_reassigning() {
-            self.reassigning.remove(&(topic.clone(), number));
+            self.reassigning.remove(&(topic.name.clone(), number));
         }
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::capacity::check_reserve;
 use super::configs::replace_topic_defaults;
 use super::reassignment::forget_finished_operations;
 use super::{Catalog, CatalogError, Partition, PartitionRecovery, Topic, TopicOutcome};
@@ -79,6 +80,7 @@ pub(super) fn set_zoning(
 ) -> Result<TopicOutcome, CatalogError> {
     let topic = catalog.topic_by_id(id).ok_or(CatalogError::UnknownTopic)?;
 
+    let bytes_before = topic.charged_bytes();
     let mut topic = Topic::clone(topic);
     for change in changes {
         let Some(partition) = topic.partitions.get_mut(change.partition as usize) else {
@@ -99,6 +101,7 @@ pub(super) fn set_zoning(
         partition.observers = change.observers;
     }
 
+    check_reserve(catalog, bytes_before, topic.charged_bytes())?;
     Ok(TopicOutcome::Reassigned(catalog.topics.replace(topic)))
 }
 

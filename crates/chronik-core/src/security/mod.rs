@@ -34,11 +34,21 @@ pub use quota::{
 };
 pub use state::{AuthorizationMode, Role, Security};
 
-// Every node applies these limits to the same log, so changing one takes a new feature level. Together they keep a
-// snapshot of the catalog within what the peer transport queues.
+// Every node applies these limits to the same log, so changing one takes a new feature level.
 
 /// Maximum length of a principal, and of the name of a user, token, resource or client.
 pub const MAX_NAME_BYTES: usize = 256;
 pub const MAX_ACLS: usize = 50_000;
 /// Maximum number of users, of API tokens, of role bindings and of quota entities.
 pub const MAX_ENTRIES: usize = 10_000;
+
+/// The most that these limits let the security state add to an encoded catalog.
+pub(crate) const MAX_ENCODED_BYTES: usize = {
+    let acl = 3 * MAX_NAME_BYTES + 32;
+    // A user has two salts of up to 256 bytes, and four keys.
+    let user = MAX_NAME_BYTES + 768;
+    let token = 2 * MAX_NAME_BYTES + 128;
+    let role = MAX_NAME_BYTES + 32;
+    let quota = 2 * MAX_NAME_BYTES + 128;
+    MAX_ACLS * acl + MAX_ENTRIES * (user + token + role + quota)
+};

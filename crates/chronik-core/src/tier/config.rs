@@ -86,3 +86,48 @@ impl Default for Settings {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::topic_config::{self, KEYS};
+    use crate::catalog::{Configs, TopicOwners};
+    use crate::ids::TopicId;
+    use crate::security::Role;
+
+    #[test]
+    fn no_key_of_an_operator_changes_what_is_deleted() {
+        let plain = Topic {
+            id: TopicId::ZERO,
+            name: "orders".into(),
+            internal: false,
+            partitions: Vec::new(),
+            configs: Configs::unit("cleanup.policy".into(), "compact,delete".into()),
+            owners: TopicOwners::default(),
+            defaults: Configs::new(),
+        };
+        let mut tiered = plain.clone();
+        tiered
+            .configs
+            .insert("remote.storage.enable".into(), "true".into());
+
+        for key in KEYS.iter().filter(|key| key.role < Role::Admin) {
+            for value in ["1", "5000", "true", "false", "delete", "LogAppendTime"] {
+                if topic_config::check(key.name, value).is_err() {
+                    continue;
+                }
+
+                for before in [&plain, &tiered] {
+                    let mut after = before.clone();
+                    after.configs.insert(key.name.into(), value.into());
+                    assert_eq!(TierConfig::of(&after), TierConfig::of(before), "{key:?}");
+                    assert_eq!(
+                        LogConfig::of(&after).compaction,
+                        LogConfig::of(before).compaction,
+                        "{key:?}"
+                    );
+                }
+            }
+        }
+    }
+}

@@ -358,6 +358,7 @@ fn the_catalog_remembers_prefixes_until_they_may_be_emptied() {
             configs: vec![("remote.storage.enable".to_owned(), enabled.to_owned())],
         }];
         let create = Command::CreateTopics {
+            owner: Default::default(),
             topics,
             max_partitions: 10,
         };

@@ -274,6 +274,7 @@ mod tests {
         }
 
         catalog.apply(Command::CreateTopics {
+            owner: Default::default(),
             topics: vec![NewTopic {
                 name: "orders".to_owned(),
                 id: TOPIC,

@@ -71,6 +71,7 @@ fn commands() -> Vec<Command> {
             max: FeatureLevel(2),
         },
     };
+    let alice = crate::catalog::Owner::User(crate::security::Principal::user("alice"));
     let new_topic = |name: &str, id| NewTopic {
         name: name.to_owned(),
         id,
@@ -110,22 +111,26 @@ fn commands() -> Vec<Command> {
             wanted: nodes(&[1, 2, 3]),
         },
         Command::CreateTopics {
+            owner: alice.clone(),
             topics: vec![new_topic("orders", ORDERS), new_topic("deleted", DELETED)],
             max_partitions: 100,
         },
         Command::DeleteTopics(vec![DELETED]),
         Command::AddPartitions {
+            owner: alice.clone(),
             topic: ORDERS,
             total: 4,
             replicas: vec![nodes(&[2, 1])],
             max_partitions: 100,
         },
         Command::SetConfigs {
+            owner: alice.clone(),
             topic: ORDERS,
             changes: vec![("retention.ms".to_owned(), Some("9".to_owned()))],
         },
         Command::SetTopicDefaults(vec![("segment.ms".to_owned(), Some("8".to_owned()))]),
         Command::SetGroupConfigs {
+            owner: alice.clone(),
             group: "billing".to_owned(),
             changes: vec![(GroupKey::SessionTimeout, Some(7000))],
         },

@@ -99,6 +99,7 @@ mod tests {
 
         let mut catalog = Catalog::default();
         catalog.apply(Command::CreateTopics {
+            owner: Default::default(),
             topics: (1..=20).map(topic).collect(),
             max_partitions: 60,
         });

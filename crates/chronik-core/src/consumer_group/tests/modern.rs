@@ -43,6 +43,7 @@ impl Harness {
 
         let mut catalog = Catalog::default();
         catalog.apply(Command::CreateTopics {
+            owner: Default::default(),
             topics: vec![topic(1), topic(2)],
             max_partitions: 9,
         });

@@ -24,6 +24,7 @@ fn create_topic(catalog: &mut Catalog, name: &str) {
         configs: Vec::new(),
     };
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![topic],
         max_partitions: 100,
     });

@@ -24,6 +24,7 @@ fn grown_to(nodes: u64) -> Catalog {
 
 fn create_internal_topic(catalog: &mut Catalog) {
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![NewTopic {
             name: "__offsets".to_owned(),
             id: TOPIC,

@@ -60,6 +60,7 @@ impl World {
         let mut catalog = cluster(NODES, 0);
         let replicas = [1, 2, 3].map(NodeId).to_vec();
         catalog.apply(Command::CreateTopics {
+            owner: Default::default(),
             topics: vec![NewTopic {
                 name: "moved".to_owned(),
                 id: TOPIC,

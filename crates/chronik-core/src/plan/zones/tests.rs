@@ -64,6 +64,7 @@ fn set_default(catalog: &mut Catalog, key: &str, value: &str) -> Outcome {
 fn set(catalog: &mut Catalog, key: &str, value: &str) -> Outcome {
     let changes = vec![(key.into(), Some(value.into()))];
     catalog.apply(Command::SetConfigs {
+        owner: Default::default(),
         topic: TOPIC,
         changes,
     })
@@ -83,6 +84,7 @@ fn create(catalog: &mut Catalog, name: &str, count: usize, factor: usize) {
     };
 
     catalog.apply(Command::CreateTopics {
+        owner: Default::default(),
         topics: vec![topic],
         max_partitions: u32::MAX,
     });

@@ -319,6 +319,7 @@ impl World {
             Some(_) if number == 0 => Command::DeleteTopics(vec![id]),
             None if number == 0 && self.catalog.version > 0 => return,
             Some(topic) => Command::AddPartitions {
+                owner: Default::default(),
                 topic: id,
                 total: topic.partitions.len() as u32 + 2,
                 replicas,
@@ -334,6 +335,7 @@ impl World {
                     configs: Vec::new(),
                 };
                 Command::CreateTopics {
+                    owner: Default::default(),
                     topics: vec![topic],
                     max_partitions,
                 }
