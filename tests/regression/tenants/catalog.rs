@@ -259,7 +259,7 @@ fn a_tenant_cannot_fill_the_catalog_against_the_others() {
 
 #[test]
 fn an_oversized_peer_frame_is_counted_and_logged_as_an_error() {
-    let broker = Broker::start_with(&[("peer.listen", "127.0.0.1:0")]);
+    let broker = Broker::start_with(&[]);
     let (port, _) = peer_port(&broker);
 
     // The HTTP/2 frame of the hello also gets the prefix of a second gRPC message, which announces 256 MiB.
