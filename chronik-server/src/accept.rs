@@ -1,7 +1,9 @@
 //! The accept loop of all ports: caps on open connections, and which one is closed when a cap is reached.
 
+mod proxy;
+
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -9,12 +11,15 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use ipnet::IpNet;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use crate::telemetry::metrics::{Closing, Listener, Metrics};
+use proxy::HeaderError;
 
 /// Pause after a failed accept: running out of file descriptors is not cured by retrying at once.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -38,7 +43,11 @@ pub(crate) struct Connections {
     cap: usize,
     address_cap: usize,
     when_full: WhenFull,
-    tasks: JoinSet<()>,
+    /// For each socket, the hosts whose connections begin with a PROXY header.
+    trusted_proxies: Vec<Vec<IpNet>>,
+    tasks: JoinSet<Ended>,
+    /// Connections whose PROXY header has been read. They are admitted before any other is accepted.
+    proxied: VecDeque<Accepted>,
     open: HashMap<Id, Open>,
     /// Has only the addresses of `open`.
     open_by_address: HashMap<IpAddr, usize>,
@@ -51,6 +60,32 @@ struct Open {
     task: AbortHandle,
     activity: Activity,
     address: IpAddr,
+    stage: Stage,
+}
+
+/// What a connection's task does. A proxy's connection has two tasks in turn, because the cap per address can be applied
+/// only once the header has named the client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    ProxyHeader,
+    Serving,
+}
+
+struct Accepted {
+    /// The position of the listening socket.
+    socket: usize,
+    stream: TcpStream,
+    client: SocketAddr,
+}
+
+/// The result of a connection's task.
+enum Ended {
+    Closed,
+    HeaderRead(Accepted),
+    HeaderRefused {
+        proxy: SocketAddr,
+        error: HeaderError,
+    },
 }
 
 /// Limits a warning that clients can cause.
@@ -86,7 +121,9 @@ impl Connections {
             cap,
             address_cap: usize::MAX,
             when_full,
+            trusted_proxies: Vec::new(),
             tasks: JoinSet::new(),
+            proxied: VecDeque::new(),
             open: HashMap::new(),
             open_by_address: HashMap::new(),
             created_at: Instant::now(),
@@ -100,6 +137,12 @@ impl Connections {
         if (1..self.cap).contains(&cap) {
             self.address_cap = cap;
         }
+        self
+    }
+
+    /// Takes a list for each of the sockets of [`Self::accept_any`].
+    pub(crate) fn with_trusted_proxies(mut self, by_socket: Vec<Vec<IpNet>>) -> Connections {
+        self.trusted_proxies = by_socket;
         self
     }
 
@@ -125,6 +168,10 @@ impl Connections {
     {
         let mut position = 0;
         loop {
+            while let Some(accepted) = self.proxied.pop_front() {
+                self.admit(accepted, Stage::Serving, &mut serve).await;
+            }
+
             // The sockets take turns, so that a flood on one does not starve the others.
             let next = poll_fn(|context| {
                 for _ in 0..sockets.len() {
@@ -147,23 +194,17 @@ impl Connections {
 
             match accepted {
                 Ok((stream, client)) => {
-                    // If no slot can be freed, close it at once: a client left in the backlog would hang.
-                    if self.free_slot(client).await {
-                        let activity = Activity::new(self.created_at);
-                        let task =
-                            self.tasks
-                                .spawn(serve(position, stream, client, activity.clone()));
-                        let address = network_of(client.ip());
-                        *self.open_by_address.entry(address).or_default() += 1;
-                        self.open.insert(
-                            task.id(),
-                            Open {
-                                task,
-                                activity,
-                                address,
-                            },
-                        );
-                    }
+                    let accepted = Accepted {
+                        socket: position,
+                        stream,
+                        client,
+                    };
+                    let stage = if self.is_from_proxy(&accepted) {
+                        Stage::ProxyHeader
+                    } else {
+                        Stage::Serving
+                    };
+                    self.admit(accepted, stage, &mut serve).await;
                 }
                 Err(error) => {
                     if self.warnings.may_warn() {
@@ -177,16 +218,67 @@ impl Connections {
 
     /// Waits until all connections have ended. Dropping `self` closes them instead.
     pub(crate) async fn drain(&mut self) {
+        for open in self.open.values() {
+            if open.stage == Stage::ProxyHeader {
+                open.task.abort();
+            }
+        }
+
         while let Some(ended) = self.tasks.join_next_with_id().await {
             self.remove(ended);
         }
     }
 
+    fn is_from_proxy(&self, accepted: &Accepted) -> bool {
+        let Some(proxies) = self.trusted_proxies.get(accepted.socket) else {
+            return false;
+        };
+        let address = accepted.client.ip().to_canonical();
+        proxies.iter().any(|network| network.contains(&address))
+    }
+
+    /// Starts a connection's task. If no slot can be freed, the connection is closed at once: a client left in the
+    /// backlog would hang.
+    async fn admit<F>(
+        &mut self,
+        accepted: Accepted,
+        stage: Stage,
+        serve: &mut impl FnMut(usize, TcpStream, SocketAddr, Activity) -> F,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let client = accepted.client;
+        if !self.free_slot(client, stage).await {
+            return;
+        }
+
+        let activity = Activity::new(self.created_at);
+        let task = match stage {
+            Stage::ProxyHeader => self.tasks.spawn(read_proxy_header(accepted)),
+            Stage::Serving => {
+                let served = serve(accepted.socket, accepted.stream, client, activity.clone());
+                self.tasks.spawn(served.map(|()| Ended::Closed))
+            }
+        };
+
+        let address = network_of(client.ip());
+        *self.open_by_address.entry(address).or_default() += 1;
+        self.open.insert(
+            task.id(),
+            Open {
+                task,
+                activity,
+                address,
+                stage,
+            },
+        );
+    }
+
     /// Whether one more connection fits, if necessary after closing another.
-    async fn free_slot(&mut self, client: SocketAddr) -> bool {
+    async fn free_slot(&mut self, client: SocketAddr, stage: Stage) -> bool {
         let address = network_of(client.ip());
         let of_address = self.open_by_address.get(&address).copied().unwrap_or(0);
-        let crowded = if of_address >= self.address_cap {
+        let crowded = if stage == Stage::Serving && of_address >= self.address_cap {
             Some(address)
         } else {
             None
@@ -258,8 +350,8 @@ impl Connections {
         }
     }
 
-    fn remove(&mut self, ended: Result<(Id, ()), JoinError>) {
-        let id = ended.as_ref().map_or_else(JoinError::id, |(id, ())| *id);
+    fn remove(&mut self, ended: Result<(Id, Ended), JoinError>) {
+        let id = ended.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
         if let Some(Open { address, .. }) = self.open.remove(&id) {
             match self.open_by_address.get_mut(&address) {
                 Some(count) if *count > 1 => *count -= 1,
@@ -267,12 +359,39 @@ impl Connections {
             }
         }
 
-        if let Err(error) = ended
-            && error.is_panic()
-        {
-            // The panic hook has logged the panic itself.
-            warn!(listener = ?self.listener, %error, "a connection's task failed; the connection is closed");
+        match ended {
+            Ok((_, Ended::HeaderRead(accepted))) => self.proxied.push_back(accepted),
+            Ok((_, Ended::HeaderRefused { proxy, error })) => self.report_bad_header(proxy, &error),
+            Err(error) if error.is_panic() => {
+                // The panic hook has logged the panic itself.
+                warn!(listener = ?self.listener, %error, "a connection's task failed; the connection is closed");
+            }
+            Ok((_, Ended::Closed)) | Err(_) => {}
         }
+    }
+
+    fn report_bad_header(&mut self, proxy: SocketAddr, error: &HeaderError) {
+        self.metrics
+            .kafka
+            .closed
+            .at(Closing::ProxyHeader)
+            .increment();
+        if self.warnings.may_warn() {
+            warn!(%proxy, %error, "a host in `trusted_proxies` sent no valid PROXY header, so its connection is closed; enable version 2 of the protocol there");
+        }
+    }
+}
+
+async fn read_proxy_header(mut accepted: Accepted) -> Ended {
+    let proxy = accepted.client;
+    match proxy::read_client_address(&mut accepted.stream).await {
+        Ok(client) => {
+            accepted.client = client.unwrap_or(proxy);
+            Ended::HeaderRead(accepted)
+        }
+        // Load balancers probe a port by connecting without sending anything.
+        Err(HeaderError::Missing(_)) => Ended::Closed,
+        Err(error) => Ended::HeaderRefused { proxy, error },
     }
 }
 

@@ -23,6 +23,7 @@ use std::time::Duration;
 use chronik_core::catalog::SecurityProtocol;
 use chronik_security::Mechanism;
 use chronik_security::tls::ClientAuth;
+use ipnet::IpNet;
 
 use crate::chaos;
 use definition::{config_section, config_table};
@@ -86,6 +87,8 @@ config_table! {
         mechanisms: Vec<Mechanism> = "SCRAM-SHA-256,SCRAM-SHA-512", change Restart;
         /// Whether a TLS client presents a certificate of `tls.ca`. Its subject is the principal, unless the client also logs in with SASL.
         client_auth: ClientAuth = "none", change Restart;
+        /// Addresses or networks, like `10.0.0.0/28`, of load balancers that begin each connection with a header of the PROXY protocol, version 2. ACLs, limits and the audit log then use the client's address from that header. Other hosts connect without one.
+        trusted_proxies: Vec<IpNet> = "", change Restart;
         /// Socket send buffer size per connection of every Kafka listener, which the kernel doubles for its own overhead; 0 leaves the size to the kernel. Larger buffers help on high-latency links, where a consumer receives at most one buffer per round trip.
         send_buffer_bytes: Size = "512KiB", range "0B" to "64MiB", change Restart;
     }
@@ -182,6 +185,8 @@ config_table! {
         audience: Option<FreeText> = "", change Restart;
         /// The claim that holds the user name.
         principal_claim: String = "sub", change Restart;
+        /// The claim that lists the groups of a user, like `groups`. The ACLs of `Group:NAME` then apply to each member. Empty means that users have no groups.
+        groups_claim: Option<String> = "", change Restart;
         /// Certificate authorities of the server of `oauth.jwks`; empty means those of the operating system.
         ca: Option<PathBuf> = "", change Restart;
     }
@@ -372,7 +377,7 @@ config_table! {
         connections: u32 = "10000", range "1" to "1000000", change Restart;
         /// Maximum number of open Kafka connections, and of admin connections, from one IP address; 0 means no limit. Beyond loopback, one address also gets at most three quarters of the admin connections. Clients behind one NAT address or proxy, or in one IPv6 /64 network, count together.
         connections_per_address: u32 = "5000", range "0" to "1000000", change Restart;
-        /// Wrong passwords per minute from one IP address; 0 means no limit. Beyond it, logins from there are slowed to this rate, but only for user names that have failed.
+        /// Wrong passwords per minute for one user name from one IP address; 0 means no limit. Beyond it, that user's logins from there are slowed to this rate.
         failed_logins_per_address: u32 = "120", range "0" to "1000000", change Restart;
         /// Admin API requests per second from one IP address; 0 means no limit.
         admin_requests_per_address: u32 = "2000", range "0" to "1000000", change Restart;
@@ -470,6 +475,8 @@ config_section! {
         mechanisms: Vec<Mechanism> = "SCRAM-SHA-256,SCRAM-SHA-512", change Restart;
         /// Whether a TLS client presents a certificate; see `kafka.client_auth`.
         client_auth: ClientAuth = "none", change Restart;
+        /// Load balancers that use the PROXY protocol; see `kafka.trusted_proxies`.
+        trusted_proxies: Vec<IpNet> = "", change Restart;
         /// Certificate chain of this listener; empty means `tls.cert`.
         cert: Option<PathBuf> = "", change Restart;
         /// Private key of this listener's `cert`.

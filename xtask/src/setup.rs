@@ -2,7 +2,7 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use xtask::{XtaskError, output, step};
@@ -92,6 +92,7 @@ pub(crate) const TO_TEST: &[Requirement] = &[
     program("kcat", "kcat"),
     program("tmux", "tmux"),
     program("dnsmasq", "dnsmasq-base"),
+    program("haproxy", "haproxy"),
     program("mkfs.ext4", "e2fsprogs"),
     program("prometheus", "prometheus"),
     program("prometheus-alertmanager", "prometheus-alertmanager"),
@@ -130,9 +131,9 @@ pub(crate) const TO_RUN_CLIENT_SUITES: &[Requirement] = &[
 pub(crate) const LLVM_COV: &str = "llvm-cov-22";
 pub(crate) const TO_MEASURE_COVERAGE: &[Requirement] = &[program(LLVM_COV, "llvm-22")];
 
-/// Packages that start a service of the same name on all interfaces, now and at every boot. The tests need only the
+/// Packages that start a service of the same name, now and at every boot. The tests need only the
 /// programs, and Alertmanager would take ports 9093 and 9094 from local clusters.
-const SERVICES: [&str; 2] = ["prometheus", "prometheus-alertmanager"];
+const SERVICES: [&str; 3] = ["haproxy", "prometheus", "prometheus-alertmanager"];
 
 pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     let missing = missing(requirements);
@@ -160,18 +161,28 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     let options = ["install", "--yes", "--no-install-recommends"];
     step::run(&install, apt(is_root).args(options).args(&packages))?;
 
-    if Path::new("/run/systemd/system").exists() {
-        // Only what was installed just now: a service that the machine already had stays as it is.
-        for service in packages.iter().filter(|name| SERVICES.contains(name)) {
-            let disable = ["systemctl", "disable", "--now", service];
-            step::run(&disable.join(" "), as_root(is_root).args(disable))?;
-        }
+    // Only what was installed just now: a service that the machine already had stays as it is.
+    for service in packages.iter().filter(|name| SERVICES.contains(name)) {
+        disable_service(service)?;
     }
 
     match self::missing(requirements).as_slice() {
         [] => Ok(()),
         still_missing => Err(install_by_hand(still_missing)),
     }
+}
+
+/// Debian's own tools work with any init system, and also in a container where none is running.
+fn disable_service(service: &str) -> Outcome {
+    step::run(
+        &format!("stop {service}"),
+        root_command("invoke-rc.d").args([service, "stop"]),
+    )?;
+    step::run(
+        &format!("disable {service}"),
+        root_command("update-rc.d").args([service, "disable"]),
+    )?;
+    Ok(())
 }
 
 fn missing(requirements: &[Requirement]) -> Vec<&Requirement> {

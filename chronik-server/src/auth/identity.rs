@@ -14,6 +14,7 @@ use crate::audit::{Event, NO_MECHANISM};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     principal: Principal,
+    groups: Arc<[Principal]>,
     method: Method,
     listener: Arc<str>,
     address: IpAddr,
@@ -39,6 +40,7 @@ impl Identity {
     pub fn anonymous(listener: Arc<str>, address: IpAddr) -> Identity {
         Identity {
             principal: Principal::anonymous(),
+            groups: Arc::default(),
             method: Method::None,
             listener,
             address: address.to_canonical(),
@@ -57,6 +59,7 @@ impl Identity {
     ) -> Identity {
         Identity {
             principal,
+            groups: Arc::default(),
             method,
             listener: self.listener.clone(),
             address: self.address,
@@ -65,8 +68,18 @@ impl Identity {
         }
     }
 
+    pub(super) fn with_groups(mut self, names: &[String]) -> Identity {
+        self.groups = names.iter().map(|name| Principal::group(name)).collect();
+        self
+    }
+
     pub fn principal(&self) -> &Principal {
         &self.principal
+    }
+
+    /// The groups that its JWT names.
+    pub fn groups(&self) -> &[Principal] {
+        &self.groups
     }
 
     pub fn method(&self) -> Method {
@@ -106,6 +119,7 @@ impl Identity {
     pub fn requester(&self) -> Requester<'_> {
         Requester {
             principal: &self.principal,
+            groups: &self.groups,
             address: self.address,
             is_super_user: self.is_super_user,
         }

@@ -71,6 +71,7 @@ impl Jwks {
             issuer: issuer.0.clone(),
             audience: audience.0.clone(),
             principal_claim: oauth.principal_claim.clone(),
+            groups_claim: oauth.groups_claim.clone(),
         };
         let (publish, state) = watch::channel(State::default());
         let (refetch, requests) = sync_channel(1);

@@ -134,7 +134,7 @@ impl<'a> Attempt<'a> {
         // Cached passwords queue too, or a right guess among many parallel ones would overtake the limit on failures.
         let turn = shared
             .passwords
-            .await_turn()
+            .await_turn(self.connection.address())
             .await
             .ok_or_else(|| self.turn_away())?;
         if shared
@@ -183,10 +183,12 @@ impl<'a> Attempt<'a> {
             Ok(verified) => verified,
             Err(error) => return Err(self.refuse("", error).await),
         };
-        match check_user(&verified.user) {
-            Ok(()) => self.admit(&verified.user, Some(verified.expires_at_ms)),
-            Err(error) => Err(self.refuse(&verified.user, error).await),
+        if let Err(error) = check_user(&verified.user) {
+            return Err(self.refuse(&verified.user, error).await);
         }
+
+        let identity = self.admit(&verified.user, Some(verified.expires_at_ms))?;
+        Ok(identity.with_groups(&verified.groups))
     }
 
     /// Reveals whether a password was right. Beyond the limit on failures, a right one waits as long as a wrong one.
@@ -235,10 +237,19 @@ impl<'a> Attempt<'a> {
             ));
         }
 
+        // An API token may stand for a certificate's principal, because an administrator has issued it for that.
+        let principal = Principal::user(user);
+        let may_be_subject = matches!(self.method, Method::Certificate | Method::ApiToken);
+        if principal.is_certificate_subject() && !may_be_subject {
+            return Err(self.report(
+                user,
+                "only a client certificate can have a user name like CN=name",
+            ));
+        }
+
         if self.method != Method::Certificate {
             self.auth.0.metrics.auth.logins.increment();
         }
-        let principal = Principal::user(user);
         let is_super_user = self.auth.is_super_user(principal.as_str());
         let identity =
             self.connection

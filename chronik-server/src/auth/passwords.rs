@@ -1,6 +1,8 @@
 //! The catalog's SCRAM credentials as records, and the verification of clear passwords against them.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -12,13 +14,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::MAX_WAIT;
+use crate::accept::network_of;
 
 /// On the admin port every request carries the password, and hashing it takes milliseconds.
 const CACHE_LIFETIME: Duration = Duration::from_secs(60);
 const CACHE_ENTRIES: usize = 1024;
+const ADDRESS_QUEUES: usize = 1024;
 
 pub(super) struct Passwords {
     threads: Arc<Semaphore>,
+    /// Logins first queue by the hash of their address, and only the head of each queue waits for a thread. So a flood
+    /// of guesses from one address takes turns with the logins from other addresses.
+    address_queues: Vec<Semaphore>,
+    hasher: RandomState,
     /// When each right password was verified, by a hash of it and its record: a changed record has no entry.
     verified: Mutex<HashMap<[u8; 32], Instant>>,
     cache_key: [u8; 32],
@@ -28,17 +36,21 @@ impl Passwords {
     pub(super) fn new(threads: usize) -> Passwords {
         Passwords {
             threads: Arc::new(Semaphore::new(threads)),
+            address_queues: (0..ADDRESS_QUEUES).map(|_| Semaphore::new(1)).collect(),
+            hasher: RandomState::new(),
             verified: Mutex::default(),
             cache_key: random_bytes(),
         }
     }
 
     /// Returns nothing if the threads stay busy.
-    pub(super) async fn await_turn(&self) -> Option<OwnedSemaphorePermit> {
-        timeout(MAX_WAIT, self.threads.clone().acquire_owned())
-            .await
-            .ok()?
-            .ok()
+    pub(super) async fn await_turn(&self, address: IpAddr) -> Option<OwnedSemaphorePermit> {
+        let queue = self.hasher.hash_one(network_of(address)) as usize % ADDRESS_QUEUES;
+        let turn = async {
+            let _head_of_queue = self.address_queues[queue].acquire().await;
+            self.threads.clone().acquire_owned().await
+        };
+        timeout(MAX_WAIT, turn).await.ok()?.ok()
     }
 
     pub(super) async fn verify(

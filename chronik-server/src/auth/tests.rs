@@ -330,9 +330,15 @@ fn guessing_is_slowed_for_the_guessed_name_only() {
         Some(Duration::ZERO)
     );
 
-    let sprayed =
-        (0..1000).filter_map(|user| failures.settle(ADDRESS, &user.to_string(), false, now));
-    assert!(sprayed.count() < 100);
+    // More names than the table holds neither free the guessed name nor slow another.
+    for user in 0..=failures::MAX_PAIRS {
+        failures.settle(ADDRESS, &user.to_string(), false, now);
+    }
+    assert!(failures.is_blocked(ADDRESS, "root", now));
+    assert_eq!(
+        failures.settle(ADDRESS, "app", true, now),
+        Some(Duration::ZERO)
+    );
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use chronik_core::catalog::{DEFAULT_LISTENER, SecurityProtocol};
 use chronik_security::Mechanism;
 use chronik_security::tls::{ClientAuth, TlsFiles};
+use ipnet::IpNet;
 
 use super::value::{Endpoint, Kind, Literal, Value, ValueError, enum_value};
 use super::{Config, ConfigError};
@@ -26,6 +27,7 @@ pub struct KafkaListener {
     /// Empty unless the protocol has SASL.
     pub mechanisms: Vec<Mechanism>,
     pub client_auth: ClientAuth,
+    pub trusted_proxies: Vec<IpNet>,
     /// Present exactly if the protocol has TLS.
     pub tls: Option<TlsFiles>,
 }
@@ -105,6 +107,7 @@ impl Config {
                 protocol: kafka.protocol,
                 mechanisms: kafka.mechanisms.clone(),
                 client_auth: kafka.client_auth,
+                trusted_proxies: kafka.trusted_proxies.clone(),
                 tls: self.tls_files(&None, &None, &None),
             })
         } else {
@@ -119,6 +122,7 @@ impl Config {
                 protocol: section.protocol,
                 mechanisms: section.mechanisms.clone(),
                 client_auth: section.client_auth,
+                trusted_proxies: section.trusted_proxies.clone(),
                 tls: self.tls_files(&section.cert, &section.key, &section.ca),
             })
         });
@@ -352,6 +356,24 @@ impl Value for Mechanism {
     fn parse(text: &str) -> Result<Self, ValueError> {
         text.parse().map_err(|_| ValueError::Syntax {
             expected: "SCRAM-SHA-256, SCRAM-SHA-512, PLAIN or OAUTHBEARER",
+        })
+    }
+}
+
+impl Value for IpNet {
+    const KIND: Kind = Kind {
+        name: "IP address or network",
+        placeholder: "NETWORK",
+        literal: Literal::Quoted,
+    };
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        if let Ok(address) = text.parse::<IpAddr>() {
+            return Ok(address.to_canonical().into());
+        }
+
+        text.parse().map_err(|_| ValueError::Syntax {
+            expected: "an IP address like 10.0.0.7, or a network like 10.0.0.0/28",
         })
     }
 }

@@ -21,7 +21,7 @@ use super::dispatch::{self, CloseReason, Outcome, Reply, RequestError};
 use super::in_flight::InFlight;
 use super::login::Login;
 use super::outbox::Outbox;
-use super::quota::Gate;
+use super::quota::{Gate, QuotaExceeded};
 use super::request_context::{Client, RequestContext};
 use super::request_order::RequestOrder;
 use super::unanswered::Unanswered;
@@ -72,6 +72,8 @@ pub(super) enum ConnectionError {
     UserDeleted,
     #[error("its certificate is no longer trusted: {0}")]
     Untrusted(TlsError),
+    #[error(transparent)]
+    Quota(#[from] QuotaExceeded),
 }
 
 impl ConnectionError {
@@ -103,6 +105,10 @@ impl ConnectionError {
             ConnectionError::LoginRefused(_) => Closing::Unauthenticated,
             ConnectionError::AuthUnavailable(_) => Closing::AuthUnavailable,
             ConnectionError::UserDeleted | ConnectionError::Untrusted(_) => Closing::Revoked,
+            ConnectionError::Quota(QuotaExceeded::Connections { .. }) => Closing::UserConnections,
+            ConnectionError::Quota(QuotaExceeded::ProducerByteRate { .. }) => {
+                Closing::ProducerQuota
+            }
         }
     }
 
@@ -163,6 +169,9 @@ pub(super) async fn serve(
         client.connected_at = Instant::now();
     }
 
+    let _admitted = kafka
+        .quota_usage()
+        .admit_user(client.identity.principal())?;
     let _tracked = kafka
         .auth()
         .track_connection(&client.identity, protocol.has_tls());
@@ -244,6 +253,8 @@ async fn serve_requests(
         if state.handshake.is_some() && state.has_responded_to_all() {
             let login = Login::new(&state.kafka, &state.client, reader, target);
             let session = login.run(state.handshake.take(), stopping.clone()).await?;
+            // The principal is the same, but a new token may name other groups.
+            Arc::make_mut(&mut state.client).identity = session.identity;
             state.session_expires_at = session.expires_at;
             state.active_at = Instant::now();
         }
@@ -352,14 +363,14 @@ impl ConnectionState {
         let (header, body) = dispatch::decode(frame.bytes)?.into_parts();
         self.busy.get_or_insert_with(|| self.activity.mark_busy());
         self.unanswered.push(body.api(), len, self.active_at);
-        metrics.requests_in_flight.add(1);
         self.kafka.update_budget_metric();
         self.gate
             .set_client_id(header.client_id.as_deref().unwrap_or_default());
         if body.api() == ApiKey::Produce {
-            self.gate.throttle().charge_produce(len);
+            self.gate.admit_produce(len)?;
         }
 
+        metrics.requests_in_flight.add(1);
         let context = RequestContext::new(
             self.kafka.clone(),
             self.client.clone(),

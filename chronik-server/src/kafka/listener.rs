@@ -69,6 +69,9 @@ impl Listener {
 
         if reason.is_tls_hello() && !protocol.has_tls() && may_warn() {
             warn!(listener, %client, "a client began a TLS handshake, but the listener's protocol is {protocol}; check the client's port and `security.protocol`");
+        } else if matches!(reason, ConnectionError::Quota(_)) && may_warn() {
+            // The protocol has no way to tell the client why.
+            warn!(listener, %client, "connection closed: {reason}; see `chronikctl quota list`");
         } else {
             debug!(listener, %client, %reason, "connection closed");
         }
@@ -95,13 +98,18 @@ pub async fn serve(
 
     let limits = kafka.limits();
     let label = metrics::Listener::Kafka;
+    let proxies = listeners
+        .iter()
+        .map(|listener| listener.settings.trusted_proxies.clone())
+        .collect();
     let mut connections = Connections::new(
         label,
         limits.connections,
         WhenFull::EvictIdle,
         kafka.metrics().clone(),
     )
-    .with_address_cap(limits.connections_per_address);
+    .with_address_cap(limits.connections_per_address)
+    .with_trusted_proxies(proxies);
 
     let for_connections = stopping.clone();
     let serve = |socket: usize, tcp, address, activity| {

@@ -25,6 +25,7 @@ use super::listener::Listener;
 use super::quota::Throttle;
 
 /// The client at the other end of a connection.
+#[derive(Clone)]
 pub(super) struct Client {
     pub(super) address: SocketAddr,
     pub(super) listener: Arc<Listener>,

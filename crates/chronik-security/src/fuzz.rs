@@ -32,6 +32,7 @@ pub fn jwt(bytes: &[u8]) {
         issuer: "i".into(),
         audience: "a".into(),
         principal_claim: "sub".into(),
+        groups_claim: Some("groups".into()),
     };
     if let Ok(verified) = jwt::check_claims(bytes, &policy, 1000) {
         assert!(verified.expires_at_ms > 1000);

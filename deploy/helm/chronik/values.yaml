@@ -12,8 +12,11 @@ image:
 security:
   # tls: TLS on all ports, logins and ACLs. insecure: any pod that reaches a port can read and destroy all data.
   mode: ""
-  # The Secret with ca.crt and the nodes' certificates. Nodes use a changed Secret without a restart.
+  # The Secret with the nodes' certificates and their ca.crt. Nodes use a changed Secret without a restart.
   tlsSecret: ""
+  # The Secret whose ca.crt signs the certificates of clients. It must be another CA than that of the nodes.
+  # Empty means that no client certificate is accepted.
+  clientCaSecret: ""
   # shared: tls.crt and tls.key serve all nodes, as cert-manager writes them. per-node: node-ID.crt and node-ID.key.
   certificates: shared
   # For Kafka clients. sasl_ssl: a password or token. ssl: a client certificate.

@@ -23,6 +23,9 @@ REFUSED = [
     ("security.mode=on", "must be one of"),
     ("security.mode=tls", "needs security.tlsSecret"),
     (TLS, "no administrator"),
+    (f"{TLS},{USER},security.protocol=ssl", "need security.clientCaSecret"),
+    (f"{TLS},security.superUsers[0]=User:CN=admin", "need security.clientCaSecret"),
+    (f"{TLS},{USER},security.clientCaSecret=chronik-tls", "another CA"),
     (f"{TLS},{USER},{MONITORING}", "serviceMonitor.tokenSecret"),
     (f"{INSECURE},{USER}", "would ignore"),
     (f"{INSECURE},replicas=2", "two nodes"),
@@ -229,13 +232,35 @@ def check_per_node_certificates(release, programs):
     release.create_secret("chronik-tls", {path.name: path for path in [certs / "ca.crt", *certs.glob("node-*")]})
     security = "security.certificates=per-node,security.protocol=ssl,security.superUsers[0]=User:CN=admin"
     external = f"external.enabled=true,external.type=NodePort,external.host=chronik-{{id}}.{release.domain}"
-    release.upgrade(f"{TLS},{security},{external}")
-    identity = [f"ssl.certificate.location={certs}/client-admin.crt", f"ssl.key.location={certs}/client-admin.key"]
+    release.create_secret("same-ca", {"ca.crt": certs / "ca.crt"})
+    refused = release.try_upgrade(f"{TLS},{security},security.clientCaSecret=same-ca")
+    check("another CA" in refused.stderr, "the CA of the nodes was accepted for clients")
+
+    clients = temp_dir()
+    for command in [["create-ca"], ["create-client", "admin"], nodes[0]]:
+        run(programs / "chronikctl", "cert", *command, cwd=clients)
+    client_certs = clients / "certs"
+    release.create_secret("chronik-client-ca", {"ca.crt": client_certs / "ca.crt"})
+    release.upgrade(f"{TLS},{security},security.clientCaSecret=chronik-client-ca,{external}")
+    check_separate_authorities(release, certs, client_certs)
+
+    identity = [f"ssl.certificate.location={client_certs}/client-admin.crt", f"ssl.key.location={client_certs}/client-admin.key"]
     release.kcat = kcat_options("ssl", certs / "ca.crt", *identity)
     round_trip(release.bootstrap, "first", release.client, release.kcat)
     for id, broker in enumerate(list_brokers(release, f"chronik-0.{release.domain}:9094")):
         port = release.kubectl("get", f"service/chronik-{id}-external", "-o", "jsonpath={.spec.ports[0].nodePort}")
         check(broker == f"chronik-{id}.{release.domain}:{port}", f"node {id} has the port {port} and advertises {broker}")
+
+
+def check_separate_authorities(release, node_certs, client_certs):
+    step("per-node: the CA of the clients cannot make a node, and the CA of the nodes cannot make an administrator")
+    for port, name, trusted in [(9192, "node-0", node_certs), (9292, "client-admin", client_certs)]:
+        for certs in [node_certs, client_certs]:
+            # In TLS 1.2, a client learns during the handshake that its certificate is refused.
+            connect = ["s_client", "-tls1_2", "-connect", f"chronik-1.{release.domain}:{port}"]
+            identity = ["-cert", certs / f"{name}.crt", "-key", certs / f"{name}.key"]
+            done = attempt(program("openssl"), *connect, *identity, host=release.client)
+            check((done.returncode == 0) == (certs == trusted), f"port {port} misjudged {certs}/{name}.crt: {done.stderr}")
 
 
 def kcat_options(protocol, ca, *more):

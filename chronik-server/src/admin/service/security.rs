@@ -59,6 +59,12 @@ impl<'a> SecurityService<'a> {
             super_user: caller.identity.is_super_user(),
             address: caller.identity.address().to_string(),
             expires_at_ms: caller.identity.expires_at_ms(),
+            groups: caller
+                .identity
+                .groups()
+                .iter()
+                .map(Principal::to_string)
+                .collect(),
         })
     }
 
@@ -81,6 +87,12 @@ impl<'a> SecurityService<'a> {
             .map_or(Ok(caller.address()), parse)?;
         let requester = Requester {
             principal: &principal,
+            // Only its own token says which groups another user is in.
+            groups: if other.is_none() {
+                caller.groups()
+            } else {
+                &[]
+            },
             address: address.to_canonical(),
             is_super_user: self.local.auth().is_super_user(principal.as_str()),
         };

@@ -110,6 +110,17 @@ fn kafka_listener(config: &Config, listener: &KafkaListener) -> Option<Violation
             "client_auth",
             "needs the authority that signs the clients' certificates: set `tls.ca`".to_owned(),
         ),
+        _ if listener
+            .trusted_proxies
+            .iter()
+            .any(|network| network.prefix_len() == 0) =>
+        {
+            (
+                "trusted_proxies",
+                "would let every client claim any address; list only your load balancers"
+                    .to_owned(),
+            )
+        }
         _ if protocol.has_sasl() && mechanisms.is_empty() => (
             "mechanisms",
             "is empty, so no client can log in; add \"SCRAM-SHA-256\"".to_owned(),

@@ -212,8 +212,8 @@ async fn fetch(
     (mut session, read_session): (Option<&mut FetchSession>, &mut ReadSession),
 ) -> (Vec<TopicResponse>, Option<Reservation>) {
     let mut rows = Rows::default();
-    // A fetch that waits keeps the rights that it has now on these partitions.
     let access = Access::of(context);
+    let authorized_version = access.view().catalog.security.version();
     let topics = match &mut session {
         Some(session) => session.list_ready(access.view(), request.read_committed),
         None => std::mem::take(&mut request.topics),
@@ -241,6 +241,11 @@ async fn fetch(
         max_bytes: max_bytes.min(quota_bytes),
         max_wait: Duration::from_millis(max_wait_ms as u64),
     };
+
+    // The client has no right to records that are written after its token has expired.
+    if let Some(lifetime) = context.kafka().auth().session_lifetime(context.identity()) {
+        limits.max_wait = limits.max_wait.min(lifetime);
+    }
 
     let fetcher = context.broker().fetcher();
     let span = context.span();
@@ -293,7 +298,28 @@ async fn fetch(
         topic,
         partitions: rows.into_iter().map(&mut response).collect(),
     });
-    (responses.collect(), reservation)
+    let mut responses: Vec<TopicResponse> = responses.collect();
+
+    if context.broker().view().catalog.security.version() != authorized_version {
+        withhold_revoked_topics(context, &request, &mut responses);
+    }
+    (responses, reservation)
+}
+
+/// Authorizes a fetch again after its records were read, because an ACL may have been revoked while it waited for them.
+fn withhold_revoked_topics(
+    context: &RequestContext,
+    request: &FetchRequest,
+    responses: &mut [TopicResponse],
+) {
+    let access = Access::of(context);
+    for response in responses {
+        if let Err(error) = find_authorized(context, &access, request, &response.topic) {
+            for partition in &mut response.partitions {
+                *partition = PartitionResponse::failed(partition.index, error);
+            }
+        }
+    }
 }
 
 /// A partition of the request: still to be read, or already resolved.
@@ -323,11 +349,7 @@ impl Rows {
         let view = access.view();
         let rack = request.rack.as_deref();
         for FetchTopic { topic, partitions } in topics {
-            let found = if request.claims_replica {
-                find_for_replica(context, access, &topic)
-            } else {
-                find_for_consumer(access, &topic)
-            };
+            let found = find_authorized(context, access, request, &topic);
             let row = |requested: FetchPartition| match resolve(
                 context, view, &found, rack, &requested,
             ) {
@@ -343,6 +365,19 @@ impl Rows {
             let rows = partitions.into_iter().map(row).collect();
             self.topics.push((topic, rows));
         }
+    }
+}
+
+fn find_authorized(
+    context: &RequestContext,
+    access: &Access<'_>,
+    request: &FetchRequest,
+    key: &TopicKey,
+) -> Result<Arc<Topic>, ErrorCode> {
+    if request.claims_replica {
+        find_for_replica(context, access, key)
+    } else {
+        find_for_consumer(access, key)
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{Throttle, Usage};
+use super::{QuotaExceeded, Throttle, Usage};
 use crate::broker::View;
 use crate::kafka::codec::frame::{FrameError, FrameReader, RequestFrame};
 
@@ -22,6 +22,7 @@ pub(in crate::kafka) struct Gate {
     principal: Principal,
     /// That of the last request, recorded only while the cluster has quotas.
     client_id: String,
+    has_delayed_first_produce: bool,
     has_produced: bool,
 }
 
@@ -36,6 +37,7 @@ impl Gate {
             version: security.version(),
             principal,
             client_id: String::new(),
+            has_delayed_first_produce: false,
             has_produced: false,
         };
         gate.look_up_quotas();
@@ -59,6 +61,22 @@ impl Gate {
         }
     }
 
+    /// Charges a produce request that was just read. The first one is checked again here, because many new connections
+    /// may have waited for the same debt, and because the client id may not have been known before.
+    pub(in crate::kafka) fn admit_produce(
+        &mut self,
+        request_bytes: usize,
+    ) -> Result<(), QuotaExceeded> {
+        if !self.has_produced && !self.throttle.admits_new_producer() {
+            let user = self.principal.clone();
+            return Err(QuotaExceeded::ProducerByteRate { user });
+        }
+
+        self.has_produced = true;
+        self.throttle.charge_produce(request_bytes);
+        Ok(())
+    }
+
     /// Reads the next frame, once the connection is not muted. Cancel safe.
     pub(in crate::kafka) async fn next_frame(
         &mut self,
@@ -73,7 +91,8 @@ impl Gate {
         &mut self,
         reader: &mut FrameReader<impl AsyncRead + Unpin>,
     ) -> Result<(), FrameError> {
-        let may_be_first_produce = !self.has_produced && self.throttle.has_quotas();
+        let may_be_first_produce =
+            !self.has_produced && !self.has_delayed_first_produce && self.throttle.has_quotas();
         if !may_be_first_produce && self.throttle.muted_for_ms() == 0 {
             return Ok(());
         }
@@ -82,7 +101,7 @@ impl Gate {
         };
 
         if may_be_first_produce && key == ApiKey::Produce as i16 {
-            self.has_produced = true;
+            self.has_delayed_first_produce = true;
             self.throttle.delay_first_produce();
         }
 

@@ -5,19 +5,21 @@
 //! - [`Gate`]: keeps those quotas current, and holds back the next request while the connection is muted (KIP-219).
 //!
 //! A request may overdraw a bucket, so one of any size is served. Its connection then waits until the debt of that
-//! moment is paid, whatever other connections add later. Connections thus take turns, and none starves.
+//! moment is paid, whatever other connections add later. Connections thus take turns. A new connection has not waited
+//! for a turn, so it may produce only while the debt is small.
 
 mod gate;
 #[cfg(test)]
 mod tests;
 mod throttle;
 mod throttle_time;
+mod user_connections;
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chronik_core::security::{ClientQuota, Principal, UsageKey};
+use chronik_core::security::{ClientQuota, Principal, QuotaKey, UsageKey};
 use chronik_core::throttle::Buckets;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -28,6 +30,7 @@ use crate::telemetry::metrics::{Metrics, QuotaKind};
 pub(super) use gate::Gate;
 pub(super) use throttle::{Strictness, Throttle};
 pub(super) use throttle_time::ThrottleTime;
+use user_connections::{UserConnection, UserConnections};
 
 /// An idle client may use this much of its rate at once.
 const BURST_MS: u32 = 1000;
@@ -36,12 +39,22 @@ const BUCKETS: usize = 20_000;
 /// A new connection that would have to wait longer than this is closed after this long (KIP-612).
 const MAX_CONNECTION_DELAY_MS: u64 = 1000;
 
+/// Why a quota closes a connection. Clients connect again and retry.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QuotaExceeded {
+    #[error("{user} already has the {limit} connections that its quota max_connections allows")]
+    Connections { user: Principal, limit: usize },
+    #[error("{user} has overdrawn its producer_byte_rate too far to produce on a new connection")]
+    ProducerByteRate { user: Principal },
+}
+
 pub(super) struct Usage {
     views: watch::Receiver<Arc<View>>,
     metrics: Arc<Metrics>,
     origin: Instant,
     clients: Mutex<Buckets<UsageKey>>,
     connections: Mutex<Buckets<IpAddr>>,
+    user_connections: UserConnections,
     /// The address is part of the key only for clients that have not authenticated.
     metadata_changes: Mutex<Buckets<(Principal, Option<IpAddr>)>>,
     /// 0 means no limit.
@@ -64,6 +77,7 @@ impl Usage {
             origin: Instant::now(),
             clients: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
             connections: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
+            user_connections: UserConnections::default(),
             metadata_changes: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
             metadata_changes_per_s,
             producer_limit,
@@ -95,6 +109,18 @@ impl Usage {
             sleep(Duration::from_millis(wait_ms)).await;
         }
         is_admitted
+    }
+
+    /// Counts a connection whose client has authenticated, unless its user is at `max_connections`.
+    pub(super) fn admit_user(&self, user: &Principal) -> Result<UserConnection, QuotaExceeded> {
+        let view = self.views.borrow().clone();
+        let limit = view
+            .catalog
+            .security
+            .quotas()
+            .user_limit(QuotaKey::MaxConnections, user);
+        self.user_connections
+            .try_add(user.clone(), limit.unwrap_or(usize::MAX))
     }
 
     /// Returns the time until the bucket's debt is paid, in milliseconds.

@@ -118,6 +118,34 @@ async fn producers_share_their_quota_even_with_a_new_connection_for_each_request
 }
 
 #[tokio::test(start_paused = true)]
+async fn reconnecting_producers_get_their_quota_and_no_more() {
+    const SECONDS: usize = 3600;
+
+    for clients in [1, 16] {
+        for request_bytes in [2000, 15_000, 80_000] {
+            let node = Node::with_quota("producer_byte_rate", 1000.0);
+            let produced = AtomicUsize::new(0);
+            let producers = join_all((0..clients).map(|_| async {
+                loop {
+                    let mut gate = node.connect();
+                    await_turn(&mut gate, 0).await;
+                    if gate.admit_produce(request_bytes).is_ok() {
+                        produced.fetch_add(request_bytes, Relaxed);
+                    }
+                }
+            }));
+            _ = timeout(Duration::from_secs(SECONDS as u64), producers).await;
+
+            let rate = produced.load(Relaxed) / SECONDS;
+            assert!(
+                (990..=1030).contains(&rate),
+                "{clients} x {request_bytes}: {rate}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn producers_share_the_rate_that_the_wal_allows() {
     let node = Node::with_quota("consumer_byte_rate", 1.0);
     node.usage.producer_limit.set(Some(RATE as u64));

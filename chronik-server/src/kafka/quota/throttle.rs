@@ -18,6 +18,9 @@ const SHORT_WAIT_MS: u64 = 5000;
 /// The longest mute. It is told to the client in full: Java then sends nothing and extends its timeouts, while with a
 /// shorter time it would send a request that times out unread.
 const LONG_WAIT_MS: u64 = 10 * 60 * 1000;
+/// The largest debt at which a new connection may produce. Its first request waits unread for that debt. After a longer
+/// wait the client would time out and send the request again, and each abandoned copy would add to the debt.
+const NEW_PRODUCER_DEBT_MS: u64 = 20_000;
 /// A fetch returns at most this many seconds' worth of the quota, since each connection may overdraw by one fetch.
 const FETCH_SECONDS: f64 = 0.25;
 
@@ -91,7 +94,7 @@ impl Throttle {
     }
 
     /// Called when the request is read, so that the requests pipelined behind it stay unread.
-    pub(in crate::kafka) fn charge_produce(&self, request_bytes: usize) {
+    pub(super) fn charge_produce(&self, request_bytes: usize) {
         let debt_ms = self.usage.charge_wal(request_bytes);
         self.mute(QuotaKind::WalBacklog, debt_ms.min(SHORT_WAIT_MS));
         if let Some(state) = self.state_with_quotas()
@@ -262,9 +265,24 @@ impl Throttle {
 
     /// Mutes a connection before its first produce request, or a client could escape its debt by connecting again.
     pub(super) fn delay_first_produce(&self) {
-        if let Some(quota) = &lock(&self.state).quotas.produce {
-            let wait_ms = self.usage.debt_ms(quota).min(SHORT_WAIT_MS);
-            self.mute(QuotaKind::ProducerByteRate, wait_ms);
+        let debt_ms = self.producer_debt_ms();
+        let wait_ms = if debt_ms <= NEW_PRODUCER_DEBT_MS {
+            debt_ms
+        } else {
+            // The request will probably be refused. This only slows the client's next attempt.
+            SHORT_WAIT_MS
+        };
+        self.mute(QuotaKind::ProducerByteRate, wait_ms);
+    }
+
+    pub(super) fn admits_new_producer(&self) -> bool {
+        self.producer_debt_ms() <= NEW_PRODUCER_DEBT_MS
+    }
+
+    fn producer_debt_ms(&self) -> u64 {
+        match &lock(&self.state).quotas.produce {
+            Some(quota) => self.usage.debt_ms(quota),
+            None => 0,
         }
     }
 

@@ -92,6 +92,12 @@ labels! {
         Rejected = "rejected",
         /// The client's address exceeded its `connection_creation_rate`.
         ConnectionRate = "connection_rate",
+        /// The client's user already had its `max_connections`.
+        UserConnections = "max_connections",
+        /// A new connection sent records while its `producer_byte_rate` was far overdrawn.
+        ProducerQuota = "producer_quota",
+        /// A trusted proxy did not begin with a valid PROXY header.
+        ProxyHeader = "proxy_header",
         /// The TLS handshake failed, or never began.
         Handshake = "tls_handshake",
         /// The login was refused, or not completed in time.

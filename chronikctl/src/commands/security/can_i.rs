@@ -7,7 +7,7 @@ use chronik_admin::v1::CanIRequest;
 use clap::ValueEnum;
 
 use super::acl::{Operation, ResourceType, describe};
-use super::{name_of, principal, warn_unless_enforced, whoami};
+use super::{acl_principal, name_of, warn_unless_enforced, whoami};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone, quoted};
 use crate::session::Session;
@@ -20,8 +20,8 @@ pub(crate) struct Args {
     /// topic:NAME, group:NAME, transactional-id:NAME or cluster
     #[arg(value_parser = resource)]
     resource: (ResourceType, String),
-    /// Ask about this principal, which needs the admin role
-    #[arg(long = "as", value_name = "USER", value_parser = principal)]
+    /// Ask about Group:NAME, or about a user without its groups; needs the admin role
+    #[arg(long = "as", value_name = "USER", value_parser = acl_principal)]
     principal: Option<String>,
     /// The client's IP address, instead of this machine's
     #[arg(long, value_name = "IP")]

@@ -21,6 +21,7 @@ use crate::output::{Report, Rows, Table, Tone, Warning};
 use crate::session::Session;
 
 const USER_PREFIX: &str = "User:";
+const GROUP_PREFIX: &str = "Group:";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Security {
@@ -83,11 +84,36 @@ fn warn_unless_enforced(mode: &str) -> Option<Warning> {
     })
 }
 
-/// `alice` or `User:alice` as `alice`. The prefix may be in any case: a denial for `User:user:alice` would deny nothing.
+/// The type may be in any case: a denial for `User:user:alice` would deny nothing.
+fn strip_type<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    let (start, name) = text.split_at_checked(prefix.len())?;
+    if start.eq_ignore_ascii_case(prefix) {
+        Some(name)
+    } else {
+        None
+    }
+}
+
+/// Whether the text begins with a type like `Group:` or `Role:`, unlike the user name `system:billing`.
+fn has_type(text: &str) -> bool {
+    let Some((start, _)) = text.split_once(':') else {
+        return false;
+    };
+
+    let is_word = start.chars().all(char::is_alphabetic);
+    (is_word && start.starts_with(char::is_uppercase)) || strip_type(text, GROUP_PREFIX).is_some()
+}
+
+/// `alice` or `User:alice` as `alice`.
 fn user_name(text: &str) -> Result<String, String> {
-    let name = match text.split_at_checked(USER_PREFIX.len()) {
-        Some((prefix, name)) if prefix.eq_ignore_ascii_case(USER_PREFIX) => name,
-        _ => text,
+    let name = match strip_type(text, USER_PREFIX) {
+        Some(name) => name,
+        None if has_type(text) => {
+            return Err(format!(
+                "a principal is User:NAME, or in an ACL also Group:NAME; for a user with this name, write User:{text}"
+            ));
+        }
+        None => text,
     };
     match name {
         "" => Err("the name is empty; try alice or User:alice".to_owned()),
@@ -98,6 +124,17 @@ fn user_name(text: &str) -> Result<String, String> {
 /// `alice` or `User:alice` as `User:alice`.
 fn principal(text: &str) -> Result<String, String> {
     user_name(text).map(|name| format!("{USER_PREFIX}{name}"))
+}
+
+/// Like [`principal`], and also accepts `Group:billing`.
+fn acl_principal(text: &str) -> Result<String, String> {
+    match strip_type(text, GROUP_PREFIX) {
+        Some("" | "*") => {
+            Err("name one group, like Group:billing; * alone means all users".to_owned())
+        }
+        Some(name) => Ok(format!("{GROUP_PREFIX}{name}")),
+        None => principal(text),
+    }
 }
 
 /// The name of a flag's value, which the admin API spells in the same way.
@@ -112,6 +149,18 @@ fn name_of(value: impl clap::ValueEnum) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_type_never_becomes_part_of_a_user_name() {
+        for text in ["Group:x", "group:x"] {
+            assert_eq!(acl_principal(text).unwrap(), "Group:x");
+            assert!(principal(text).is_err());
+        }
+        for text in ["Group:", "Group:*", "Role:x"] {
+            assert!(acl_principal(text).is_err(), "{text}");
+        }
+        assert_eq!(acl_principal("User:Group:x").unwrap(), "User:Group:x");
+    }
 
     #[test]
     fn the_type_of_a_principal_is_optional() {

@@ -6,7 +6,7 @@ use chronik_admin::v1::Identity;
 use super::query;
 use crate::clock;
 use crate::exit::Failure;
-use crate::output::{Cell, Column, Report, Table};
+use crate::output::{Cell, Column, Report, Table, Tone};
 use crate::session::Session;
 
 const COLUMNS: [Column; 6] = [
@@ -36,6 +36,10 @@ pub(crate) async fn run(session: &Session) -> Result<Report, Failure> {
 
     let mut report = Report::of("Identity", &cluster_id, &caller);
     report.tables.push(table);
+    if !caller.groups.is_empty() {
+        let groups = format!("member of {}", caller.groups.join(", "));
+        report.footers.push((Tone::Plain, groups));
+    }
     Ok(report)
 }
 

@@ -36,6 +36,8 @@ struct PrincipalAcls {
 #[derive(Clone, Copy, Debug)]
 pub struct Requester<'a> {
     pub principal: &'a Principal,
+    /// The ACLs of these principals apply like the client's own, denials included.
+    pub groups: &'a [Principal],
     pub address: IpAddr,
     /// Super users come from the node's configuration.
     pub is_super_user: bool,
@@ -143,7 +145,7 @@ impl Acls {
         }
 
         let hosts = hosts_of(requester.address);
-        let acls = self.of_principal(requester.principal);
+        let acls = self.of_requester(requester);
         let allowances = acls.flat_map(PrincipalAcls::iter).filter(|acl| {
             acl.permission == Permission::Allow
                 && acl.resource_type == resource_type
@@ -188,6 +190,7 @@ impl Acls {
             .any(|acl| {
                 let requester = Requester {
                     principal: &acl.principal,
+                    groups: &[],
                     address: match acl.host {
                         Host::Address(address) => address,
                         _ => Ipv4Addr::UNSPECIFIED.into(),
@@ -246,8 +249,11 @@ impl Acls {
         self.len -= 1;
     }
 
-    fn of_principal(&self, principal: &Principal) -> impl Iterator<Item = &PrincipalAcls> {
-        let principals = [principal.as_str(), Principal::WILDCARD].into_iter();
+    fn of_requester(&self, requester: Requester<'_>) -> impl Iterator<Item = &PrincipalAcls> {
+        let groups = requester.groups.iter().map(Principal::as_str);
+        let principals = [requester.principal.as_str(), Principal::WILDCARD]
+            .into_iter()
+            .chain(groups);
         principals.filter_map(move |principal| self.by_principal.get(principal).map(|acls| &**acls))
     }
 
@@ -258,7 +264,7 @@ impl Acls {
         operation: Operation,
         resource: Resource<'_>,
     ) -> impl Iterator<Item = &Acl> {
-        self.of_principal(requester.principal)
+        self.of_requester(requester)
             .flat_map(move |acls| acls.lists_for(resource.name))
             .flat_map(move |list| hosts_of(requester.address).map(|host| with_host(list, &host)))
             .flatten()

@@ -115,6 +115,12 @@ impl UserChange {
             return Err(SecurityError::UnacceptableCredential(message));
         }
 
+        if Principal::user(&self.name).is_certificate_subject() {
+            let message =
+                "a user name must not have the form of a certificate's subject, like CN=name";
+            return Err(SecurityError::UnacceptableCredential(message.to_owned()));
+        }
+
         let mut mechanisms = BTreeSet::new();
         let set = self.set.iter().map(|credential| &credential.mechanism);
         if !set

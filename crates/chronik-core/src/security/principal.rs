@@ -10,7 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::SecurityError;
 use super::error::check_name;
 
-/// Clients are always of the type `User`. As in Kafka, an ACL may name another type, and then matches no client.
+/// The attributes that have a name in a certificate's subject (RFC 2253). All others are written as their OID.
+const SUBJECT_ATTRIBUTES: [&str; 9] = ["CN", "C", "L", "ST", "STREET", "O", "OU", "UID", "DC"];
+
+/// A client is always of the type `User`, and its JWT may make it a member of principals of the type `Group`. As in
+/// Kafka, an ACL may name another type, and then matches no client.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Principal(Arc<str>);
 
@@ -20,6 +24,11 @@ impl Principal {
 
     pub fn user(name: &str) -> Principal {
         Principal(format!("User:{name}").into())
+    }
+
+    /// A group of users, as the identity provider names it.
+    pub fn group(name: &str) -> Principal {
+        Principal(format!("Group:{name}").into())
     }
 
     /// A client that has not authenticated.
@@ -38,6 +47,23 @@ impl Principal {
 
     pub fn is_user(&self) -> bool {
         self.0.starts_with("User:")
+    }
+
+    /// Whether the name begins like the subject of a certificate. Only a certificate authority may vouch for such a
+    /// name. Case is ignored, because a mapping rule can change it.
+    pub fn is_certificate_subject(&self) -> bool {
+        let Some((attribute, _)) = self.name().split_once('=') else {
+            return false;
+        };
+
+        let is_named = SUBJECT_ATTRIBUTES
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(attribute));
+        let is_oid = attribute.contains('.')
+            && attribute
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || byte == b'.');
+        is_named || is_oid
     }
 
     /// Checks that it names exactly one user, as roles and API tokens require.

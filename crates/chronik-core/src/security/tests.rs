@@ -15,7 +15,13 @@ use crate::wire::{ANY_SIZE, Reader, WireError, encode_value};
 /// The value of every byte of a secret.
 pub(crate) const SECRET: u8 = 0xa7;
 const NAMES: &[&str] = &["*", "a", "ab", "abc", "b", "*a", "é", "éa"];
-const PRINCIPALS: &[&str] = &["User:alice", "User:bob", "User:*", "Group:alice"];
+const PRINCIPALS: &[&str] = &[
+    "User:alice",
+    "User:bob",
+    "User:*",
+    "Group:alice",
+    "Group:staff",
+];
 const HOSTS: &[&str] = &["*", "10.0.0.1", "::ffff:10.0.0.1", "::1", "localhost"];
 const OPERATIONS: &[Operation] = &[
     Operation::All,
@@ -136,6 +142,7 @@ fn quota(
 fn requester<'a>(principal: &'a Principal, address: &str) -> Requester<'a> {
     Requester {
         principal,
+        groups: &[],
         address: address.parse().unwrap(),
         is_super_user: false,
     }
@@ -154,6 +161,21 @@ pub(crate) fn one_of_each_change() -> Vec<SecurityChange> {
         enforce(false, Some("alice"), 0),
         SecurityChange::DeleteToken("other".to_owned()),
     ]
+}
+
+#[test]
+fn only_names_that_begin_like_a_subject_belong_to_certificates() {
+    for name in [
+        "CN=admin",
+        "cn=admin",
+        "O=a,CN=b",
+        "1.2.840.113549.1.9.1=#1601",
+    ] {
+        assert!(Principal::user(name).is_certificate_subject(), "{name}");
+    }
+    for name in ["admin", "CN", "YWxpY2U=", "123=", "a=b", "="] {
+        assert!(!Principal::user(name).is_certificate_subject(), "{name}");
+    }
 }
 
 #[test]
@@ -511,7 +533,7 @@ fn applies(acl: &Acl, address: IpAddr, operation: Operation, name: &str) -> bool
 
     has_name
         && acl.resource_type == ResourceType::Topic
-        && ["User:alice", "User:*"].contains(&acl.principal.as_str())
+        && ["User:alice", "User:*", "Group:staff"].contains(&acl.principal.as_str())
         && hosts.contains(&acl.host.to_string())
         && ([operation, All].contains(&acl.operation) || implying.contains(&acl.operation))
 }
@@ -520,7 +542,11 @@ fn assert_decides_like_the_model(acls: &Acls, model: &BTreeSet<Acl>, address: &s
     assert_eq!(acls.len(), model.len());
     assert_eq!(&acls.iter().cloned().collect::<BTreeSet<_>>(), model);
     let alice = Principal::user("alice");
-    let requester = requester(&alice, address);
+    let groups = [Principal::group("staff"), Principal::group("bob")];
+    let requester = Requester {
+        groups: &groups,
+        ..requester(&alice, address)
+    };
 
     // No pattern has a `z`, so these names stand for all names.
     let names = NAMES

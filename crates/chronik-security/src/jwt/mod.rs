@@ -20,6 +20,8 @@ use crate::Secret;
 use crate::sasl::check_user;
 
 const MAX_TOKEN_BYTES: usize = 32 << 10;
+/// Every authorization looks up each group of the client.
+const MAX_GROUPS: usize = 256;
 /// How far the provider's clock may be ahead. There is no such allowance for `exp`, because that is when the session ends.
 const CLOCK_SKEW_MS: i64 = 30_000;
 
@@ -55,6 +57,8 @@ pub enum Error {
     NotYetValid,
     #[error("the token's principal claim is missing or not a user name")]
     Principal,
+    #[error("the token's groups claim is neither a name nor a list of at most {MAX_GROUPS} names")]
+    Groups,
 }
 
 /// What a token must say. An empty issuer or audience matches no token.
@@ -64,12 +68,16 @@ pub struct Policy {
     pub audience: String,
     /// The claim that names the user, usually `sub`.
     pub principal_claim: String,
+    /// The claim that lists the user's groups, if groups are used.
+    pub groups_claim: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
     /// Without `User:`.
     pub user: String,
+    /// Without `Group:`.
+    pub groups: Vec<String>,
     /// Always later than the time of verification.
     pub expires_at_ms: i64,
 }
@@ -156,8 +164,33 @@ pub(crate) fn check_claims(claims: &[u8], policy: &Policy, now_ms: i64) -> Resul
         .ok_or(Error::Principal)?;
     Ok(Verified {
         user: user.to_owned(),
+        groups: read_groups(&claims, policy)?,
         expires_at_ms,
     })
+}
+
+/// A claim that cannot be read in full refuses the token, because leaving a group out would lift its denials.
+fn read_groups(claims: &Object, policy: &Policy) -> Result<Vec<String>, Error> {
+    let Some(claim) = &policy.groups_claim else {
+        return Ok(Vec::new());
+    };
+
+    let groups = match claims.get(claim) {
+        None | Some(Value::Null) => &[],
+        Some(Value::Array(groups)) => groups.as_slice(),
+        Some(group) => std::slice::from_ref(group),
+    };
+    if groups.len() > MAX_GROUPS {
+        return Err(Error::Groups);
+    }
+
+    groups
+        .iter()
+        .map(|group| match group.as_str() {
+            Some(name) if check_user(name).is_ok() => Ok(name.to_owned()),
+            _ => Err(Error::Groups),
+        })
+        .collect()
 }
 
 /// A claim of the wrong type is an error, not an absent claim.

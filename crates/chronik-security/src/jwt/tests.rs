@@ -17,6 +17,7 @@ fn policy() -> Policy {
         issuer: "idp".into(),
         audience: "chronik".into(),
         principal_claim: "sub".into(),
+        groups_claim: Some("groups".into()),
     }
 }
 
@@ -34,6 +35,7 @@ fn check(token: &str, jwks: &str) -> Result<Verified, Error> {
 fn each_algorithm_verifies_with_its_own_key_only() {
     let alice = Ok(Verified {
         user: "alice".into(),
+        groups: Vec::new(),
         expires_at_ms: 2_000_000,
     });
     let mut vectors: Value = serde_json::from_str(VECTORS).unwrap();
@@ -61,6 +63,27 @@ fn each_algorithm_verifies_with_its_own_key_only() {
         check(&es256, &TestSigner::new("new").jwks()),
         Err(Error::UnknownKey)
     );
+}
+
+fn read_groups(claim: Value, policy: &Policy) -> Result<Vec<String>, Error> {
+    let mut claims = claims();
+    claims["groups"] = claim;
+    let verified = super::check_claims(claims.to_string().as_bytes(), policy, 0)?;
+    Ok(verified.groups)
+}
+
+#[test]
+fn groups_are_read_only_from_a_configured_and_well_formed_claim() {
+    assert_eq!(read_groups(json!("a b"), &policy()).unwrap(), ["a b"]);
+    for claim in [json!(1), json!({}), json!(["a", 1]), json!(vec!["a"; 257])] {
+        assert_eq!(read_groups(claim, &policy()), Err(Error::Groups));
+    }
+
+    let without_groups = Policy {
+        groups_claim: None,
+        ..policy()
+    };
+    assert_eq!(read_groups(json!(["a"]), &without_groups), Ok(Vec::new()));
 }
 
 #[test]
@@ -182,5 +205,11 @@ proptest! {
         let mut token = vectors["RS256"].as_str().unwrap().as_bytes().to_vec();
         let is_same = std::mem::replace(index.get_mut(&mut token), byte) == byte;
         prop_assert_eq!(check(str::from_utf8(&token).unwrap(), VECTORS).is_ok(), is_same);
+    }
+
+    #[test]
+    fn no_group_is_ever_left_out(groups in prop::collection::vec("[aé ,\n]{0,3}", 0..4)) {
+        let read = read_groups(json!(groups), &policy());
+        prop_assert!(read == Ok(groups) || read == Err(Error::Groups));
     }
 }

@@ -70,7 +70,10 @@ security.insecure: {{ not $isTls }}
 {{- $file := $isShared | ternary "tls" "node-$(POD_INDEX)" }}
 tls.cert: /etc/chronik/tls/{{ $file }}.crt
 tls.key: /etc/chronik/tls/{{ $file }}.key
-tls.ca: /etc/chronik/tls/ca.crt
+peer.ca: /etc/chronik/tls/ca.crt
+{{- if $security.clientCaSecret }}
+tls.ca: /etc/chronik/client-ca/ca.crt
+{{- end }}
 peer.identity: {{ $isShared | ternary "any-node" "node" }}
 {{- range $listeners }}
 {{ . }}.protocol: {{ $security.protocol }}

@@ -119,6 +119,9 @@ spec:
             {{- if $isTls }}
             - { name: tls, mountPath: /etc/chronik/tls, readOnly: true }
             {{- end }}
+            {{- if .Values.security.clientCaSecret }}
+            - { name: client-ca, mountPath: /etc/chronik/client-ca, readOnly: true }
+            {{- end }}
             {{- if $userSecret }}
             - { name: bootstrap, mountPath: /etc/chronik/bootstrap, readOnly: true }
             {{- end }}
@@ -131,6 +134,11 @@ spec:
         {{- if $isTls }}
         - name: tls
           secret: { secretName: {{ quote .Values.security.tlsSecret }}, defaultMode: 0440 }
+        {{- end }}
+        {{- with .Values.security.clientCaSecret }}
+        # The Secret may also hold the CA's key, which no node needs.
+        - name: client-ca
+          secret: { secretName: {{ quote . }}, defaultMode: 0440, items: [{ key: ca.crt, path: ca.crt }] }
         {{- end }}
         {{- if $userSecret }}
         - name: bootstrap

@@ -6,6 +6,16 @@
 {{- if not $security.tlsSecret }}
 {{- fail "security.mode=tls needs security.tlsSecret, the Secret with the certificates; docs/kubernetes.md shows how to create it" }}
 {{- end }}
+{{- if $security.clientCaSecret }}
+{{- /* `lookup` finds nothing under `helm template`, so only the names are compared there. */}}
+{{- $nodeCa := lookup "v1" "Secret" .Release.Namespace $security.tlsSecret | dig "data" "ca.crt" $security.tlsSecret }}
+{{- $clientCa := lookup "v1" "Secret" .Release.Namespace $security.clientCaSecret | dig "data" "ca.crt" $security.clientCaSecret }}
+{{- if eq $nodeCa $clientCa }}
+{{- fail "a tenant that can request a client certificate could pose as a node: give security.clientCaSecret another CA than security.tlsSecret" }}
+{{- end }}
+{{- else if or (eq $security.protocol "ssl") (regexMatch "User:[A-Z]+=" (join " " $security.superUsers)) }}
+{{- fail "security.protocol=ssl and super users like User:CN=admin need security.clientCaSecret, the Secret with the CA of the client certificates" }}
+{{- end }}
 {{- if and .Values.bootstrap.enabled (not .Values.bootstrap.userSecret) (not $security.superUsers) }}
 {{- fail "the new cluster would have no administrator: set bootstrap.userSecret or security.superUsers" }}
 {{- end }}
@@ -14,8 +24,8 @@
 {{- end }}
 {{- else if ne $security.mode "insecure" }}
 {{- fail "set security.mode to tls, or to insecure if every pod that reaches the cluster may read and destroy its data" }}
-{{- else if or $security.tlsSecret $security.superUsers .Values.bootstrap.userSecret }}
-{{- fail "security.mode=insecure would ignore security.tlsSecret, security.superUsers and bootstrap.userSecret: remove them, or set security.mode=tls" }}
+{{- else if or $security.tlsSecret $security.clientCaSecret $security.superUsers .Values.bootstrap.userSecret }}
+{{- fail "security.mode=insecure would ignore security.tlsSecret, security.clientCaSecret, security.superUsers and bootstrap.userSecret: remove them, or set security.mode=tls" }}
 {{- end }}
 
 {{- if eq $replicas 2 }}

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use chronik_admin::v1::{Acl, AclFilter};
 use clap::ValueEnum;
 
-use crate::commands::security::{name_of, principal};
+use crate::commands::security::{acl_principal, name_of};
 use crate::exit::Failure;
 
 /// The aliases are the spellings of kafka-acls.sh and rpk.
@@ -39,11 +39,11 @@ pub(crate) enum ResourceType {
 /// Principals, hosts, resources and operations.
 #[derive(Debug, clap::Args)]
 pub(super) struct Selection {
-    /// A principal that is allowed, or * for all; User: is optional; may be repeated
-    #[arg(long, alias = "allow-principal", value_name = "NAME", value_parser = principal)]
+    /// A user or Group:NAME that is allowed, or * for all; User: is optional; may be repeated
+    #[arg(long, alias = "allow-principal", value_name = "NAME", value_parser = acl_principal)]
     allow: Vec<String>,
     /// A principal that is denied, whatever other ACLs allow; may be repeated
-    #[arg(long, alias = "deny-principal", value_name = "NAME", value_parser = principal)]
+    #[arg(long, alias = "deny-principal", value_name = "NAME", value_parser = acl_principal)]
     deny: Vec<String>,
     /// The clients' IP addresses; a new ACL is for all hosts by default
     #[arg(long = "host", value_name = "IP,..", value_delimiter = ',')]
@@ -83,7 +83,7 @@ pub(super) struct Selection {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Filter {
     /// A principal, whether allowed or denied; may be repeated
-    #[arg(long = "principal", alias = "user", value_name = "NAME", value_parser = principal)]
+    #[arg(long = "principal", alias = "user", value_name = "NAME", value_parser = acl_principal)]
     principals: Vec<String>,
     #[command(flatten)]
     selection: Selection,
