@@ -3,6 +3,7 @@
 //! Every helper that two test files need lives in this directory; a test file imports no other test file.
 
 pub(crate) mod admin_events;
+pub(crate) mod attacks;
 pub(crate) mod batches;
 pub(crate) mod bench_load;
 pub(crate) mod checkout;
@@ -18,7 +19,6 @@ pub(crate) mod home;
 pub(crate) mod idempotent_load;
 pub(crate) mod kcat;
 pub(crate) mod kills;
-pub(crate) mod large_groups;
 pub(crate) mod libc_faults;
 pub(crate) mod links;
 pub(crate) mod minio;
@@ -29,6 +29,7 @@ pub(crate) mod reassignment;
 pub(crate) mod recovery;
 pub(crate) mod s3_proxy;
 pub(crate) mod security;
+pub(crate) mod tenants;
 pub(crate) mod tiered;
 pub(crate) mod topics;
 pub(crate) mod transactional_producer;

@@ -1,120 +1,24 @@
 //! What a tenant can do to the catalog and the audit log.
 
-use std::fs;
-use std::path::Path;
-
 use chronik_client::requests::{self, new_topic};
 use chronik_client::{metadata_request, text, topic_name};
-use chronik_local::{Security, wait};
+use chronik_local::wait;
 use chronik_security::credentials::Credentials;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
-use kafka_protocol::messages::{
-    CreatePartitionsRequest, DeleteGroupsRequest, FindCoordinatorRequest, GroupId,
-    IncrementalAlterConfigsRequest,
-};
+use kafka_protocol::messages::{CreatePartitionsRequest, FindCoordinatorRequest};
 use serde_json::{Value, json};
 
+use crate::support::attacks::{self, FOLLOWER_LIST, LEADER_LIST};
 use crate::support::peer::{exchange, hello, peer_port};
-use crate::support::security::{TIMEOUT, admin_client, log_in, secured_broker};
+use crate::support::security::TIMEOUT;
+use crate::support::tenants::{Fixture, PASSWORD};
 use crate::support::topics::alter_configs;
 use crate::support::wire::Wire;
 use crate::support::{Broker, counter, test_dir};
 
-const PASSWORD: &str = "correct horse battery";
-const LEADER_LIST: &str = "leader.replication.throttled.replicas";
-const FOLLOWER_LIST: &str = "follower.replication.throttled.replicas";
-
 const INVALID_CONFIG: i16 = 40;
 const POLICY_VIOLATION: i16 = 44;
 const GROUP_ID_NOT_FOUND: i16 = 69;
-
-/// A secured node.
-struct Fixture {
-    broker: Broker,
-    security: Security,
-}
-
-impl Fixture {
-    fn start(settings: &[(&str, &str)]) -> Fixture {
-        let (broker, security) = secured_broker(|mut options| {
-            for (key, value) in settings {
-                options = options.with(key, value);
-            }
-            options
-        });
-        Fixture { broker, security }
-    }
-
-    /// Calls the admin API, with a GET if the body is null. Returns the status and the response.
-    fn call(&self, credentials: &Credentials, path: &str, body: &Value) -> (u16, String) {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build().unwrap();
-        let client = runtime
-            .block_on(admin_client(&self.broker, credentials))
-            .unwrap();
-
-        let request = if body.is_null() {
-            client.http("GET", path, String::new())
-        } else {
-            client.http("POST", path, body.to_string())
-        };
-        let (status, response) = runtime.block_on(request).unwrap();
-        (status, String::from_utf8_lossy(&response).into_owned())
-    }
-
-    fn call_as_admin(&self, path: &str, body: &Value) -> String {
-        let (status, response) = self.call(&self.security.admin(), path, body);
-        assert_eq!(status, 200, "{path}: {response}");
-        response
-    }
-
-    /// Creates a user without any right.
-    fn add_user(&self, name: &str) -> Credentials {
-        let user = json!({"name": name, "password": PASSWORD});
-        self.call_as_admin("/v1/security/users/set", &user);
-        self.security.user(name, PASSWORD)
-    }
-
-    /// Creates a user with all rights on the topics and groups that begin with its name, and logs it in.
-    fn add_tenant(&self, name: &str) -> Wire {
-        let credentials = self.add_user(name);
-        let acls = ["topic", "group"].map(|resource_type| {
-            json!({"principal": format!("User:{name}"), "resource_type": resource_type, "pattern_type": "prefixed",
-                "resource_name": name, "operation": "all", "permission": "allow"})
-        });
-        self.call_as_admin("/v1/security/acls/create", &json!({"acls": acls}));
-        self.connect(&credentials)
-    }
-
-    fn connect(&self, credentials: &Credentials) -> Wire {
-        Wire::from(log_in(self.broker.kafka_address(), credentials).unwrap())
-    }
-
-    /// Returns the events in all files of the audit log. They are written in order, so this waits for one more denial.
-    fn read_audit_events(&self, dir: &Path) -> Vec<Value> {
-        self.call(&self.security.anonymous(), "/the-last-event", &Value::Null);
-
-        wait::until("the last audit event", TIMEOUT, || {
-            let access = fs::read_to_string(dir.join("audit.log.access"));
-            let lines = access
-                .or_else(|_| fs::read_to_string(dir.join("audit.log")))
-                .ok()?;
-            (lines.contains("/the-last-event") && lines.ends_with('\n')).then_some(())
-        })
-        .unwrap();
-
-        let mut events = Vec::new();
-        for file in fs::read_dir(dir).unwrap() {
-            for line in fs::read_to_string(file.unwrap().path()).unwrap().lines() {
-                events.push(serde_json::from_str(line).unwrap());
-            }
-        }
-        events
-    }
-}
 
 fn create(wire: &mut Wire, name: &str, partitions: i32, configs: &[(&str, &str)]) -> i16 {
     let request = requests::create_topics([new_topic(name, partitions, 1, configs)], TIMEOUT);
@@ -132,26 +36,9 @@ fn extend(wire: &mut Wire, name: &str, total: i32) -> i16 {
     wire.call(2, &request).results[0].error_code
 }
 
-fn append_to_list(wire: &mut Wire, topic: &str, items: &str) -> i16 {
-    const APPEND: i8 = 2;
-    const TOPIC: i8 = 2;
-
-    let config = AlterableConfig::default()
-        .with_name(text(LEADER_LIST))
-        .with_config_operation(APPEND)
-        .with_value(Some(text(items)));
-    let resource = AlterConfigsResource::default()
-        .with_resource_type(TOPIC)
-        .with_resource_name(text(topic))
-        .with_configs(vec![config]);
-    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-    wire.call(1, &request).responses[0].error_code
-}
-
 /// Asks to delete so many groups that do not exist, and returns their error codes.
 fn delete_groups(wire: &mut Wire, prefix: &str, count: usize) -> Vec<i16> {
-    let names = (0..count).map(|number| GroupId(text(&format!("{prefix}-{number}"))));
-    let request = DeleteGroupsRequest::default().with_groups_names(names.collect());
+    let request = attacks::delete_unknown_groups(prefix, count);
     let results = wire.call(2, &request).results;
     results.iter().map(|result| result.error_code).collect()
 }
@@ -207,11 +94,8 @@ fn appending_cannot_grow_a_list_beyond_the_longest_value() {
     assert_eq!(create(&mut wire, "orders", 1, &[]), 0);
 
     for (node, expected) in [(1, 0), (1, 0), (2, INVALID_CONFIG)] {
-        let replicas = Vec::from_iter((0..3000).map(|partition| format!("{partition}:{node}")));
-        assert_eq!(
-            append_to_list(&mut wire, "orders", &replicas.join(",")),
-            expected
-        );
+        let request = attacks::append_throttled_replicas("orders", node, 3000);
+        assert_eq!(wire.call(1, &request).responses[0].error_code, expected);
     }
     broker.finish();
 }
@@ -224,10 +108,8 @@ fn a_tenant_cannot_fill_the_catalog_against_the_others() {
     let configs = [(LEADER_LIST, list.as_str()), (FOLLOWER_LIST, list.as_str())];
 
     let mut last_error = 0;
-    for batch in 0..7 {
-        let topics =
-            (0..100).map(|number| new_topic(&format!("mallory-{batch}-{number}"), 1, 1, &configs));
-        let response = mallory.call(4, &requests::create_topics(topics, TIMEOUT));
+    for request in attacks::bulky_topics("mallory") {
+        let response = mallory.call(4, &request);
         last_error = response.topics[99].error_code;
     }
     assert_eq!(last_error, POLICY_VIOLATION);

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use chronik_client::{requests, text};
 use chronik_local::wait;
-use kafka_protocol::messages::{InitProducerIdRequest, TransactionalId};
+use kafka_protocol::messages::TransactionalId;
 
 use crate::support::Broker;
-use crate::support::large_groups::{
-    bulky_commit, join_with_protocols, member_heartbeat, member_join,
+use crate::support::attacks::{
+    bulky_commit, init_request, join_with_protocols, member_heartbeat, member_join,
 };
 use crate::support::transactional_producer::call_any;
 use crate::support::wire::Wire;
@@ -118,11 +118,7 @@ fn transactional_ids_of_more_than_half_a_segment_are_trimmed_and_survive_a_resta
     let (mut broker, mut wire) = start_broker();
     let found = wire.call(3, &requests::find_transaction_coordinator("any"));
     assert_eq!(found.error_code, 0);
-    let init = |number: usize| {
-        InitProducerIdRequest::default()
-            .with_transactional_id(Some(TransactionalId(text(&format!("{number:x>32000}")))))
-            .with_transaction_timeout_ms(60_000)
-    };
+    let init = |number: usize| init_request(&TransactionalId(text(&format!("{number:x>32000}"))));
 
     for number in 0..IDS {
         assert_eq!(wire.call(4, &init(number)).error_code, 0);

@@ -22,7 +22,7 @@ use crate::support::partitions::try_produce;
 use crate::support::security::{TIMEOUT, fetch_request, is_served, log_in, secured_options};
 use crate::support::topics::create_topic;
 use crate::support::wire::Wire;
-use crate::support::{Broker, TestDir, counter, test_dir};
+use crate::support::{Broker, TestDir, attacks, counter, test_dir};
 
 const TOPIC: &str = "orders";
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
@@ -50,12 +50,7 @@ fn a_producer_does_not_escape_its_quota_by_reconnecting() {
 fn a_stranger_who_guesses_many_names_does_not_block_other_logins_from_its_address() {
     let fixture = Fixture::start(|options| options.with("limits.failed_logins_per_address", "1"));
     let address = fixture.broker.kafka_address();
-    std::thread::scope(|scope| {
-        for number in 0..40 {
-            let guess = fixture.security.user(&format!("user-{number}"), "guess");
-            scope.spawn(move || assert!(log_in(address, &guess).is_err()));
-        }
-    });
+    attacks::guess_user_names(address, &fixture.security);
 
     log_in(address, &fixture.security.admin()).unwrap();
     fixture.broker.finish();

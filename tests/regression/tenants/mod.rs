@@ -4,4 +4,5 @@ mod catalog;
 mod cost;
 mod groups;
 mod identity;
+mod neighbours;
 mod pools;

@@ -7,14 +7,14 @@ use chronik_local::{Cluster, Node, probe, wait};
 use chronik_security::certificate::Validity;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::create_acls_request::AclCreation;
-use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
 use serde_json::Value;
 
+use crate::support::attacks::{init_request, join_with_metadata};
 use crate::support::fetch_session::{self, Session};
 use crate::support::security::{log_in, secured_broker};
-use crate::support::transactional_producer::{GROUP_KEY, LONG_MS, TRANSACTION_KEY};
+use crate::support::transactional_producer::{GROUP_KEY, TRANSACTION_KEY};
 use crate::support::wire::Wire;
 use crate::support::{Broker, cluster, counter, test_dir, tolerant_options};
 
@@ -313,12 +313,6 @@ impl Producer {
     }
 }
 
-fn init_request(name: &TransactionalId) -> InitProducerIdRequest {
-    InitProducerIdRequest::default()
-        .with_transactional_id(Some(name.clone()))
-        .with_transaction_timeout_ms(LONG_MS)
-}
-
 fn allow_own_prefix(admin: &mut Wire, user: &str) {
     const TOPICS: i8 = 2;
     const GROUPS: i8 = 3;
@@ -389,16 +383,7 @@ fn fail_over(cluster: &mut Cluster, coordinator: usize, serves: fn(&mut Wire) ->
 }
 
 fn join(wire: &mut Wire, group: &str, metadata_bytes: usize) -> JoinGroupResponse {
-    let protocol = JoinGroupRequestProtocol::default()
-        .with_name(text("range"))
-        .with_metadata(vec![0; metadata_bytes].into());
-    let request = JoinGroupRequest::default()
-        .with_group_id(GroupId(text(group)))
-        .with_session_timeout_ms(LONG_MS)
-        .with_rebalance_timeout_ms(LONG_MS)
-        .with_protocol_type(text("connect"))
-        .with_protocols(vec![protocol]);
-    wire.call(3, &request)
+    wire.call(3, &join_with_metadata(group, metadata_bytes))
 }
 
 /// The only member of a group assigns 100 KiB to itself.
