@@ -11,7 +11,7 @@ use std::process::Command;
 use std::thread;
 
 use clap::Args;
-use xtask::{XtaskError, output, step};
+use xtask::{XtaskError, output, step, target_dir};
 
 use self::build::TestBinary;
 use self::phases::Phases;
@@ -26,6 +26,8 @@ const FUZZ_SECONDS: u32 = 15;
 const INTEGRATION_TESTS_PER_CORE: usize = 2;
 /// Each integration test has a cluster, and all of them fsync to one disk.
 const INTEGRATION_THREADS_MAX: usize = 16;
+/// Above this, a node reports `DISK_FULL` and its cluster is unhealthy.
+const DISK_FULL_PERCENT: u64 = 90;
 
 const NO_NETWORKS: &str = "\n\
     !! This machine has no /dev/net/tun: network faults were NOT tested.\n";
@@ -86,7 +88,14 @@ fn run_phases(options: &Options, phases: &mut Phases, results: &mut Results) -> 
         phases.time("build chaos server", build::chaos_server)?;
     }
 
-    run_tests(options, &binaries, phases, results)?;
+    if options.patterns.is_empty() {
+        check_disk_space()?;
+    }
+    if let Err(failure) = run_tests(options, &binaries, phases, results) {
+        // A disk that has filled up in the meantime is the better explanation.
+        check_disk_space()?;
+        return Err(failure);
+    }
     if !options.patterns.is_empty() && results.is_empty() {
         return Err(XtaskError::Refused(format!(
             "no test name contains `{}`; list them with: cargo test --workspace -- --list",
@@ -103,6 +112,26 @@ fn run_phases(options: &Options, phases: &mut Phases, results: &mut Results) -> 
         phases.time("dependency audit", || audit::run(Advisories::IfReachable))?;
     }
     Ok(())
+}
+
+/// The nodes of the tests keep their data in the build directory. If its disk is nearly full, every test that waits for
+/// a healthy cluster runs into its timeout.
+fn check_disk_space() -> Outcome {
+    let dir = target_dir();
+    let Ok(disk) = rustix::fs::statvfs(&dir) else {
+        return Ok(());
+    };
+
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+    let used_percent = used * 100 / (used + disk.f_bavail).max(1);
+    if used_percent <= DISK_FULL_PERCENT {
+        return Ok(());
+    }
+    Err(XtaskError::Refused(format!(
+        "the disk of {} is {used_percent} % full, so the clusters of the tests are unhealthy; \
+         free some space, or set CARGO_TARGET_DIR to another disk",
+        dir.display()
+    )))
 }
 
 /// Runs every binary, also after one has failed, and returns the first failure.
