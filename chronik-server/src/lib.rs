@@ -15,6 +15,7 @@ mod cluster;
 pub mod config;
 pub mod coordinator;
 mod deletion;
+pub mod executor;
 pub mod kafka;
 pub mod limits;
 pub mod metadata;

@@ -12,6 +12,18 @@ pub const OPEN_LOG_FILES_MAX: u64 = 4096;
 
 /// The largest request that carries no records; group members and topic lists are far smaller.
 pub const CONTROL_FRAME_BYTES: usize = 16 << 20;
+/// The longest string in a request, as in Kafka.
+pub const STRING_BYTES: usize = i16::MAX as usize;
+/// Maximum size of a fetch response regardless of what the client requests; at least one batch is always returned.
+pub const FETCH_RESPONSE_BYTES: usize = 55 << 20;
+/// A request that is longer than this, or is charged more working memory, is heavy: it does not run on an I/O thread.
+pub const LIGHT_REQUEST_BYTES: usize = 2 << 20;
+/// A request is refused if its arrays and strings would take more working memory. It suffices for 100,000 partitions.
+pub const REQUEST_WORKING_BYTES: usize = 192 << 20;
+/// How long a request may wait for working memory. By default, its client has given up by then.
+pub const WORKING_MEMORY_WAIT: Duration = Duration::from_secs(30);
+/// How long a long poll or an unread response may hold working memory that other requests wait for.
+pub const WORKING_MEMORY_HOLD: Duration = Duration::from_secs(5);
 /// The largest message of a client that has not logged in.
 pub const LOGIN_FRAME_BYTES: usize = 64 << 10;
 /// Memory for all such messages, other than those that fit the reserve of their own connection.
@@ -49,6 +61,8 @@ pub const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Connections from other nodes for each lane: those of 64 nodes, and as many again while they reconnect.
 pub const PEER_CONNECTIONS_PER_LANE: usize = 128;
+/// Threads for admin requests. With two, one slow request does not keep the node from answering `chronikctl health`.
+pub const ADMIN_THREADS: usize = 2;
 /// Maximum number of concurrent admin connections.
 pub const ADMIN_CONNECTIONS: usize = 64;
 /// Header lines of an admin request.

@@ -1,14 +1,12 @@
 //! No request makes the node hold more memory than its size justifies, whatever its contents claim.
 //!
 //! This is a single test in its own process, because the allocator counts for the whole process.
-#![expect(
-    unsafe_code,
-    reason = "a global allocator cannot be written without it"
-)]
 
-use std::alloc::{GlobalAlloc, Layout, System};
+#[path = "support/allocator.rs"]
+#[expect(dead_code, reason = "this test needs only the peak")]
+mod allocator;
+
 use std::io::Write;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::BytesMut;
 use chronik_server::kafka::codec::frame;
@@ -20,59 +18,6 @@ use proptest::test_runner::{Config, TestRunner};
 /// A frame may cost this multiple of its length, plus this much slack.
 const FACTOR: usize = 8;
 const SLACK_BYTES: usize = 16 << 20;
-
-/// Tracks the current and the peak allocated bytes.
-struct Counting {
-    held_bytes: AtomicUsize,
-    peak_bytes: AtomicUsize,
-}
-
-#[global_allocator]
-static ALLOCATOR: Counting = Counting {
-    held_bytes: AtomicUsize::new(0),
-    peak_bytes: AtomicUsize::new(0),
-};
-
-impl Counting {
-    fn grow(&self, bytes: usize) {
-        let held = self.held_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        self.peak_bytes.fetch_max(held, Ordering::Relaxed);
-    }
-
-    fn shrink(&self, bytes: usize) {
-        self.held_bytes.fetch_sub(bytes, Ordering::Relaxed);
-    }
-
-    /// Returns the peak bytes that `work` held, beyond what was allocated before.
-    fn peak_of<T>(&self, work: impl FnOnce() -> T) -> usize {
-        let before = self.held_bytes.load(Ordering::Relaxed);
-        self.peak_bytes.store(before, Ordering::Relaxed);
-        drop(work());
-        self.peak_bytes.load(Ordering::Relaxed) - before
-    }
-}
-
-// SAFETY: every call is passed on to the system's allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        self.grow(layout.size());
-        // SAFETY: the caller keeps the contract of `alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        self.shrink(layout.size());
-        // SAFETY: the pointer came from `alloc` above, hence from the system.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        self.grow(new_size);
-        self.shrink(layout.size());
-        // SAFETY: the pointer came from `alloc` above, hence from the system.
-        unsafe { System.realloc(pointer, layout, new_size) }
-    }
-}
 
 #[test]
 fn allocations_are_bounded_by_request_size() {
@@ -151,7 +96,7 @@ fn overstated_frame_length() {
             let mut bytes = len.to_be_bytes().to_vec();
             bytes.extend(key.to_be_bytes());
             bytes.extend([0; 4]);
-            let peak = ALLOCATOR.peak_of(|| frame::fuzz_stream(&bytes));
+            let peak = allocator::measure(|| frame::fuzz_stream(&bytes)).peak_bytes;
             assert!(peak < 1 << 20, "ten bytes held {peak}");
         }
     }
@@ -179,8 +124,10 @@ fn decompression_bombs() {
             (SMALL_BATCH_BYTES, SLACK_BYTES),
             (LARGE_BATCH_BYTES, LARGE_BATCH_BYTES / 2 + SLACK_BYTES),
         ] {
-            let peak = ALLOCATOR
-                .peak_of(|| chronik_records::first_at_or_after(&batch, 0, i64::MAX, limit));
+            let peak = allocator::measure(|| {
+                chronik_records::first_at_or_after(&batch, 0, i64::MAX, limit)
+            })
+            .peak_bytes;
             assert!(peak <= allowed, "codec {codec}: {peak} of {allowed} bytes");
         }
     }
@@ -202,7 +149,7 @@ fn request(key: i16, version: i16, body: &[u8]) -> BytesMut {
 fn check(frame: BytesMut) {
     let len = frame.len();
     let opening: Vec<u8> = frame[..4].to_vec();
-    let peak = ALLOCATOR.peak_of(|| dispatch::decode(frame));
+    let peak = allocator::measure(|| dispatch::decode(frame)).peak_bytes;
     let allowed = FACTOR * len + SLACK_BYTES;
     assert!(
         peak <= allowed,

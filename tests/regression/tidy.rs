@@ -66,6 +66,7 @@ const SERVER_LAYERS: Layers = Layers {
             "chaos",
             "clock",
             "config",
+            "executor",
             "limits",
             "progress",
             "telemetry",

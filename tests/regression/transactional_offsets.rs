@@ -18,7 +18,6 @@ const GROUP: &str = "billing";
 const TOPIC: &str = "orders";
 const BOUND: Duration = Duration::from_secs(60);
 const ILLEGAL_GENERATION: i16 = 22;
-const INVALID_REQUEST: i16 = 42;
 const INVALID_PRODUCER_EPOCH: i16 = 47;
 const INVALID_TXN_STATE: i16 = 48;
 const UNSTABLE_OFFSET_COMMIT: i16 = 88;
@@ -42,9 +41,6 @@ fn pending_offsets_are_invisible_until_the_commit_and_survive_a_kill() {
     }
     producer.end(producer.pair, true, 3).unwrap();
     assert_eq!(await_stable(&producer), 5);
-
-    let too_long = Producer::new(&[&broker], &"x".repeat(1 << 15), TOPIC);
-    assert_eq!(commit_offset(&too_long, 5, -1, 6), INVALID_REQUEST);
 
     // The new one: the commit adds it, and the end raises the epoch.
     assert_eq!(commit_offset(&producer, 5, -1, 9), 0);

@@ -121,6 +121,7 @@ const DASHBOARDS: [(&str, &str, &[Panel]); 5] = [
         Panel("Produce latency by phase, p99", "s", "The commit phase is replication and fsync.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_produce_latency_seconds_bucket{}[])))")]),
         Panel("Fetch latency by phase, p99", "s", "The wait phase is the time until records exist.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_fetch_latency_seconds_bucket{}[])))")]),
         Panel("Request memory", "bytes", "Held by requests that have no response yet.", &[("{{instance}}", "chronik_kafka_request_bytes_in_flight{}")]),
+        Panel("Requests waiting for memory", "short", "Their user has used up its share of the working memory.", &[("{{instance}}", "chronik_kafka_requests_awaiting_memory{}")]),
     ]),
     ("transactions", "Transactions", &[
         Panel("Oldest open transaction", "s", "By partition leader. Consumers with read_committed are this far behind.", &[("{{instance}}", "chronik_partition_oldest_open_transaction_seconds{}")]),

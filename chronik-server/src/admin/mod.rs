@@ -14,7 +14,6 @@ mod local_node;
 mod local_security;
 mod names;
 mod readiness;
-mod runtime;
 mod service;
 mod statistics;
 mod transport;
@@ -24,6 +23,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::executor::Executor;
 use crate::progress::ProgressMonitor;
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
@@ -34,7 +34,6 @@ use service::{Api, StartupService};
 pub use local_node::NodeInfo;
 pub use local_security::LocalSecurity;
 pub use readiness::Readiness;
-pub use runtime::{AdminExecutor, AdminRuntime};
 pub(crate) use service::{AdminServices, Components, Rebalancer};
 pub use service::{inspect_file, verify_file};
 
@@ -46,7 +45,7 @@ pub struct Admin {
     metrics: Arc<Metrics>,
     events: EventLog,
     api: watch::Sender<Api>,
-    executor: AdminExecutor,
+    executor: Executor,
 }
 
 impl Admin {
@@ -57,7 +56,7 @@ impl Admin {
         readiness: watch::Receiver<Readiness>,
         threads: ProgressMonitor,
         log: LogControl,
-        executor: AdminExecutor,
+        executor: Executor,
     ) -> Admin {
         let local = Arc::new(LocalNode::new(
             info,
@@ -95,7 +94,7 @@ impl Admin {
         transport::serve(listener, max_connections, state, shutdown)
     }
 
-    pub(crate) fn executor(&self) -> AdminExecutor {
+    pub(crate) fn executor(&self) -> Executor {
         self.executor.clone()
     }
 

@@ -195,8 +195,8 @@ fn steady_bytes(config: &Config) -> u64 {
 /// The sum of all budgets, which a node reaches only if everything is overloaded at once.
 fn peak_bytes(config: &Config) -> u64 {
     let threads = ThreadCounts::of(config);
-    // Responses have a budget of the same size as requests.
-    let requests = 2 * config.limits.queued_request_bytes.bytes();
+    // Working memory and fetched records each have a budget of the same size as requests.
+    let requests = 3 * config.limits.queued_request_bytes.bytes();
     // Produce and ListOffsets each have these threads.
     let batches =
         threads.small_batches * SMALL_BATCH_BYTES + threads.large_batches * LARGE_BATCH_BYTES;

@@ -33,6 +33,7 @@ pub(super) struct RequestBudget {
 #[derive(Clone, Debug)]
 struct SizeClass {
     budget: Budget,
+    largest_request_bytes: usize,
     /// Places in the queue of `budget`, for each group of addresses.
     places: Arc<[Semaphore]>,
     /// The sum of all [`StalledBytes`] of this class.
@@ -59,12 +60,41 @@ impl Drop for StalledBytes {
 pub(super) struct Budget {
     units: Arc<Semaphore>,
     total_units: usize,
+    /// What is left of one user's share, if this handle is for a user. A reservation takes from both.
+    share: Option<Arc<Semaphore>>,
 }
 
 /// A reservation in a budget.
 #[derive(Debug)]
 pub(super) struct Reservation {
-    _permit: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
+    share: Option<OwnedSemaphorePermit>,
+}
+
+impl Reservation {
+    pub(super) fn bytes(&self) -> usize {
+        self.permit.num_permits() * UNIT_BYTES
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.share.is_some()
+    }
+
+    pub(super) fn shrink_to(&mut self, bytes: usize) {
+        let surplus = self.bytes().saturating_sub(bytes) / UNIT_BYTES;
+        drop(self.permit.split(surplus));
+        if let Some(share) = &mut self.share {
+            drop(share.split(surplus));
+        }
+    }
+
+    /// Whether this is part of a user's share, and a request waits for that share or for the budget.
+    pub(super) fn is_awaited(&self) -> bool {
+        let Some(share) = &self.share else {
+            return false;
+        };
+        is_exhausted(share.semaphore()) || is_exhausted(self.permit.semaphore())
+    }
 }
 
 impl Budget {
@@ -75,32 +105,69 @@ impl Budget {
         Budget {
             units: Arc::new(Semaphore::new(units)),
             total_units: units,
+            share: None,
         }
+    }
+
+    /// A handle for one user. Its share leaves a quarter of the budget to the others, or room for the largest
+    /// reservation if that is more. In a budget that cannot hold two of those, users take turns.
+    pub(super) fn new_share(&self, largest_bytes: usize) -> Budget {
+        let largest = units(largest_bytes) as usize;
+        let for_others = largest.max(self.total_units / 4);
+        // One unit more, so that a single reservation does not make the share look exhausted.
+        let share = self.total_units.saturating_sub(for_others).max(largest + 1);
+        Budget {
+            share: Some(Arc::new(Semaphore::new(share))),
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn total_bytes(&self) -> usize {
+        self.total_units * UNIT_BYTES
     }
 
     fn held_bytes(&self) -> u64 {
         ((self.total_units - self.units.available_permits()) * UNIT_BYTES) as u64
     }
 
-    /// Whether a request waits: the semaphore assigns all that is free to the first waiter.
+    /// Whether a request waits for the budget, or for this user's share.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.units.available_permits() == 0
+        is_exhausted(&self.units) || self.share.as_deref().is_some_and(is_exhausted)
     }
 
     /// Waits until `bytes` can be reserved.
     pub(super) async fn take(&self, bytes: usize) -> Result<Reservation, AcquireError> {
+        self.take_with_place(bytes, None).await
+    }
+
+    /// Takes from the share first, so that a user beyond its share waits in no queue that other users are in.
+    async fn take_with_place(
+        &self,
+        bytes: usize,
+        places: Option<&Semaphore>,
+    ) -> Result<Reservation, AcquireError> {
+        let share = match &self.share {
+            Some(share) => Some(share.clone().acquire_many_owned(units(bytes)).await?),
+            None => None,
+        };
+        let _place = match places {
+            Some(places) => Some(places.acquire().await?),
+            None => None,
+        };
+
         let permit = self.units.clone().acquire_many_owned(units(bytes)).await?;
-        Ok(Reservation { _permit: permit })
+        Ok(Reservation { permit, share })
     }
 
     /// Reserves `bytes` only if they are available now.
     pub(super) fn try_take(&self, bytes: usize) -> Option<Reservation> {
-        let permit = self
-            .units
-            .clone()
-            .try_acquire_many_owned(units(bytes))
-            .ok()?;
-        Some(Reservation { _permit: permit })
+        let units = units(bytes);
+        let share = match &self.share {
+            Some(share) => Some(share.clone().try_acquire_many_owned(units).ok()?),
+            None => None,
+        };
+        let permit = self.units.clone().try_acquire_many_owned(units).ok()?;
+        Some(Reservation { permit, share })
     }
 }
 
@@ -112,6 +179,7 @@ impl RequestBudget {
             let bytes = ((total_bytes / 8 * eighths) as usize).max(largest + UNIT_BYTES);
             SizeClass {
                 budget: Budget::new(bytes as u64),
+                largest_request_bytes: largest,
                 places: (0..ADDRESS_GROUPS)
                     .map(|_| Semaphore::new(QUEUED_PER_ADDRESS))
                     .collect(),
@@ -124,6 +192,15 @@ impl RequestBudget {
             hasher: RandomState::new(),
             address_group: 0,
         }
+    }
+
+    /// A handle for one user, with a share of each size class.
+    pub(super) fn new_share(&self) -> RequestBudget {
+        let mut share = self.clone();
+        for class in &mut share.classes {
+            class.budget = class.budget.new_share(class.largest_request_bytes);
+        }
+        share
     }
 
     /// A handle for the requests from one address.
@@ -143,8 +220,8 @@ impl RequestBudget {
         let class = self.size_class(len).clone();
         let group = self.address_group;
         async move {
-            let _place = class.places[group].acquire().await?;
-            class.budget.take(len).await
+            let places = &class.places[group];
+            class.budget.take_with_place(len, Some(places)).await
         }
     }
 
@@ -176,6 +253,11 @@ impl RequestBudget {
     }
 }
 
+/// Whether a request waits: a semaphore assigns all that is free to its first waiter.
+fn is_exhausted(units: &Semaphore) -> bool {
+    units.available_permits() == 0
+}
+
 fn units(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("a reservation is below 4 TiB")
 }
@@ -185,6 +267,25 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn a_user_beyond_its_share_delays_no_other_user_at_the_same_address() {
+        const LEN: usize = 1 << 20;
+
+        let node = RequestBudget::new(8 << 20, LEN);
+        let greedy = node.new_share();
+        let mut held = greedy.class_of(LEN).try_take(3 * LEN).unwrap();
+        let mut flood: Vec<_> = (0..100).map(|_| greedy.take_in_turn(LEN).boxed()).collect();
+        for waiting in &mut flood {
+            assert!(waiting.now_or_never().is_none());
+        }
+
+        assert!(held.is_awaited());
+        assert!(node.new_share().take_in_turn(LEN).now_or_never().is_some());
+
+        held.shrink_to(2 * LEN);
+        assert!(flood.remove(0).now_or_never().is_some());
+    }
 
     #[test]
     fn a_request_waits_behind_only_a_few_from_another_address() {

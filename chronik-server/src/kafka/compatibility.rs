@@ -19,10 +19,12 @@ const APIS_HEAD: &str = "
 ## APIs
 
 A client negotiates versions with ApiVersions, so an API works if the client supports any version in the range. While
-ACLs are enforced, a request needs the listed rights on the resources that it names.
+ACLs are enforced, a request needs the listed rights on the resources that it names. The cost is the
+[working memory](security.md#what-one-request-may-cost) that a request is charged for each element of its arrays, and the
+state that it is charged for reading.
 
-| key | API | versions | rights |
-|---|---|---|---|
+| key | API | versions | rights | cost |
+|---|---|---|---|---|
 ";
 const CONFIGS_HEAD: &str = "
 ## Topic configs
@@ -49,12 +51,13 @@ pub fn reference() -> String {
     for (key, name) in apis {
         let row = versions::find(key);
         let rights = row.map(|api| api.rule.to_string()).unwrap_or_default();
+        let cost = row.map(|api| api.cost.to_string()).unwrap_or_default();
         let versions = match row.map(|api| api.served.clone().into_inner()) {
             None => "not supported".to_owned(),
             Some((min, max)) if min == max => min.to_string(),
             Some((min, max)) => format!("{min} to {max}"),
         };
-        let _ = writeln!(text, "| {key} | {name} | {versions} | {rights} |");
+        let _ = writeln!(text, "| {key} | {name} | {versions} | {rights} | {cost} |");
     }
 
     text.push_str(CONFIGS_HEAD);

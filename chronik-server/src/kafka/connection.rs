@@ -15,6 +15,7 @@ use crate::accept::{Activity, Busy};
 use crate::auth::Unavailable;
 use crate::telemetry::metrics::{Closing, Direction, Operation};
 
+use super::admission::{Admission, Admitted};
 use super::budget::STALL_TIMEOUT;
 use super::codec::frame::{FrameError, FrameReader, RequestFrame, api_key};
 use super::dispatch::{self, CloseReason, Outcome, Reply, RequestError};
@@ -92,6 +93,10 @@ impl ConnectionError {
             ConnectionError::Request(RequestError::Header(_) | RequestError::Body { .. }) => {
                 Closing::Malformed
             }
+            ConnectionError::Request(
+                RequestError::TooCostly { .. } | RequestError::NoWorkingMemory,
+            )
+            | ConnectionError::Reply(CloseReason::NoResponseMemory) => Closing::RequestCost,
             ConnectionError::Reply(CloseReason::FailedWithoutAck) => Closing::Unacknowledged,
             ConnectionError::Reply(CloseReason::StaleEndTxn) => Closing::StaleEndTxn,
             ConnectionError::Reply(CloseReason::Isolated) => Closing::CutOff,
@@ -158,7 +163,7 @@ pub(super) async fn serve(
     activity: Activity,
     stopping: watch::Receiver<bool>,
 ) -> Result<Closing, ConnectionError> {
-    let budget = kafka.request_budget().for_address(client.address.ip());
+    let budget = kafka.memory().requests().clone();
     let mut reader = FrameReader::new(source, kafka.limits().frame.clone(), budget);
     let protocol = client.listener.settings().protocol;
     let mut session_expires_at = None;
@@ -177,6 +182,8 @@ pub(super) async fn serve(
         .track_connection(&client.identity, protocol.has_tls());
     let user_deleted = kafka.auth().user_deleted(&client.identity);
     let mut state = ConnectionState::new(kafka, client, activity, session_expires_at);
+    let share = state.admission.user().requests();
+    reader.set_budget(share.for_address(state.client.address.ip()));
     let throttle = state.gate.throttle().clone();
     let requests = pin!(serve_requests(
         &mut state,
@@ -211,6 +218,7 @@ async fn serve_requests(
                 state.sent(written.map_err(ConnectionError::Write)?);
             }
             () = state.order.resume_reading(), if state.order.is_reading_paused() => {}
+            admitted = state.admission.next(), if state.admission.is_pending() => state.begin(admitted?),
             frame = state.gate.next_frame(reader), if state.may_read() => match frame? {
                 Some(frame) if state.renews_session(&frame) => state.handshake = Some(frame.bytes),
                 Some(_) if state.session_expires_at.is_some_and(|at| at <= Instant::now()) => {
@@ -222,7 +230,7 @@ async fn serve_requests(
                         state.kafka.auth().await_catalog(&state.client.identity).await?;
                         state.may_authorize = true;
                     }
-                    state.begin(frame)?;
+                    state.admission.submit(frame);
                 }
                 None => timeout_check = state.no_more_requests(),
             },
@@ -234,7 +242,7 @@ async fn serve_requests(
                 }
                 state.check_timeouts(reader.deadline())?;
             }
-            _ = memory_check.tick(), if state.unanswered.needs_checking() || state.is_outbox_full() => {
+            _ = memory_check.tick(), if state.may_block_others() => {
                 state.check_request_memory(reader.blocks_others())?;
             }
         }
@@ -281,6 +289,7 @@ struct ConnectionState {
     /// The beginning of a re-authentication, which waits until all earlier requests are answered.
     handshake: Option<BytesMut>,
     gate: Gate,
+    admission: Admission,
     in_flight: InFlight<Reply>,
     unanswered: Unanswered,
     outbox: Outbox,
@@ -297,13 +306,16 @@ impl ConnectionState {
         session_expires_at: Option<Instant>,
     ) -> Self {
         let has_logged_in = client.listener.settings().protocol.has_sasl();
+        let gate = Gate::new(kafka.quota_usage(), client.identity.principal().clone());
+        let memory = kafka.memory().of_user(&client.identity);
         ConnectionState {
             busy: if has_logged_in {
                 Some(activity.mark_busy())
             } else {
                 None
             },
-            gate: Gate::new(kafka.quota_usage(), client.identity.principal().clone()),
+            admission: Admission::new(kafka.clone(), memory, gate.throttle().clone()),
+            gate,
             kafka,
             client: Arc::new(client),
             activity,
@@ -330,6 +342,7 @@ impl ConnectionState {
     fn may_read(&self) -> bool {
         self.reading
             && self.handshake.is_none()
+            && !self.admission.is_pending()
             && !self.order.is_reading_paused()
             && self.in_flight.len() < self.kafka.limits().connection.in_flight
             && !self.is_outbox_full()
@@ -344,7 +357,7 @@ impl ConnectionState {
     }
 
     fn has_responded_to_all(&self) -> bool {
-        self.in_flight.is_empty() && self.outbox.is_empty()
+        !self.admission.is_pending() && self.in_flight.is_empty() && self.outbox.is_empty()
     }
 
     /// As in Kafka, only a session that has an end can be renewed.
@@ -354,13 +367,13 @@ impl ConnectionState {
             && frame.bytes.len() <= HANDSHAKE_BYTES
     }
 
-    fn begin(&mut self, frame: RequestFrame) -> Result<(), ConnectionError> {
+    fn begin(&mut self, admitted: Admitted) {
         self.active_at = Instant::now();
         let metrics = &self.kafka.metrics().kafka;
-        let len = frame.bytes.len();
+        let len = admitted.frame_bytes;
         metrics.bytes.at(Direction::In).add(len as u64);
 
-        let (header, body) = dispatch::decode(frame.bytes)?.into_parts();
+        let (header, body) = admitted.request.into_parts();
         self.busy.get_or_insert_with(|| self.activity.mark_busy());
         self.unanswered.push(body.api(), len, self.active_at);
         self.kafka.update_budget_metric();
@@ -377,17 +390,20 @@ impl ConnectionState {
             self.gate.throttle().clone(),
             body.api(),
             header,
-            self.active_at,
-            frame.reservation,
+            admitted.arrived_at,
+            admitted.memory,
         );
+        let is_heavy = context.charge().is_heavy();
         let span = context.span().clone();
         let mut reply = dispatch::start(context, body, &mut self.order, self.session_expires_at);
         if span.is_sampled() {
             reply = Box::pin(span.run(reply));
         }
+        if is_heavy {
+            reply = self.admission.move_off_io_thread(reply, &mut self.order);
+        }
 
         self.in_flight.push(reply);
-        Ok(())
     }
 
     fn finish(&mut self, outcome: Outcome) -> Result<(), ConnectionError> {
@@ -440,13 +456,24 @@ impl ConnectionState {
         Ok(())
     }
 
+    fn may_block_others(&self) -> bool {
+        self.unanswered.needs_checking()
+            || !self.outbox.is_empty()
+            || self.admission.holds_shared_memory()
+    }
+
     /// While the outbox is full the reader is not polled, so it cannot notice a stalled frame itself.
     fn check_request_memory(&mut self, frame_blocks_others: bool) -> Result<(), ConnectionError> {
         let is_full = self.is_outbox_full();
         let requests_block_others = self
             .unanswered
-            .blocks_others(self.kafka.request_budget(), is_full);
+            .blocks_others(self.admission.user().requests(), is_full);
         if requests_block_others || (is_full && frame_blocks_others) {
+            return Err(ConnectionError::HoldsRequestMemory);
+        }
+
+        let client_sets_pace = !self.outbox.is_empty() || self.unanswered.has_long_poll();
+        if client_sets_pace && self.admission.blocks_others() {
             return Err(ConnectionError::HoldsRequestMemory);
         }
         Ok(())

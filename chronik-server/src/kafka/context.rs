@@ -1,15 +1,18 @@
 //! The state that all connections of the Kafka listeners share.
 
+use std::io;
 use std::sync::Arc;
 
 use super::api::fetch::SessionBudget;
-use super::budget::{Budget, RequestBudget};
+use super::budget::Budget;
 use super::decompression::Decompression;
+use super::memory::NodeMemory;
 use super::quota::Usage;
 use super::{Limits, NodeSettings};
 use crate::auth::Auth;
 use crate::broker::Broker;
 use crate::coordinator::{CoordinatorHandle, TransactionHandle};
+use crate::executor::{Executor, ThreadPool};
 use crate::limits::LOGIN_BUDGET_BYTES;
 use crate::telemetry::metrics::Metrics;
 
@@ -20,12 +23,12 @@ pub struct KafkaContext {
     transactions: TransactionHandle,
     node: NodeSettings,
     limits: Limits,
-    request_budget: RequestBudget,
+    memory: NodeMemory,
     /// Separate, so that strangers take nothing from clients that have logged in.
     login_budget: Budget,
-    /// Budget for fetched records that wait to be written to possibly slow clients.
-    response_budget: Budget,
     session_budget: Arc<SessionBudget>,
+    _heavy_threads: ThreadPool,
+    heavy_executor: Executor,
     produce_decompression: Decompression,
     /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
     lookup_decompression: Decompression,
@@ -41,9 +44,10 @@ impl KafkaContext {
         node: NodeSettings,
         limits: Limits,
         metrics: Arc<Metrics>,
-    ) -> KafkaContext {
-        let request_budget = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
-        let response_budget = Budget::new(limits.request_bytes);
+    ) -> io::Result<KafkaContext> {
+        let memory = NodeMemory::new(limits.request_bytes, limits.frame.produce_bytes);
+        let (heavy_threads, heavy_executor) =
+            ThreadPool::start("heavy-requests", limits.heavy_request_threads)?;
         let session_budget = SessionBudget::new(limits.fetch_session_partitions, metrics.clone());
         let (small_threads, large_threads) = limits.decompression_threads;
         let quota_usage = Usage::new(
@@ -53,22 +57,23 @@ impl KafkaContext {
             metrics.clone(),
         );
 
-        KafkaContext {
+        Ok(KafkaContext {
             auth,
             broker,
             coordinator,
             transactions,
             node,
             limits,
-            request_budget,
+            memory,
             login_budget: Budget::new(LOGIN_BUDGET_BYTES),
-            response_budget,
+            _heavy_threads: heavy_threads,
+            heavy_executor,
             session_budget,
             produce_decompression: Decompression::new(small_threads, large_threads),
             lookup_decompression: Decompression::new(small_threads, large_threads),
             quota_usage: Arc::new(quota_usage),
             metrics,
-        }
+        })
     }
 
     pub(crate) fn auth(&self) -> &Auth {
@@ -99,16 +104,16 @@ impl KafkaContext {
         &self.limits
     }
 
-    pub(super) fn request_budget(&self) -> &RequestBudget {
-        &self.request_budget
+    pub(super) fn memory(&self) -> &NodeMemory {
+        &self.memory
     }
 
     pub(super) fn login_budget(&self) -> &Budget {
         &self.login_budget
     }
 
-    pub(super) fn response_budget(&self) -> &Budget {
-        &self.response_budget
+    pub(super) fn heavy_executor(&self) -> Executor {
+        self.heavy_executor.clone()
     }
 
     pub(super) fn session_budget(&self) -> &Arc<SessionBudget> {
@@ -129,7 +134,7 @@ impl KafkaContext {
 
     /// Updates the metric of memory currently held by requests.
     pub(super) fn update_budget_metric(&self) {
-        let held_bytes = self.request_budget.held_bytes();
+        let held_bytes = self.memory.requests().held_bytes();
         self.metrics
             .kafka
             .request_bytes_in_flight

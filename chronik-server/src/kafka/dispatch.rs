@@ -13,15 +13,27 @@ use super::api::{self, fetch::FetchRequest, produce::ProduceRequest};
 use super::authorization::{self, Denied};
 use super::codec::header::{Header, HeaderPrefix};
 use super::codec::response::{Response, Unencodable};
-use super::codec::validator::{self, ValidationError};
-use super::codec::wire::WireError;
+use super::codec::validator::{self, Shape, ValidationError};
+use super::codec::wire::{WireError, WireReader};
+use super::cost::Cost;
 use super::error_code::Rejection;
 use super::quota::ThrottleTime;
 use super::request_context::RequestContext;
 use super::request_order::RequestOrder;
-use super::versions::{self, Rule};
+use super::versions::{self, Rule, SupportedApi};
+use crate::limits::{REQUEST_WORKING_BYTES, WORKING_MEMORY_WAIT};
 
-/// A validated request: every count in it is backed by bytes.
+/// A request that is not decoded yet. Every count in it is backed by bytes.
+pub(super) struct ValidatedRequest {
+    row: &'static SupportedApi,
+    header: Header,
+    is_flexible: bool,
+    shape: Shape,
+    /// `None` for ApiVersions in a version that this node does not know.
+    body: Option<BytesMut>,
+}
+
+/// A decoded request.
 #[derive(Debug)]
 pub struct Request {
     pub(super) header: Header,
@@ -52,6 +64,10 @@ pub(super) enum CloseReason {
     Isolated,
     #[error("the request was not authorized")]
     NotAuthorized,
+    #[error(
+        "no memory is free for its response; read responses sooner, or raise `limits.queued_request_bytes`"
+    )]
+    NoResponseMemory,
     #[error("the SASL session ended while a fetch waited for its turn")]
     SessionExpired,
     #[error(
@@ -60,7 +76,7 @@ pub(super) enum CloseReason {
     StaleEndTxn,
 }
 
-/// Why a frame is not a request. The connection is closed, because the bytes after it cannot be trusted either.
+/// Why a frame is not served. Its connection is closed, because a response needs the decoded request.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     #[error("API {key} version {version} is not supported")]
@@ -73,6 +89,14 @@ pub enum RequestError {
         version: i16,
         source: Malformed,
     },
+    #[error(
+        "its {api:?} request would take {bytes} bytes, and {REQUEST_WORKING_BYTES} are allowed; name fewer things in one request"
+    )]
+    TooCostly { api: ApiKey, bytes: usize },
+    #[error(
+        "its request waited {WORKING_MEMORY_WAIT:?} for memory; send fewer at once, or raise `limits.queued_request_bytes`"
+    )]
+    NoWorkingMemory,
 }
 
 /// What is wrong with bytes from the network.
@@ -119,7 +143,7 @@ macro_rules! apis {
                 return Box::pin(std::future::ready(Outcome::Close(CloseReason::Isolated)));
             }
             if let Err(denied) = authorization::check_cluster_rule(&context) {
-                return Box::pin(std::future::ready(refuse(&context, &body, denied)));
+                return Box::pin(async move { refuse(&context, &body, denied) });
             }
             let commit = matches!(body, Body::OffsetCommit(_) | Body::TxnOffsetCommit(_)).then(|| order.commit());
             let committed = matches!(body, Body::OffsetFetch(_)).then(|| order.committed());
@@ -325,15 +349,20 @@ pub fn flexible_from(key: i16) -> i16 {
     validator::schema(key).map_or(validator::NEWEST, |schema| schema.flexible_from)
 }
 
-/// The single entry point for bytes from the network: reads the header, checks the version, validates against the
-/// schema, and decodes.
-pub fn decode(mut frame: BytesMut) -> Result<Request, RequestError> {
+/// Validates and decodes a frame without a charge: for the small messages of a login, and for tests.
+pub fn decode(frame: BytesMut) -> Result<Request, RequestError> {
+    validate(frame)?.decode()
+}
+
+/// The single entry point for bytes from the network: reads the header, checks the version, and validates the body
+/// against its schema.
+pub(super) fn validate(mut frame: BytesMut) -> Result<ValidatedRequest, RequestError> {
     let prefix = HeaderPrefix::read(&frame).map_err(|error| RequestError::Header(error.into()))?;
     let HeaderPrefix { key, version, .. } = prefix;
     let not_served = RequestError::NotServed { key, version };
     let row = versions::find(key).ok_or(not_served)?;
     if !row.served.contains(&version) {
-        return unknown_version(prefix);
+        return unknown_version(row, prefix);
     }
 
     let flexible = validator::schema(key).is_some_and(|schema| version >= schema.flexible_from);
@@ -342,13 +371,61 @@ pub fn decode(mut frame: BytesMut) -> Result<Request, RequestError> {
         .map_err(|error| RequestError::Header(error.into()))?;
     frame.advance(header_bytes);
 
-    let body =
-        decode_body(row.api, version, flexible, frame).map_err(|source| RequestError::Body {
+    let mut shape =
+        validator::validate(key, version, &frame).map_err(|error| RequestError::Body {
+            key,
+            version,
+            source: error.into(),
+        })?;
+    shape.string_bytes += header.client_id.as_deref().map_or(0, str::len);
+
+    Ok(ValidatedRequest {
+        row,
+        header,
+        is_flexible: flexible,
+        shape,
+        body: Some(frame),
+    })
+}
+
+impl ValidatedRequest {
+    pub(super) fn api(&self) -> ApiKey {
+        self.row.api
+    }
+
+    pub(super) fn version(&self) -> i16 {
+        self.header.version
+    }
+
+    pub(super) fn cost(&self) -> Cost {
+        self.row.cost
+    }
+
+    pub(super) fn shape(&self) -> &Shape {
+        &self.shape
+    }
+
+    pub(super) fn read_body(&self) -> WireReader<'_> {
+        WireReader::new(self.body.as_deref().unwrap_or_default(), self.is_flexible)
+    }
+
+    pub(super) fn decode(self) -> Result<Request, RequestError> {
+        let Header { key, version, .. } = self.header;
+        let decoded = match self.body {
+            Some(bytes) => decode_body(self.row.api, version, self.is_flexible, bytes),
+            None => Ok(Body::ApiVersions(None)),
+        };
+
+        let body = decoded.map_err(|source| RequestError::Body {
             key,
             version,
             source,
         })?;
-    Ok(Request { header, body })
+        Ok(Request {
+            header: self.header,
+            body,
+        })
+    }
 }
 
 fn decode_body(
@@ -357,7 +434,6 @@ fn decode_body(
     flexible: bool,
     mut frame: BytesMut,
 ) -> Result<Body, Malformed> {
-    validator::validate(api as i16, version, &frame)?;
     match api {
         ApiKey::Produce => Ok(Body::Produce(ProduceRequest::decode(
             version, flexible, &mut frame,
@@ -381,7 +457,10 @@ fn decode_body(
 
 /// KIP-511: a client with a newer ApiVersions version is told the supported versions; for any other API not even the
 /// layout is known.
-fn unknown_version(prefix: HeaderPrefix) -> Result<Request, RequestError> {
+fn unknown_version(
+    row: &'static SupportedApi,
+    prefix: HeaderPrefix,
+) -> Result<ValidatedRequest, RequestError> {
     let HeaderPrefix {
         key,
         version,
@@ -398,9 +477,12 @@ fn unknown_version(prefix: HeaderPrefix) -> Result<Request, RequestError> {
         client_id: None,
     };
 
-    Ok(Request {
+    Ok(ValidatedRequest {
+        row,
         header,
-        body: Body::ApiVersions(None),
+        is_flexible: false,
+        shape: Shape::default(),
+        body: None,
     })
 }
 
@@ -409,8 +491,22 @@ fn respond<T: Encodable + HeaderVersion + ThrottleTime>(
     mut response: T,
 ) -> Outcome {
     response.set_throttle_time(context.throttle().settle());
-    match Response::encode(context.header(), &response) {
-        Ok(response) => Outcome::Respond(response),
+
+    // If the size cannot be computed, encoding fails too and says why.
+    let bytes = response.compute_size(context.version()).unwrap_or(0);
+    let charge = context.charge();
+    if !charge.try_cover(bytes) {
+        return Outcome::Close(CloseReason::NoResponseMemory);
+    }
+
+    let encoded = Response::encode(context.header(), &response);
+    drop(response);
+    match encoded {
+        Ok(mut encoded) => {
+            charge.shrink_to(encoded.len());
+            encoded.charge = Some(charge.clone());
+            Outcome::Respond(encoded)
+        }
         Err(error) => {
             error!(%error, "cannot encode a response; closing the connection");
             Outcome::Close(error.into())

@@ -72,6 +72,8 @@ impl Listener {
         } else if matches!(reason, ConnectionError::Quota(_)) && may_warn() {
             // The protocol has no way to tell the client why.
             warn!(listener, %client, "connection closed: {reason}; see `chronikctl quota list`");
+        } else if reason.closing() == Closing::RequestCost && may_warn() {
+            warn!(listener, %client, %reason, "closed a connection because its request needs too much memory");
         } else {
             debug!(listener, %client, %reason, "connection closed");
         }

@@ -1,9 +1,10 @@
 //! The Kafka listener and protocol. Nothing here knows a term or a log index.
 //!
 //! The path of a frame: [`listener`] (permits, TLS), `connection`, `login` (SASL), `quota`, `in_flight` (order), `codec`
-//! (framing), `dispatch` (decode, one table), `api/<name>` (the handlers, with `authorization`), `crate::broker` (the domain),
-//! and back through `error_code` and `outbox`.
+//! (framing), `admission` (by `cost`), `dispatch` (decode, one table), `api/<name>` (the handlers, with `authorization`),
+//! `crate::broker` (the domain), and back through `error_code` and `outbox`.
 
+mod admission;
 mod api;
 mod authorization;
 mod budget;
@@ -11,12 +12,14 @@ pub mod codec;
 pub mod compatibility;
 pub mod connection;
 mod context;
+mod cost;
 mod decompression;
 pub mod dispatch;
 mod error_code;
 mod in_flight;
 pub mod listener;
 mod login;
+mod memory;
 mod node_settings;
 mod outbox;
 mod quota;
@@ -51,12 +54,13 @@ pub struct Limits {
     pub connections_per_address: usize,
     /// Per client; 0 means no limit.
     pub metadata_changes_per_s: u32,
-    /// Total memory for all requests of the node; their responses get the same amount again.
+    /// Total memory for all requests of the node. Working memory and fetched records each get the same amount again.
     pub request_bytes: u64,
     /// In all fetch sessions together.
     pub fetch_session_partitions: usize,
     /// Threads that decompress small batches, and large ones.
     pub decompression_threads: (usize, usize),
+    pub heavy_request_threads: usize,
     pub frame: FrameLimits,
     pub connection: ConnectionLimits,
 }

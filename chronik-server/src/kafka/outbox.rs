@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
+use super::admission::Charge;
 use super::codec::response::{Hold, Response};
 
 /// Maximum number of chunks per system call; with typical batches of 16 KiB that is more than a socket buffer holds.
@@ -19,6 +21,7 @@ pub(super) struct Outbox {
     chunks: VecDeque<Bytes>,
     /// Resources that responses hold until their last chunk is written.
     holds: VecDeque<(u64, Hold)>,
+    charges: VecDeque<(u64, Arc<Charge>)>,
     pushed_chunks: u64,
     written_chunks: u64,
     waiting_bytes: usize,
@@ -32,6 +35,7 @@ impl Outbox {
         Outbox {
             chunks: VecDeque::new(),
             holds: VecDeque::new(),
+            charges: VecDeque::new(),
             pushed_chunks: 0,
             written_chunks: 0,
             waiting_bytes: 0,
@@ -67,6 +71,9 @@ impl Outbox {
 
         self.holds
             .extend(response.hold.map(|hold| (self.pushed_chunks, *hold)));
+        if let Some(charge) = response.charge {
+            self.charges.push_back((self.pushed_chunks, charge));
+        }
     }
 
     /// Writes as much as the socket accepts now. Cancel safe.
@@ -119,6 +126,11 @@ impl Outbox {
         while let Some((_, hold)) = self.holds.pop_front_if(is_written) {
             hold.permit.finish();
         }
+
+        let written = self
+            .charges
+            .partition_point(|(last_chunk, _)| *last_chunk <= self.written_chunks);
+        self.charges.drain(..written);
     }
 }
 
@@ -134,7 +146,10 @@ mod tests {
         let mut target = BufWriter::new(near);
         let mut outbox = Outbox::new();
         let chunks = vec![Bytes::from_static(b"response")];
-        outbox.push(Response { chunks, hold: None });
+        outbox.push(Response {
+            chunks,
+            ..Response::default()
+        });
         assert_eq!(outbox.write_some(&mut target).await.unwrap(), 8);
         assert!(!outbox.is_empty());
 

@@ -18,7 +18,7 @@ use crate::telemetry::metrics::ErrorNumber;
 use crate::telemetry::traces::{ErrorName, Span};
 
 use super::KafkaContext;
-use super::budget::Reservation;
+use super::admission::{Charge, RequestMemory};
 use super::codec::header::Header;
 use super::error_code::ErrorCode;
 use super::listener::Listener;
@@ -45,7 +45,7 @@ pub(super) struct RequestContext {
     span: Span,
     has_consulted_authorizer: AtomicBool,
     is_connection_stale: AtomicBool,
-    _reservation: Reservation,
+    memory: RequestMemory,
 }
 
 impl RequestContext {
@@ -56,7 +56,7 @@ impl RequestContext {
         api: ApiKey,
         header: Header,
         arrived_at: Instant,
-        reservation: Reservation,
+        memory: RequestMemory,
     ) -> Self {
         let span = start_span(&client, api, &header, arrived_at);
         RequestContext {
@@ -69,7 +69,7 @@ impl RequestContext {
             span,
             has_consulted_authorizer: AtomicBool::new(false),
             is_connection_stale: AtomicBool::new(false),
-            _reservation: reservation,
+            memory,
         }
     }
 
@@ -79,6 +79,10 @@ impl RequestContext {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    pub(super) fn charge(&self) -> &Arc<Charge> {
+        &self.memory.charge
     }
 
     pub(super) fn throttle(&self) -> &Arc<Throttle> {

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::codec::header::Header;
 use super::codec::response::Response;
-use super::codec::validator::{self, ValidationError};
+use super::codec::validator::{self, Shape, ValidationError};
 use super::dispatch::{self, RequestError};
 use super::versions;
 
@@ -208,7 +208,7 @@ proptest! {
         let row = &versions::APIS[row];
         let versions: Vec<i16> = row.served.clone().collect();
         let (key, version) = (row.api as i16, *pick.get(&versions));
-        if let Ok(validated) = validator::validate(key, version, &body) {
+        if let Ok(Shape { len: validated, .. }) = validator::validate(key, version, &body) {
             match dispatch::decode(frame(key, version, &body[..validated])) {
                 Ok(_) => {}
                 Err(RequestError::Body { source, .. }) => {

@@ -42,6 +42,12 @@ impl Unanswered {
         self.bytes -= self.requests.pop_front().map_or(0, |request| request.bytes);
     }
 
+    pub(super) fn has_long_poll(&self) -> bool {
+        self.requests
+            .iter()
+            .any(|request| is_long_poll(request.api))
+    }
+
     pub(super) fn needs_checking(&self) -> bool {
         self.bytes > TOLERATED_BYTES
     }
@@ -52,11 +58,8 @@ impl Unanswered {
     pub(super) fn blocks_others(&mut self, budget: &RequestBudget, is_outbox_full: bool) -> bool {
         let now = Instant::now();
         let is_stalled = |request: &Request| {
-            let is_long_poll = matches!(
-                request.api,
-                ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup
-            );
-            (is_long_poll || is_outbox_full) && now - request.arrived_at > STALL_TIMEOUT
+            (is_long_poll(request.api) || is_outbox_full)
+                && now - request.arrived_at > STALL_TIMEOUT
         };
         let stalled = self.requests.iter().filter(|request| is_stalled(request));
         let is_tolerated = stalled.map(|request| request.bytes).sum::<usize>() <= TOLERATED_BYTES;
@@ -73,6 +76,10 @@ impl Unanswered {
             request.stalled.is_some() && budget.is_exhausted_by_stalled(request.bytes)
         })
     }
+}
+
+fn is_long_poll(api: ApiKey) -> bool {
+    matches!(api, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
 }
 
 #[cfg(test)]

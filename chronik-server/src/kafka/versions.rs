@@ -1,4 +1,4 @@
-//! One row per API that has a handler: the versions that this node advertises and serves, and the rights that it needs.
+//! One row per API that has a handler: the versions that this node advertises and serves, its cost and its rights.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -6,6 +6,9 @@ use std::ops::RangeInclusive;
 use chronik_core::security::Operation::{self, *};
 use chronik_core::security::ResourceType::{self, Cluster, Group, Topic, TransactionalId};
 use kafka_protocol::messages::ApiKey;
+
+use super::cost::{Cost, State};
+use crate::telemetry::metrics::Pool;
 
 /// One API of the served protocol.
 #[derive(Clone, Debug)]
@@ -15,6 +18,7 @@ pub(super) struct SupportedApi {
     pub(super) advertised: RangeInclusive<i16>,
     /// The versions actually served. Only produce differs: librdkafka stops compressing unless it sees version 0.
     pub(super) served: RangeInclusive<i16>,
+    pub(super) cost: Cost,
     pub(super) rule: Rule,
 }
 
@@ -29,6 +33,13 @@ pub struct Rule {
     pub note: &'static str,
 }
 
+/// The only elements of such a request are unknown tagged fields.
+const NO_ARRAYS: Cost = Cost::per_element(128);
+/// Each element is decoded and looked up, and gets a result that may have an error message.
+const LOOKUP: Cost = Cost::per_element(512);
+/// Each element may also become a record, a proposal or an audit event.
+const CHANGE: Cost = Cost::per_element(1024);
+
 const ALTER_CONFIGS: Rule = Rule::each(&[
     (AlterConfigs, Topic),
     (AlterConfigs, Group),
@@ -42,75 +53,86 @@ pub(super) static APIS: &[SupportedApi] = &[
         api: ApiKey::Produce,
         advertised: 0..=13,
         served: 3..=13,
+        cost: CHANGE.copying_names(),
         rule: Rule::each(&[(Write, Topic), (Write, TransactionalId)])
             .note("the latter only with a transactional batch"),
     },
-    row(ApiKey::Fetch, 4..=18, Rule::each(&[(Read, Topic), (ClusterAction, Cluster)])
+    row(ApiKey::Fetch, 4..=18, LOOKUP, Rule::each(&[(Read, Topic), (ClusterAction, Cluster)])
         .note("only the former without a replica id, only the latter with one")),
-    row(ApiKey::ListOffsets, 1..=10, Rule::each(&[(Describe, Topic)])),
-    row(ApiKey::Metadata, 0..=13, Rule::each(&[(Describe, Topic)])
+    row(ApiKey::ListOffsets, 1..=10, LOOKUP, Rule::each(&[(Describe, Topic)])),
+    row(ApiKey::Metadata, 0..=13, LOOKUP.reading(State::NamedTopics), Rule::each(&[(Describe, Topic)])
         .note("a full listing omits the others; automatic creation needs the rights of CreateTopics")),
-    row(ApiKey::OffsetCommit, 2..=9, Rule::each(&[(Read, Group), (Read, Topic)])),
-    row(ApiKey::OffsetFetch, 1..=9, Rule::each(&[(Describe, Group), (Describe, Topic)])
+    row(ApiKey::OffsetCommit, 2..=9, CHANGE.copying_names(), Rule::each(&[(Read, Group), (Read, Topic)])),
+    row(ApiKey::OffsetFetch, 1..=9, LOOKUP.reading(State::Offsets), Rule::each(&[(Describe, Group), (Describe, Topic)])
         .note("a full listing omits the other topics")),
-    row(ApiKey::FindCoordinator, 0..=6, Rule::each(&[(Describe, Group), (Describe, TransactionalId)])),
-    row(ApiKey::JoinGroup, 0..=9, Rule::each(&[(Read, Group)])),
-    row(ApiKey::Heartbeat, 0..=4, Rule::each(&[(Read, Group)])),
-    row(ApiKey::LeaveGroup, 0..=5, Rule::each(&[(Read, Group)])),
-    row(ApiKey::SyncGroup, 0..=5, Rule::each(&[(Read, Group)])),
-    row(ApiKey::DescribeGroups, 0..=6, Rule::each(&[(Describe, Group)])),
-    row(ApiKey::ListGroups, 0..=5, Rule::each(&[(Describe, Group)]).or_cluster(Describe)
+    row(ApiKey::FindCoordinator, 0..=6, LOOKUP, Rule::each(&[(Describe, Group), (Describe, TransactionalId)])),
+    row(ApiKey::JoinGroup, 0..=9, LOOKUP, Rule::each(&[(Read, Group)])),
+    row(ApiKey::Heartbeat, 0..=4, NO_ARRAYS, Rule::each(&[(Read, Group)])),
+    row(ApiKey::LeaveGroup, 0..=5, LOOKUP, Rule::each(&[(Read, Group)])),
+    row(ApiKey::SyncGroup, 0..=5, LOOKUP, Rule::each(&[(Read, Group)])),
+    row(ApiKey::DescribeGroups, 0..=6, LOOKUP.reading(State::EntriesOf(Pool::GroupMembers)),
+        Rule::each(&[(Describe, Group)])),
+    row(ApiKey::ListGroups, 0..=5, LOOKUP.reading(State::AllOf(Pool::GroupOffsets)),
+        Rule::each(&[(Describe, Group)]).or_cluster(Describe)
         .note("the other groups are omitted")),
-    row(ApiKey::SaslHandshake, 0..=1, Rule::OPEN),
-    row(ApiKey::ApiVersions, 0..=4, Rule::OPEN),
-    row(ApiKey::CreateTopics, 2..=7, Rule::each(&[(Create, Topic)]).or_cluster(Create)
+    row(ApiKey::SaslHandshake, 0..=1, NO_ARRAYS, Rule::OPEN),
+    row(ApiKey::ApiVersions, 0..=4, NO_ARRAYS, Rule::OPEN),
+    row(ApiKey::CreateTopics, 2..=7, CHANGE.reading(State::Configs), Rule::each(&[(Create, Topic)]).or_cluster(Create)
         .note("configs are returned only with the rights of DescribeConfigs")),
-    row(ApiKey::DeleteTopics, 1..=6, Rule::each(&[(Delete, Topic)]).or_cluster(Delete)
+    row(ApiKey::DeleteTopics, 1..=6, CHANGE, Rule::each(&[(Delete, Topic)]).or_cluster(Delete)
         .note("by name also describe, which suffices to learn that a topic is missing")),
-    row(ApiKey::DeleteRecords, 0..=2, Rule::each(&[(Delete, Topic)])),
-    row(ApiKey::InitProducerId, 0..=5, Rule::each(&[(Write, TransactionalId), (IdempotentWrite, Cluster), (Write, Topic)])
+    row(ApiKey::DeleteRecords, 0..=2, LOOKUP, Rule::each(&[(Delete, Topic)])),
+    row(ApiKey::InitProducerId, 0..=5, NO_ARRAYS,
+        Rule::each(&[(Write, TransactionalId), (IdempotentWrite, Cluster), (Write, Topic)])
         .note("the first with a transactional id, otherwise the second, or the third on any topic")),
-    row(ApiKey::OffsetForLeaderEpoch, 2..=4, Rule::each(&[(Describe, Topic)]).or_cluster(ClusterAction)),
-    row(ApiKey::AddPartitionsToTxn, 0..=3, Rule::each(&[(Write, TransactionalId), (Write, Topic)])),
-    row(ApiKey::AddOffsetsToTxn, 0..=4, Rule::each(&[(Write, TransactionalId), (Read, Group)])),
-    row(ApiKey::EndTxn, 0..=5, Rule::each(&[(Write, TransactionalId)])),
-    row(ApiKey::WriteTxnMarkers, 1..=1, Rule::cluster(Alter)),
-    row(ApiKey::TxnOffsetCommit, 0..=5, Rule::each(&[(Write, TransactionalId), (Read, Group), (Read, Topic)])),
-    row(ApiKey::DescribeAcls, 1..=3, Rule::cluster(Describe)),
-    row(ApiKey::CreateAcls, 1..=3, Rule::cluster(Alter)),
-    row(ApiKey::DeleteAcls, 1..=3, Rule::cluster(Alter)),
-    row(ApiKey::DescribeConfigs, 1..=4, Rule::each(&[(DescribeConfigs, Topic), (DescribeConfigs, Group), (DescribeConfigs, Cluster)])
+    row(ApiKey::OffsetForLeaderEpoch, 2..=4, LOOKUP, Rule::each(&[(Describe, Topic)]).or_cluster(ClusterAction)),
+    row(ApiKey::AddPartitionsToTxn, 0..=3, CHANGE, Rule::each(&[(Write, TransactionalId), (Write, Topic)])),
+    row(ApiKey::AddOffsetsToTxn, 0..=4, NO_ARRAYS, Rule::each(&[(Write, TransactionalId), (Read, Group)])),
+    row(ApiKey::EndTxn, 0..=5, NO_ARRAYS, Rule::each(&[(Write, TransactionalId)])),
+    row(ApiKey::WriteTxnMarkers, 1..=1, LOOKUP, Rule::cluster(Alter)),
+    row(ApiKey::TxnOffsetCommit, 0..=5, CHANGE.copying_names(),
+        Rule::each(&[(Write, TransactionalId), (Read, Group), (Read, Topic)])),
+    row(ApiKey::DescribeAcls, 1..=3, LOOKUP.reading(State::Security), Rule::cluster(Describe)),
+    row(ApiKey::CreateAcls, 1..=3, CHANGE, Rule::cluster(Alter)),
+    row(ApiKey::DeleteAcls, 1..=3, CHANGE.reading(State::Security), Rule::cluster(Alter)),
+    row(ApiKey::DescribeConfigs, 1..=4, LOOKUP.reading(State::Configs),
+        Rule::each(&[(DescribeConfigs, Topic), (DescribeConfigs, Group), (DescribeConfigs, Cluster)])
         .note("the cluster stands for the configs of brokers")),
-    row(ApiKey::AlterConfigs, 0..=2, ALTER_CONFIGS),
-    row(ApiKey::AlterReplicaLogDirs, 1..=2, Rule::cluster(Alter)),
-    row(ApiKey::DescribeLogDirs, 1..=4, Rule::cluster(Describe)),
-    row(ApiKey::SaslAuthenticate, 0..=2, Rule::OPEN),
-    row(ApiKey::CreatePartitions, 0..=3, Rule::each(&[(Alter, Topic)])),
-    row(ApiKey::DeleteGroups, 0..=2, Rule::each(&[(Delete, Group)])),
-    row(ApiKey::ElectLeaders, 0..=2, Rule::cluster(Alter)),
-    row(ApiKey::IncrementalAlterConfigs, 0..=1, ALTER_CONFIGS),
-    row(ApiKey::AlterPartitionReassignments, 0..=1, Rule::cluster(Alter)),
-    row(ApiKey::ListPartitionReassignments, 0..=0, Rule::cluster(Describe)),
-    row(ApiKey::OffsetDelete, 0..=0, Rule::each(&[(Delete, Group), (Read, Topic)])),
-    row(ApiKey::DescribeClientQuotas, 0..=1, Rule::cluster(DescribeConfigs)),
-    row(ApiKey::AlterClientQuotas, 0..=1, Rule::cluster(AlterConfigs)),
-    row(ApiKey::DescribeUserScramCredentials, 0..=0, Rule::cluster(Describe)),
-    row(ApiKey::AlterUserScramCredentials, 0..=0, Rule::cluster(Alter)),
-    row(ApiKey::DescribeQuorum, 0..=2, Rule::cluster(Describe)),
-    row(ApiKey::UpdateFeatures, 0..=2, Rule::cluster(Alter)),
-    row(ApiKey::DescribeCluster, 0..=2, Rule::OPEN),
-    row(ApiKey::DescribeProducers, 0..=0, Rule::each(&[(Read, Topic)])),
-    row(ApiKey::UnregisterBroker, 0..=0, Rule::cluster(Alter)),
-    row(ApiKey::DescribeTransactions, 0..=0, Rule::each(&[(Describe, TransactionalId), (Describe, Topic)])
+    row(ApiKey::AlterConfigs, 0..=2, CHANGE, ALTER_CONFIGS),
+    row(ApiKey::AlterReplicaLogDirs, 1..=2, LOOKUP, Rule::cluster(Alter)),
+    row(ApiKey::DescribeLogDirs, 1..=4, LOOKUP.reading(State::AllTopics), Rule::cluster(Describe)),
+    row(ApiKey::SaslAuthenticate, 0..=2, NO_ARRAYS, Rule::OPEN),
+    row(ApiKey::CreatePartitions, 0..=3, LOOKUP, Rule::each(&[(Alter, Topic)])),
+    row(ApiKey::DeleteGroups, 0..=2, LOOKUP.reading(State::EntriesOf(Pool::GroupOffsets)),
+        Rule::each(&[(Delete, Group)])),
+    row(ApiKey::ElectLeaders, 0..=2, LOOKUP.reading(State::AllTopics), Rule::cluster(Alter)),
+    row(ApiKey::IncrementalAlterConfigs, 0..=1, CHANGE, ALTER_CONFIGS),
+    row(ApiKey::AlterPartitionReassignments, 0..=1, LOOKUP, Rule::cluster(Alter)),
+    row(ApiKey::ListPartitionReassignments, 0..=0, LOOKUP.reading(State::AllTopics), Rule::cluster(Describe)),
+    row(ApiKey::OffsetDelete, 0..=0, LOOKUP.reading(State::EntriesOf(Pool::GroupOffsets)),
+        Rule::each(&[(Delete, Group), (Read, Topic)])),
+    row(ApiKey::DescribeClientQuotas, 0..=1, LOOKUP.reading(State::Security), Rule::cluster(DescribeConfigs)),
+    row(ApiKey::AlterClientQuotas, 0..=1, CHANGE, Rule::cluster(AlterConfigs)),
+    row(ApiKey::DescribeUserScramCredentials, 0..=0, LOOKUP.reading(State::Security), Rule::cluster(Describe)),
+    row(ApiKey::AlterUserScramCredentials, 0..=0, CHANGE, Rule::cluster(Alter)),
+    row(ApiKey::DescribeQuorum, 0..=2, Cost::per_element(2048), Rule::cluster(Describe)),
+    row(ApiKey::UpdateFeatures, 0..=2, LOOKUP, Rule::cluster(Alter)),
+    row(ApiKey::DescribeCluster, 0..=2, NO_ARRAYS, Rule::OPEN),
+    row(ApiKey::DescribeProducers, 0..=0, LOOKUP.reading(State::Producers), Rule::each(&[(Read, Topic)])),
+    row(ApiKey::UnregisterBroker, 0..=0, NO_ARRAYS, Rule::cluster(Alter)),
+    row(ApiKey::DescribeTransactions, 0..=0, LOOKUP.reading(State::EntriesOf(Pool::TransactionalIds)),
+        Rule::each(&[(Describe, TransactionalId), (Describe, Topic)])
         .note("the other topics are omitted")),
-    row(ApiKey::ListTransactions, 0..=2, Rule::each(&[(Describe, TransactionalId)])
+    row(ApiKey::ListTransactions, 0..=2, LOOKUP.reading(State::AllOf(Pool::TransactionalIds)),
+        Rule::each(&[(Describe, TransactionalId)])
         .note("the other ids are omitted")),
-    row(ApiKey::ConsumerGroupHeartbeat, 0..=1, Rule::each(&[(Read, Group), (Describe, Topic)])
+    row(ApiKey::ConsumerGroupHeartbeat, 0..=1, LOOKUP, Rule::each(&[(Read, Group), (Describe, Topic)])
         .note("a pattern omits the other topics")),
-    row(ApiKey::ConsumerGroupDescribe, 0..=1, Rule::each(&[(Describe, Group), (Describe, Topic)])
+    row(ApiKey::ConsumerGroupDescribe, 0..=1, LOOKUP.reading(State::EntriesOf(Pool::GroupMembers)),
+        Rule::each(&[(Describe, Group), (Describe, Topic)])
         .note("the latter for every assigned topic")),
-    row(ApiKey::ListConfigResources, 0..=1, Rule::cluster(DescribeConfigs)),
-    row(ApiKey::DescribeTopicPartitions, 0..=0, Rule::each(&[(Describe, Topic)])
+    row(ApiKey::ListConfigResources, 0..=1, LOOKUP.reading(State::AllTopics), Rule::cluster(DescribeConfigs)),
+    row(ApiKey::DescribeTopicPartitions, 0..=0, LOOKUP.reading(State::AllTopics), Rule::each(&[(Describe, Topic)])
         .note("a full listing omits the others")),
 ];
 
@@ -120,11 +142,12 @@ pub(super) fn find(key: i16) -> Option<&'static SupportedApi> {
     Some(&APIS[found])
 }
 
-const fn row(api: ApiKey, versions: RangeInclusive<i16>, rule: Rule) -> SupportedApi {
+const fn row(api: ApiKey, versions: RangeInclusive<i16>, cost: Cost, rule: Rule) -> SupportedApi {
     SupportedApi {
         api,
         advertised: *versions.start()..=*versions.end(),
         served: versions,
+        cost,
         rule,
     }
 }

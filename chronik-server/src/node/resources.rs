@@ -75,6 +75,7 @@ pub(super) fn kafka_limits(config: &Config, caps: ConnectionCaps) -> kafka::Limi
         request_bytes: configured.queued_request_bytes.bytes(),
         fetch_session_partitions: configured.fetch_session_partitions as usize,
         decompression_threads: (threads.small_batches, threads.large_batches),
+        heavy_request_threads: threads.workers,
         frame: FrameLimits {
             produce_bytes: configured.max_request_bytes.in_memory(),
             other_bytes: limits::CONTROL_FRAME_BYTES.min(configured.max_request_bytes.in_memory()),

@@ -26,10 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
-use crate::admin::{
-    self, Admin, AdminExecutor, AdminRuntime, AdminServices, LocalSecurity, NodeInfo, Readiness,
-    Rebalancer,
-};
+use crate::admin::{self, Admin, AdminServices, LocalSecurity, NodeInfo, Readiness, Rebalancer};
 use crate::audit::{Audit, AuditGuard};
 use crate::auth::{self, Auth};
 use crate::backup::{self, Sources};
@@ -45,9 +42,11 @@ use crate::cluster::version;
 use crate::config::{Config, Endpoint, Loaded, PEER_PORT, Setting, ThreadCounts};
 use crate::coordinator;
 use crate::coordinator::transport::TransactionReceiver;
+use crate::executor::{Executor, ThreadPool};
 use crate::kafka::watchdog_link::WatchdogLink;
 use crate::kafka::{self, KafkaContext};
 use crate::limits;
+use crate::limits::ADMIN_THREADS;
 use crate::node::peer_runtime::PeerRuntime;
 use crate::node::resources::{self, ConnectionCaps};
 use crate::node::systemd;
@@ -144,7 +143,7 @@ struct Process {
     _bulk_runtime: PeerRuntime,
     /// One thread for each coordinator. A step can be slow, and must not delay produce requests or `/healthz`.
     coordinator_runtime: PeerRuntime,
-    _admin_runtime: AdminRuntime,
+    _admin_runtime: ThreadPool,
     /// Tasks that outlast the services. The admin API, for example, reports that the node is stopping.
     background: JoinSet<()>,
     readiness: watch::Sender<Readiness>,
@@ -276,7 +275,8 @@ async fn bind_node(
     let info = node_info(&config, settings, memory_limit, &listeners.addresses);
     let local_security = LocalSecurity::new(&config, auth.clone(), tls.clone(), metrics.clone());
     let node_settings = kafka::NodeSettings::new(&config, log.clone());
-    let (admin_runtime, executor) = AdminRuntime::start().map_err(ServerError::System)?;
+    let (admin_runtime, executor) =
+        ThreadPool::start("admin", ADMIN_THREADS).map_err(ServerError::System)?;
     let admin = Admin::new(
         info,
         local_security,
@@ -515,14 +515,15 @@ async fn start_services(
         waiting_for,
         stop_clients: stop_clients.clone(),
     };
-    let kafka_context = Arc::new(KafkaContext::new(
+    let kafka_context = KafkaContext::new(
         auth.clone(),
         broker.clone(),
         (groups, transactions),
         node_settings,
         resources::kafka_limits(&config, caps),
         metrics,
-    ));
+    );
+    let kafka_context = Arc::new(kafka_context.map_err(ServerError::System)?);
 
     let mut tasks = JoinSet::new();
     tasks.spawn(named(
@@ -698,7 +699,7 @@ async fn named(name: &'static str, task: impl Future<Output = ()>) -> &'static s
     name
 }
 
-fn admin_handler(admin: Arc<AdminServices>, executor: AdminExecutor) -> AdminHandler {
+fn admin_handler(admin: Arc<AdminServices>, executor: Executor) -> AdminHandler {
     Arc::new(move |request| {
         let admin = admin.clone();
         let response = async move { admin.handle_peer_request(&request).await.into() };

@@ -79,6 +79,10 @@ metrics_table! {
         requests_in_flight: Gauge = "chronik_kafka_requests_in_flight";
         /// Memory held by requests read and not yet responded to.
         request_bytes_in_flight: Gauge = "chronik_kafka_request_bytes_in_flight";
+        /// Working memory that requests were charged before they were decoded, by API.
+        charged_bytes: Family<ApiKey, Counter> = "chronik_kafka_request_charged_bytes_total";
+        /// Requests that wait for working memory, because their user's share of it or the whole budget is exhausted.
+        requests_awaiting_memory: Gauge = "chronik_kafka_requests_awaiting_memory";
     }
 
     /// Client quotas and `limits.metadata_changes` on the Kafka listeners.

@@ -4,7 +4,7 @@ Usage: python3 generate_schema.py kafka-clients-4.3.0.jar > chronik-server/src/k
        rustfmt --edition 2024 chronik-server/src/kafka/codec/schema.rs
 
 The jar comes from Maven (org.apache.kafka:kafka-clients). Only facts about each request's layout are taken:
-field kinds, the versions that carry them, and how much memory one decoded element costs.
+field names and kinds, the versions that carry them, and how much memory one decoded element costs.
 """
 
 import json
@@ -87,7 +87,8 @@ class Message:
 
     def field(self, field):
         kind, size = self.kind(field["type"], field.get("fields"))
-        row = f"field({range_of(field['versions'])}, {kind})"
+        name = json.dumps(field.get("entityType", field["name"]))
+        row = f"field({name}, {range_of(field['versions'])}, {kind})"
         if "nullableVersions" in field:
             row += f".nullable({range_of(field['nullableVersions'])})"
         if "tag" in field:

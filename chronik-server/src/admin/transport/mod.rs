@@ -32,10 +32,10 @@ use tracing::{debug, info};
 
 use super::local_node::LocalNode;
 use super::local_security::LocalSecurity;
-use super::runtime::AdminExecutor;
 use super::service::Api;
 use crate::accept::{Activity, Busy, Connections, WhenFull};
 use crate::config::TlsMode;
+use crate::executor::Executor;
 use crate::limits;
 use crate::telemetry::metrics::{Listener, Metrics};
 use authorization::{Client, REQUEST_ID, request_id};
@@ -50,7 +50,7 @@ pub(super) struct State {
     pub(super) security: Arc<LocalSecurity>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) api: watch::Receiver<Api>,
-    pub(super) executor: AdminExecutor,
+    pub(super) executor: Executor,
 }
 
 /// Serves requests until shutdown, then lets in-flight responses finish. A new connection is always accepted, so that

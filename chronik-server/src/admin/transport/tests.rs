@@ -10,11 +10,12 @@ use tokio::task::JoinHandle;
 
 use chronik_core::ids::NodeId;
 
-use crate::admin::runtime::THREADS;
-use crate::admin::{Admin, AdminExecutor, AdminRuntime, LocalSecurity, NodeInfo, Readiness};
+use crate::admin::{Admin, LocalSecurity, NodeInfo, Readiness};
 use crate::audit::{Audit, AuditGuard};
 use crate::auth::Auth;
 use crate::config::Config;
+use crate::executor::{Executor, ThreadPool};
+use crate::limits::ADMIN_THREADS;
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
 use crate::tls::Tls;
@@ -28,8 +29,8 @@ struct AdminServer {
     served: JoinHandle<()>,
     /// Dropping it closes the audit log.
     audit: Option<AuditGuard>,
-    executor: AdminExecutor,
-    _runtime: AdminRuntime,
+    executor: Executor,
+    _runtime: ThreadPool,
 }
 
 impl AdminServer {
@@ -44,7 +45,7 @@ impl AdminServer {
         let auth = Auth::new(&config, audit.clone(), metrics.clone()).expect("no files");
         let tls = Tls::load(&config, audit.clone(), metrics.clone()).expect("no files");
         let security = LocalSecurity::new(&config, auth, tls, metrics.clone());
-        let (runtime, executor) = AdminRuntime::start().expect("threads");
+        let (runtime, executor) = ThreadPool::start("admin", ADMIN_THREADS).expect("threads");
         let admin = Admin::new(
             node_info(),
             security,
@@ -121,7 +122,7 @@ async fn read_all(stream: &mut TcpStream) -> String {
 async fn probes_are_answered_while_admin_requests_wait_for_their_threads() {
     let server = AdminServer::start().await;
     let mut releases = Vec::new();
-    for _ in 0..THREADS {
+    for _ in 0..ADMIN_THREADS {
         let (started, has_started) = oneshot::channel();
         let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
         tokio::spawn(server.executor.clone().run(async move {

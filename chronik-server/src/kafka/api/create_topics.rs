@@ -11,6 +11,7 @@ use kafka_protocol::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
 };
 use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse, TopicName};
+use kafka_protocol::protocol::StrBytes;
 
 use super::config_entries::{self, Source};
 use super::convert::{node_id, repeated, text, timeout, uuid};
@@ -263,7 +264,7 @@ fn configs(
             None => config_entries::inherited(row, of_cluster, replicas, broker).swap_remove(0),
         };
         CreatableTopicConfigs::default()
-            .with_name(text(row.name))
+            .with_name(StrBytes::from_static_str(row.name))
             .with_value(Some(text(&value)))
             .with_config_source(source.number())
     };

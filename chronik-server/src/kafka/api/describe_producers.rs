@@ -1,6 +1,6 @@
 //! DescribeProducers: the idempotent producers that a replica knows, and where their transactions began.
 
-use std::collections::BTreeSet;
+use std::collections::{HashMap, HashSet};
 
 use chronik_core::catalog::Topic;
 use kafka_protocol::messages::describe_producers_response::{
@@ -20,13 +20,14 @@ pub(in crate::kafka) async fn handle(
 ) -> DescribeProducersResponse {
     let access = Access::of(context);
     let mut topics = Vec::with_capacity(request.topics.len());
-    let mut seen = BTreeSet::new();
+    let mut seen: HashMap<_, HashSet<i32>> = HashMap::new();
     for requested in request.topics {
         let topic = access.find_topic(&requested.name);
+        let seen = seen.entry(requested.name.clone()).or_default();
         let mut partitions = Vec::new();
         for index in requested.partition_indexes {
             // Otherwise four bytes of a request could be worth a megabyte of its response, any number of times.
-            if seen.insert((requested.name.clone(), index)) {
+            if seen.insert(index) {
                 let row = PartitionResponse::default().with_partition_index(index);
                 partitions.push(match describe(context, topic, index).await {
                     Ok(producers) => row.with_active_producers(producers),

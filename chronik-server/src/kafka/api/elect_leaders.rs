@@ -3,7 +3,7 @@
 //! Produce requests that arrive meanwhile wait at the outgoing leader. Unclean leader election does not exist here, so
 //! a request for one only reports whether there is a leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::catalog::Topic;
 use chronik_core::ids::{GroupUid, NodeId};
@@ -83,6 +83,7 @@ pub(in crate::kafka) async fn handle(
     let missing = leadership
         .transfer(Vec::from_iter(wanted.clone()), time)
         .await;
+    let missing = BTreeSet::from_iter(missing);
     let transferred = |group: GroupUid| {
         if missing.contains(&group) {
             ErrorCode::PreferredLeaderNotAvailable

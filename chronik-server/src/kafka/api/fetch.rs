@@ -29,6 +29,7 @@ use crate::kafka::dispatch::Outcome;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::FetchPermit;
+use crate::limits::FETCH_RESPONSE_BYTES;
 use crate::telemetry::metrics::FetchPhase;
 use crate::telemetry::traces::ErrorName;
 pub(in crate::kafka) use request::FetchRequest;
@@ -36,10 +37,10 @@ use request::{FetchPartition, FetchTopic, TopicKey};
 use response::{PartitionResponse, TopicResponse};
 pub(in crate::kafka) use session::{FetchSession, SessionBudget};
 
-/// Maximum size of a response regardless of what the client requests; at least one batch is always returned.
-const MAX_RESPONSE_BYTES: i32 = 55 << 20;
 /// What a response may carry outside the shared budget when slow readers have exhausted it.
 const UNBUDGETED_BYTES: usize = 1 << 20;
+/// How long a response is delayed whose records found no memory at all: the client fetches again at once.
+const NO_MEMORY_DELAY: Duration = Duration::from_millis(100);
 const MAX_WAIT_MS: i32 = 5 * 60 * 1000;
 /// Clients before this version cannot read zstd.
 const ZSTD_FROM: i16 = 10;
@@ -104,6 +105,9 @@ pub(in crate::kafka) async fn handle(
     drop(planned);
 
     let reservation = reserve_memory(&context, &mut topics);
+    if reservation.is_none() {
+        tokio::time::sleep(NO_MEMORY_DELAY).await;
+    }
     if let Some(session) = session {
         session.settle(&mut topics);
     }
@@ -130,6 +134,7 @@ pub(in crate::kafka) async fn handle(
         &endpoints,
     );
 
+    response.charge = Some(context.charge().clone());
     response.hold = Some(Box::new(Hold {
         permit,
         _reservation: reservation,
@@ -137,32 +142,45 @@ pub(in crate::kafka) async fn handle(
     Outcome::Respond(response)
 }
 
-/// Reserves the records' size in the shared response budget. If slow readers have exhausted it, only the first records
-/// are sent, and the client fetches the rest again.
+/// Reserves the records' size in the user's share of the budget. If slow readers have exhausted that, only the first
+/// records are sent, from the user's spare memory, and the client fetches the rest again. If that is exhausted too,
+/// this removes all records and returns `None`.
 fn reserve_memory(context: &RequestContext, topics: &mut [TopicResponse]) -> Option<Reservation> {
-    let rows = || topics.iter().flat_map(|topic| &topic.partitions);
-    let reservation = context
-        .kafka()
-        .response_budget()
-        .try_take(rows().map(PartitionResponse::record_bytes).sum());
-    if reservation.is_none() {
-        let mut total = 0;
-        for row in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            row.records.retain(|batches| {
-                let is_first = total == 0;
-                total += batches.len();
-                is_first || total <= UNBUDGETED_BYTES
-            });
-            let last = row
-                .records
-                .last()
-                .and_then(|records| batch::each(records).flatten().last());
-            let end = last.map_or(0, |(header, _)| header.next_offset());
-            row.aborted.retain(|aborted| aborted.first_offset < end);
-        }
+    let memory = context.charge().user();
+    if let Some(reservation) = memory.records().try_take(record_bytes(topics)) {
+        return Some(reservation);
     }
 
+    truncate_records(topics, UNBUDGETED_BYTES);
+    let reservation = memory.try_take_spare(record_bytes(topics));
+    if reservation.is_none() {
+        truncate_records(topics, 0);
+    }
     reservation
+}
+
+fn record_bytes(topics: &[TopicResponse]) -> usize {
+    let rows = topics.iter().flat_map(|topic| &topic.partitions);
+    rows.map(PartitionResponse::record_bytes).sum()
+}
+
+/// Unless the limit is zero, the first batch is kept whatever its size.
+fn truncate_records(topics: &mut [TopicResponse], limit_bytes: usize) {
+    let mut total = 0;
+    for row in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        row.records.retain(|batches| {
+            let is_first = total == 0;
+            total += batches.len();
+            (is_first && limit_bytes > 0) || total <= limit_bytes
+        });
+
+        let last = row
+            .records
+            .last()
+            .and_then(|records| batch::each(records).flatten().last());
+        let end = last.map_or(0, |(header, _)| header.next_offset());
+        row.aborted.retain(|aborted| aborted.first_offset < end);
+    }
 }
 
 fn record_metrics(context: &RequestContext, topics: &[TopicResponse]) {
@@ -221,7 +239,7 @@ async fn fetch(
     rows.add(context, &access, &request, topics);
     drop(access);
 
-    let max_bytes = request.max_bytes.clamp(0, MAX_RESPONSE_BYTES) as usize;
+    let max_bytes = request.max_bytes.clamp(0, FETCH_RESPONSE_BYTES as i32) as usize;
     // There is nothing to wait for in a request that closes a session.
     let max_wait_ms = if rows.reads.is_empty() && session.is_none() {
         0
@@ -257,7 +275,7 @@ async fn fetch(
         let marks = session.as_deref().map(FetchSession::marks);
         let mut reservation: Option<Reservation> = None;
         let reserve = |bytes: usize| {
-            reservation = context.kafka().response_budget().try_take(bytes);
+            reservation = context.charge().user().records().try_take(bytes);
             let reserved = if reservation.is_some() { bytes } else { 0 };
             reserved.max(UNBUDGETED_BYTES)
         };

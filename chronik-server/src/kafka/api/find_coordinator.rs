@@ -7,7 +7,7 @@ use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::convert::{broker_id, text};
+use super::convert::{broker_id, deduplicate, text};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
@@ -33,8 +33,9 @@ pub(in crate::kafka) async fn handle(
             .with_port(found.port);
     }
 
-    let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
-    for key in request.coordinator_keys {
+    let keys = deduplicate(request.coordinator_keys, Clone::clone);
+    let mut coordinators = Vec::with_capacity(keys.len());
+    for key in keys {
         coordinators.push(find(context, &access, request.key_type, key).await);
     }
     FindCoordinatorResponse::default().with_coordinators(coordinators)

@@ -1,5 +1,7 @@
 //! ListGroups: the groups that this node coordinates.
 
+use std::collections::HashSet;
+
 use chronik_core::consumer_group::message::GroupListing;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{GroupId, ListGroupsRequest, ListGroupsResponse};
@@ -15,13 +17,15 @@ pub(in crate::kafka) async fn handle(
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let access = Access::of(context);
+    let types = to_lowercase_set(&request.types_filter);
+    let states = to_lowercase_set(&request.states_filter);
     match context.coordinator().list().await {
         Ok(groups) => {
             let wanted = groups
                 .into_iter()
                 .filter(|group| access.allows(authorization::group(&group.group)))
-                .filter(|group| wants(&request.types_filter, group.kind.name()))
-                .filter(|group| wants(&request.states_filter, group.state.name()));
+                .filter(|group| wants(&types, group.kind.name()))
+                .filter(|group| wants(&states, group.state.name()));
             ListGroupsResponse::default().with_groups(wanted.map(listed).collect())
         }
         Err(error) => {
@@ -30,12 +34,13 @@ pub(in crate::kafka) async fn handle(
     }
 }
 
+fn to_lowercase_set(names: &[StrBytes]) -> HashSet<String> {
+    names.iter().map(|name| name.to_ascii_lowercase()).collect()
+}
+
 /// An empty filter matches everything.
-fn wants(filter: &[StrBytes], value: &str) -> bool {
-    filter.is_empty()
-        || filter
-            .iter()
-            .any(|wanted| wanted.eq_ignore_ascii_case(value))
+fn wants(filter: &HashSet<String>, value: &str) -> bool {
+    filter.is_empty() || filter.contains(&value.to_ascii_lowercase())
 }
 
 fn listed(group: GroupListing) -> ListedGroup {

@@ -1,5 +1,7 @@
 //! ListOffsets: the earliest and latest offsets of a partition, and the first record at or after a timestamp.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use chronik_core::catalog::Topic;
 use chronik_core::ids::GroupUid;
@@ -10,7 +12,7 @@ use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
-use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicName};
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
@@ -66,11 +68,20 @@ pub(in crate::kafka) async fn handle(
         None
     };
     let deadline = limit.map(|limit| context.arrived_at() + limit);
+    let mentions = count_mentions(&request);
     let mut topics = Vec::with_capacity(request.topics.len());
     for requested in request.topics {
         let topic = access.find_topic(&requested.name);
+        let mentions = &mentions[&requested.name];
         let partitions = stream::iter(requested.partitions)
             .map(|partition| {
+                // As in Kafka. A search may decompress a large batch, which a few bytes must not repeat.
+                let topic = match topic {
+                    Ok(_) if mentions[&partition.partition_index] > 1 => {
+                        Err(ErrorCode::InvalidRequest)
+                    }
+                    topic => topic,
+                };
                 with_deadline(
                     context,
                     deadline,
@@ -89,6 +100,18 @@ pub(in crate::kafka) async fn handle(
     }
 
     ListOffsetsResponse::default().with_topics(topics)
+}
+
+/// How often the request names each partition of each topic.
+fn count_mentions(request: &ListOffsetsRequest) -> HashMap<TopicName, HashMap<i32, u32>> {
+    let mut mentions: HashMap<TopicName, HashMap<i32, u32>> = HashMap::new();
+    for topic in &request.topics {
+        let counts = mentions.entry(topic.name.clone()).or_default();
+        for partition in &topic.partitions {
+            *counts.entry(partition.partition_index).or_default() += 1;
+        }
+    }
+    mentions
 }
 
 async fn with_deadline(
@@ -204,6 +227,7 @@ async fn at_time(
     timestamp_ms: Option<i64>,
     read_committed: bool,
 ) -> Result<Position, ReadError> {
+    let _turn = context.charge().user().await_search_turn().await;
     let mut from = 0;
     loop {
         let found = context

@@ -1,6 +1,6 @@
 //! ListPartitionReassignments: the partitions with a reassignment in progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use chronik_core::catalog::Partition;
@@ -22,10 +22,11 @@ pub(in crate::kafka) async fn handle(
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let view = context.broker().view();
+    let requested = request.topics.as_deref().map(index_by_topic);
     let mut topics: BTreeMap<Arc<str>, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
     for (topic, number, partition) in view.catalog.reassigning() {
         let index = number as i32;
-        if is_requested(request.topics.as_deref(), &topic.name, index) {
+        if is_requested(requested.as_ref(), &topic.name, index) {
             let rows = topics.entry(topic.name.clone()).or_default();
             rows.push(ongoing(index, partition));
         }
@@ -47,16 +48,27 @@ pub(in crate::kafka) fn refuse((error, message): Rejection) -> ListPartitionReas
         .with_error_message(Some(text(&message)))
 }
 
+fn index_by_topic(topics: &[ListPartitionReassignmentsTopics]) -> HashMap<&str, HashSet<i32>> {
+    let mut requested: HashMap<&str, HashSet<i32>> = HashMap::new();
+    for topic in topics {
+        let partitions = requested.entry(topic.name.as_str()).or_default();
+        partitions.extend(&topic.partition_indexes);
+    }
+    requested
+}
+
 /// A null list selects all partitions.
 fn is_requested(
-    requested: Option<&[ListPartitionReassignmentsTopics]>,
+    requested: Option<&HashMap<&str, HashSet<i32>>>,
     topic: &str,
     partition: i32,
 ) -> bool {
-    requested.is_none_or(|topics| {
-        let mut requested = topics.iter().filter(|requested| &**requested.name == topic);
-        requested.any(|requested| requested.partition_indexes.contains(&partition))
-    })
+    let Some(requested) = requested else {
+        return true;
+    };
+    requested
+        .get(topic)
+        .is_some_and(|partitions| partitions.contains(&partition))
 }
 
 fn ongoing(index: i32, partition: &Partition) -> OngoingPartitionReassignment {

@@ -53,7 +53,7 @@ pub(in crate::kafka) async fn handle(
     let topics = request
         .topics
         .filter(|topics| context.version() >= NONE_FROM || !topics.is_empty())
-        .map(|topics| deduplicate(topics, |topic| (topic.topic_id, topic.name.clone())));
+        .map(deduplicate_topics);
     let creation_errors = match &topics {
         Some(requested) if may_create(context, request.allow_auto_topic_creation) => {
             create_missing(context, requested).await
@@ -99,6 +99,17 @@ pub(in crate::kafka) async fn handle(
         .with_cluster_authorized_operations(
             access.operations_if(cluster_operations, Resource::CLUSTER),
         )
+}
+
+/// A topic id takes precedence over the name beside it, so other names do not make it another topic.
+fn deduplicate_topics(topics: Vec<MetadataRequestTopic>) -> Vec<MetadataRequestTopic> {
+    deduplicate(topics, |topic| {
+        if topic.topic_id.is_nil() {
+            (topic.topic_id, topic.name.clone())
+        } else {
+            (topic.topic_id, None)
+        }
+    })
 }
 
 /// Replaces what an outdated catalog says about a topic with a retriable error. The response still lists the brokers,

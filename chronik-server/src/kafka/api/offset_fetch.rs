@@ -1,5 +1,7 @@
 //! OffsetFetch: what groups committed. Up to version 7 a request asks for one group, later for many.
 
+use std::collections::{HashMap, HashSet};
+
 use chronik_core::consumer_group::message::{
     FetchRequest, FetchedPartition, FetchedTopic, Stability,
 };
@@ -121,6 +123,7 @@ async fn fetch_allowed(
     access.check(authorization::group(&fetch.group))?;
     let mut denied = Vec::new();
     if let Some(requested) = &mut fetch.topics {
+        remove_repeated_partitions(requested);
         let is_denied =
             |(topic, _): &mut Requested| access.check(authorization::topic(topic)).is_err();
         let topics = requested.extract_if(.., is_denied);
@@ -132,6 +135,15 @@ async fn fetch_allowed(
     topics.retain(|fetched| access.allows(authorization::topic(&fetched.topic)));
     let allowed = topics.into_iter().map(|topic| (topic, ErrorCode::None));
     Ok(allowed.chain(denied).collect())
+}
+
+/// Otherwise four bytes of a request could be worth the 4 KiB of an offset's metadata, any number of times.
+fn remove_repeated_partitions(requested: &mut [Requested]) {
+    let mut seen: HashMap<&str, HashSet<i32>> = HashMap::new();
+    for (topic, partitions) in requested {
+        let seen = seen.entry(topic.as_str()).or_default();
+        partitions.retain(|partition| seen.insert(*partition));
+    }
 }
 
 fn error_response((topic, partitions): Requested, error: ErrorCode) -> Fetched {

@@ -60,9 +60,20 @@ pub(in crate::kafka) fn start(
     let timeout = Duration::from_millis(request.timeout_ms.clamp(0, MAX_TIMEOUT_MS) as u64);
     let deadline = Instant::now() + timeout;
     let acks = request.acks;
-    let now_ms = cluster_time_ms(&context);
+    if context.charge().is_heavy() {
+        // Even the headers are too many for the I/O thread, which calls this function but does not poll the reply.
+        let pause = order.pause_reading();
+        return Box::pin(async move {
+            let (topics, rows) = check_headers(&context, request);
+            let progress = validate_and_submit(&context, rows).await;
+            drop(pause);
+            respond(context, acks, topics, progress, deadline).await
+        });
+    }
+
     let (topics, mut rows) = check_headers(&context, request);
     if validation::is_cheap(&rows) {
+        let now_ms = cluster_time_ms(&context);
         validation::validate_inline(&mut rows, now_ms);
         let progress = submit(&context, rows, now_ms);
         return Box::pin(respond(context, acks, topics, progress, deadline));
@@ -70,11 +81,15 @@ pub(in crate::kafka) fn start(
 
     let pause = order.pause_reading();
     Box::pin(async move {
-        let rows = validation::validate_off_thread(&context, rows, now_ms).await;
-        let progress = submit(&context, rows, cluster_time_ms(&context));
+        let progress = validate_and_submit(&context, rows).await;
         drop(pause);
         respond(context, acks, topics, progress, deadline).await
     })
+}
+
+async fn validate_and_submit(context: &RequestContext, rows: Vec<Row>) -> Vec<Progress> {
+    let rows = validation::validate_off_thread(context, rows, cluster_time_ms(context)).await;
+    submit(context, rows, cluster_time_ms(context))
 }
 
 /// Retention goes by the timestamps of records, so a clock that the other nodes outvote must not stamp or admit them.
@@ -104,12 +119,9 @@ async fn respond(
     let throttle_ms = context.throttle().settle();
     if acks != NO_ACK {
         let endpoints = redirect::endpoints_of(&context, responses.iter().flat_map(leader_hints));
-        return Outcome::Respond(response::encode(
-            context.header(),
-            throttle_ms,
-            &responses,
-            &endpoints,
-        ));
+        let mut response = response::encode(context.header(), throttle_ms, &responses, &endpoints);
+        response.charge = Some(context.charge().clone());
+        return Outcome::Respond(response);
     }
 
     if responses
@@ -307,8 +319,7 @@ fn rejection(request: &ProduceRequest) -> Option<(ErrorCode, &'static str)> {
         .iter()
         .map(|topic| topic.partitions.len())
         .sum();
-    let is_too_long =
-        id_bytes > i16::MAX as usize || (id_bytes > LONG_ID_BYTES && batches > LONG_ID_BATCHES);
+    let is_too_long = id_bytes > LONG_ID_BYTES && batches > LONG_ID_BATCHES;
     let message = "the transactional id is too long for a request with this many batches";
     if is_too_long {
         Some((ErrorCode::InvalidRequest, message))

@@ -90,11 +90,6 @@ async fn enlist_and_commit(
     producer: ProducerEpoch,
     commit: CommitRequest,
 ) -> Result<Vec<TopicOutcome>, ErrorCode> {
-    // A longer id is invalid, and could fail the call to the coordinator that it shares with other producers.
-    if transactional_id.len() > i16::MAX as usize {
-        return Err(ErrorCode::InvalidRequest);
-    }
-
     let coordinator = context.coordinator();
     let leadership = coordinator.leadership(&commit.group)?;
     let enlist = Enlist {

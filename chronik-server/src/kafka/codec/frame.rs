@@ -123,6 +123,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
+    /// Later frames draw on this budget: the share of the user that has logged in.
+    pub(in crate::kafka) fn set_budget(&mut self, budget: RequestBudget) {
+        self.budget = budget;
+    }
+
     /// When the frame that is arriving must be complete; `None` between frames and until it has its reservation.
     pub(in crate::kafka) fn deadline(&self) -> Option<Instant> {
         self.partial.as_ref()?.deadline

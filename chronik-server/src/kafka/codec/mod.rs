@@ -4,5 +4,6 @@ pub mod frame;
 pub(super) mod header;
 pub(super) mod response;
 mod schema;
-pub(super) mod validator;
+#[doc(hidden)]
+pub mod validator;
 pub(super) mod wire;

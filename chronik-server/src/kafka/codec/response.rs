@@ -1,9 +1,12 @@
 //! An outgoing response: length, correlation id and body as chunks for one vectored write.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Encodable, HeaderVersion};
 
 use super::header::Header;
+use crate::kafka::admission::Charge;
 use crate::kafka::budget::Reservation;
 use crate::kafka::request_order::FetchPermit;
 
@@ -15,6 +18,8 @@ const PREFIX_BYTES: usize = 8;
 pub(in crate::kafka) struct Response {
     pub(in crate::kafka) chunks: Vec<Bytes>,
     pub(in crate::kafka) hold: Option<Box<Hold>>,
+    /// The working memory that the response holds until it is written.
+    pub(in crate::kafka) charge: Option<Arc<Charge>>,
 }
 
 /// What a response with records holds until it is written: its connection's fetch permit, and its memory reservation.
@@ -66,7 +71,11 @@ impl Response {
         let mut chunks = Vec::with_capacity(1 + rest.len());
         chunks.push(first.freeze());
         chunks.extend(rest);
-        Response { chunks, hold: None }
+        Response {
+            chunks,
+            hold: None,
+            charge: None,
+        }
     }
 
     pub(in crate::kafka) fn len(&self) -> usize {

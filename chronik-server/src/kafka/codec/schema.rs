@@ -6,15 +6,16 @@ use super::validator::{Kind, NEWEST, RequestSchema, Struct, between, field};
 
 static PRODUCE_PARTITION_PRODUCE_DATA: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Bytes).nullable(between(0, NEWEST)),
+        field("Index", between(0, NEWEST), Kind::Fixed(4)),
+        field("Records", between(0, NEWEST), Kind::Bytes).nullable(between(0, NEWEST)),
     ],
 };
 static PRODUCE_TOPIC_PRODUCE_DATA: Struct = Struct {
     fields: &[
-        field(between(0, 12), Kind::String),
-        field(between(13, NEWEST), Kind::Fixed(16)),
+        field("topicName", between(0, 12), Kind::String),
+        field("TopicId", between(13, NEWEST), Kind::Fixed(16)),
         field(
+            "PartitionData",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&PRODUCE_PARTITION_PRODUCE_DATA), 64),
         ),
@@ -22,10 +23,11 @@ static PRODUCE_TOPIC_PRODUCE_DATA: Struct = Struct {
 };
 static PRODUCE: Struct = Struct {
     fields: &[
-        field(between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
-        field(between(0, NEWEST), Kind::Fixed(2)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("transactionalId", between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
+        field("Acks", between(0, NEWEST), Kind::Fixed(2)),
+        field("TimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
         field(
+            "TopicData",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&PRODUCE_TOPIC_PRODUCE_DATA), 96),
         ),
@@ -34,27 +36,29 @@ static PRODUCE: Struct = Struct {
 
 static FETCH_REPLICA_STATE: Struct = Struct {
     fields: &[
-        field(between(15, NEWEST), Kind::Fixed(4)),
-        field(between(15, NEWEST), Kind::Fixed(8)),
+        field("brokerId", between(15, NEWEST), Kind::Fixed(4)),
+        field("ReplicaEpoch", between(15, NEWEST), Kind::Fixed(8)),
     ],
 };
 static FETCH_PARTITION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(9, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(8)),
-        field(between(12, NEWEST), Kind::Fixed(4)),
-        field(between(5, NEWEST), Kind::Fixed(8)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(17, NEWEST), Kind::Fixed(16)).tagged(between(17, NEWEST), 0),
-        field(between(18, NEWEST), Kind::Fixed(8)).tagged(between(18, NEWEST), 1),
+        field("Partition", between(0, NEWEST), Kind::Fixed(4)),
+        field("CurrentLeaderEpoch", between(9, NEWEST), Kind::Fixed(4)),
+        field("FetchOffset", between(0, NEWEST), Kind::Fixed(8)),
+        field("LastFetchedEpoch", between(12, NEWEST), Kind::Fixed(4)),
+        field("LogStartOffset", between(5, NEWEST), Kind::Fixed(8)),
+        field("PartitionMaxBytes", between(0, NEWEST), Kind::Fixed(4)),
+        field("ReplicaDirectoryId", between(17, NEWEST), Kind::Fixed(16))
+            .tagged(between(17, NEWEST), 0),
+        field("HighWatermark", between(18, NEWEST), Kind::Fixed(8)).tagged(between(18, NEWEST), 1),
     ],
 };
 static FETCH_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, 12), Kind::String),
-        field(between(13, NEWEST), Kind::Fixed(16)),
+        field("topicName", between(0, 12), Kind::String),
+        field("TopicId", between(13, NEWEST), Kind::Fixed(16)),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&FETCH_PARTITION), 80),
         ),
@@ -62,48 +66,59 @@ static FETCH_TOPIC: Struct = Struct {
 };
 static FETCH_FORGOTTEN_TOPIC: Struct = Struct {
     fields: &[
-        field(between(7, 12), Kind::String),
-        field(between(13, NEWEST), Kind::Fixed(16)),
-        field(between(7, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(7, 12), Kind::String),
+        field("TopicId", between(13, NEWEST), Kind::Fixed(16)),
+        field(
+            "Partitions",
+            between(7, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static FETCH: Struct = Struct {
     fields: &[
-        field(between(12, NEWEST), Kind::String)
+        field("ClusterId", between(12, NEWEST), Kind::String)
             .nullable(between(12, NEWEST))
             .tagged(between(12, NEWEST), 0),
-        field(between(0, 14), Kind::Fixed(4)),
-        field(between(15, NEWEST), Kind::Struct(&FETCH_REPLICA_STATE))
-            .tagged(between(15, NEWEST), 1),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(3, NEWEST), Kind::Fixed(4)),
-        field(between(4, NEWEST), Kind::Fixed(1)),
-        field(between(7, NEWEST), Kind::Fixed(4)),
-        field(between(7, NEWEST), Kind::Fixed(4)),
+        field("brokerId", between(0, 14), Kind::Fixed(4)),
         field(
+            "ReplicaState",
+            between(15, NEWEST),
+            Kind::Struct(&FETCH_REPLICA_STATE),
+        )
+        .tagged(between(15, NEWEST), 1),
+        field("MaxWaitMs", between(0, NEWEST), Kind::Fixed(4)),
+        field("MinBytes", between(0, NEWEST), Kind::Fixed(4)),
+        field("MaxBytes", between(3, NEWEST), Kind::Fixed(4)),
+        field("IsolationLevel", between(4, NEWEST), Kind::Fixed(1)),
+        field("SessionId", between(7, NEWEST), Kind::Fixed(4)),
+        field("SessionEpoch", between(7, NEWEST), Kind::Fixed(4)),
+        field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&FETCH_TOPIC), 96),
         ),
         field(
+            "ForgottenTopicsData",
             between(7, NEWEST),
             Kind::Array(&Kind::Struct(&FETCH_FORGOTTEN_TOPIC), 96),
         ),
-        field(between(11, NEWEST), Kind::String),
+        field("RackId", between(11, NEWEST), Kind::String),
     ],
 };
 
 static LIST_OFFSETS_PARTITION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(4, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(8)),
+        field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4)),
+        field("CurrentLeaderEpoch", between(4, NEWEST), Kind::Fixed(4)),
+        field("Timestamp", between(0, NEWEST), Kind::Fixed(8)),
     ],
 };
 static LIST_OFFSETS_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("topicName", between(0, NEWEST), Kind::String),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&LIST_OFFSETS_PARTITION), 40),
         ),
@@ -111,48 +126,59 @@ static LIST_OFFSETS_TOPIC: Struct = Struct {
 };
 static LIST_OFFSETS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(2, NEWEST), Kind::Fixed(1)),
+        field("brokerId", between(0, NEWEST), Kind::Fixed(4)),
+        field("IsolationLevel", between(2, NEWEST), Kind::Fixed(1)),
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&LIST_OFFSETS_TOPIC), 80),
         ),
-        field(between(10, NEWEST), Kind::Fixed(4)),
+        field("TimeoutMs", between(10, NEWEST), Kind::Fixed(4)),
     ],
 };
 
 static METADATA_REQUEST_TOPIC: Struct = Struct {
     fields: &[
-        field(between(10, NEWEST), Kind::Fixed(16)),
-        field(between(0, NEWEST), Kind::String).nullable(between(10, NEWEST)),
+        field("TopicId", between(10, NEWEST), Kind::Fixed(16)),
+        field("topicName", between(0, NEWEST), Kind::String).nullable(between(10, NEWEST)),
     ],
 };
 static METADATA: Struct = Struct {
     fields: &[
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&METADATA_REQUEST_TOPIC), 72),
         )
         .nullable(between(1, NEWEST)),
-        field(between(4, NEWEST), Kind::Fixed(1)),
-        field(between(8, 10), Kind::Fixed(1)),
-        field(between(8, NEWEST), Kind::Fixed(1)),
+        field("AllowAutoTopicCreation", between(4, NEWEST), Kind::Fixed(1)),
+        field(
+            "IncludeClusterAuthorizedOperations",
+            between(8, 10),
+            Kind::Fixed(1),
+        ),
+        field(
+            "IncludeTopicAuthorizedOperations",
+            between(8, NEWEST),
+            Kind::Fixed(1),
+        ),
     ],
 };
 
 static OFFSET_COMMIT_REQUEST_PARTITION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(8)),
-        field(between(6, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4)),
+        field("CommittedOffset", between(0, NEWEST), Kind::Fixed(8)),
+        field("CommittedLeaderEpoch", between(6, NEWEST), Kind::Fixed(4)),
+        field("CommittedMetadata", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
     ],
 };
 static OFFSET_COMMIT_REQUEST_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, 9), Kind::String),
-        field(between(10, NEWEST), Kind::Fixed(16)),
+        field("topicName", between(0, 9), Kind::String),
+        field("TopicId", between(10, NEWEST), Kind::Fixed(16)),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&OFFSET_COMMIT_REQUEST_PARTITION), 72),
         ),
@@ -160,12 +186,17 @@ static OFFSET_COMMIT_REQUEST_TOPIC: Struct = Struct {
 };
 static OFFSET_COMMIT: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(1, NEWEST), Kind::Fixed(4)),
-        field(between(1, NEWEST), Kind::String),
-        field(between(7, NEWEST), Kind::String).nullable(between(7, NEWEST)),
-        field(between(2, 4), Kind::Fixed(8)),
+        field("groupId", between(0, NEWEST), Kind::String),
         field(
+            "GenerationIdOrMemberEpoch",
+            between(1, NEWEST),
+            Kind::Fixed(4),
+        ),
+        field("MemberId", between(1, NEWEST), Kind::String),
+        field("GroupInstanceId", between(7, NEWEST), Kind::String).nullable(between(7, NEWEST)),
+        field("RetentionTimeMs", between(2, 4), Kind::Fixed(8)),
+        field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&OFFSET_COMMIT_REQUEST_TOPIC), 96),
         ),
@@ -174,23 +205,32 @@ static OFFSET_COMMIT: Struct = Struct {
 
 static OFFSET_FETCH_REQUEST_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, 7), Kind::String),
-        field(between(0, 7), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(0, 7), Kind::String),
+        field(
+            "PartitionIndexes",
+            between(0, 7),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static OFFSET_FETCH_REQUEST_TOPICS: Struct = Struct {
     fields: &[
-        field(between(8, 9), Kind::String),
-        field(between(10, NEWEST), Kind::Fixed(16)),
-        field(between(8, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(8, 9), Kind::String),
+        field("TopicId", between(10, NEWEST), Kind::Fixed(16)),
+        field(
+            "PartitionIndexes",
+            between(8, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static OFFSET_FETCH_REQUEST_GROUP: Struct = Struct {
     fields: &[
-        field(between(8, NEWEST), Kind::String),
-        field(between(9, NEWEST), Kind::String).nullable(between(9, NEWEST)),
-        field(between(9, NEWEST), Kind::Fixed(4)),
+        field("groupId", between(8, NEWEST), Kind::String),
+        field("MemberId", between(9, NEWEST), Kind::String).nullable(between(9, NEWEST)),
+        field("MemberEpoch", between(9, NEWEST), Kind::Fixed(4)),
         field(
+            "Topics",
             between(8, NEWEST),
             Kind::Array(&Kind::Struct(&OFFSET_FETCH_REQUEST_TOPICS), 96),
         )
@@ -199,62 +239,70 @@ static OFFSET_FETCH_REQUEST_GROUP: Struct = Struct {
 };
 static OFFSET_FETCH: Struct = Struct {
     fields: &[
-        field(between(0, 7), Kind::String),
+        field("groupId", between(0, 7), Kind::String),
         field(
+            "Topics",
             between(0, 7),
             Kind::Array(&Kind::Struct(&OFFSET_FETCH_REQUEST_TOPIC), 80),
         )
         .nullable(between(2, 7)),
         field(
+            "Groups",
             between(8, NEWEST),
             Kind::Array(&Kind::Struct(&OFFSET_FETCH_REQUEST_GROUP), 120),
         ),
-        field(between(7, NEWEST), Kind::Fixed(1)),
+        field("RequireStable", between(7, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static FIND_COORDINATOR: Struct = Struct {
     fields: &[
-        field(between(0, 3), Kind::String),
-        field(between(1, NEWEST), Kind::Fixed(1)),
-        field(between(4, NEWEST), Kind::Array(&Kind::String, 32)),
+        field("Key", between(0, 3), Kind::String),
+        field("KeyType", between(1, NEWEST), Kind::Fixed(1)),
+        field(
+            "CoordinatorKeys",
+            between(4, NEWEST),
+            Kind::Array(&Kind::String, 32),
+        ),
     ],
 };
 
 static JOIN_GROUP_REQUEST_PROTOCOL: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Bytes),
+        field("Name", between(0, NEWEST), Kind::String),
+        field("Metadata", between(0, NEWEST), Kind::Bytes),
     ],
 };
 static JOIN_GROUP: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(1, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::String),
-        field(between(5, NEWEST), Kind::String).nullable(between(5, NEWEST)),
-        field(between(0, NEWEST), Kind::String),
+        field("groupId", between(0, NEWEST), Kind::String),
+        field("SessionTimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
+        field("RebalanceTimeoutMs", between(1, NEWEST), Kind::Fixed(4)),
+        field("MemberId", between(0, NEWEST), Kind::String),
+        field("GroupInstanceId", between(5, NEWEST), Kind::String).nullable(between(5, NEWEST)),
+        field("ProtocolType", between(0, NEWEST), Kind::String),
         field(
+            "Protocols",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&JOIN_GROUP_REQUEST_PROTOCOL), 88),
         ),
-        field(between(8, NEWEST), Kind::String).nullable(between(8, NEWEST)),
+        field("Reason", between(8, NEWEST), Kind::String).nullable(between(8, NEWEST)),
     ],
 };
 
 static TXN_OFFSET_COMMIT_REQUEST_PARTITION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(8)),
-        field(between(2, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4)),
+        field("CommittedOffset", between(0, NEWEST), Kind::Fixed(8)),
+        field("CommittedLeaderEpoch", between(2, NEWEST), Kind::Fixed(4)),
+        field("CommittedMetadata", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
     ],
 };
 static TXN_OFFSET_COMMIT_REQUEST_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("topicName", between(0, NEWEST), Kind::String),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&TXN_OFFSET_COMMIT_REQUEST_PARTITION), 72),
         ),
@@ -262,14 +310,15 @@ static TXN_OFFSET_COMMIT_REQUEST_TOPIC: Struct = Struct {
 };
 static TXN_OFFSET_COMMIT: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(8)),
-        field(between(0, NEWEST), Kind::Fixed(2)),
-        field(between(3, NEWEST), Kind::Fixed(4)),
-        field(between(3, NEWEST), Kind::String),
-        field(between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
+        field("transactionalId", between(0, NEWEST), Kind::String),
+        field("groupId", between(0, NEWEST), Kind::String),
+        field("producerId", between(0, NEWEST), Kind::Fixed(8)),
+        field("ProducerEpoch", between(0, NEWEST), Kind::Fixed(2)),
+        field("GenerationId", between(3, NEWEST), Kind::Fixed(4)),
+        field("MemberId", between(3, NEWEST), Kind::String),
+        field("GroupInstanceId", between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&TXN_OFFSET_COMMIT_REQUEST_TOPIC), 80),
         ),
@@ -278,25 +327,26 @@ static TXN_OFFSET_COMMIT: Struct = Struct {
 
 static HEARTBEAT: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::String),
-        field(between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
+        field("groupId", between(0, NEWEST), Kind::String),
+        field("GenerationId", between(0, NEWEST), Kind::Fixed(4)),
+        field("MemberId", between(0, NEWEST), Kind::String),
+        field("GroupInstanceId", between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
     ],
 };
 
 static LEAVE_GROUP_MEMBER_IDENTITY: Struct = Struct {
     fields: &[
-        field(between(3, NEWEST), Kind::String),
-        field(between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
-        field(between(5, NEWEST), Kind::String).nullable(between(5, NEWEST)),
+        field("MemberId", between(3, NEWEST), Kind::String),
+        field("GroupInstanceId", between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
+        field("Reason", between(5, NEWEST), Kind::String).nullable(between(5, NEWEST)),
     ],
 };
 static LEAVE_GROUP: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, 2), Kind::String),
+        field("groupId", between(0, NEWEST), Kind::String),
+        field("MemberId", between(0, 2), Kind::String),
         field(
+            "Members",
             between(3, NEWEST),
             Kind::Array(&Kind::Struct(&LEAVE_GROUP_MEMBER_IDENTITY), 120),
         ),
@@ -305,19 +355,20 @@ static LEAVE_GROUP: Struct = Struct {
 
 static SYNC_GROUP_REQUEST_ASSIGNMENT: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Bytes),
+        field("MemberId", between(0, NEWEST), Kind::String),
+        field("Assignment", between(0, NEWEST), Kind::Bytes),
     ],
 };
 static SYNC_GROUP: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::String),
-        field(between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
-        field(between(5, NEWEST), Kind::String).nullable(between(5, NEWEST)),
-        field(between(5, NEWEST), Kind::String).nullable(between(5, NEWEST)),
+        field("groupId", between(0, NEWEST), Kind::String),
+        field("GenerationId", between(0, NEWEST), Kind::Fixed(4)),
+        field("MemberId", between(0, NEWEST), Kind::String),
+        field("GroupInstanceId", between(3, NEWEST), Kind::String).nullable(between(3, NEWEST)),
+        field("ProtocolType", between(5, NEWEST), Kind::String).nullable(between(5, NEWEST)),
+        field("ProtocolName", between(5, NEWEST), Kind::String).nullable(between(5, NEWEST)),
         field(
+            "Assignments",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&SYNC_GROUP_REQUEST_ASSIGNMENT), 88),
         ),
@@ -326,47 +377,68 @@ static SYNC_GROUP: Struct = Struct {
 
 static DESCRIBE_GROUPS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)),
-        field(between(3, NEWEST), Kind::Fixed(1)),
+        field(
+            "groupId",
+            between(0, NEWEST),
+            Kind::Array(&Kind::String, 32),
+        ),
+        field(
+            "IncludeAuthorizedOperations",
+            between(3, NEWEST),
+            Kind::Fixed(1),
+        ),
     ],
 };
 
 static LIST_GROUPS: Struct = Struct {
     fields: &[
-        field(between(4, NEWEST), Kind::Array(&Kind::String, 32)),
-        field(between(5, NEWEST), Kind::Array(&Kind::String, 32)),
+        field(
+            "StatesFilter",
+            between(4, NEWEST),
+            Kind::Array(&Kind::String, 32),
+        ),
+        field(
+            "TypesFilter",
+            between(5, NEWEST),
+            Kind::Array(&Kind::String, 32),
+        ),
     ],
 };
 
 static SASL_HANDSHAKE: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::String)],
+    fields: &[field("Mechanism", between(0, NEWEST), Kind::String)],
 };
 
 static API_VERSIONS: Struct = Struct {
     fields: &[
-        field(between(3, NEWEST), Kind::String),
-        field(between(3, NEWEST), Kind::String),
+        field("ClientSoftwareName", between(3, NEWEST), Kind::String),
+        field("ClientSoftwareVersion", between(3, NEWEST), Kind::String),
     ],
 };
 
 static CREATE_TOPICS_CREATABLE_REPLICA_ASSIGNMENT: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4)),
+        field(
+            "brokerId",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static CREATE_TOPICS_CREATABLE_TOPIC_CONFIG: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("Name", between(0, NEWEST), Kind::String),
+        field("Value", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
     ],
 };
 static CREATE_TOPICS_CREATABLE_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(2)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field("NumPartitions", between(0, NEWEST), Kind::Fixed(4)),
+        field("ReplicationFactor", between(0, NEWEST), Kind::Fixed(2)),
         field(
+            "Assignments",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&CREATE_TOPICS_CREATABLE_REPLICA_ASSIGNMENT),
@@ -374,6 +446,7 @@ static CREATE_TOPICS_CREATABLE_TOPIC: Struct = Struct {
             ),
         ),
         field(
+            "Configs",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&CREATE_TOPICS_CREATABLE_TOPIC_CONFIG), 88),
         ),
@@ -382,41 +455,44 @@ static CREATE_TOPICS_CREATABLE_TOPIC: Struct = Struct {
 static CREATE_TOPICS: Struct = Struct {
     fields: &[
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&CREATE_TOPICS_CREATABLE_TOPIC), 112),
         ),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(1, NEWEST), Kind::Fixed(1)),
+        field("timeoutMs", between(0, NEWEST), Kind::Fixed(4)),
+        field("validateOnly", between(1, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static DELETE_TOPICS_DELETE_TOPIC_STATE: Struct = Struct {
     fields: &[
-        field(between(6, NEWEST), Kind::String).nullable(between(6, NEWEST)),
-        field(between(6, NEWEST), Kind::Fixed(16)),
+        field("topicName", between(6, NEWEST), Kind::String).nullable(between(6, NEWEST)),
+        field("TopicId", between(6, NEWEST), Kind::Fixed(16)),
     ],
 };
 static DELETE_TOPICS: Struct = Struct {
     fields: &[
         field(
+            "Topics",
             between(6, NEWEST),
             Kind::Array(&Kind::Struct(&DELETE_TOPICS_DELETE_TOPIC_STATE), 72),
         ),
-        field(between(0, 5), Kind::Array(&Kind::String, 32)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("topicName", between(0, 5), Kind::Array(&Kind::String, 32)),
+        field("TimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
     ],
 };
 
 static DELETE_RECORDS_PARTITION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(8)),
+        field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4)),
+        field("Offset", between(0, NEWEST), Kind::Fixed(8)),
     ],
 };
 static DELETE_RECORDS_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("topicName", between(0, NEWEST), Kind::String),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&DELETE_RECORDS_PARTITION), 40),
         ),
@@ -425,35 +501,37 @@ static DELETE_RECORDS_TOPIC: Struct = Struct {
 static DELETE_RECORDS: Struct = Struct {
     fields: &[
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&DELETE_RECORDS_TOPIC), 80),
         ),
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("TimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
     ],
 };
 
 static INIT_PRODUCER_ID: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(3, NEWEST), Kind::Fixed(8)),
-        field(between(3, NEWEST), Kind::Fixed(2)),
-        field(between(6, NEWEST), Kind::Fixed(1)),
-        field(between(6, NEWEST), Kind::Fixed(1)),
+        field("transactionalId", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("TransactionTimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
+        field("producerId", between(3, NEWEST), Kind::Fixed(8)),
+        field("ProducerEpoch", between(3, NEWEST), Kind::Fixed(2)),
+        field("Enable2Pc", between(6, NEWEST), Kind::Fixed(1)),
+        field("KeepPreparedTxn", between(6, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static OFFSET_FOR_LEADER_EPOCH_OFFSET_FOR_LEADER_PARTITION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(2, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("Partition", between(0, NEWEST), Kind::Fixed(4)),
+        field("CurrentLeaderEpoch", between(2, NEWEST), Kind::Fixed(4)),
+        field("LeaderEpoch", between(0, NEWEST), Kind::Fixed(4)),
     ],
 };
 static OFFSET_FOR_LEADER_EPOCH_OFFSET_FOR_LEADER_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("topicName", between(0, NEWEST), Kind::String),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&OFFSET_FOR_LEADER_EPOCH_OFFSET_FOR_LEADER_PARTITION),
@@ -464,8 +542,9 @@ static OFFSET_FOR_LEADER_EPOCH_OFFSET_FOR_LEADER_TOPIC: Struct = Struct {
 };
 static OFFSET_FOR_LEADER_EPOCH: Struct = Struct {
     fields: &[
-        field(between(3, NEWEST), Kind::Fixed(4)),
+        field("brokerId", between(3, NEWEST), Kind::Fixed(4)),
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&OFFSET_FOR_LEADER_EPOCH_OFFSET_FOR_LEADER_TOPIC),
@@ -477,29 +556,30 @@ static OFFSET_FOR_LEADER_EPOCH: Struct = Struct {
 
 static DESCRIBE_ACLS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(1, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceTypeFilter", between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceNameFilter", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("PatternTypeFilter", between(1, NEWEST), Kind::Fixed(1)),
+        field("PrincipalFilter", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("HostFilter", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("Operation", between(0, NEWEST), Kind::Fixed(1)),
+        field("PermissionType", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static CREATE_ACLS_ACL_CREATION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String),
-        field(between(1, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceType", between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceName", between(0, NEWEST), Kind::String),
+        field("ResourcePatternType", between(1, NEWEST), Kind::Fixed(1)),
+        field("Principal", between(0, NEWEST), Kind::String),
+        field("Host", between(0, NEWEST), Kind::String),
+        field("Operation", between(0, NEWEST), Kind::Fixed(1)),
+        field("PermissionType", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 static CREATE_ACLS: Struct = Struct {
     fields: &[field(
+        "Creations",
         between(0, NEWEST),
         Kind::Array(&Kind::Struct(&CREATE_ACLS_ACL_CREATION), 128),
     )],
@@ -507,17 +587,22 @@ static CREATE_ACLS: Struct = Struct {
 
 static ADD_PARTITIONS_TO_TXN_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field(
+            "Partitions",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static ADD_PARTITIONS_TO_TXN_TRANSACTION: Struct = Struct {
     fields: &[
-        field(between(4, NEWEST), Kind::String),
-        field(between(4, NEWEST), Kind::Fixed(8)),
-        field(between(4, NEWEST), Kind::Fixed(2)),
-        field(between(4, NEWEST), Kind::Fixed(1)),
+        field("transactionalId", between(4, NEWEST), Kind::String),
+        field("producerId", between(4, NEWEST), Kind::Fixed(8)),
+        field("ProducerEpoch", between(4, NEWEST), Kind::Fixed(2)),
+        field("VerifyOnly", between(4, NEWEST), Kind::Fixed(1)),
         field(
+            "Topics",
             between(4, NEWEST),
             Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TOPIC), 80),
         ),
@@ -526,13 +611,15 @@ static ADD_PARTITIONS_TO_TXN_TRANSACTION: Struct = Struct {
 static ADD_PARTITIONS_TO_TXN: Struct = Struct {
     fields: &[
         field(
+            "Transactions",
             between(4, NEWEST),
             Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TRANSACTION), 96),
         ),
-        field(between(0, 3), Kind::String),
-        field(between(0, 3), Kind::Fixed(8)),
-        field(between(0, 3), Kind::Fixed(2)),
+        field("transactionalId", between(0, 3), Kind::String),
+        field("producerId", between(0, 3), Kind::Fixed(8)),
+        field("V3AndBelowProducerEpoch", between(0, 3), Kind::Fixed(2)),
         field(
+            "V3AndBelowTopics",
             between(0, 3),
             Kind::Array(&Kind::Struct(&ADD_PARTITIONS_TO_TXN_TOPIC), 80),
         ),
@@ -541,77 +628,97 @@ static ADD_PARTITIONS_TO_TXN: Struct = Struct {
 
 static ADD_OFFSETS_TO_TXN: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(8)),
-        field(between(0, NEWEST), Kind::Fixed(2)),
-        field(between(0, NEWEST), Kind::String),
+        field("transactionalId", between(0, NEWEST), Kind::String),
+        field("producerId", between(0, NEWEST), Kind::Fixed(8)),
+        field("ProducerEpoch", between(0, NEWEST), Kind::Fixed(2)),
+        field("groupId", between(0, NEWEST), Kind::String),
     ],
 };
 
 static END_TXN: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(8)),
-        field(between(0, NEWEST), Kind::Fixed(2)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("transactionalId", between(0, NEWEST), Kind::String),
+        field("producerId", between(0, NEWEST), Kind::Fixed(8)),
+        field("ProducerEpoch", between(0, NEWEST), Kind::Fixed(2)),
+        field("Committed", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field(
+            "PartitionIndexes",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(8)),
-        field(between(0, NEWEST), Kind::Fixed(2)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("producerId", between(0, NEWEST), Kind::Fixed(8)),
+        field("ProducerEpoch", between(0, NEWEST), Kind::Fixed(2)),
+        field("TransactionResult", between(0, NEWEST), Kind::Fixed(1)),
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER_TOPIC),
                 80,
             ),
         ),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(2, NEWEST), Kind::Fixed(1)),
+        field("CoordinatorEpoch", between(0, NEWEST), Kind::Fixed(4)),
+        field("TransactionVersion", between(2, NEWEST), Kind::Fixed(1)),
     ],
 };
 static WRITE_TXN_MARKERS: Struct = Struct {
     fields: &[field(
+        "Markers",
         between(0, NEWEST),
         Kind::Array(&Kind::Struct(&WRITE_TXN_MARKERS_WRITABLE_TXN_MARKER), 64),
     )],
 };
 
 static DESCRIBE_TRANSACTIONS: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::Array(&Kind::String, 32))],
+    fields: &[field(
+        "transactionalId",
+        between(0, NEWEST),
+        Kind::Array(&Kind::String, 32),
+    )],
 };
 
 static LIST_TRANSACTIONS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(8), 8)),
-        field(between(1, NEWEST), Kind::Fixed(8)),
-        field(between(2, NEWEST), Kind::String).nullable(between(2, NEWEST)),
+        field(
+            "StateFilters",
+            between(0, NEWEST),
+            Kind::Array(&Kind::String, 32),
+        ),
+        field(
+            "producerId",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(8), 8),
+        ),
+        field("DurationFilter", between(1, NEWEST), Kind::Fixed(8)),
+        field("TransactionalIdPattern", between(2, NEWEST), Kind::String)
+            .nullable(between(2, NEWEST)),
     ],
 };
 
 static DELETE_ACLS_FILTER: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(1, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceTypeFilter", between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceNameFilter", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("PatternTypeFilter", between(1, NEWEST), Kind::Fixed(1)),
+        field("PrincipalFilter", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("HostFilter", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("Operation", between(0, NEWEST), Kind::Fixed(1)),
+        field("PermissionType", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 static DELETE_ACLS: Struct = Struct {
     fields: &[field(
+        "Filters",
         between(0, NEWEST),
         Kind::Array(&Kind::Struct(&DELETE_ACLS_FILTER), 128),
     )],
@@ -619,33 +726,40 @@ static DELETE_ACLS: Struct = Struct {
 
 static DESCRIBE_CONFIGS_RESOURCE: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)).nullable(between(0, NEWEST)),
+        field("ResourceType", between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceName", between(0, NEWEST), Kind::String),
+        field(
+            "ConfigurationKeys",
+            between(0, NEWEST),
+            Kind::Array(&Kind::String, 32),
+        )
+        .nullable(between(0, NEWEST)),
     ],
 };
 static DESCRIBE_CONFIGS: Struct = Struct {
     fields: &[
         field(
+            "Resources",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&DESCRIBE_CONFIGS_RESOURCE), 88),
         ),
-        field(between(1, NEWEST), Kind::Fixed(1)),
-        field(between(3, NEWEST), Kind::Fixed(1)),
+        field("IncludeSynonyms", between(1, NEWEST), Kind::Fixed(1)),
+        field("IncludeDocumentation", between(3, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static ALTER_CONFIGS_ALTERABLE_CONFIG: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("Name", between(0, NEWEST), Kind::String),
+        field("Value", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
     ],
 };
 static ALTER_CONFIGS_RESOURCE: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String),
+        field("ResourceType", between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceName", between(0, NEWEST), Kind::String),
         field(
+            "Configs",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&ALTER_CONFIGS_ALTERABLE_CONFIG), 88),
         ),
@@ -654,21 +768,27 @@ static ALTER_CONFIGS_RESOURCE: Struct = Struct {
 static ALTER_CONFIGS: Struct = Struct {
     fields: &[
         field(
+            "Resources",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&ALTER_CONFIGS_RESOURCE), 88),
         ),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("ValidateOnly", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static DESCRIBE_LOG_DIRS_DESCRIBABLE_LOG_DIR_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field(
+            "Partitions",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static DESCRIBE_LOG_DIRS: Struct = Struct {
     fields: &[field(
+        "Topics",
         between(0, NEWEST),
         Kind::Array(
             &Kind::Struct(&DESCRIBE_LOG_DIRS_DESCRIBABLE_LOG_DIR_TOPIC),
@@ -679,17 +799,22 @@ static DESCRIBE_LOG_DIRS: Struct = Struct {
 };
 
 static SASL_AUTHENTICATE: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::Bytes)],
+    fields: &[field("AuthBytes", between(0, NEWEST), Kind::Bytes)],
 };
 
 static CREATE_PARTITIONS_ASSIGNMENT: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4))],
+    fields: &[field(
+        "brokerId",
+        between(0, NEWEST),
+        Kind::Array(&Kind::Fixed(4), 4),
+    )],
 };
 static CREATE_PARTITIONS_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field("Count", between(0, NEWEST), Kind::Fixed(4)),
         field(
+            "Assignments",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&CREATE_PARTITIONS_ASSIGNMENT), 48),
         )
@@ -699,30 +824,36 @@ static CREATE_PARTITIONS_TOPIC: Struct = Struct {
 static CREATE_PARTITIONS: Struct = Struct {
     fields: &[
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&CREATE_PARTITIONS_TOPIC), 88),
         ),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("TimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
+        field("ValidateOnly", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static DELETE_GROUPS: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::Array(&Kind::String, 32))],
+    fields: &[field(
+        "groupId",
+        between(0, NEWEST),
+        Kind::Array(&Kind::String, 32),
+    )],
 };
 
 static INCREMENTAL_ALTER_CONFIGS_ALTERABLE_CONFIG: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("Name", between(0, NEWEST), Kind::String),
+        field("ConfigOperation", between(0, NEWEST), Kind::Fixed(1)),
+        field("Value", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
     ],
 };
 static INCREMENTAL_ALTER_CONFIGS_ALTER_CONFIGS_RESOURCE: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String),
+        field("ResourceType", between(0, NEWEST), Kind::Fixed(1)),
+        field("ResourceName", between(0, NEWEST), Kind::String),
         field(
+            "Configs",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&INCREMENTAL_ALTER_CONFIGS_ALTERABLE_CONFIG),
@@ -734,41 +865,48 @@ static INCREMENTAL_ALTER_CONFIGS_ALTER_CONFIGS_RESOURCE: Struct = Struct {
 static INCREMENTAL_ALTER_CONFIGS: Struct = Struct {
     fields: &[
         field(
+            "Resources",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&INCREMENTAL_ALTER_CONFIGS_ALTER_CONFIGS_RESOURCE),
                 88,
             ),
         ),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("ValidateOnly", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static ELECT_LEADERS_TOPIC_PARTITIONS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field(
+            "Partitions",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static ELECT_LEADERS: Struct = Struct {
     fields: &[
-        field(between(1, NEWEST), Kind::Fixed(1)),
+        field("ElectionType", between(1, NEWEST), Kind::Fixed(1)),
         field(
+            "TopicPartitions",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&ELECT_LEADERS_TOPIC_PARTITIONS), 80),
         )
         .nullable(between(0, NEWEST)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("TimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
     ],
 };
 
 static OFFSET_DELETE_REQUEST_PARTITION: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::Fixed(4))],
+    fields: &[field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4))],
 };
 static OFFSET_DELETE_REQUEST_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("topicName", between(0, NEWEST), Kind::String),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&OFFSET_DELETE_REQUEST_PARTITION), 8),
         ),
@@ -776,8 +914,9 @@ static OFFSET_DELETE_REQUEST_TOPIC: Struct = Struct {
 };
 static OFFSET_DELETE: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("groupId", between(0, NEWEST), Kind::String),
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&OFFSET_DELETE_REQUEST_TOPIC), 56),
         ),
@@ -786,20 +925,29 @@ static OFFSET_DELETE: Struct = Struct {
 
 static DESCRIBE_CLUSTER: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(1, NEWEST), Kind::Fixed(1)),
-        field(between(2, NEWEST), Kind::Fixed(1)),
+        field(
+            "IncludeClusterAuthorizedOperations",
+            between(0, NEWEST),
+            Kind::Fixed(1),
+        ),
+        field("EndpointType", between(1, NEWEST), Kind::Fixed(1)),
+        field("IncludeFencedBrokers", between(2, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static DESCRIBE_PRODUCERS_TOPIC_REQUEST: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field(
+            "PartitionIndexes",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static DESCRIBE_PRODUCERS: Struct = Struct {
     fields: &[field(
+        "Topics",
         between(0, NEWEST),
         Kind::Array(&Kind::Struct(&DESCRIBE_PRODUCERS_TOPIC_REQUEST), 80),
     )],
@@ -807,44 +955,51 @@ static DESCRIBE_PRODUCERS: Struct = Struct {
 
 static UPDATE_FEATURES_FEATURE_UPDATE_KEY: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(2)),
-        field(between(0, 0), Kind::Fixed(1)),
-        field(between(1, NEWEST), Kind::Fixed(1)),
+        field("Feature", between(0, NEWEST), Kind::String),
+        field("MaxVersionLevel", between(0, NEWEST), Kind::Fixed(2)),
+        field("AllowDowngrade", between(0, 0), Kind::Fixed(1)),
+        field("UpgradeType", between(1, NEWEST), Kind::Fixed(1)),
     ],
 };
 static UPDATE_FEATURES: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("timeoutMs", between(0, NEWEST), Kind::Fixed(4)),
         field(
+            "FeatureUpdates",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&UPDATE_FEATURES_FEATURE_UPDATE_KEY), 64),
         ),
-        field(between(1, NEWEST), Kind::Fixed(1)),
+        field("ValidateOnly", between(1, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static LIST_CONFIG_RESOURCES: Struct = Struct {
-    fields: &[field(between(1, NEWEST), Kind::Array(&Kind::Fixed(1), 1))],
+    fields: &[field(
+        "ResourceTypes",
+        between(1, NEWEST),
+        Kind::Array(&Kind::Fixed(1), 1),
+    )],
 };
 
 static DESCRIBE_TOPIC_PARTITIONS_TOPIC_REQUEST: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::String)],
+    fields: &[field("topicName", between(0, NEWEST), Kind::String)],
 };
 static DESCRIBE_TOPIC_PARTITIONS_CURSOR: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4)),
     ],
 };
 static DESCRIBE_TOPIC_PARTITIONS: Struct = Struct {
     fields: &[
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&DESCRIBE_TOPIC_PARTITIONS_TOPIC_REQUEST), 56),
         ),
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("ResponsePartitionLimit", between(0, NEWEST), Kind::Fixed(4)),
         field(
+            "Cursor",
             between(0, NEWEST),
             Kind::Struct(&DESCRIBE_TOPIC_PARTITIONS_CURSOR),
         )
@@ -854,14 +1009,19 @@ static DESCRIBE_TOPIC_PARTITIONS: Struct = Struct {
 
 static ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field(
+            "Partitions",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("Path", between(0, NEWEST), Kind::String),
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR_TOPIC),
@@ -872,6 +1032,7 @@ static ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR: Struct = Struct {
 };
 static ALTER_REPLICA_LOG_DIRS: Struct = Struct {
     fields: &[field(
+        "Dirs",
         between(0, NEWEST),
         Kind::Array(
             &Kind::Struct(&ALTER_REPLICA_LOG_DIRS_ALTER_REPLICA_LOG_DIR),
@@ -882,14 +1043,20 @@ static ALTER_REPLICA_LOG_DIRS: Struct = Struct {
 
 static ALTER_PARTITION_REASSIGNMENTS_REASSIGNABLE_PARTITION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)).nullable(between(0, NEWEST)),
+        field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4)),
+        field(
+            "brokerId",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        )
+        .nullable(between(0, NEWEST)),
     ],
 };
 static ALTER_PARTITION_REASSIGNMENTS_REASSIGNABLE_TOPIC: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("topicName", between(0, NEWEST), Kind::String),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&ALTER_PARTITION_REASSIGNMENTS_REASSIGNABLE_PARTITION),
@@ -900,9 +1067,14 @@ static ALTER_PARTITION_REASSIGNMENTS_REASSIGNABLE_TOPIC: Struct = Struct {
 };
 static ALTER_PARTITION_REASSIGNMENTS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(1, NEWEST), Kind::Fixed(1)),
+        field("TimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
         field(
+            "AllowReplicationFactorChange",
+            between(1, NEWEST),
+            Kind::Fixed(1),
+        ),
+        field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&ALTER_PARTITION_REASSIGNMENTS_REASSIGNABLE_TOPIC),
@@ -914,14 +1086,19 @@ static ALTER_PARTITION_REASSIGNMENTS: Struct = Struct {
 
 static LIST_PARTITION_REASSIGNMENTS_TOPICS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("topicName", between(0, NEWEST), Kind::String),
+        field(
+            "PartitionIndexes",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static LIST_PARTITION_REASSIGNMENTS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(4)),
+        field("TimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
         field(
+            "Topics",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&LIST_PARTITION_REASSIGNMENTS_TOPICS), 80),
         )
@@ -930,12 +1107,13 @@ static LIST_PARTITION_REASSIGNMENTS: Struct = Struct {
 };
 
 static DESCRIBE_QUORUM_PARTITION_DATA: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::Fixed(4))],
+    fields: &[field("PartitionIndex", between(0, NEWEST), Kind::Fixed(4))],
 };
 static DESCRIBE_QUORUM_TOPIC_DATA: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
+        field("topicName", between(0, NEWEST), Kind::String),
         field(
+            "Partitions",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&DESCRIBE_QUORUM_PARTITION_DATA), 32),
         ),
@@ -943,20 +1121,22 @@ static DESCRIBE_QUORUM_TOPIC_DATA: Struct = Struct {
 };
 static DESCRIBE_QUORUM: Struct = Struct {
     fields: &[field(
+        "Topics",
         between(0, NEWEST),
         Kind::Array(&Kind::Struct(&DESCRIBE_QUORUM_TOPIC_DATA), 80),
     )],
 };
 
 static UNREGISTER_BROKER: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::Fixed(4))],
+    fields: &[field("brokerId", between(0, NEWEST), Kind::Fixed(4))],
 };
 
 static DESCRIBE_USER_SCRAM_CREDENTIALS_USER_NAME: Struct = Struct {
-    fields: &[field(between(0, NEWEST), Kind::String)],
+    fields: &[field("Name", between(0, NEWEST), Kind::String)],
 };
 static DESCRIBE_USER_SCRAM_CREDENTIALS: Struct = Struct {
     fields: &[field(
+        "Users",
         between(0, NEWEST),
         Kind::Array(
             &Kind::Struct(&DESCRIBE_USER_SCRAM_CREDENTIALS_USER_NAME),
@@ -968,22 +1148,23 @@ static DESCRIBE_USER_SCRAM_CREDENTIALS: Struct = Struct {
 
 static ALTER_USER_SCRAM_CREDENTIALS_SCRAM_CREDENTIAL_DELETION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("Name", between(0, NEWEST), Kind::String),
+        field("Mechanism", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 static ALTER_USER_SCRAM_CREDENTIALS_SCRAM_CREDENTIAL_UPSERTION: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Bytes),
-        field(between(0, NEWEST), Kind::Bytes),
+        field("Name", between(0, NEWEST), Kind::String),
+        field("Mechanism", between(0, NEWEST), Kind::Fixed(1)),
+        field("Iterations", between(0, NEWEST), Kind::Fixed(4)),
+        field("Salt", between(0, NEWEST), Kind::Bytes),
+        field("SaltedPassword", between(0, NEWEST), Kind::Bytes),
     ],
 };
 static ALTER_USER_SCRAM_CREDENTIALS: Struct = Struct {
     fields: &[
         field(
+            "Deletions",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&ALTER_USER_SCRAM_CREDENTIALS_SCRAM_CREDENTIAL_DELETION),
@@ -991,6 +1172,7 @@ static ALTER_USER_SCRAM_CREDENTIALS: Struct = Struct {
             ),
         ),
         field(
+            "Upsertions",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&ALTER_USER_SCRAM_CREDENTIALS_SCRAM_CREDENTIAL_UPSERTION),
@@ -1002,41 +1184,44 @@ static ALTER_USER_SCRAM_CREDENTIALS: Struct = Struct {
 
 static DESCRIBE_CLIENT_QUOTAS_COMPONENT_DATA: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(1)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("EntityType", between(0, NEWEST), Kind::String),
+        field("MatchType", between(0, NEWEST), Kind::Fixed(1)),
+        field("Match", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
     ],
 };
 static DESCRIBE_CLIENT_QUOTAS: Struct = Struct {
     fields: &[
         field(
+            "Components",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&DESCRIBE_CLIENT_QUOTAS_COMPONENT_DATA), 96),
         ),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("Strict", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static ALTER_CLIENT_QUOTAS_ENTITY_DATA: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("EntityType", between(0, NEWEST), Kind::String),
+        field("EntityName", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
     ],
 };
 static ALTER_CLIENT_QUOTAS_OP_DATA: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(8)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("Key", between(0, NEWEST), Kind::String),
+        field("Value", between(0, NEWEST), Kind::Fixed(8)),
+        field("Remove", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 static ALTER_CLIENT_QUOTAS_ENTRY_DATA: Struct = Struct {
     fields: &[
         field(
+            "Entity",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&ALTER_CLIENT_QUOTAS_ENTITY_DATA), 88),
         ),
         field(
+            "Ops",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&ALTER_CLIENT_QUOTAS_OP_DATA), 72),
         ),
@@ -1045,31 +1230,43 @@ static ALTER_CLIENT_QUOTAS_ENTRY_DATA: Struct = Struct {
 static ALTER_CLIENT_QUOTAS: Struct = Struct {
     fields: &[
         field(
+            "Entries",
             between(0, NEWEST),
             Kind::Array(&Kind::Struct(&ALTER_CLIENT_QUOTAS_ENTRY_DATA), 72),
         ),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field("ValidateOnly", between(0, NEWEST), Kind::Fixed(1)),
     ],
 };
 
 static CONSUMER_GROUP_HEARTBEAT_TOPIC_PARTITIONS: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Fixed(16)),
-        field(between(0, NEWEST), Kind::Array(&Kind::Fixed(4), 4)),
+        field("TopicId", between(0, NEWEST), Kind::Fixed(16)),
+        field(
+            "Partitions",
+            between(0, NEWEST),
+            Kind::Array(&Kind::Fixed(4), 4),
+        ),
     ],
 };
 static CONSUMER_GROUP_HEARTBEAT: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::String),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
-        field(between(0, NEWEST), Kind::Fixed(4)),
-        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)).nullable(between(0, NEWEST)),
-        field(between(1, NEWEST), Kind::String).nullable(between(1, NEWEST)),
-        field(between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("groupId", between(0, NEWEST), Kind::String),
+        field("MemberId", between(0, NEWEST), Kind::String),
+        field("MemberEpoch", between(0, NEWEST), Kind::Fixed(4)),
+        field("InstanceId", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("RackId", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field("RebalanceTimeoutMs", between(0, NEWEST), Kind::Fixed(4)),
         field(
+            "topicName",
+            between(0, NEWEST),
+            Kind::Array(&Kind::String, 32),
+        )
+        .nullable(between(0, NEWEST)),
+        field("SubscribedTopicRegex", between(1, NEWEST), Kind::String)
+            .nullable(between(1, NEWEST)),
+        field("ServerAssignor", between(0, NEWEST), Kind::String).nullable(between(0, NEWEST)),
+        field(
+            "TopicPartitions",
             between(0, NEWEST),
             Kind::Array(
                 &Kind::Struct(&CONSUMER_GROUP_HEARTBEAT_TOPIC_PARTITIONS),
@@ -1082,8 +1279,16 @@ static CONSUMER_GROUP_HEARTBEAT: Struct = Struct {
 
 static CONSUMER_GROUP_DESCRIBE: Struct = Struct {
     fields: &[
-        field(between(0, NEWEST), Kind::Array(&Kind::String, 32)),
-        field(between(0, NEWEST), Kind::Fixed(1)),
+        field(
+            "groupId",
+            between(0, NEWEST),
+            Kind::Array(&Kind::String, 32),
+        ),
+        field(
+            "IncludeAuthorizedOperations",
+            between(0, NEWEST),
+            Kind::Fixed(1),
+        ),
     ],
 };
 

@@ -2,8 +2,10 @@
 //!
 //! The generated decoders reserve memory based on counts on the wire. This pass first proves that every count is backed
 //! by actual bytes, and that the decoded form takes no more memory than the frame's size justifies.
+//! It also measures the request's [`Shape`], from which its cost follows. The schemas are public for `tests/cost`.
 
 use super::schema::REQUESTS;
+use crate::limits::STRING_BYTES;
 
 /// The decoded form may take this multiple of the frame's length plus [`DECODED_SLACK_BYTES`].
 const DECODED_FACTOR: u64 = 2;
@@ -21,6 +23,8 @@ pub(in crate::kafka) enum ValidationError {
     Short { needed: u64, left: u64 },
     #[error("a value that must be present is null")]
     Null,
+    #[error("a string has {0} bytes, {STRING_BYTES} are allowed")]
+    LongString(u64),
     #[error("a variable-length number is longer than five bytes")]
     Varint,
     #[error("a tagged field is longer or shorter than announced")]
@@ -31,37 +35,53 @@ pub(in crate::kafka) enum ValidationError {
     NoSchema,
 }
 
+/// What a request consists of.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::kafka) struct Shape {
+    /// The bytes that the schema accounts for. Any further ones are ignored.
+    pub(in crate::kafka) len: usize,
+    /// The elements of all arrays, and the unknown tagged fields.
+    pub(in crate::kafka) elements: usize,
+    pub(in crate::kafka) string_bytes: usize,
+    /// The sum, over all elements, of the strings that precede the element in the structures around it.
+    pub(in crate::kafka) inherited_string_bytes: usize,
+    /// A null array usually asks for everything.
+    pub(in crate::kafka) has_null_array: bool,
+}
+
 /// One request's layout.
-pub(in crate::kafka) struct RequestSchema {
+pub struct RequestSchema {
     pub(super) key: i16,
-    pub(in crate::kafka) flexible_from: i16,
-    pub(super) body: &'static Struct,
+    pub flexible_from: i16,
+    pub body: &'static Struct,
 }
 
 /// A sequence of fields.
-pub(super) struct Struct {
-    pub(super) fields: &'static [Field],
+pub struct Struct {
+    pub fields: &'static [Field],
 }
 
 /// One field, the versions that carry it, and how.
 #[derive(Clone, Copy)]
-pub(super) struct Field {
-    present: Versions,
-    nullable: Versions,
-    tagged: Versions,
+pub struct Field {
+    /// Kafka's entity type, such as `topicName`, or else the field's own name.
+    pub name: &'static str,
+    pub present: Versions,
+    pub nullable: Versions,
+    pub tagged: Versions,
     tag: u32,
-    kind: Kind,
+    pub kind: Kind,
 }
 
 /// An inclusive range of versions.
 #[derive(Clone, Copy)]
-pub(super) struct Versions {
+pub struct Versions {
     min: i16,
     max: i16,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Kind {
+pub enum Kind {
     /// A number of bytes that never changes.
     Fixed(usize),
     String,
@@ -75,9 +95,10 @@ pub(super) const fn between(min: i16, max: i16) -> Versions {
     Versions { min, max }
 }
 
-pub(super) const fn field(present: Versions, kind: Kind) -> Field {
+pub(super) const fn field(name: &'static str, present: Versions, kind: Kind) -> Field {
     const NEVER: Versions = between(1, 0);
     Field {
+        name,
         present,
         nullable: NEVER,
         tagged: NEVER,
@@ -100,24 +121,24 @@ impl Field {
 }
 
 impl Versions {
-    const fn contains(self, version: i16) -> bool {
+    pub const fn contains(self, version: i16) -> bool {
         self.min <= version && version <= self.max
     }
 }
 
-pub(in crate::kafka) fn schema(key: i16) -> Option<&'static RequestSchema> {
+pub fn schema(key: i16) -> Option<&'static RequestSchema> {
     let row = REQUESTS
         .binary_search_by_key(&key, |request| request.key)
         .ok()?;
     Some(&REQUESTS[row])
 }
 
-/// Checks a request body; returns how many bytes the schema accounts for.
+/// Checks a request body, and measures it.
 pub(in crate::kafka) fn validate(
     key: i16,
     version: i16,
     body: &[u8],
-) -> Result<usize, ValidationError> {
+) -> Result<Shape, ValidationError> {
     let request = schema(key).ok_or(ValidationError::NoSchema)?;
     let allowed = DECODED_FACTOR * body.len() as u64 + DECODED_SLACK_BYTES;
     let flexible = version >= request.flexible_from;
@@ -127,9 +148,12 @@ pub(in crate::kafka) fn validate(
         flexible,
         allowed,
         memory_left: allowed,
+        shape: Shape::default(),
+        enclosing_string_bytes: 0,
     };
     validator.fields(request.body)?;
-    Ok(body.len() - validator.rest.len())
+    validator.shape.len = body.len() - validator.rest.len();
+    Ok(validator.shape)
 }
 
 struct Validator<'a> {
@@ -138,6 +162,9 @@ struct Validator<'a> {
     flexible: bool,
     allowed: u64,
     memory_left: u64,
+    shape: Shape,
+    /// The strings read so far in the structures around the current position.
+    enclosing_string_bytes: usize,
 }
 
 impl Validator<'_> {
@@ -173,6 +200,7 @@ impl Validator<'_> {
                 }
                 None => {
                     self.charge(UNKNOWN_TAG_BYTES)?;
+                    self.shape.elements += 1;
                     self.skip(len)?;
                 }
             }
@@ -196,6 +224,7 @@ impl Validator<'_> {
                 } else {
                     self.int16_len()?
                 };
+                self.count_string(len.unwrap_or(0))?;
                 self.slice(len, nullable)
             }
             Kind::Bytes => {
@@ -217,6 +246,16 @@ impl Validator<'_> {
         }
     }
 
+    fn count_string(&mut self, len: u64) -> Result<(), ValidationError> {
+        if len > STRING_BYTES as u64 {
+            return Err(ValidationError::LongString(len));
+        }
+
+        self.shape.string_bytes += len as usize;
+        self.enclosing_string_bytes += len as usize;
+        Ok(())
+    }
+
     fn slice(&mut self, len: Option<u64>, nullable: bool) -> Result<(), ValidationError> {
         match len {
             Some(len) => self.skip(len),
@@ -233,6 +272,7 @@ impl Validator<'_> {
         memory: u64,
     ) -> Result<(), ValidationError> {
         let Some(count) = count else {
+            self.shape.has_null_array = true;
             return if nullable {
                 Ok(())
             } else {
@@ -243,8 +283,17 @@ impl Validator<'_> {
         // Every element takes at least a byte, and the decoder reserves for all of them at once.
         self.need(count)?;
         self.charge(count.saturating_mul(memory))?;
+
+        let inherited = self.enclosing_string_bytes;
+        self.shape.elements += count as usize;
+        self.shape.inherited_string_bytes += count as usize * inherited;
+        if let Kind::Fixed(len) = element {
+            return self.skip(count * len as u64);
+        }
+
         for _ in 0..count {
             self.value(element, false)?;
+            self.enclosing_string_bytes = inherited;
         }
         Ok(())
     }

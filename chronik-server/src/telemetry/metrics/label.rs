@@ -118,6 +118,8 @@ labels! {
         SlowReader = "slow_reader",
         /// The client held request memory without making progress while other requests waited for it.
         RequestMemory = "request_memory",
+        /// A request needed more working memory than the limit, or than was free.
+        RequestCost = "request_cost",
         /// A produce with acks=0 failed, which cannot be signaled in any other way.
         Unacknowledged = "unacknowledged",
         /// An EndTxn came on a connection that the producer may have abandoned.

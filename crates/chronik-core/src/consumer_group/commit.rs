@@ -17,6 +17,11 @@ use super::message::{
 use super::records::{OffsetKey, OffsetValue, Record, TEXT_BYTES_MAX};
 use crate::coordinator::Ticket;
 
+/// The record of each offset has a copy of the group id. With an id longer than this, the copies of one commit must fit
+/// [`LONG_ID_COPIES_BYTES_MAX`], which is Kafka's limit for the whole commit.
+const LONG_ID_BYTES: usize = 256;
+const LONG_ID_COPIES_BYTES_MAX: usize = 1 << 20;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommitKind {
     Plain,
@@ -58,6 +63,17 @@ fn check(groups: &Groups, request: &CommitRequest) -> Result<(), GroupError> {
     if request.group.len() > TEXT_BYTES_MAX {
         return Err(GroupError::InvalidGroupId);
     }
+
+    let id_bytes = request.group.len();
+    let offsets: usize = request
+        .topics
+        .iter()
+        .map(|topic| topic.partitions.len())
+        .sum();
+    if id_bytes > LONG_ID_BYTES && id_bytes * offsets > LONG_ID_COPIES_BYTES_MAX {
+        return Err(GroupError::InvalidCommitOffsetSize);
+    }
+
     // A commit that names a generation of an unknown group is stale; any other commit may create the group.
     if groups.get(&request.group).is_none() && request.generation >= 0 {
         return Err(GroupError::IllegalGeneration);

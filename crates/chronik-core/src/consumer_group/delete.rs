@@ -103,15 +103,18 @@ fn delete_unsubscribed_offsets(
     };
     let mut records = Vec::new();
     let mut outcome = Vec::new();
-    let known = group.known_offsets(context);
+    let mut known = group.known_offsets(context);
     for (topic, partitions) in topics {
         let error = if is_subscribed(&topic) {
             Some(GroupError::GroupSubscribedToTopic)
         } else {
             None
         };
+        let mut key = (topic.clone(), 0);
         for partition in &partitions {
-            if error.is_none() && known.contains(&(topic.clone(), *partition)) {
+            key.1 = *partition;
+            // Removing the key gives a repeated partition only one tombstone.
+            if error.is_none() && known.remove(&key) {
                 records.push(group.offset_tombstone(&topic, *partition));
             }
         }

@@ -1,5 +1,7 @@
 //! Fetching committed offsets: what the log holds, and -1 where it holds nothing.
 
+use std::collections::BTreeSet;
+
 use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::Phase;
@@ -26,13 +28,11 @@ pub(super) fn must_wait(groups: &Groups, request: &FetchRequest) -> bool {
 
 pub(super) fn fetch(context: &mut Context<'_>, ticket: Ticket, request: FetchRequest) {
     let image = context.image.group(&request.group);
-    let is_unstable = |topic: &str, partition| {
-        request.stability == Stability::Required
-            && context
-                .image
-                .pending
-                .contains(&request.group, topic, partition)
-    };
+    let mut unstable = BTreeSet::new();
+    if request.stability == Stability::Required {
+        let pending = context.image.pending.keys_of(&request.group);
+        unstable.extend(pending.map(|key| (key.topic.as_str(), key.partition)));
+    }
 
     let topics = match &request.topics {
         None => all_topics(image),
@@ -41,7 +41,10 @@ pub(super) fn fetch(context: &mut Context<'_>, ticket: Ticket, request: FetchReq
     let fetched = topics.into_iter().map(|(topic, partitions)| {
         let partitions = partitions
             .into_iter()
-            .map(|partition| fetched(image, is_unstable(&topic, partition), &topic, partition))
+            .map(|partition| {
+                let is_unstable = unstable.contains(&(topic.as_str(), partition));
+                fetched(image, is_unstable, &topic, partition)
+            })
             .collect();
         FetchedTopic { topic, partitions }
     });

@@ -1,6 +1,6 @@
-//! The threads on which admin requests and the node's own admin tasks run.
+//! Separate threads for long work: one pool for admin requests and tasks, and one for heavy Kafka requests.
 //!
-//! Many of them read or plan every partition, which takes long in a large cluster. On the workers that would stall Kafka
+//! Such work may read or plan every partition, which takes long in a large cluster. On the workers it would stall Kafka
 //! clients and `/healthz`, and on the thread of the peer connections it would stall heartbeats. So those threads only
 //! receive a request and send its response.
 
@@ -10,32 +10,30 @@ use std::panic::resume_unwind;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 
-/// With two, one slow request does not keep the node from answering `chronikctl health`.
-pub(super) const THREADS: usize = 2;
 /// For planners, password hashes and file reads. They are started on demand.
 const BLOCKING_THREADS: usize = 16;
 
 /// Owns the threads. Dropping it cancels their tasks without waiting for them.
-pub struct AdminRuntime(Option<Runtime>);
+pub struct ThreadPool(Option<Runtime>);
 
-/// Runs tasks on the threads of an [`AdminRuntime`].
+/// Runs tasks on the threads of a [`ThreadPool`].
 #[derive(Clone)]
-pub struct AdminExecutor(Handle);
+pub struct Executor(Handle);
 
-impl AdminRuntime {
-    pub fn start() -> io::Result<(AdminRuntime, AdminExecutor)> {
+impl ThreadPool {
+    pub fn start(name: &str, threads: usize) -> io::Result<(ThreadPool, Executor)> {
         let runtime = Builder::new_multi_thread()
-            .worker_threads(THREADS)
+            .worker_threads(threads)
             .max_blocking_threads(BLOCKING_THREADS)
-            .thread_name("admin")
+            .thread_name(name)
             .enable_all()
             .build()?;
-        let executor = AdminExecutor(runtime.handle().clone());
-        Ok((AdminRuntime(Some(runtime)), executor))
+        let executor = Executor(runtime.handle().clone());
+        Ok((ThreadPool(Some(runtime)), executor))
     }
 }
 
-impl Drop for AdminRuntime {
+impl Drop for ThreadPool {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
@@ -43,7 +41,7 @@ impl Drop for AdminRuntime {
     }
 }
 
-impl AdminExecutor {
+impl Executor {
     /// Runs a task as if it were awaited in place: dropping the future cancels the task, and a panic reaches the caller.
     pub(crate) async fn run<T: Send + 'static>(
         self,

@@ -1,0 +1,276 @@
+//! Charges a request for its working memory before it is decoded, and moves heavy requests off the I/O threads.
+//!
+//! A request takes its whole charge in one step, and its connection reads nothing else meanwhile. So a request that holds
+//! working memory never waits for more of it, nor for a request that does, and the budget cannot deadlock.
+
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout};
+
+use super::KafkaContext;
+use super::budget::{Budget, Reservation};
+use super::codec::frame::RequestFrame;
+use super::dispatch::{self, Reply, Request, RequestError, ValidatedRequest};
+use super::memory::UserMemory;
+use super::quota::Throttle;
+use super::request_order::RequestOrder;
+use crate::limits::{
+    LIGHT_REQUEST_BYTES, REQUEST_WORKING_BYTES, WORKING_MEMORY_HOLD, WORKING_MEMORY_WAIT,
+};
+use crate::telemetry::metrics::Operation;
+
+/// Working memory that each connection has for itself. Most requests need no more, and so never wait.
+const RESERVE_BYTES: u64 = 32 << 10;
+
+/// Admits the requests of one connection, one at a time.
+pub(super) struct Admission {
+    account: Arc<Account>,
+    pending: Option<BoxFuture<'static, Result<Admitted, RequestError>>>,
+    /// The charges of the requests in flight and of the unwritten responses.
+    charges: Vec<Weak<Charge>>,
+    /// The newest of them that did not fit the reserve. Responses are written in order, so it ends last.
+    newest_shared: Weak<Charge>,
+}
+
+/// A decoded request, with its memory.
+pub(super) struct Admitted {
+    pub(super) request: Request,
+    pub(super) frame_bytes: usize,
+    pub(super) arrived_at: Instant,
+    pub(super) memory: RequestMemory,
+}
+
+/// What a request holds while it is served.
+pub(super) struct RequestMemory {
+    _frame: Reservation,
+    pub(super) charge: Arc<Charge>,
+}
+
+/// The working memory of a request, and then of its response until that is written.
+pub(super) struct Charge {
+    account: Arc<Account>,
+    reservation: Mutex<Reservation>,
+    taken_at: Instant,
+    is_heavy: bool,
+}
+
+/// Where the memory and the processing time of one connection are charged.
+struct Account {
+    kafka: Arc<KafkaContext>,
+    user: Arc<UserMemory>,
+    reserve: Budget,
+    throttle: Arc<Throttle>,
+}
+
+impl Admission {
+    pub(super) fn new(
+        kafka: Arc<KafkaContext>,
+        user: Arc<UserMemory>,
+        throttle: Arc<Throttle>,
+    ) -> Admission {
+        let account = Account {
+            kafka,
+            user,
+            reserve: Budget::new(RESERVE_BYTES),
+            throttle,
+        };
+        Admission {
+            account: Arc::new(account),
+            pending: None,
+            charges: Vec::new(),
+            newest_shared: Weak::new(),
+        }
+    }
+
+    pub(super) fn user(&self) -> &UserMemory {
+        &self.account.user
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    pub(super) fn submit(&mut self, frame: RequestFrame) {
+        assert!(!self.is_pending(), "requests are admitted in order");
+        self.pending = Some(self.account.clone().admit(frame).boxed());
+    }
+
+    /// Waits until the submitted request is admitted. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<Admitted, RequestError> {
+        let result = self
+            .pending
+            .as_mut()
+            .expect("a request was submitted")
+            .await;
+        self.pending = None;
+
+        let admitted = result?;
+        self.charges.retain(|charge| charge.strong_count() > 0);
+        self.charges.push(Arc::downgrade(&admitted.memory.charge));
+        if admitted.memory.charge.lock().is_shared() {
+            self.newest_shared = Arc::downgrade(&admitted.memory.charge);
+        }
+        Ok(admitted)
+    }
+
+    pub(super) fn holds_shared_memory(&self) -> bool {
+        self.newest_shared.strong_count() > 0
+    }
+
+    /// Whether the connection has long held working memory that another request waits for.
+    pub(super) fn blocks_others(&self) -> bool {
+        self.charges.iter().filter_map(Weak::upgrade).any(|charge| {
+            charge.taken_at.elapsed() > WORKING_MEMORY_HOLD && charge.lock().is_awaited()
+        })
+    }
+
+    /// Has the threads for heavy requests compute a reply.
+    ///
+    /// A handler submits its changes when it is first polled, and a later request must not overtake them. So the
+    /// connection reads no request until then.
+    pub(super) fn move_off_io_thread(&self, mut reply: Reply, order: &mut RequestOrder) -> Reply {
+        let mut pause = if order.is_reading_paused() {
+            // A produce request ends its own pause.
+            None
+        } else {
+            Some(order.pause_reading())
+        };
+
+        let throttle = self.account.throttle.clone();
+        let task = poll_fn(move |context| {
+            let poll_reply = throttle.measure_job(|| reply.as_mut().poll(context));
+            let polled = poll_reply();
+            drop(pause.take());
+            polled
+        });
+        Box::pin(self.account.kafka.heavy_executor().run(task))
+    }
+}
+
+impl Account {
+    async fn admit(self: Arc<Self>, frame: RequestFrame) -> Result<Admitted, RequestError> {
+        let arrived_at = Instant::now();
+        let frame_bytes = frame.bytes.len();
+        let is_long = frame_bytes > LIGHT_REQUEST_BYTES;
+        let validated = self
+            .run(is_long, move || dispatch::validate(frame.bytes))
+            .await?;
+
+        let bytes = self.estimate(&validated)?;
+        let reservation = match self.try_take(bytes) {
+            Some(reservation) => reservation,
+            None => Box::pin(self.await_memory(bytes)).await?,
+        };
+        let metrics = &self.kafka.metrics().kafka;
+        metrics.charged_bytes.at(validated.api()).add(bytes as u64);
+
+        let is_heavy = is_long || bytes > LIGHT_REQUEST_BYTES;
+        let request = self.run(is_heavy, move || validated.decode()).await?;
+        let charge = Charge {
+            account: self,
+            reservation: Mutex::new(reservation),
+            taken_at: Instant::now(),
+            is_heavy,
+        };
+
+        Ok(Admitted {
+            request,
+            frame_bytes,
+            arrived_at,
+            memory: RequestMemory {
+                _frame: frame.reservation,
+                charge: Arc::new(charge),
+            },
+        })
+    }
+
+    fn estimate(&self, request: &ValidatedRequest) -> Result<usize, RequestError> {
+        let cost = request.cost();
+        let mut bytes = cost.estimate(request.shape());
+        if bytes > REQUEST_WORKING_BYTES {
+            let api = request.api();
+            return Err(RequestError::TooCostly { api, bytes });
+        }
+
+        if let Some(state) = cost.state() {
+            bytes += state.estimate(request, &self.kafka.broker().view(), self.kafka.metrics());
+        }
+        Ok(bytes)
+    }
+
+    fn try_take(&self, bytes: usize) -> Option<Reservation> {
+        let own = self.reserve.try_take(bytes);
+        own.or_else(|| self.user.try_take_working(bytes))
+    }
+
+    async fn await_memory(&self, bytes: usize) -> Result<Reservation, RequestError> {
+        let metrics = self.kafka.metrics();
+        let _waiting = metrics.kafka.requests_awaiting_memory.raise();
+        let taken = timeout(WORKING_MEMORY_WAIT, self.user.take_working(bytes)).await;
+        taken.map_err(|_| {
+            metrics.io.timeouts.at(Operation::RequestRead).increment();
+            RequestError::NoWorkingMemory
+        })
+    }
+
+    /// Runs a job in place, or on the threads for heavy requests.
+    async fn run<T: Send + 'static>(
+        &self,
+        is_heavy: bool,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        if !is_heavy {
+            return job();
+        }
+
+        let job = self.throttle.measure_job(job);
+        Box::pin(self.kafka.heavy_executor().run(async move { job() })).await
+    }
+}
+
+impl Charge {
+    pub(super) fn user(&self) -> &UserMemory {
+        &self.account.user
+    }
+
+    /// Whether the request may take too long for an I/O thread.
+    pub(super) fn is_heavy(&self) -> bool {
+        self.is_heavy
+    }
+
+    /// Makes the charge cover a response, before that is encoded. Returns false if the response exceeds the estimate and
+    /// no memory is free. Waiting here could deadlock, so this also tries the budget for records, which has no queue.
+    pub(super) fn try_cover(&self, response_bytes: usize) -> bool {
+        let mut reservation = self.lock();
+        if response_bytes <= reservation.bytes() {
+            return true;
+        }
+
+        let larger = self.account.try_take(response_bytes);
+        let Some(larger) = larger.or_else(|| self.user().records().try_take(response_bytes)) else {
+            return false;
+        };
+        *reservation = larger;
+        true
+    }
+
+    /// Gives back what the encoded response does not need.
+    pub(super) fn shrink_to(&self, response_bytes: usize) {
+        self.lock().shrink_to(response_bytes);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Reservation> {
+        self.reservation
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for Charge {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "a charge of {} bytes", self.lock().bytes())
+    }
+}
