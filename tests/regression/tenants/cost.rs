@@ -2,15 +2,13 @@
 //!
 //! These are single attacks on a real process. `chronik-server/tests/cost` generates requests for every API.
 
-use chronik_client::{metadata_request, requests, text, topic_name};
+use chronik_client::{metadata_request, requests};
 use chronik_local::{probe, wait};
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
 
 use crate::support::partitions::try_produce;
 use crate::support::security::{TIMEOUT, secured_broker};
 use crate::support::wire::Wire;
-use crate::support::{Broker, counter};
+use crate::support::{Broker, attacks, counter};
 
 const TOPIC: &str = "t";
 const LONGEST_STRING: usize = 32_767;
@@ -21,13 +19,8 @@ const INVALID_REQUEST: i16 = 42;
 fn one_topic_id_under_many_names_is_described_once() {
     let (broker, mut wire) = start();
     let described = wire.call(12, &metadata_request(Some(&[TOPIC][..])));
-    let topics = (0..10_000).map(|number| {
-        MetadataRequestTopic::default()
-            .with_topic_id(described.topics[0].topic_id)
-            .with_name(Some(topic_name(&number.to_string())))
-    });
 
-    let request = MetadataRequest::default().with_topics(Some(topics.collect()));
+    let request = attacks::one_topic_under_many_names(described.topics[0].topic_id, 10_000);
     assert_eq!(wire.call(12, &request).topics.len(), 1);
     broker.finish();
 }
@@ -135,9 +128,7 @@ fn unread_responses_hold_only_the_share_of_their_user() {
     let mut other_user = Wire::connect(&broker);
     other_user.create_topic(requests::new_topic(TOPIC, 2, 1, &[]), TIMEOUT);
 
-    // Each key is refused with a message, so the response is larger than the buffers of a socket.
-    let keys = (0..60_000).map(|number| text(&number.to_string()));
-    let request = FindCoordinatorRequest::default().with_coordinator_keys(keys.collect());
+    let request = attacks::find_many_coordinators();
     let mut not_reading = Vec::new();
     for _ in 0..CONNECTIONS {
         let mut wire = Wire::connect_to(broker.listener("open"));
