@@ -407,7 +407,7 @@ impl World {
                     (_, transaction::Outcome::Commit) => "commit",
                 });
             }
-            Effect::Completed { .. } | Effect::Full => {}
+            Effect::Completed { .. } | Effect::Full | Effect::Evicted => {}
         }
     }
 
