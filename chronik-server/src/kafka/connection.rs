@@ -218,7 +218,7 @@ async fn serve_requests(
                 state.sent(written.map_err(ConnectionError::Write)?);
             }
             () = state.order.resume_reading(), if state.order.is_reading_paused() => {}
-            admitted = state.admission.next(), if state.admission.is_pending() => state.begin(admitted?),
+            admitted = state.admission.next(), if state.admission.is_pending() => state.begin(admitted?)?,
             frame = state.gate.next_frame(reader), if state.may_read() => match frame? {
                 Some(frame) if state.renews_session(&frame) => state.handshake = Some(frame.bytes),
                 Some(_) if state.session_expires_at.is_some_and(|at| at <= Instant::now()) => {
@@ -367,7 +367,7 @@ impl ConnectionState {
             && frame.bytes.len() <= HANDSHAKE_BYTES
     }
 
-    fn begin(&mut self, admitted: Admitted) {
+    fn begin(&mut self, admitted: Admitted) -> Result<(), ConnectionError> {
         self.active_at = Instant::now();
         let metrics = &self.kafka.metrics().kafka;
         let len = admitted.frame_bytes;
@@ -404,6 +404,7 @@ impl ConnectionState {
         }
 
         self.in_flight.push(reply);
+        Ok(())
     }
 
     fn finish(&mut self, outcome: Outcome) -> Result<(), ConnectionError> {
