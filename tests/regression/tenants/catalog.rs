@@ -188,7 +188,7 @@ fn a_user_creates_no_more_partitions_than_its_quota() {
     assert_eq!(results[0].error_code, 0);
     assert_eq!(results[1].error_code, POLICY_VIOLATION);
 
-    // Partitions count for the user who adds them, whoever has created the topic.
+    // Partitions count for the user who adds them, not for the creator of the topic.
     node.call_as_admin(
         "/v1/topics/create",
         &json!({"name": "bob-given", "partitions": 10}),

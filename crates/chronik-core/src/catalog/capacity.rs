@@ -96,7 +96,7 @@ pub(super) fn check_partitions(
     let quotas = catalog.security.quotas();
     let limit = match quotas.user_limit(QuotaKey::MaxPartitions, user) {
         Some(limit) => limit,
-        // Without authentication all clients are this one user, so there is nobody to leave room for.
+        // Without authentication all clients are this one user, so there is no other to leave room for.
         None if *user == Principal::anonymous() => return Ok(()),
         None => fair_share(max as usize, present - held),
     };

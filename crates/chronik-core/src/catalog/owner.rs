@@ -19,7 +19,7 @@ pub enum Owner {
     User(Principal),
 }
 
-/// Each part of a topic is charged to the user who added it. Otherwise a user with rights on a topic of somebody else
+/// Each part of a topic is charged to the user who added it. Otherwise a user with rights on the topic of another user
 /// could exceed its own limits, and use up those of the topic's creator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicOwners {
