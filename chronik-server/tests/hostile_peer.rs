@@ -205,6 +205,7 @@ async fn connect(
         cluster_identity: watch::channel(ClusterIdentity {
             cluster: cluster_id,
             incarnation: 0,
+            bootstrap_directories: Vec::new(),
         })
         .1,
         condition: Arc::new(|| peer::Condition::Healthy),

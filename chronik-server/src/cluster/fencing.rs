@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tracing::{error, warn};
 
 use crate::broker::Broker;
-use crate::peer::Peers;
+use crate::peer::{ClusterIdentity, Peers};
 use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
 use crate::shard::Health;
 
@@ -21,7 +21,8 @@ pub(crate) enum Fenced {
     IdInUse,
     /// The node was decommissioned.
     Removed,
-    /// The data directory is a copy from another moment, and every Raft group has a majority without it.
+    /// The data directory is a copy from another moment, and every Raft group has a majority without it; or it is
+    /// from a bootstrap that never completed.
     RolledBack,
     /// The cluster was recovered without this incarnation.
     Barred,
@@ -29,6 +30,7 @@ pub(crate) enum Fenced {
 
 pub(crate) struct FenceMonitor {
     incarnation: u64,
+    identity: watch::Receiver<ClusterIdentity>,
     broker: Broker,
     peers: Peers,
     health: watch::Receiver<Health>,
@@ -43,14 +45,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl FenceMonitor {
     pub(crate) fn new(
-        incarnation: u64,
+        identity: watch::Receiver<ClusterIdentity>,
         broker: Broker,
         peers: Peers,
         health: watch::Receiver<Health>,
         waiting_for: watch::Sender<Option<String>>,
     ) -> Self {
+        let incarnation = identity.borrow().incarnation;
         Self {
             incarnation,
+            identity,
             broker,
             peers,
             health,
@@ -73,6 +77,14 @@ impl FenceMonitor {
         loop {
             views.mark_unchanged();
             let health = self.health.borrow_and_update().clone();
+            if !health.has_metadata_leader && self.has_bootstrapped_beside_cluster().await {
+                warn!(
+                    "this node began to form a new cluster, but its peers already belong to one; it gives up the \
+                     bootstrap and restarts to join them. If the node had data before, check that its volume is mounted"
+                );
+                return Fenced::RolledBack;
+            }
+
             let status = self.status(&health).await;
             let is_rolled_back = status == MemberStatus::Replaced || health.lost_entries.is_some();
             let verdict = match status {
@@ -86,7 +98,12 @@ impl FenceMonitor {
 
             let has_diverged = health.lost_entries.is_some_and(|lost| lost.has_diverged);
             match verdict {
-                Some(RollbackVerdict::Rejoin) => return Fenced::RolledBack,
+                Some(RollbackVerdict::Rejoin) => {
+                    warn!(
+                        "the metadata leader confirms that the data directory is an older copy, or a newer one than those of the majority; restarting to rejoin as a new incarnation"
+                    );
+                    return Fenced::RolledBack;
+                }
                 verdict if has_diverged => self.report_divergence(verdict),
                 Some(RollbackVerdict::NoMajority(group)) => self.report_blocked(Some(&group)),
                 Some(RollbackVerdict::Unconfirmed) => self.report_blocked(None),
@@ -106,6 +123,34 @@ impl FenceMonitor {
                 else => return std::future::pending().await,
             }
         }
+    }
+
+    /// Whether this node's bootstrap has not completed, and a peer belongs to a cluster from another one. The transport
+    /// keeps the two apart, so the node can only join that cluster as a new incarnation.
+    async fn has_bootstrapped_beside_cluster(&self) -> bool {
+        if self.knows_cluster() {
+            return false;
+        }
+
+        let members = self.peers.members();
+        let hellos = members
+            .into_iter()
+            .map(|node| self.peers.hello(node, POLL_INTERVAL));
+        let identities = join_all(hellos).await;
+
+        let directories = self.identity.borrow().bootstrap_directories.clone();
+        let has_other_cluster = identities
+            .iter()
+            .flatten()
+            .any(|peer| peer.is_from_other_bootstrap(&directories));
+
+        // The bootstrap may have completed while the peers were asked.
+        has_other_cluster && !self.knows_cluster()
+    }
+
+    fn knows_cluster(&self) -> bool {
+        let is_recorded = self.identity.borrow().cluster.is_some();
+        is_recorded || !self.broker.view().catalog.cluster_id.is_empty()
     }
 
     async fn status(&self, health: &Health) -> MemberStatus {

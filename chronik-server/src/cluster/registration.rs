@@ -148,6 +148,7 @@ impl Registration {
             self.cluster_identity.send_replace(ClusterIdentity {
                 cluster: Some(cluster),
                 incarnation: self.identity.incarnation,
+                bootstrap_directories: self.identity.bootstrap_directories(),
             });
         }
     }

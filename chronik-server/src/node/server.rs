@@ -781,6 +781,7 @@ impl PeerContext {
         let cluster_identity = watch::Sender::new(ClusterIdentity {
             cluster: identity.cluster(),
             incarnation: identity.incarnation,
+            bootstrap_directories: identity.bootstrap_directories(),
         });
         let sync_watch = Arc::new(SyncWatch::new(config.peer.failure_timeout));
         let options = peer::Options {
@@ -885,7 +886,7 @@ impl NodeLifecycle {
         let is_relocated = discovery.is_moving();
         let discovery = discovery.run(self.broker.view_changes(), self.health.clone());
         let monitor = FenceMonitor::new(
-            identity.incarnation,
+            self.peer_context.cluster_identity.subscribe(),
             self.broker.clone(),
             self.peer_context.peers.clone(),
             self.health,
@@ -969,6 +970,7 @@ impl NodeLifecycle {
             .send_replace(ClusterIdentity {
                 cluster: identity.cluster(),
                 incarnation: identity.incarnation,
+                bootstrap_directories: identity.bootstrap_directories(),
             });
         if !identity.cluster_id.is_empty() {
             self.peer_context
@@ -984,9 +986,6 @@ impl NodeLifecycle {
 const REMOVED: &str = "this node was decommissioned and serves no clients; stop it, and empty its data directory before it joins a cluster again";
 
 async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
-    warn!(
-        "the metadata leader confirms that the data directory is an older copy, or a newer one than those of the majority; restarting to rejoin as a new incarnation"
-    );
     let marked = tokio::task::spawn_blocking(move || data_dir.mark_rolled_back()).await;
     marked.expect("writing does not panic")?;
     Ok(Exit::Restart)

@@ -59,7 +59,13 @@ pub struct NodeIdentity {
     pub incarnation: u64,
     /// Differs on every start of the process.
     pub boot: u64,
+    /// The data directories that a bootstrap voter knows to have taken part in its bootstrap, its own included. Empty
+    /// for any other node.
+    pub bootstrap_directories: Vec<[u8; 16]>,
 }
+
+/// The incarnation of every bootstrap voter. The identity of any other has no bootstrap directories on the wire.
+const BOOTSTRAP_INCARNATION: u64 = 1;
 
 /// The payload of a node heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -260,7 +266,30 @@ impl NodeIdentity {
     /// A bootstrap voter learns the cluster id only from the Raft log, and a wiped node only when it is admitted. Such
     /// a sender must be the process that responded at the member's address, which is `dialed_boot`.
     pub(super) fn belongs_with(&self, own: &NodeIdentity, dialed_boot: Option<u64>) -> bool {
+        if self.is_founding_apart_from(own) || own.is_founding_apart_from(self) {
+            return false;
+        }
         self.cluster.is_some() || own.cluster.is_none() || dialed_boot == Some(self.boot)
+    }
+
+    /// Whether this is a bootstrap voter that has no history id yet, and `member` belongs to a cluster that is not known
+    /// to come from the same bootstrap.
+    ///
+    /// That cluster may have had a node with the same id and incarnation, whose volume is missing now. Raft would take
+    /// the empty voter for that node, and count on entries and votes that it does not have.
+    fn is_founding_apart_from(&self, member: &NodeIdentity) -> bool {
+        self.cluster.is_none() && member.is_from_other_bootstrap(&self.bootstrap_directories)
+    }
+
+    /// Whether this node belongs to a cluster, and did not form it with any of the `directories` of a bootstrap voter.
+    pub(crate) fn is_from_other_bootstrap(&self, directories: &[[u8; 16]]) -> bool {
+        if directories.is_empty() || self.cluster.is_none() {
+            return false;
+        }
+
+        !directories
+            .iter()
+            .any(|directory| self.bootstrap_directories.contains(directory))
     }
 
     /// The cluster of this node, if both belong to one and they differ.
@@ -295,13 +324,24 @@ impl NodeIdentity {
             Some(cluster) => cluster.cluster_id.len() + size_of::<HistoryId>(),
             None => 0,
         };
-        8 + 8 + 8 + 1 + cluster_len
+        let directories_len = if self.incarnation == BOOTSTRAP_INCARNATION {
+            1 + self.bootstrap_directories.as_flattened().len()
+        } else {
+            0
+        };
+        8 + 8 + 8 + directories_len + 1 + cluster_len
     }
 
     fn encode(&self, out: &mut impl BufMut) {
         out.put_u64_le(self.node.0);
         out.put_u64_le(self.incarnation);
         out.put_u64_le(self.boot);
+
+        if self.incarnation == BOOTSTRAP_INCARNATION {
+            let count = u8::try_from(self.bootstrap_directories.len());
+            out.put_u8(count.expect("an identity has at most 255 directories"));
+            out.put_slice(self.bootstrap_directories.as_flattened());
+        }
 
         let Some(cluster) = &self.cluster else {
             return out.put_u8(0);
@@ -446,6 +486,14 @@ fn identity(reader: &mut Reader) -> Result<NodeIdentity, WireError> {
     let node = NodeId(reader.u64()?);
     let incarnation = reader.u64()?;
     let boot = reader.u64()?;
+
+    let mut bootstrap_directories = Vec::new();
+    if incarnation == BOOTSTRAP_INCARNATION {
+        for _ in 0..reader.u8()? {
+            bootstrap_directories.push(reader.array()?);
+        }
+    }
+
     let len = reader.u8()?;
     let cluster = reader.cut(usize::from(len))?;
     let cluster = std::str::from_utf8(&cluster)
@@ -463,6 +511,7 @@ fn identity(reader: &mut Reader) -> Result<NodeIdentity, WireError> {
         },
         incarnation,
         boot,
+        bootstrap_directories,
     })
 }
 

@@ -117,6 +117,8 @@ pub struct ClusterIdentity {
     pub cluster: Option<ClusterHistory>,
     /// The incarnation of the node; 0 until one is assigned.
     pub incarnation: u64,
+    /// See [`NodeIdentity::bootstrap_directories`].
+    pub bootstrap_directories: Vec<[u8; 16]>,
 }
 
 /// What the transport needs to know of this node.

@@ -488,6 +488,7 @@ impl StreamReader {
         // The id stays that of the hello, which was checked against the certificate.
         self.peer.cluster = heartbeat.identity.cluster;
         self.peer.incarnation = heartbeat.identity.incarnation;
+        self.peer.bootstrap_directories = heartbeat.identity.bootstrap_directories;
         if self.lane == LaneId::CONTROL
             && heartbeat.condition != Condition::Healthy
             && let Some(link) = self.shared.member_link(&self.peer)

@@ -137,6 +137,7 @@ impl Shared {
             cluster: cluster_identity.cluster,
             incarnation: cluster_identity.incarnation,
             boot: self.options.boot,
+            bootstrap_directories: cluster_identity.bootstrap_directories,
         }
     }
 

@@ -386,6 +386,65 @@ fn two_empty_nodes_form_no_cluster_beside_a_running_peer_that_refuses_them() {
     assert!(log.contains("has a wrong `cluster.peers`"), "{log}");
 }
 
+#[test]
+fn a_voter_of_an_interrupted_bootstrap_is_not_taken_for_its_former_self() {
+    let dir = test_dir();
+    let at = [(); 3].map(|()| Listeners::free().unwrap());
+    let mut three = Three::of(tolerant_options(&dir).cluster_at(&at).unwrap(), dir);
+    create_on(&three, TOPIC, &ALL);
+    let held = write_records(&three, TOPIC, "old");
+    for id in ALL {
+        three.cluster.node_mut(id).kill().unwrap();
+    }
+
+    // Node 1 finds node 2 empty and begins a bootstrap, which cannot complete because node 2 reaches no peer.
+    unmount(&three, 1);
+    unmount(&three, 2);
+    let absent = [(); 2].map(|()| Listeners::free().unwrap().peer);
+    let dead_peers = format!("1@{},2@{},3@{}", absent[0], at[1].peer, absent[1]);
+    let peers = format!("1@{},2@{},3@{}", at[0].peer, at[1].peer, at[2].peer);
+    three.cluster.node_mut(2).set("cluster.peers", &dead_peers);
+    three.cluster.spawn(&[1, 2]).unwrap();
+    await_bootstrap_voter(three.cluster.node(1));
+
+    three.cluster.node_mut(2).kill().unwrap();
+    three.cluster.node_mut(2).set("cluster.peers", &peers);
+    mount(&three, 2);
+    three.cluster.spawn(&[2, 3]).unwrap();
+    three.cluster.await_ready(&ALL).unwrap();
+
+    let identity = fs::read_to_string(three.cluster.node(1).data_dir().join("meta.toml")).unwrap();
+    assert!(!identity.contains("incarnation = 1\n"), "{identity}");
+    assert_continues(&three, TOPIC, 0, &held);
+}
+
+#[test]
+fn a_node_from_a_volume_older_than_a_topic_does_not_lead_its_first_term_again() {
+    let mut three = Three::start();
+    three.cluster.node_mut(1).stop().unwrap();
+    let mut copy = Command::new("cp");
+    copy.arg("-a").arg(three.cluster.node(1).data_dir());
+    drive("cp", copy.arg(volume(&three, 1)));
+    three.cluster.node_mut(1).start().unwrap();
+
+    create_on(&three, TOPIC, &ALL);
+    let held = write_records(&three, TOPIC, "old");
+    three.data(&["wait", "caught-up", "-o", "json"]);
+    for id in ALL {
+        three.cluster.node(id).pause().unwrap();
+    }
+    for id in ALL {
+        three.cluster.node_mut(id).kill().unwrap();
+    }
+
+    // Alone, node 2 cannot be elected before node 1 has created its replica again.
+    mount(&three, 1);
+    three.cluster.spawn(&[1, 2]).unwrap();
+    three.cluster.await_ready(&[1, 2]).unwrap();
+    three.cluster.node_mut(3).start().unwrap();
+    assert_continues(&three, TOPIC, 0, &held);
+}
+
 fn await_bootstrap_voter(node: &Node) {
     wait::until("the list of voters on disk", CHANGE_BOUND, || {
         let identity = fs::read_to_string(node.data_dir().join("meta.toml")).ok()?;

@@ -48,6 +48,7 @@ fn sample_identity(node: u64) -> NodeIdentity {
         }),
         incarnation: 3,
         boot: 4,
+        bootstrap_directories: Vec::new(),
     }
 }
 
@@ -305,9 +306,15 @@ fn any_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
 
 fn any_identity() -> impl Strategy<Value = NodeIdentity> {
     let cluster = prop::option::of("[a-z0-9-]{1,36}");
-    let parts = (any::<[u64; 3]>(), cluster, any::<[u8; 16]>());
+    let numbers = (
+        any::<u64>(),
+        prop_oneof![Just(1), any::<u64>()],
+        any::<u64>(),
+    );
+    let directories = vec(any::<[u8; 16]>(), 0..4);
+    let parts = (numbers, cluster, any::<[u8; 16]>(), directories);
     parts.prop_map(
-        |([node, incarnation, boot], cluster_id, history)| NodeIdentity {
+        |((node, incarnation, boot), cluster_id, history, directories)| NodeIdentity {
             node: NodeId(node),
             cluster: cluster_id.map(|id| ClusterHistory {
                 cluster_id: id.into(),
@@ -315,6 +322,11 @@ fn any_identity() -> impl Strategy<Value = NodeIdentity> {
             }),
             incarnation,
             boot,
+            bootstrap_directories: if incarnation == 1 {
+                directories
+            } else {
+                Vec::new()
+            },
         },
     )
 }

@@ -98,6 +98,7 @@ impl Node {
         let (cluster_identity, identity_changes) = watch::channel(ClusterIdentity {
             cluster: cluster.map(|id| cluster_history(id, 1)),
             incarnation: 1,
+            bootstrap_directories: Vec::new(),
         });
         let metrics = Arc::<Metrics>::default();
         let wal_ok = Arc::new(AtomicBool::new(true));

@@ -194,10 +194,14 @@ impl MetadataReplica {
             _ => None,
         };
 
+        // The data directory may be an older copy, which lacks entries that an earlier process has applied. All of those
+        // were committed before this process started, so they are applied before the replica has caught up.
+        let is_first_time = entry.index > self.last_index_at_start && self.group.is_caught_up();
+
         Applied {
             origin: proposal.origin,
             outcome: self.catalog.apply(proposal.command),
-            is_first_time: entry.index > self.last_index_at_start,
+            is_first_time,
             registered,
             finished_partition,
         }

@@ -86,6 +86,18 @@ impl DirectoryIdentity {
         })
     }
 
+    /// Returns the directories with which this one bootstrapped its cluster, itself first; at most 255 of them.
+    pub(crate) fn bootstrap_directories(&self) -> Vec<[u8; 16]> {
+        if self.bootstrap_voters.is_empty() {
+            return Vec::new();
+        }
+
+        let mut directories = vec![self.node_uuid];
+        directories.extend(self.seen.iter().map(|(_, directory)| *directory));
+        directories.truncate(u8::MAX.into());
+        directories
+    }
+
     /// Returns the settings of the log in this directory.
     pub(crate) fn log_options(&self, config: &Config) -> chronik_wal::Options {
         let mut options = chronik_wal::Options::new(&config.node.data_dir, self.node_uuid);
