@@ -94,12 +94,22 @@ impl DeletionGuard {
 
     /// See [`Guard::cluster_time_ms`].
     pub(crate) fn cluster_time_ms(&self) -> u64 {
+        self.read_time_ms(Guard::cluster_time_ms)
+    }
+
+    /// See [`Guard::record_time_ms`].
+    pub(crate) fn record_time_ms(&self) -> u64 {
+        self.read_time_ms(Guard::record_time_ms)
+    }
+
+    /// Takes the lock only if the wall clock was overruled at the last tick, or has jumped since.
+    fn read_time_ms(&self, decide: fn(&Guard<Instant>, Now<Instant>) -> i64) -> u64 {
         let now = read_clocks();
         let checked_origin_ms = self.checked_origin_ms.load(Ordering::Relaxed);
         let time_ms = if self.origin_ms(now).abs_diff(checked_origin_ms) <= MAX_DRIFT_MS {
             now.wall_ms
         } else {
-            self.lock().guard.cluster_time_ms(now)
+            decide(&self.lock().guard, now)
         };
         u64::try_from(time_ms).unwrap_or(0)
     }
@@ -130,7 +140,7 @@ impl DeletionGuard {
         let catalog = state.catalog;
         state.status = state.guard.tick(catalog, now);
 
-        let origin_ms = if state.guard.cluster_time_ms(now) == now.wall_ms {
+        let origin_ms = if state.guard.record_time_ms(now) == now.wall_ms {
             self.origin_ms(now)
         } else {
             OUTVOTED

@@ -9,6 +9,7 @@ use chronik_local::{ChronikOptions, Listeners, Node, Security, SecurityLevel, pr
 use kafka_protocol::messages::MetadataRequest;
 use serde_json::Value;
 
+use crate::support::batches::batch;
 use crate::support::ctl::{ALL, CHANGE_BOUND, Three, await_finding, create_on};
 use crate::support::libc_faults::{self, LibcFault};
 use crate::support::links::Links;
@@ -150,6 +151,38 @@ fn a_hung_disk_is_not_shown_as_a_network_problem() {
     assert!(!text.contains("cannot reach node 3"), "{text}");
     assert_eq!(liveness(node), Some(200));
     drop(hung);
+}
+
+#[test]
+fn a_node_is_not_safe_to_stop_while_the_disk_of_another_hangs() {
+    assert_refused_while_a_disk_hangs(&["node", "restart-check", "2"]);
+}
+
+#[test]
+fn a_voter_is_not_decommissioned_while_the_disk_of_another_hangs() {
+    assert_refused_while_a_disk_hangs(&["node", "decommission", "2", "--dry-run"]);
+}
+
+fn assert_refused_while_a_disk_hangs(command: &[&str]) {
+    let dir = test_dir();
+    let mut cluster = options(&dir).cluster(3).unwrap();
+    libc_faults::preload(&mut cluster, &dir);
+    let three = Three::of(cluster, dir);
+    create_on(&three, TOPIC, &[3]);
+    three.cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
+
+    // Only the partition is written to, so node 3 stays in sync in the metadata log.
+    let _hung = LibcFault::inject(three.cluster.node(3), "hung-disk");
+    let mut wire = Wire::connect_to(three.cluster.node(3).kafka_address());
+    let request = requests::produce(TOPIC, [(0, batch(b"never synced").into())], CHANGE_BOUND);
+    let _in_flight = wire.send(9, &request);
+    await_finding(&three, &[1], "DISK_STALLED");
+
+    let refused = wait::until("the refusal", CHANGE_BOUND, || {
+        let ended = three.run_on(&[1], command);
+        (ended.code != 0 && format!("{ended:?}").contains("WOULD_LOSE_QUORUM")).then_some(())
+    });
+    assert!(refused.is_ok(), "{:?}", three.run_on(&[1], command));
 }
 
 #[test]

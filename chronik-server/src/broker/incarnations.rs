@@ -9,7 +9,7 @@ use chronik_core::plan::membership::without_majority;
 use futures_util::future::join_all;
 use tracing::warn;
 
-use super::{Leadership, MetadataWatch, Proposals};
+use super::{Leadership, MetadataWatch, Proposals, View};
 use crate::peer::Peers;
 use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
 use crate::shard::ShardRouter;
@@ -115,6 +115,10 @@ impl Incarnations {
         if let RollbackVerdict::NoMajority(group) = &verdict
             && ending == Some(Ending::Replaced)
         {
+            if let Some(recovered) = find_partition_recovered_on(&view, node) {
+                return Some(RollbackVerdict::NoMajority(recovered));
+            }
+
             // The node asks only while its successor is not running. Typically that was one start without its volume.
             let replaces = view.catalog.incarnation(node);
             let command = Command::Reinstate {
@@ -259,4 +263,26 @@ impl Incarnations {
             .iter()
             .any(|peer| peer.node == node && !peer.is_alive)
     }
+}
+
+/// Names a partition that was recovered on the node's current data directory, and still depends on the node. No
+/// earlier incarnation is a voter of it, so reinstating one would leave it without a leader.
+fn find_partition_recovered_on(view: &View, node: NodeId) -> Option<String> {
+    let catalog = &view.catalog;
+    for topic in catalog.topics.values() {
+        for (number, partition) in topic.partitions.iter().enumerate() {
+            let Some(forced) = catalog.recoveries.forced_leader(partition.group) else {
+                continue;
+            };
+            if forced.replica != catalog.replica_in(partition, node) {
+                continue;
+            }
+
+            let leader = view.reachable_leader(partition.group).node;
+            if partition.replicas.len() <= 2 || leader.is_none_or(|leader| leader == node) {
+                return Some(format!("partition {}/{number}", topic.name));
+            }
+        }
+    }
+    None
 }

@@ -14,19 +14,22 @@ use tokio::time::Instant;
 
 use super::{MetadataWatch, Proposals, ProposeError, View};
 use crate::clock;
+use crate::peer::{Peers, SuspectReason};
 
 /// Changes which nodes host replicas.
 #[derive(Clone)]
 pub struct Reassignments {
     metadata: MetadataWatch,
     proposals: Proposals,
+    peers: Peers,
 }
 
 impl Reassignments {
-    pub(super) fn new(metadata: MetadataWatch, proposals: Proposals) -> Self {
+    pub(super) fn new(metadata: MetadataWatch, proposals: Proposals, peers: Peers) -> Self {
         Reassignments {
             metadata,
             proposals,
+            peers,
         }
     }
 
@@ -146,7 +149,7 @@ impl Reassignments {
 
     /// Checks that [`Reassignments::remove_node`] would begin now.
     pub fn check_removal(&self, node: NodeId) -> Result<(), CatalogError> {
-        plan_voters_for_removal(&self.metadata.view(), node).map(drop)
+        plan_voters_for_removal(&self.metadata.view(), &self.peers, node).map(drop)
     }
 
     /// Permanently removes a node that no longer hosts any replica.
@@ -160,7 +163,7 @@ impl Reassignments {
     ) -> Result<Result<(), CatalogError>, ProposeError> {
         let deadline = Instant::now() + timeout;
         let view = self.metadata.view();
-        let wanted = match plan_voters_for_removal(&view, node) {
+        let wanted = match plan_voters_for_removal(&view, &self.peers, node) {
             Ok(wanted) => wanted,
             Err(error) => return Ok(Err(error)),
         };
@@ -215,9 +218,17 @@ fn check_volumes(view: &View, moves: &[Reassignment]) -> Result<(), CatalogError
     Ok(())
 }
 
-fn plan_voters_for_removal(view: &View, node: NodeId) -> Result<Vec<NodeId>, CatalogError> {
-    let is_reachable = |other: NodeId| !view.unreachable.contains_key(&other);
-    plan_voters_without(&view.catalog, node, is_reachable)
+fn plan_voters_for_removal(
+    view: &View,
+    peers: &Peers,
+    node: NodeId,
+) -> Result<Vec<NodeId>, CatalogError> {
+    // A node with a stalled disk is reachable, but acknowledges no entry.
+    let is_live = |other: NodeId| {
+        !view.unreachable.contains_key(&other)
+            && peers.suspicion(other) != Some(SuspectReason::Stalled)
+    };
+    plan_voters_without(&view.catalog, node, is_live)
 }
 
 fn time_until(deadline: Instant) -> Duration {

@@ -105,6 +105,9 @@ impl FenceMonitor {
                     return Fenced::RolledBack;
                 }
                 verdict if has_diverged => self.report_divergence(verdict),
+                Some(RollbackVerdict::NoMajority(group)) if status == MemberStatus::Replaced => {
+                    self.report_needed_directory(&group);
+                }
                 Some(RollbackVerdict::NoMajority(group)) => self.report_blocked(Some(&group)),
                 Some(RollbackVerdict::Unconfirmed) => self.report_blocked(None),
                 None if status == MemberStatus::Replaced => self.report_superseded(),
@@ -216,6 +219,18 @@ impl FenceMonitor {
         let before = self.waiting_for.send_replace(Some(reason.to_owned()));
         if before.is_none() {
             warn!("{reason}");
+        }
+    }
+
+    /// Says why the metadata leader does not reinstate this data directory.
+    fn report_needed_directory(&self, group: &str) {
+        let reason = format!(
+            "{group} was recovered on another data directory of this node, and cannot continue with this one; \
+             restart the node with the directory that it had during `partition recover`, even if that one began empty"
+        );
+        let before = self.waiting_for.send_replace(Some(reason.clone()));
+        if before.as_ref() != Some(&reason) {
+            error!("{reason}");
         }
     }
 

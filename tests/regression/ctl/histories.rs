@@ -152,6 +152,34 @@ fn a_node_that_was_once_started_without_its_volume_continues_with_it() {
 }
 
 #[test]
+#[ignore = "full: restarts a node three times"]
+fn an_earlier_volume_is_refused_after_a_recovery_on_the_later_one() {
+    let mut three = Three::start();
+    create_on(&three, TOPIC, &[3]);
+    write_records(&three, TOPIC, "given up");
+    three.cluster.node_mut(3).kill().unwrap();
+    unmount(&three, 3);
+    three.cluster.node_mut(3).start().unwrap();
+    let recover = ["partition", "recover", "--all", "--accept-data-loss", "-y"];
+    await_output(&three, &recover, "recovered 1 partition");
+    let held = write_records(&three, TOPIC, "after");
+
+    three.cluster.node_mut(3).kill().unwrap();
+    let data_dir = three.cluster.node(3).data_dir().to_owned();
+    let later = three.dir.path().join("later-volume");
+    fs::rename(&data_dir, &later).unwrap();
+    fs::rename(volume(&three, 3), &data_dir).unwrap();
+    three.cluster.spawn(&[3]).unwrap();
+    await_output(&three, &["doctor"], "orders/0 was recovered on another");
+
+    three.cluster.node_mut(3).kill().unwrap();
+    unmount(&three, 3);
+    fs::rename(&later, &data_dir).unwrap();
+    three.cluster.node_mut(3).start().unwrap();
+    assert_continues(&three, TOPIC, 0, &held);
+}
+
+#[test]
 fn five_nodes_complete_a_bootstrap_that_two_began_with_different_majorities() {
     let dir = test_dir();
     let at = Vec::from_iter((0..5).map(|_| Listeners::free().unwrap()));

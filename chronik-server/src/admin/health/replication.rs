@@ -10,6 +10,7 @@ use crate::admin::names::{META, plural};
 
 /// One replica of the cluster's own state makes it unhealthy; too few replicas of any other topic are a warning.
 pub(in crate::admin) fn check_replication(catalog: &Catalog, health: &mut Health) {
+    check_unfinished_removal(catalog, health);
     if growth::target_replicas(catalog, FAULT_TOLERANT_REPLICAS) < FAULT_TOLERANT_REPLICAS {
         return;
     }
@@ -65,6 +66,25 @@ pub(in crate::admin) fn check_replication(catalog: &Catalog, health: &mut Health
             hint,
         ));
     }
+}
+
+/// A decommission that has timed out may still take the vote from its node, which stays a drained member.
+fn check_unfinished_removal(catalog: &Catalog, health: &mut Health) {
+    if catalog.meta_voters.len() != 2 {
+        return;
+    }
+    let mut learners = catalog.meta_learners();
+    let Some(node) = learners.find(|node| catalog.drained.contains(node)) else {
+        return;
+    };
+
+    let message = format!(
+        "the metadata log has two voters and would not survive the failure of either, while the drained node {node} has no vote; undrain that node, or finish its decommission"
+    );
+    let hint = format!("chronikctl node undrain {node}");
+    health
+        .warnings
+        .push(reason(FindingCode::TwoReplicas, &[META], message, hint));
 }
 
 fn fewest_replicas(topic: &Topic) -> usize {

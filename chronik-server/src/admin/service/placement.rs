@@ -447,7 +447,7 @@ fn check_throttle(bytes_per_second: Option<u64>) -> Result<(), AdminError> {
 
 fn unfinished_removal(node: NodeId) -> AdminError {
     let message = format!(
-        "node {node} is not removed yet, and the metadata log may still need its vote; do not stop it if it runs, start the voters that are down, and repeat the command"
+        "node {node} is not removed yet, and the metadata log may still need its vote; it may also still lose that vote later. Do not stop it if it runs, and bring back the voters that are down or stalled. Then repeat the command, or keep the node with `chronikctl node undrain {node}`"
     );
     AdminError::new(Code::Deadline, message).hint("chronikctl raft status --group meta")
 }

@@ -73,7 +73,7 @@ pub(in crate::kafka) fn start(
 
     let (topics, mut rows) = check_headers(&context, request);
     if validation::is_cheap(&rows) {
-        let now_ms = cluster_time_ms(&context);
+        let now_ms = record_time_ms(&context);
         validation::validate_inline(&mut rows, now_ms);
         let progress = submit(&context, rows, now_ms);
         return Box::pin(respond(context, acks, topics, progress, deadline));
@@ -88,14 +88,14 @@ pub(in crate::kafka) fn start(
 }
 
 async fn validate_and_submit(context: &RequestContext, rows: Vec<Row>) -> Vec<Progress> {
-    let rows = validation::validate_off_thread(context, rows, cluster_time_ms(context)).await;
-    submit(context, rows, cluster_time_ms(context))
+    let rows = validation::validate_off_thread(context, rows, record_time_ms(context)).await;
+    submit(context, rows, record_time_ms(context))
 }
 
 /// Retention goes by the timestamps of records, so a clock that the other nodes outvote must not stamp or admit them.
-fn cluster_time_ms(context: &RequestContext) -> i64 {
+fn record_time_ms(context: &RequestContext) -> i64 {
     let guard = context.broker().deletion_guard();
-    guard.cluster_time_ms().cast_signed()
+    guard.record_time_ms().cast_signed()
 }
 
 async fn respond(

@@ -208,7 +208,9 @@ async fn restart_all(
                     "not safe to stop: {RELOAD_FAILED}: {message}"
                 )));
             }
-            let (_, groups) = status::fetch(session, "", true).await?;
+            let (_, view) = node::view(session).await?;
+            let (_, mut groups) = status::fetch(session, "", true).await?;
+            restart_check::discount_stalled_nodes(id, &view, &mut groups);
             let risk = restart_check::find_passing_risk(id, &groups);
             let lasting = restart_check::find_lasting_risk(id, &groups);
             let risk = if args.consent.force_unsafe {

@@ -1,6 +1,6 @@
 //! `chronikctl node restart-check`: checks whether a node can be stopped now without loss of availability.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::{ClusterView, RaftGroup, RaftStatus};
 use chronik_admin::{Code, FindingCode};
@@ -49,7 +49,8 @@ pub(crate) const RELOAD_FAILED: &str = "RELOAD_FAILED";
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (_, view) = list::view(session).await?;
     list::find(&view, args.node)?;
-    let (_, groups) = status::fetch(session, "", true).await?;
+    let (_, mut groups) = status::fetch(session, "", true).await?;
+    discount_stalled_nodes(args.node, &view, &mut groups);
     let mut checked = check(args.node, &view, &groups);
     if let Some(message) = fetch_refused_files(session).await?.remove(&args.node) {
         checked.safe = false;
@@ -63,6 +64,30 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     }
 
     Ok(render(&view.cluster_id, &checked))
+}
+
+/// Marks the replicas on other nodes with a stalled disk or a frozen thread as unreachable, so that no check counts
+/// them. Such a node may respond, and stays in sync in an idle Raft group, but it cannot acknowledge a write.
+pub(crate) fn discount_stalled_nodes(node: u64, view: &ClusterView, groups: &mut RaftStatus) {
+    let causes = [FindingCode::DiskStalled, FindingCode::ThreadFrozen];
+    let mut stalled = BTreeSet::new();
+    for status in view.nodes.iter().filter_map(|row| row.status.as_ref()) {
+        if status.disk_stalled {
+            stalled.insert(status.node_id);
+        }
+        for peer in &status.peers {
+            let cause = peer.cause.as_deref();
+            if causes.iter().any(|code| cause == Some(code.name())) {
+                stalled.insert(peer.node_id);
+            }
+        }
+    }
+
+    for replica in groups.groups.iter_mut().flat_map(|group| &mut group.views) {
+        if replica.node_id != node && stalled.contains(&replica.node_id) {
+            replica.reachable = false;
+        }
+    }
 }
 
 /// Returns a message for each node that runs on its previous TLS files, because it has refused those on its disk.

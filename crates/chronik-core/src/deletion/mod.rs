@@ -192,6 +192,16 @@ impl<T: Time> Guard<T> {
         self.clocks.cluster_time_ms(now)
     }
 
+    /// Returns the time by which records are stamped and admitted. It is the cluster time, except that the later clock
+    /// wins if no clock has a majority: a late timestamp delays a deletion, while an early one loses the record.
+    /// This time may be far ahead, so nothing may expire by it.
+    pub fn record_time_ms(&self, now: Now<T>) -> i64 {
+        match self.clocks.compare(now) {
+            Verdict::Disagrees { ahead_ms } if ahead_ms < 0 => now.wall_ms.saturating_sub(ahead_ms),
+            _ => self.cluster_time_ms(now),
+        }
+    }
+
     /// Advances the timers, and returns the problems that have lasted. Call it on every tick.
     pub fn tick(&mut self, catalog: CatalogState<T>, now: Now<T>) -> Status {
         let lease = self.timing.lease;

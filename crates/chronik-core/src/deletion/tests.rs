@@ -141,6 +141,22 @@ fn only_most_of_the_peers_pause_a_node_and_only_a_majority_sets_its_time() {
 }
 
 #[test]
+fn in_a_tie_records_are_stamped_by_the_later_clock_and_nothing_expires() {
+    let cases: [(&[i64], i64); 4] = [
+        (&[MONTH_MS], MONTH_MS),
+        (&[-MONTH_MS], 0),
+        (&[0, MONTH_MS, MONTH_MS], MONTH_MS),
+        (&[-MONTH_MS, -MONTH_MS], -MONTH_MS),
+    ];
+    for (peers, offset_ms) in cases {
+        let node = Node::with_peers(peers);
+        let record_time_ms = node.guard.record_time_ms(node.now());
+        assert_eq!(record_time_ms, EPOCH_MS + offset_ms, "{peers:?}");
+        assert!(node.pause().is_some(), "{peers:?}");
+    }
+}
+
+#[test]
 fn only_a_sole_voter_deletes_without_having_heard_a_peer() {
     let mut node = Node::with_peers(&[MONTH_MS]);
     node.elapsed = Duration::from_secs(60);
