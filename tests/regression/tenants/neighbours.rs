@@ -41,6 +41,7 @@ const ATTACKS: [fn(&Fixture); 10] = [
 ];
 
 #[test]
+#[ignore = "full: it fills the catalog and every pool, which takes a minute or two"]
 fn a_tenant_keeps_working_while_another_runs_every_attack() {
     let files = test_dir();
     let audit_file = files.path().join("audit.log");
