@@ -4,9 +4,9 @@
 //! a pool, but never all of it, and as the pool fills, the largest tenant is the first that is refused. The rule needs
 //! no list of tenants, and it also works for entries that cannot be evicted.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 /// A tenant leaves one part in this many of the space that the other tenants do not use.
