@@ -20,6 +20,8 @@ pub const FETCH_RESPONSE_BYTES: usize = 55 << 20;
 pub const LIGHT_REQUEST_BYTES: usize = 2 << 20;
 /// A request is refused if its arrays and strings would take more working memory. It suffices for 100,000 partitions.
 pub const REQUEST_WORKING_BYTES: usize = 192 << 20;
+/// Partitions that one request looks up or trims at once. A shard handles them in one cycle, and with one fsync.
+pub const CONCURRENT_PARTITIONS: usize = 256;
 /// How long a request may wait for working memory. By default, its client has given up by then.
 pub const WORKING_MEMORY_WAIT: Duration = Duration::from_secs(30);
 /// How long a long poll or an unread response may hold working memory that other requests wait for.

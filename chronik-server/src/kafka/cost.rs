@@ -13,6 +13,7 @@ use super::codec::validator::Shape;
 use super::codec::wire::WireError;
 use super::dispatch::ValidatedRequest;
 use crate::coordinator::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::limits::CONCURRENT_PARTITIONS;
 use crate::metadata::View;
 use crate::telemetry::metrics::{Metrics, Pool};
 
@@ -29,13 +30,14 @@ const LONG_NAMES_BYTES: usize = 1 << 20;
 /// The most that a request is charged for the state that it reads. These estimates are often far too high, and one of
 /// them must not take the whole share of its user.
 const STATE_BYTES_MAX: usize = 48 << 20;
-// What each of these things takes in a response, built and encoded.
+// What each of these things takes, mostly in a response that is built and then encoded.
 const TOPIC_BYTES: usize = 768;
 const PARTITION_BYTES: usize = 320;
 const CONFIG_BYTES: usize = 1 << 10;
 const SECURITY_ENTRY_BYTES: usize = 1 << 10;
 const OFFSET_BYTES: usize = 16 << 10;
 const PRODUCERS_OF_PARTITION_BYTES: usize = 256 << 10;
+const PENDING_LOOKUP_BYTES: usize = 5 << 10;
 /// Copies of a coordinator's state, from its reply to the encoded response.
 const POOL_COPIES: usize = 4;
 /// A Metadata request that names more topics is charged for all topics, which saves looking them up.
@@ -62,6 +64,8 @@ pub(super) enum State {
     Configs,
     /// ACLs, users and quotas.
     Security,
+    /// The log of one partition for each element, of which [`CONCURRENT_PARTITIONS`] are consulted at once.
+    Logs,
     /// The producers of one partition for each element.
     Producers,
     /// One committed offset for each element, or all offsets of a group in place of a null array.
@@ -125,6 +129,7 @@ impl State {
                 let quotas = security.quotas().iter().count();
                 (security.acls().len() + security.users().len() + quotas) * SECURITY_ENTRY_BYTES
             }
+            State::Logs => shape.elements.min(CONCURRENT_PARTITIONS) * PENDING_LOOKUP_BYTES,
             State::Producers => shape.elements * PRODUCERS_OF_PARTITION_BYTES,
             State::Offsets if shape.has_null_array => {
                 estimate_pool(view, metrics, Pool::GroupOffsets, shape.elements)
@@ -199,6 +204,7 @@ impl fmt::Display for Cost {
             Some(State::AllTopics) => "all topics",
             Some(State::Configs) => "configs",
             Some(State::Security) => "ACLs, users and quotas",
+            Some(State::Logs) => "lookups in logs",
             Some(State::Producers) => "producers",
             Some(State::Offsets) => "committed offsets",
             Some(State::EntriesOf(_) | State::AllOf(_)) => "the coordinator's state",

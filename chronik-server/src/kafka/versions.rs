@@ -59,7 +59,7 @@ pub(super) static APIS: &[SupportedApi] = &[
     },
     row(ApiKey::Fetch, 4..=18, LOOKUP, Rule::each(&[(Read, Topic), (ClusterAction, Cluster)])
         .note("only the former without a replica id, only the latter with one")),
-    row(ApiKey::ListOffsets, 1..=10, LOOKUP, Rule::each(&[(Describe, Topic)])),
+    row(ApiKey::ListOffsets, 1..=10, LOOKUP.reading(State::Logs), Rule::each(&[(Describe, Topic)])),
     row(ApiKey::Metadata, 0..=13, LOOKUP.reading(State::NamedTopics), Rule::each(&[(Describe, Topic)])
         .note("a full listing omits the others; automatic creation needs the rights of CreateTopics")),
     row(ApiKey::OffsetCommit, 2..=9, CHANGE.copying_names(), Rule::each(&[(Read, Group), (Read, Topic)])),
@@ -81,7 +81,7 @@ pub(super) static APIS: &[SupportedApi] = &[
         .note("configs are returned only with the rights of DescribeConfigs")),
     row(ApiKey::DeleteTopics, 1..=6, CHANGE, Rule::each(&[(Delete, Topic)]).or_cluster(Delete)
         .note("by name also describe, which suffices to learn that a topic is missing")),
-    row(ApiKey::DeleteRecords, 0..=2, LOOKUP, Rule::each(&[(Delete, Topic)])),
+    row(ApiKey::DeleteRecords, 0..=2, LOOKUP.reading(State::Logs), Rule::each(&[(Delete, Topic)])),
     row(ApiKey::InitProducerId, 0..=5, NO_ARRAYS,
         Rule::each(&[(Write, TransactionalId), (IdempotentWrite, Cluster), (Write, Topic)])
         .note("the first with a transactional id, otherwise the second, or the third on any topic")),

@@ -26,7 +26,7 @@ const FRAME_COPIES: usize = 4;
 /// What the node's own tasks, and buffers that grow once, may add to a measurement.
 const NOISE_BYTES: usize = 512 << 10;
 const NOISE_ALLOCATIONS: usize = 5_000;
-/// A checkpoint or a new WAL segment adds more. Noise never subtracts, so the lowest of this many samples counts.
+/// A checkpoint or a new WAL segment adds more. A request's own cost is in every sample, so the best of these counts.
 const SAMPLES: usize = 3;
 /// Up to this many repetitions, the node must not avoid the work by closing the connection.
 const ALWAYS_SERVED: usize = 1_000;
@@ -66,9 +66,9 @@ fn check_every_api(max_repetitions: usize, max_bytes: usize) {
 }
 
 fn check_case(node: &mut Node, case: &Case, repetitions: usize) -> Vec<String> {
-    let single = node.measure(case, repetitions);
     let mut problems = Vec::new();
     for _ in 0..SAMPLES {
+        let single = node.measure(case, repetitions);
         let doubled = node.measure(case, 2 * repetitions);
         problems = check_memory(&doubled);
         if doubled.is_served {

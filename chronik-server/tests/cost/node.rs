@@ -1,7 +1,7 @@
 //! A node inside the test's process, with some state for requests to read.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -55,6 +55,10 @@ impl Node {
             ("kafka.listen", listeners.kafka.to_string()),
             ("peer.listen", listeners.peer.to_string()),
             ("admin.listen", listeners.admin.to_string()),
+            (
+                "audit.file",
+                dir.path().join("audit.log").display().to_string(),
+            ),
             ("log.level", "error".to_owned()),
             ("group.initial_rebalance_delay", "0ms".to_owned()),
         ];
@@ -153,8 +157,13 @@ impl Node {
 
         let charged = self.metrics.kafka.charged_bytes.at(case.api);
         let charged_before = charged.get();
+        let mut stream = TcpStream::connect(self.address).expect("the node listens");
         let mut is_served = false;
-        let usage = allocator::measure(|| is_served = self.exchange(&frame).is_ok());
+        let usage = allocator::measure(|| is_served = Node::exchange(&mut stream, &frame).is_ok());
+
+        // Wait until the node has closed its side, so that it frees the connection before the next measurement.
+        _ = stream.shutdown(Shutdown::Write);
+        _ = stream.read(&mut [0]);
 
         Measurement {
             request_bytes: frame.len(),
@@ -164,8 +173,7 @@ impl Node {
         }
     }
 
-    fn exchange(&self, frame: &[u8]) -> io::Result<u64> {
-        let mut stream = TcpStream::connect(self.address)?;
+    fn exchange(stream: &mut TcpStream, frame: &[u8]) -> io::Result<u64> {
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(frame)?;
 

@@ -16,11 +16,10 @@ use super::convert::{group_of, timeout};
 use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
+use crate::limits::CONCURRENT_PARTITIONS;
 
 /// "All that is committed."
 const HIGH_WATERMARK: i64 = -1;
-/// Number of partitions that are trimmed together, so that they share an fsync.
-const CONCURRENT_TRIMS: usize = 256;
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
@@ -40,7 +39,7 @@ pub(in crate::kafka) async fn handle(
     }
 
     let mut rows = Vec::with_capacity(trims.len());
-    for together in trims.chunks(CONCURRENT_TRIMS) {
+    for together in trims.chunks(CONCURRENT_PARTITIONS) {
         let mut pending = Vec::with_capacity(together.len());
         for &(topic, partition) in together {
             pending.push(async move {

@@ -22,6 +22,7 @@ use crate::kafka::authorization::Access;
 use crate::kafka::decompression::Lane;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
+use crate::limits::CONCURRENT_PARTITIONS;
 
 /// Sentinel timestamps that select a position instead of a time.
 const LATEST: i64 = -1;
@@ -31,9 +32,6 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 /// The isolation level that sees only offsets below the last stable offset.
 const READ_COMMITTED: i8 = 1;
-/// Number of partitions queried concurrently: the shard handles all pending queries in one loop iteration, and
-/// iterations dominate the latency.
-const CONCURRENT_LOOKUPS: usize = 256;
 /// Earlier responses carry no leader epoch.
 const EPOCH_FROM: i16 = 4;
 /// Before this version a leader without a committed entry of its own is "not available".
@@ -89,7 +87,7 @@ pub(in crate::kafka) async fn handle(
                     find(context, topic, partition, read_committed),
                 )
             })
-            .buffered(CONCURRENT_LOOKUPS);
+            .buffered(CONCURRENT_PARTITIONS);
         let partitions = partitions.collect().await;
 
         topics.push(

@@ -12,6 +12,8 @@ use crate::catalog::{Catalog, Topic};
 
 /// Limits on the size of a compiled pattern. The smallest that it fits bounds the time to match a byte of a name.
 const COMPILED_BYTES: [usize; 4] = [2 << 10, 8 << 10, 32 << 10, 128 << 10];
+/// Parsing takes over a hundred bytes for each byte of a pattern, before those limits apply.
+const PATTERN_BYTES_MAX: usize = 8 << 10;
 /// A search needs memory for each capture group in each state.
 const GROUPS_MAX: usize = 128;
 /// Bounds one refresh, in bytes of names times bytes of the compiled pattern: all groups share the thread.
@@ -28,6 +30,10 @@ pub(super) struct Matcher {
 
 /// Returns the pattern and a bound on its size; `None` if it is malformed or too large.
 pub(super) fn compile(pattern: &str) -> Option<(Regex, usize)> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return None;
+    }
+
     let build = |pattern: &str, bytes| RegexBuilder::new(pattern).size_limit(bytes).build().ok();
     let anchored = format!("^(?:{pattern})$");
     COMPILED_BYTES.into_iter().find_map(|bytes| {
