@@ -221,6 +221,11 @@ fn append_offsets(
     };
     group.reserved_bytes += reserved_bytes;
     group.appends_in_flight += 1;
+    if let Some(enlistment) = &transaction {
+        context
+            .open_transactions
+            .start_append(enlistment.producer.id, &request.tenant);
+    }
     context.append_in(transaction, records, purpose);
 }
 

@@ -11,6 +11,7 @@ use super::error::GroupError;
 use super::groups::Groups;
 use super::image::Image;
 use super::message::{Enlistment, Reply, Request};
+use super::open_transactions::OpenTransactions;
 use super::records::{Record, RecordError};
 use super::transaction::Waiting;
 use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, modern, sync};
@@ -59,6 +60,7 @@ pub struct Coordinator {
     pub(super) groups: Groups,
     appends: Appends,
     waiting: Waiting,
+    open_transactions: OpenTransactions,
     next_check_ms: u64,
     expiry: Expiry,
 }
@@ -69,6 +71,7 @@ pub(super) struct Context<'a> {
     pub(super) config: &'a Config,
     pub(super) catalog: &'a Catalog,
     pub(super) image: &'a Image,
+    pub(super) open_transactions: &'a mut OpenTransactions,
     appends: &'a mut Appends,
     out: &'a mut Vec<Action>,
 }
@@ -134,6 +137,13 @@ impl StateMachine for Coordinator {
         let groups = Groups::load(&config, &image, now_ms);
         let next_check_ms = now_ms.saturating_add(config.offsets_check_interval_ms);
 
+        let mut open_transactions = OpenTransactions::default();
+        for (producer_id, key, _) in image.pending.iter() {
+            let owner = groups.owner_of(&key.group).cloned().unwrap_or_default();
+            open_transactions.start_append(producer_id, &owner);
+            open_transactions.finish_append(producer_id, true);
+        }
+
         Coordinator {
             config,
             catalog: Catalog::default(),
@@ -141,6 +151,7 @@ impl StateMachine for Coordinator {
             groups,
             appends: Appends::default(),
             waiting: Waiting::default(),
+            open_transactions,
             next_check_ms,
             expiry: Expiry::default(),
         }
@@ -241,6 +252,13 @@ impl Coordinator {
                 commit::commit(groups, context, ticket, request, None)
             }
             Request::CommitTransactionalOffsets(request, enlistment) => {
+                if !context
+                    .open_transactions
+                    .admits(enlistment.producer.id, &request.tenant)
+                {
+                    let reply = Reply::CommitOffsets(Err(GroupError::NoRoomForOffsets));
+                    return context.reply(ticket, reply);
+                }
                 commit::commit(groups, context, ticket, request, Some(enlistment))
             }
             Request::EndTransaction(end) => {
@@ -271,10 +289,13 @@ impl Coordinator {
         result: Result<(), AppendError>,
         out: &mut Vec<Action>,
     ) {
-        if let Some(changed) = self
-            .waiting
-            .finish_marker(token, result, &mut self.image, out)
-        {
+        if let Some(changed) = self.waiting.finish_marker(
+            token,
+            result,
+            &mut self.image,
+            &mut self.open_transactions,
+            out,
+        ) {
             let (mut context, groups) = self.context(now_ms, out);
             return changed
                 .iter()
@@ -282,6 +303,10 @@ impl Coordinator {
         }
 
         let pending = self.appends.take(token);
+        if let Some(producer_id) = pending.producer_id {
+            self.open_transactions
+                .finish_append(producer_id, result.is_ok());
+        }
         if result.is_ok() {
             let is_visible = injected!(PendingOffsetsVisible);
             for record in pending.records {
@@ -326,6 +351,7 @@ impl Coordinator {
             image,
             groups,
             appends,
+            open_transactions,
             ..
         } = self;
         (
@@ -334,6 +360,7 @@ impl Coordinator {
                 config,
                 catalog,
                 image,
+                open_transactions,
                 appends,
                 out,
             },

@@ -183,7 +183,7 @@ impl Groups {
         }
     }
 
-    fn owner_of(&self, id: &str) -> Option<&Tenant> {
+    pub(super) fn owner_of(&self, id: &str) -> Option<&Tenant> {
         let owner = &self.by_id.get(id)?.owner;
         if owner.is_known() { Some(owner) } else { None }
     }

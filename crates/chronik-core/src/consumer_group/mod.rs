@@ -33,6 +33,7 @@ mod member;
 mod members;
 pub mod message;
 mod modern;
+mod open_transactions;
 mod pending;
 mod rebalance;
 pub mod records;

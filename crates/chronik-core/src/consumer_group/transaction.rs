@@ -7,6 +7,7 @@ use super::coordinator::Action;
 use super::error::GroupError;
 use super::image::Image;
 use super::message::{FetchRequest, Reply};
+use super::open_transactions::OpenTransactions;
 use crate::coordinator::{AppendError, Ticket, Token};
 use crate::transaction::End;
 
@@ -36,9 +37,14 @@ impl Waiting {
         token: Token,
         result: Result<(), AppendError>,
         image: &mut Image,
+        open_transactions: &mut OpenTransactions,
         out: &mut Vec<Action>,
     ) -> Option<BTreeSet<String>> {
         let (ticket, end) = self.markers.remove(&token)?;
+        if result.is_ok() {
+            open_transactions.end(end.producer.id);
+        }
+
         let (groups, result) = match result {
             Ok(()) => (image.apply_marker(end.producer.id, end.outcome), Ok(())),
             // What is pending now belongs to the producer's next transaction.

@@ -25,4 +25,5 @@ pub use log::{Appended, EpochStart, Log, Rejected};
 pub use replica::{Acks, Action, Admission, Outcome, Replica, TransactionError};
 pub use restore::Restore;
 pub use transaction_view::TransactionView;
+pub(crate) use transactions::MAX_OPEN;
 pub use transactions::{OpenTransaction, TransactionScan, Transactions};

@@ -14,7 +14,7 @@ use crate::transaction::{Inquiry, ProducerEpoch, Serial};
 use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// At either limit a leader opens no further transaction. They bound the size of a checkpoint and of a snapshot.
-pub(super) const MAX_OPEN: usize = 4096;
+pub(crate) const MAX_OPEN: usize = 4096;
 const MAX_ABORTED: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

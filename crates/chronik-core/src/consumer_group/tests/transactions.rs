@@ -97,6 +97,69 @@ fn the_mutants_of_pending_offsets_are_caught() {
     }
 }
 
+#[test]
+fn one_tenant_cannot_open_all_transactions_of_the_partition() {
+    let limit = crate::partition::MAX_OPEN as i64;
+    let mut coordinator = Coordinator::load(Config::default(), Image::default(), 0);
+
+    let mut opened = 0;
+    while opened < limit && is_appended(&mut coordinator, commit_as("greedy", opened)) {
+        opened += 1;
+    }
+    assert_eq!(opened, limit / 8 * 7);
+
+    // The end of a transaction makes room for the next.
+    let abort = Request::EndTransaction(end(0, 1, Outcome::Abort));
+    assert!(is_appended(&mut coordinator, abort));
+    assert!(is_appended(&mut coordinator, commit_as("greedy", opened)));
+
+    let mut successor = Coordinator::load(Config::default(), coordinator.image().clone(), 0);
+    assert!(!is_appended(&mut successor, commit_as("greedy", limit)));
+    assert!(is_appended(&mut successor, commit_as("greedy", 1)));
+    assert!(is_appended(&mut successor, commit_as("modest", limit)));
+}
+
+fn commit_as(tenant: &str, producer_id: i64) -> Request {
+    let partition = CommittedPartition {
+        partition: producer_id as i32,
+        offset: 0,
+        leader_epoch: -1,
+        metadata: Default::default(),
+    };
+    let request = CommitRequest {
+        group: tenant.to_owned(),
+        tenant: Tenant::named(tenant),
+        member: MemberRef::default(),
+        generation: -1,
+        retention_ms: None,
+        topics: vec![CommittedTopic {
+            topic: "t".to_owned(),
+            partitions: vec![partition],
+        }],
+    };
+    Request::CommitTransactionalOffsets(request, enlistment(producer_id, 1))
+}
+
+/// Serves a request and completes its appends. Returns whether it had any.
+fn is_appended(coordinator: &mut Coordinator, request: Request) -> bool {
+    let mut actions = Vec::new();
+    let ticket = Ticket(0);
+    coordinator.step(0, Event::Request { ticket, request }, &mut actions);
+
+    let mut has_appended = false;
+    while !actions.is_empty() {
+        if let Action::Append { token, .. }
+        | Action::AppendTransactional { token, .. }
+        | Action::AppendMarker { token, .. } = actions.remove(0)
+        {
+            has_appended = true;
+            let result = Ok(());
+            coordinator.step(0, Event::Appended { token, result }, &mut actions);
+        }
+    }
+    has_appended
+}
+
 proptest! {
     #[test]
     fn a_damaged_snapshot_does_not_panic(steps in prop::collection::vec(step(), 1..40), at in any::<prop::sample::Index>(), with in any::<u8>()) {
