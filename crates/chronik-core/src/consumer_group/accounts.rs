@@ -129,8 +129,10 @@ pub(super) fn pending_offset_bytes(group: &str, topic: &str, metadata: &str) -> 
 /// Returns the size of the strings and byte arrays in a stored generation.
 pub(super) fn metadata_bytes(metadata: &GroupMetadata) -> usize {
     let mut bytes = metadata.protocol_type.len();
+    bytes += metadata.protocol_name.as_ref().map_or(0, String::len);
     for member in &metadata.members {
         bytes += member.member_id.len() + member.client_id.len();
+        bytes += member.instance_id.as_ref().map_or(0, String::len);
         bytes += member.subscription.len() + member.assignment.len();
     }
     bytes

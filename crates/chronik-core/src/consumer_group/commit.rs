@@ -51,7 +51,7 @@ pub(super) fn commit(
     } else {
         check_commit(group, context, &request, kind)
     };
-    match checked.and_then(|()| check_room(context, &request, kind, free_bytes)) {
+    match checked.and_then(|()| check_room(group, context, &request, kind, free_bytes)) {
         Err(error) => context.reply(ticket, Reply::CommitOffsets(Err(error))),
         Ok(bytes) => append_offsets(group, context, ticket, &request, transaction, bytes),
     }
@@ -126,7 +126,11 @@ fn check_commit(
 }
 
 /// Returns the memory that a commit adds, if it fits. A plain commit that only advances offsets adds none.
+///
+/// A transaction that only advances offsets needs memory until it ends. It may exceed the owner's share, which shrinks
+/// when other tenants grow: they could otherwise stop a running application.
 fn check_room(
+    group: &ConsumerGroup,
     context: &Context<'_>,
     request: &CommitRequest,
     kind: CommitKind,
@@ -134,6 +138,7 @@ fn check_room(
 ) -> Result<usize, GroupError> {
     let image = context.image.group(&request.group);
     let mut added_bytes = 0;
+    let mut only_advances = true;
     for topic in &request.topics {
         let stored = image.and_then(|image| image.offsets.get(&topic.topic));
         if stored.is_none() && !topic.partitions.is_empty() {
@@ -147,6 +152,10 @@ fn check_room(
 
             let metadata = &committed.metadata;
             let old = stored.and_then(|stored| stored.get(&committed.partition));
+            if old.is_none_or(|old| metadata.len() > old.metadata.len()) {
+                only_advances = false;
+            }
+
             added_bytes += if kind == CommitKind::Transactional {
                 pending_offset_bytes(&request.group, &topic.topic, metadata)
             } else if let Some(old) = old {
@@ -157,10 +166,20 @@ fn check_room(
         }
     }
 
-    if added_bytes > free_bytes {
+    let is_guaranteed = kind == CommitKind::Transactional
+        && only_advances
+        && added_bytes <= guaranteed_room(group, context);
+    if added_bytes > free_bytes && !is_guaranteed {
         return Err(GroupError::NoRoomForOffsets);
     }
     Ok(added_bytes)
+}
+
+/// Returns what is left of the room for one pending value per committed offset, which takes twice that offset's memory.
+fn guaranteed_room(group: &ConsumerGroup, context: &Context<'_>) -> usize {
+    let pending_bytes = context.image.pending.bytes_of(&group.id);
+    let committed_bytes = context.image.offsets_bytes(&group.id) - pending_bytes;
+    (2 * committed_bytes).saturating_sub(pending_bytes + group.reserved_bytes)
 }
 
 fn append_offsets(

@@ -17,6 +17,8 @@ const ID_SUFFIX_BYTES: usize = 1 + 36;
 /// A client offers one protocol for each of its assignors, so a handful. The election of a group's protocol is quadratic
 /// in this number.
 const PROTOCOLS_MAX: usize = 32;
+/// A protocol type is a word such as `consumer`. It outlives the members, so the fixed charge for a group must cover it.
+const PROTOCOL_TYPE_BYTES_MAX: usize = 255;
 
 pub(super) fn join(
     groups: &mut Groups,
@@ -75,7 +77,11 @@ fn strings_fit(request: &JoinRequest) -> bool {
         ..
     } = request;
 
-    let mut strings = [member_id, client_id, client_host, protocol_type]
+    if protocol_type.len() > PROTOCOL_TYPE_BYTES_MAX {
+        return false;
+    }
+
+    let mut strings = [member_id, client_id, client_host]
         .into_iter()
         .chain(&request.instance_id)
         .chain(protocols.iter().map(|protocol| &protocol.name));

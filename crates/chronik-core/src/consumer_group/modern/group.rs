@@ -12,7 +12,7 @@ use siphasher::sip::SipHasher13;
 use super::assignor::Class;
 use super::live_state::LiveState;
 use super::pattern::Matcher;
-use super::state::ModernState;
+use super::state::{ModernState, partitions_bytes};
 use crate::catalog::{Catalog, GroupKey};
 use crate::consumer_group::coordinator::Context;
 use crate::consumer_group::error::GroupError;
@@ -45,6 +45,9 @@ pub(in crate::consumer_group) struct ModernGroup {
     hashed_version: Option<u64>,
     /// The targets are not computed again before this time.
     next_assignment_ms: u64,
+    /// How many partitions the targets had when they were computed. The group stays charged for them when members
+    /// leave, because it may assign them again without asking for room.
+    target_partitions: usize,
     /// Responses that wait for the next append.
     waiting: Vec<(Ticket, Reply)>,
     /// Responses that wait for the append in flight, if there is one.
@@ -71,9 +74,11 @@ impl ModernGroup {
     /// Takes over from a classic or an empty group; the first append replaces that one's record.
     pub(super) fn new(id: &str, state: ModernState, now_ms: u64) -> ModernGroup {
         let members = Vec::from_iter(state.members.keys().cloned());
+        let target_partitions: usize = state.targets.values().map(BTreeSet::len).sum();
         let mut group = ModernGroup {
             id: id.to_owned(),
             state: LiveState::new(state),
+            target_partitions,
             ..ModernGroup::default()
         };
 
@@ -98,6 +103,7 @@ impl ModernGroup {
     pub(super) fn inherit_sessions(&mut self, failed: &ModernGroup, now_ms: u64) {
         self.expiry_resumes_ms = now_ms.saturating_add(RETRY_DELAY_MS);
         self.next_assignment_ms = failed.next_assignment_ms;
+        self.target_partitions = self.target_partitions.max(failed.target_partitions);
         for (member_id, timers) in self.timers.iter_mut() {
             if let Some(before) = failed.timers.get(member_id) {
                 timers.heard_at_ms = before.heard_at_ms;
@@ -112,7 +118,8 @@ impl ModernGroup {
     pub(in crate::consumer_group) fn memory_bytes(&self) -> usize {
         // Each of a member's three records repeats the group id, and one append can carry those of all members.
         let keys_bytes = 3 * self.state.members.len() * self.id.len();
-        self.state.memory_bytes() + self.matchers_bytes + keys_bytes
+        let targets_bytes = partitions_bytes(self.target_partitions);
+        self.state.memory_bytes().max(targets_bytes) + self.matchers_bytes + keys_bytes
     }
 
     pub(in crate::consumer_group) fn next_deadline_ms(&self) -> u64 {
@@ -317,23 +324,31 @@ impl ModernGroup {
     /// Both visit every member, so they happen at most once per assignment interval. Until then the members keep moving
     /// towards the previous targets, and a new member has no partitions.
     ///
-    /// The size of the targets is not known in advance, so they also wait while the group's owner has no memory left.
+    /// While the group's owner has no memory left, targets are computed only for the same partitions, or for fewer.
     pub(super) fn update_targets(&mut self, context: &Context<'_>, free_bytes: usize) {
         let catalog = context.catalog;
         let is_hashed = self.hashed_version == Some(catalog.version);
         if is_hashed && self.state.has_current_targets() {
             return;
         }
-        if context.now_ms < self.next_assignment_ms || free_bytes == 0 {
+        if context.now_ms < self.next_assignment_ms {
             return;
         }
 
         let interval_ms = context.config.consumer_assignment_interval_ms;
         self.next_assignment_ms = context.now_ms.saturating_add(interval_ms);
 
-        self.hashed_version = Some(catalog.version);
         let hash = hash_topics(self.state.subscribed_topics(), catalog);
-        if self.state.epoch.map(|epoch| epoch.topics_hash) != Some(hash) {
+        let topics_changed = self.state.epoch.map(|epoch| epoch.topics_hash) != Some(hash);
+        if free_bytes == 0
+            && topics_changed
+            && self.subscribed_partitions(catalog) >= self.target_partitions
+        {
+            return;
+        }
+
+        self.hashed_version = Some(catalog.version);
+        if topics_changed {
             if self.state.has_current_targets() {
                 self.raise_epoch(context.now_ms);
             }
@@ -537,6 +552,15 @@ impl ModernGroup {
         all.map(reject).collect()
     }
 
+    fn subscribed_partitions(&self, catalog: &Catalog) -> usize {
+        self.state
+            .subscribed_topics()
+            .into_iter()
+            .filter_map(|name| catalog.topic(name))
+            .map(|topic| topic.partitions.len())
+            .sum()
+    }
+
     fn compute_targets(&mut self, catalog: &Catalog) {
         work::count(Work::Assignment);
 
@@ -577,6 +601,7 @@ impl ModernGroup {
 
         let after = self.state.assignor().assign(&classes, &before);
         debug_assert_eq!(after.len(), member_ids.len(), "every member gets a target");
+        self.target_partitions = after.iter().map(BTreeSet::len).sum();
         for (member_id, target) in member_ids.iter().zip(after) {
             self.state.set_target(member_id, Some(target));
         }

@@ -288,6 +288,46 @@ fn a_tenant_without_room_gets_no_new_targets_and_others_do() {
 }
 
 #[test]
+fn a_tenant_without_room_still_reassigns_its_partitions() {
+    let mut harness = Harness::with_config(Config {
+        members_bytes_max: 64 << 10,
+        consumer_assignment_interval_ms: 0,
+        ..Config::default()
+    });
+    let join_as = |tenant: &str, group: &str| ConsumerHeartbeatRequest {
+        group: group.to_owned(),
+        tenant: Tenant::named(tenant),
+        ..join("a")
+    };
+    assert_eq!(harness.send(join_as("large", "g")), Ok((1, Some(2))));
+    assert_eq!(harness.send(join("b")), Ok((1, Some(0))));
+
+    for tenant in ["large", "small"] {
+        let refusal = (0..1_000).find_map(|number| {
+            harness
+                .send(join_as(tenant, &format!("{tenant}{number}")))
+                .err()
+        });
+        assert_eq!(refusal, Some(NoRoomForMembers));
+    }
+
+    harness.send(heartbeat("a", -1)).unwrap();
+    assert_eq!(harness.coordinator.groups.room_of_owner("g"), 0);
+    let (_, assigned) = harness.send(heartbeat("b", 1)).unwrap();
+    assert_eq!(assigned, Some(2));
+}
+
+#[test]
+fn a_long_protocol_type_is_refused() {
+    let mut harness = Harness::new();
+    let refused = Reply::Join(Err(InvalidRequest.into()));
+    assert_eq!(harness.join_classic(&"t".repeat(256)), refused);
+
+    let reply = harness.join_classic(&"t".repeat(255));
+    assert!(matches!(reply, Reply::Join(Ok(_))));
+}
+
+#[test]
 fn the_owner_is_removed_with_its_group() {
     let mut harness = Harness::new();
     let request = ConsumerHeartbeatRequest {

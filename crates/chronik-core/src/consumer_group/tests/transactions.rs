@@ -119,6 +119,31 @@ fn one_tenant_cannot_open_all_transactions_of_the_partition() {
     assert!(is_appended(&mut successor, commit_as("modest", limit)));
 }
 
+#[test]
+fn a_tenant_without_room_still_advances_its_offsets_in_transactions() {
+    let mut first = Coordinator::load(Config::default(), Image::default(), 0);
+    let plain = Request::CommitOffsets(commit_request("a", 0, 1));
+    assert!(is_appended(&mut first, plain));
+
+    let config = Config {
+        offsets_bytes_max: 1_024,
+        ..Config::default()
+    };
+    let mut full = Coordinator::load(config, first.image().clone(), 0);
+    let commit = |partition: i32, producer_id: i64| {
+        let request = commit_request("a", partition, 2);
+        Request::CommitTransactionalOffsets(request, enlistment(producer_id, 1))
+    };
+    assert!(!is_appended(&mut full, commit(1, 0)));
+    assert!(is_appended(&mut full, commit(0, 0)));
+
+    // The pending values are bounded, and the end of a transaction makes room for the next.
+    assert!((1..20).any(|producer_id| !is_appended(&mut full, commit(0, producer_id))));
+    let marker = Request::EndTransaction(end(0, 1, Outcome::Commit));
+    assert!(is_appended(&mut full, marker));
+    assert!(is_appended(&mut full, commit(0, 20)));
+}
+
 fn commit_as(tenant: &str, producer_id: i64) -> Request {
     let partition = CommittedPartition {
         partition: producer_id as i32,
