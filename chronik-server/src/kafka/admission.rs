@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::KafkaContext;
@@ -131,22 +132,15 @@ impl Admission {
     ///
     /// A handler submits its changes when it is first polled, and a later request must not overtake them. So the
     /// connection reads no request until then.
-    pub(super) fn move_off_io_thread(&self, mut reply: Reply, order: &mut RequestOrder) -> Reply {
-        let mut pause = if order.is_reading_paused() {
+    pub(super) fn move_off_io_thread(&self, reply: Reply, order: &mut RequestOrder) -> Reply {
+        let pause = if order.is_reading_paused() {
             // A produce request ends its own pause.
             None
         } else {
             Some(order.pause_reading())
         };
 
-        let throttle = self.account.throttle.clone();
-        let task = poll_fn(move |context| {
-            let poll_reply = throttle.measure_job(|| reply.as_mut().poll(context));
-            let polled = poll_reply();
-            drop(pause.take());
-            polled
-        });
-        Box::pin(self.account.kafka.heavy_executor().run(task))
+        self.account.run_heavy(reply, pause)
     }
 }
 
@@ -216,6 +210,18 @@ impl Account {
         })
     }
 
+    /// Computes a reply on the threads for heavy requests, and ends the pause after its first poll.
+    fn run_heavy(&self, mut reply: Reply, mut pause: Option<oneshot::Sender<()>>) -> Reply {
+        let throttle = self.throttle.clone();
+        let task = poll_fn(move |context| {
+            let poll_reply = throttle.measure_job(|| reply.as_mut().poll(context));
+            let polled = poll_reply();
+            drop(pause.take());
+            polled
+        });
+        Box::pin(self.kafka.heavy_executor().run(task))
+    }
+
     /// Runs a job in place, or on the threads for heavy requests.
     async fn run<T: Send + 'static>(
         &self,
@@ -239,6 +245,14 @@ impl Charge {
     /// Whether the request may take too long for an I/O thread.
     pub(super) fn is_heavy(&self) -> bool {
         self.is_heavy
+    }
+
+    /// Moves the rest of a request to the threads for heavy requests, unless it already runs there.
+    pub(super) fn continue_as_heavy(&self, reply: Reply) -> Reply {
+        if self.is_heavy {
+            return reply;
+        }
+        self.account.run_heavy(reply, None)
     }
 
     /// Makes the charge cover a response, before that is encoded. Returns false if the response exceeds the estimate and

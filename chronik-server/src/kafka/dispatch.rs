@@ -162,6 +162,9 @@ macro_rules! apis {
                         if session_expires_at.is_some_and(|at| at <= Instant::now()) {
                             return Outcome::Close(CloseReason::SessionExpired);
                         }
+                        if permit.fetch_session.as_ref().is_some_and(|session| session.is_large()) {
+                            return api::fetch::handle_as_heavy(context, request, permit).await;
+                        }
                         api::fetch::handle(context, request, permit).await
                     })
                 }

@@ -45,7 +45,8 @@ pub(super) struct RequestContext {
     span: Span,
     has_consulted_authorizer: AtomicBool,
     is_connection_stale: AtomicBool,
-    memory: RequestMemory,
+    /// Shared with the queue of a coordinator while the request waits there.
+    memory: Arc<RequestMemory>,
 }
 
 impl RequestContext {
@@ -69,7 +70,7 @@ impl RequestContext {
             span,
             has_consulted_authorizer: AtomicBool::new(false),
             is_connection_stale: AtomicBool::new(false),
-            memory,
+            memory: Arc::new(memory),
         }
     }
 
@@ -171,11 +172,15 @@ impl RequestContext {
     }
 
     pub(super) fn coordinator(&self) -> CoordinatorHandle {
-        self.kafka.coordinator().for_tenant(self.tenant())
+        self.kafka
+            .coordinator()
+            .for_tenant(self.tenant(), self.memory.clone())
     }
 
     pub(super) fn transactions(&self) -> TransactionHandle {
-        self.kafka.transactions().for_tenant(self.tenant())
+        self.kafka
+            .transactions()
+            .for_tenant(self.tenant(), self.memory.clone())
     }
 
     /// Counts an error carried by any part of the response.

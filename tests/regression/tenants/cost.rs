@@ -83,6 +83,17 @@ fn a_string_beyond_the_limit_of_kafka_closes_the_connection() {
 }
 
 #[test]
+fn an_error_that_quotes_the_longest_string_is_truncated() {
+    let (broker, mut wire) = start();
+    let key = "k".repeat(LONGEST_STRING);
+    let topic = requests::new_topic("other", 1, 1, &[(key.as_str(), "1")]);
+
+    let response = wire.call(2, &requests::create_topics([topic], TIMEOUT));
+    assert_ne!(response.topics[0].error_code, 0);
+    broker.finish();
+}
+
+#[test]
 fn a_request_may_name_100_000_partitions_but_not_a_million() {
     let (broker, mut wire) = start();
     let partitions = (0..100_000).map(|index| (index, 0));

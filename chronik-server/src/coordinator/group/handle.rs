@@ -10,7 +10,7 @@ use chronik_core::pool::Tenant;
 use chronik_core::transaction::End;
 
 use crate::broker::Broker;
-use crate::coordinator::runtime::{Leadership, RuntimeError, RuntimeHandle};
+use crate::coordinator::runtime::{Leadership, MemoryGuard, RuntimeError, RuntimeHandle};
 use crate::telemetry::metrics::Pool;
 
 /// Sends requests to this node's group coordinator. Cheap to clone.
@@ -41,10 +41,11 @@ impl CoordinatorHandle {
         node.ok_or(GroupError::CoordinatorNotAvailable)
     }
 
-    /// Returns a handle whose requests count against this tenant's share of the coordinator's time.
-    pub(crate) fn for_tenant(&self, tenant: Tenant) -> CoordinatorHandle {
+    /// Returns a handle whose requests count against this tenant's share of the coordinator's time, and hold
+    /// `memory` while they are queued.
+    pub(crate) fn for_tenant(&self, tenant: Tenant, memory: MemoryGuard) -> CoordinatorHandle {
         let mut handle = self.clone();
-        handle.runtime = self.runtime.for_tenant(tenant);
+        handle.runtime = self.runtime.for_tenant(tenant, Some(memory));
         handle
     }
 

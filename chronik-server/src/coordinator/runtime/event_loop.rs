@@ -321,7 +321,12 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     fn finish_call(&mut self, group: GroupUid, request: M::Request) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             let (reply, _) = oneshot::channel();
-            partition.submit(self.clock.now_ms(), PendingRequest { request, reply });
+            let pending = PendingRequest {
+                request,
+                reply,
+                _memory: None,
+            };
+            partition.submit(self.clock.now_ms(), pending);
         }
     }
 

@@ -9,6 +9,7 @@ use chronik_core::pool::Tenant;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
+use super::MemoryGuard;
 use super::partition::PendingRequest;
 use super::topic::{self, InternalTopic};
 use crate::broker::{Broker, ReadError};
@@ -50,6 +51,7 @@ pub(super) struct Message<M: StateMachine> {
 pub(crate) struct RuntimeHandle<M: StateMachine> {
     /// Whose turn the requests wait for. The nodes' own requests and the admin API share the default.
     tenant: Tenant,
+    memory: Option<MemoryGuard>,
     /// Shared, because a handle is copied for every request.
     broker: Arc<Broker>,
     topic: InternalTopic,
@@ -58,7 +60,7 @@ pub(crate) struct RuntimeHandle<M: StateMachine> {
 
 impl<M: StateMachine> Clone for RuntimeHandle<M> {
     fn clone(&self) -> Self {
-        self.for_tenant(self.tenant.clone())
+        self.for_tenant(self.tenant.clone(), self.memory.clone())
     }
 }
 
@@ -70,15 +72,17 @@ impl<M: StateMachine> RuntimeHandle<M> {
     ) -> Self {
         RuntimeHandle {
             tenant: Tenant::default(),
+            memory: None,
             broker: Arc::new(broker),
             topic,
             inbox,
         }
     }
 
-    pub(crate) fn for_tenant(&self, tenant: Tenant) -> Self {
+    pub(crate) fn for_tenant(&self, tenant: Tenant, memory: Option<MemoryGuard>) -> Self {
         RuntimeHandle {
             tenant,
+            memory,
             broker: self.broker.clone(),
             topic: self.topic,
             inbox: self.inbox.clone(),
@@ -208,7 +212,11 @@ impl<M: StateMachine> RuntimeHandle<M> {
         let message = Message {
             tenant: self.tenant.clone(),
             route,
-            request: PendingRequest { request, reply },
+            request: PendingRequest {
+                request,
+                reply,
+                _memory: self.memory.clone(),
+            },
         };
         if let Err(error) = self.inbox.try_send(message) {
             if matches!(error, TrySendError::Full(_)) {

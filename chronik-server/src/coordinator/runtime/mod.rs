@@ -19,6 +19,7 @@ mod pieces;
 mod tests;
 mod topic;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) use driver::{Call, Driver};
@@ -28,6 +29,10 @@ pub(crate) use load::LoadError;
 pub(super) use load::read_local_image;
 pub(super) use topic::InternalTopic;
 pub(crate) use topic::partition_index;
+
+/// Keeps a client's request charged to its user until it is dropped. A queued request outlives a connection that closes,
+/// so without this a client could fill the queue with large requests that count against no budget.
+pub(crate) type MemoryGuard = Arc<dyn Send + Sync>;
 
 #[derive(Clone, Debug)]
 pub struct RuntimeOptions {

@@ -15,6 +15,7 @@ use chronik_records::BatchHeader;
 use chronik_records::batch::HEADER_LEN;
 use tokio::sync::oneshot;
 
+use super::MemoryGuard;
 use super::load::Loaded;
 use super::{RuntimeError, batch, pieces};
 use crate::broker::{self, Acks, Appended, Appends, PendingAppend};
@@ -32,6 +33,8 @@ type ReplySender<M> = oneshot::Sender<Result<<M as StateMachine>::Reply, Runtime
 pub(super) struct PendingRequest<M: StateMachine> {
     pub(super) request: M::Request,
     pub(super) reply: ReplySender<M>,
+    /// Held until the state machine has taken the request, or it is rejected.
+    pub(super) _memory: Option<MemoryGuard>,
 }
 
 pub(super) struct Partition<M: StateMachine> {

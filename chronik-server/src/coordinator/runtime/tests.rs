@@ -1,5 +1,7 @@
 //! Batches survive a round trip, groups find the partition that Kafka would give them, and a stale image is not used.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
@@ -134,7 +136,14 @@ fn commit(
     });
 
     let (reply, response) = oneshot::channel();
-    partition.submit(0, PendingRequest { request, reply });
+    partition.submit(
+        0,
+        PendingRequest {
+            request,
+            reply,
+            _memory: None,
+        },
+    );
     let mut appends = Appends::default();
     let serving = partition.serving().unwrap();
     serving.flush(0, u64::MAX, &mut appends, &mut Vec::new());
@@ -268,6 +277,7 @@ fn a_request_waits_for_a_long_load_only_for_a_while() {
         partition.submit(
             now_ms,
             PendingRequest {
+                _memory: None,
                 request: Request::List,
                 reply,
             },
@@ -277,4 +287,23 @@ fn a_request_waits_for_a_long_load_only_for_a_while() {
     partition.reject_waiting(2);
     assert_eq!(early.try_recv(), Ok(Err(RuntimeError::Loading)));
     assert_eq!(late.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+}
+
+#[test]
+fn a_waiting_request_keeps_its_memory_after_its_client_has_left() {
+    let mut partition = Partition::<Coordinator>::loading(GroupUid::FIRST_PARTITION, EPOCH);
+    let memory = Arc::new(());
+    let (reply, response) = oneshot::channel();
+    let pending = PendingRequest {
+        request: Request::List,
+        reply,
+        _memory: Some(memory.clone()),
+    };
+    partition.submit(1, pending);
+
+    drop(response);
+    assert_eq!(Arc::strong_count(&memory), 2);
+
+    partition.reject_waiting(2);
+    assert_eq!(Arc::strong_count(&memory), 1);
 }

@@ -13,7 +13,7 @@ use chronik_core::transaction_coordinator::{
 use tokio::time::Instant;
 
 use crate::broker::Broker;
-use crate::coordinator::runtime::{RuntimeError, RuntimeHandle};
+use crate::coordinator::runtime::{MemoryGuard, RuntimeError, RuntimeHandle};
 
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -50,10 +50,11 @@ impl TransactionHandle {
         node.ok_or(TransactionError::Unavailable)
     }
 
-    /// Returns a handle whose requests count against this tenant's share of the coordinator's time.
-    pub(crate) fn for_tenant(&self, tenant: Tenant) -> TransactionHandle {
+    /// Returns a handle whose requests count against this tenant's share of the coordinator's time, and hold
+    /// `memory` while they are queued.
+    pub(crate) fn for_tenant(&self, tenant: Tenant, memory: MemoryGuard) -> TransactionHandle {
         let mut handle = self.clone();
-        handle.runtime = self.runtime.for_tenant(tenant);
+        handle.runtime = self.runtime.for_tenant(tenant, Some(memory));
         handle
     }
 

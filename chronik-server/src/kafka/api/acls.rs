@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
     DescribeAclsRequest, DescribeAclsResponse,
 };
 
-use super::convert::{code_and_message, text};
+use super::convert::{code_and_message, error_text, text};
 use super::{changes, security};
 use crate::audit::Event;
 use crate::kafka::error_code::{Rejection, rejection};
@@ -37,7 +37,7 @@ pub(in crate::kafka) async fn describe(
 pub(in crate::kafka) fn refuse_describe((error, message): Rejection) -> DescribeAclsResponse {
     DescribeAclsResponse::default()
         .with_error_code(error.number())
-        .with_error_message(Some(text(&message)))
+        .with_error_message(Some(error_text(&message)))
 }
 
 fn matching_resources(

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::changes;
-use super::convert::{code_and_message, node_id, text, timeout};
+use super::convert::{code_and_message, error_text, node_id, timeout};
 use crate::audit::Event;
 use crate::broker::View;
 use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
@@ -74,7 +74,7 @@ pub(in crate::kafka) fn refuse(
 ) -> AlterPartitionReassignmentsResponse {
     response(request, std::iter::repeat((error.number(), None)))
         .with_error_code(error.number())
-        .with_error_message(Some(text(&message)))
+        .with_error_message(Some(error_text(&message)))
 }
 
 /// Takes an error code and a message for each partition of the request.

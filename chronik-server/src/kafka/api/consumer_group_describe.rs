@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId,
 };
 
-use super::convert::{deduplicate, text, topic_name, uuid};
+use super::convert::{deduplicate, error_text, text, topic_name, uuid};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
@@ -27,7 +27,7 @@ pub(in crate::kafka) async fn handle(
         let described = found.unwrap_or_else(|(error, message)| {
             DescribedGroup::default()
                 .with_error_code(error.number())
-                .with_error_message(Some(text(&message)))
+                .with_error_message(Some(error_text(&message)))
         });
         let described = described.with_authorized_operations(operations);
         groups.push(described.with_group_id(GroupId(id)));

@@ -9,7 +9,7 @@ use kafka_protocol::messages::consumer_group_heartbeat_response::{Assignment, To
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use uuid::Uuid;
 
-use super::convert::{text, topic_id, uuid};
+use super::convert::{error_text, text, topic_id, uuid};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
@@ -26,7 +26,7 @@ pub(in crate::kafka) async fn handle(
         context.count_error(error);
         ConsumerGroupHeartbeatResponse::default()
             .with_error_code(error.number())
-            .with_error_message(Some(text(&message)))
+            .with_error_message(Some(error_text(&message)))
     })
 }
 

@@ -20,6 +20,11 @@ pub(in crate::kafka) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
+/// Cuts an error message to the longest string of the protocol. It may quote a client's string of that length.
+pub(super) fn error_text(message: &str) -> StrBytes {
+    text(&message[..message.floor_char_boundary(i16::MAX as usize)])
+}
+
 pub(in crate::kafka) fn topic_name(name: &str) -> TopicName {
     TopicName(text(name))
 }
@@ -60,7 +65,7 @@ pub(super) fn group_of(topic: &Topic, index: i32) -> Result<GroupUid, ErrorCode>
 pub(super) fn code_and_message<T>(result: &Result<T, Rejection>) -> (i16, Option<StrBytes>) {
     match result {
         Ok(_) => (ErrorCode::None.number(), None),
-        Err((error, message)) => (error.number(), Some(text(message))),
+        Err((error, message)) => (error.number(), Some(error_text(message))),
     }
 }
 

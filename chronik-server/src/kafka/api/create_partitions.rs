@@ -8,7 +8,7 @@ use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicR
 use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 use tokio::time::Instant;
 
-use super::convert::{node_id, repeated, text, timeout};
+use super::convert::{error_text, node_id, repeated, timeout};
 use super::{changes, mutation_quota};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
@@ -39,7 +39,7 @@ pub(in crate::kafka) async fn handle(
             Ok(()) => result.with_error_message(None),
             Err((error, message)) => result
                 .with_error_code(error.number())
-                .with_error_message(Some(text(&message))),
+                .with_error_message(Some(error_text(&message))),
         });
     }
 

@@ -14,7 +14,7 @@ use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse
 use kafka_protocol::protocol::StrBytes;
 
 use super::config_entries::{self, Source};
-use super::convert::{node_id, repeated, text, timeout, uuid};
+use super::convert::{error_text, node_id, repeated, text, timeout, uuid};
 use super::{changes, mutation_quota};
 use crate::broker::{Broker, CreateTopicError, TopicSpec};
 use crate::kafka::authorization::{self, Access};
@@ -313,14 +313,14 @@ fn result(
             .with_topic_id(uuid(topic.id))
             .with_topic_config_error_code(ErrorCode::TopicAuthorizationFailed.number()),
         Ok(topic) => result
-            .with_error_message(notice.as_deref().map(text))
+            .with_error_message(notice.as_deref().map(error_text))
             .with_topic_id(uuid(topic.id))
             .with_num_partitions(topic.partitions as i32)
             .with_replication_factor(topic.replication_factor as i16)
             .with_configs(Some(topic.configs)),
         Err((error, message)) => result
             .with_error_code(error.number())
-            .with_error_message(Some(text(&message)))
+            .with_error_message(Some(error_text(&message)))
             .with_configs(None),
     }
 }

@@ -9,7 +9,7 @@ use kafka_protocol::messages::describe_configs_response::{
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
 use super::config_entries::{self, Detail, Resource, Source};
-use super::convert::{deduplicate, text};
+use super::convert::{deduplicate, error_text};
 use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -66,7 +66,7 @@ fn result(
         }
         Err((error, message)) => result
             .with_error_code(error.number())
-            .with_error_message(Some(text(&message))),
+            .with_error_message(Some(error_text(&message))),
     }
 }
 

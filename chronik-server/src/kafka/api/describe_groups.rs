@@ -6,7 +6,7 @@ use chronik_core::consumer_group::message::{
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 
-use super::convert::{deduplicate, text};
+use super::convert::{deduplicate, error_text, text};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -52,7 +52,7 @@ fn unknown(version: i16, id: &str) -> DescribedGroup {
         return dead;
     }
     dead.with_error_code(ErrorCode::GroupIdNotFound.number())
-        .with_error_message(Some(text(&format!("there is no classic group {id}"))))
+        .with_error_message(Some(error_text(&format!("there is no classic group {id}"))))
 }
 
 fn described(group: GroupDescription) -> DescribedGroup {

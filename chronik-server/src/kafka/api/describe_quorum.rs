@@ -5,7 +5,7 @@ use kafka_protocol::messages::describe_quorum_response::{
 };
 use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 
-use super::convert::{broker_id, text};
+use super::convert::{broker_id, error_text, text};
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 use crate::rpc::{Quorum, QuorumMember};
@@ -49,7 +49,7 @@ pub(in crate::kafka) async fn handle(
 pub(in crate::kafka) fn refuse((error, message): Rejection) -> DescribeQuorumResponse {
     DescribeQuorumResponse::default()
         .with_error_code(error.number())
-        .with_error_message(Some(text(&message)))
+        .with_error_message(Some(error_text(&message)))
 }
 
 fn describe(index: i32, quorum: &Quorum) -> PartitionData {

@@ -11,7 +11,7 @@ use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaE
 use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
 
 use super::changes;
-use super::convert::{text, timeout, topic_name};
+use super::convert::{error_text, timeout, topic_name};
 use crate::broker::View;
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
@@ -170,5 +170,5 @@ fn row(index: i32, error: ErrorCode) -> PartitionResult {
     PartitionResult::default()
         .with_partition_id(index)
         .with_error_code(error.number())
-        .with_error_message(message.map(text))
+        .with_error_message(message.map(error_text))
 }

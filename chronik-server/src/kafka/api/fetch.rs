@@ -25,7 +25,7 @@ use crate::broker::{FetchLimits, Fetched, ReadError, ReadPartition, ReadSession,
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::budget::Reservation;
 use crate::kafka::codec::response::Hold;
-use crate::kafka::dispatch::Outcome;
+use crate::kafka::dispatch::{Outcome, Reply};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::FetchPermit;
@@ -50,6 +50,22 @@ const STORAGE_ERROR_FROM: i16 = 6;
 const FOLLOWERS_FROM: i16 = 11;
 /// The session id of a response without a session.
 const NO_SESSION: i32 = 0;
+
+/// Serves a fetch off the I/O threads. Even an empty request may read every partition of a large session, or free them.
+pub(in crate::kafka) fn handle_as_heavy(
+    context: RequestContext,
+    request: FetchRequest,
+    permit: FetchPermit,
+) -> Reply {
+    let charge = context.charge().clone();
+    let span = context.span().clone();
+    let mut reply: Reply = Box::pin(handle(context, request, permit));
+    if span.is_sampled() {
+        reply = Box::pin(span.run(reply));
+    }
+
+    charge.continue_as_heavy(reply)
+}
 
 pub(in crate::kafka) async fn handle(
     context: RequestContext,

@@ -7,7 +7,7 @@ use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::convert::{broker_id, deduplicate, text};
+use super::convert::{broker_id, deduplicate, error_text, text};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
@@ -103,5 +103,5 @@ fn error_response(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator
         .with_node_id(NO_NODE)
         .with_port(-1)
         .with_error_code(error.number())
-        .with_error_message(Some(text(message)))
+        .with_error_message(Some(error_text(message)))
 }

@@ -11,7 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::config_change::{Changes, Target};
 use super::config_entries;
-use super::convert::{repeated, text};
+use super::convert::{error_text, repeated};
 use crate::broker::Broker;
 use crate::kafka::authorization::Access;
 use crate::kafka::error_code::{ErrorCode, Rejection};
@@ -46,7 +46,7 @@ pub(in crate::kafka) async fn handle(
             Ok(()) => response.with_error_message(None),
             Err((error, message)) => response
                 .with_error_code(error.number())
-                .with_error_message(Some(text(&message))),
+                .with_error_message(Some(error_text(&message))),
         });
     }
 

@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     BrokerId, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
-use super::convert::{broker_id, text, topic_name};
+use super::convert::{broker_id, error_text, topic_name};
 use crate::kafka::error_code::Rejection;
 use crate::kafka::request_context::RequestContext;
 
@@ -45,7 +45,7 @@ pub(in crate::kafka) async fn handle(
 pub(in crate::kafka) fn refuse((error, message): Rejection) -> ListPartitionReassignmentsResponse {
     ListPartitionReassignmentsResponse::default()
         .with_error_code(error.number())
-        .with_error_message(Some(text(&message)))
+        .with_error_message(Some(error_text(&message)))
 }
 
 fn index_by_topic(topics: &[ListPartitionReassignmentsTopics]) -> HashMap<&str, HashSet<i32>> {

@@ -4,7 +4,7 @@ use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 
-use super::convert::text;
+use super::convert::error_text;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -30,5 +30,5 @@ pub(in crate::kafka) async fn authenticate(
     };
     SaslAuthenticateResponse::default()
         .with_error_code(ERROR.number())
-        .with_error_message(Some(text(message)))
+        .with_error_message(Some(error_text(message)))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use super::changes;
-use super::convert::{node_id, text};
+use super::convert::{error_text, node_id};
 use crate::kafka::error_code::{Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
 
@@ -31,5 +31,5 @@ pub(in crate::kafka) async fn handle(
 pub(in crate::kafka) fn refuse((error, message): Rejection) -> UnregisterBrokerResponse {
     UnregisterBrokerResponse::default()
         .with_error_code(error.number())
-        .with_error_message(Some(text(&message)))
+        .with_error_message(Some(error_text(&message)))
 }

@@ -5,7 +5,7 @@ use kafka_protocol::messages::update_features_response::UpdatableFeatureResult;
 use kafka_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 
 use super::api_versions::finalized_features;
-use super::convert::text;
+use super::convert::error_text;
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 
@@ -37,5 +37,5 @@ pub(in crate::kafka) async fn handle(
 pub(in crate::kafka) fn refuse((error, message): Rejection) -> UpdateFeaturesResponse {
     UpdateFeaturesResponse::default()
         .with_error_code(error.number())
-        .with_error_message(Some(text(&message)))
+        .with_error_message(Some(error_text(&message)))
 }

@@ -19,6 +19,8 @@ use crate::telemetry::metrics::{Metrics, Pool};
 const TOPIC_IDS_FROM: i16 = 13;
 /// No topic has a longer name. A session keeps none, so that its partition count bounds its memory.
 const MAX_NAME_BYTES: usize = 249;
+/// The fetches of a session with more partitions are heavy requests.
+const LIGHT_SESSION_PARTITIONS: usize = 2_048;
 
 type Key = (TopicKey, i32);
 /// Empty once the session is evicted. The evicting request frees it, because the session's own connection may be idle.
@@ -140,6 +142,14 @@ impl FetchSession {
 
     pub(super) fn id(&self) -> i32 {
         self.id
+    }
+
+    /// Whether a visit to all its partitions takes too long for an I/O thread.
+    pub(in crate::kafka) fn is_large(&self) -> bool {
+        let partitions = lock(&self.state)
+            .as_ref()
+            .map_or(0, Session::partition_count);
+        partitions > LIGHT_SESSION_PARTITIONS
     }
 
     pub(super) fn marks(&self) -> &Arc<SessionMarks> {
