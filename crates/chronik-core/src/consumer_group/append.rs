@@ -170,7 +170,16 @@ impl Purpose {
             }
             Purpose::DeleteGroup { ticket, .. } => {
                 group.enter(Phase::Empty, context.now_ms);
-                context.reply(ticket, Reply::DeleteGroup(error.map_or(Ok(()), Err)));
+
+                // The tombstones of a large group take several appends, and an earlier one may have failed.
+                let image = context.image.group(&group_id);
+                let has_offsets = image.is_some_and(|image| !image.offsets.is_empty());
+                let result = match error {
+                    Some(error) => Err(error),
+                    None if has_offsets => Err(GroupError::CoordinatorNotAvailable),
+                    None => Ok(()),
+                };
+                context.reply(ticket, Reply::DeleteGroup(result));
             }
             Purpose::Emptied { .. } | Purpose::Owner { .. } | Purpose::Tombstones { .. } => {}
         }

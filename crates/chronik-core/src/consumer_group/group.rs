@@ -18,6 +18,11 @@ use super::records::{GroupMetadata, MemberMetadata, OffsetKey, Record};
 use super::subscription;
 use crate::pool::Tenant;
 
+/// The tombstones of one append take about this much at most, which fits into a batch at every segment size.
+const TOMBSTONE_BATCH_BYTES: usize = 512 << 10;
+/// What the record of a tombstone takes, apart from the names in its key.
+const TOMBSTONE_OVERHEAD_BYTES: usize = 32;
+
 #[derive(Clone, Debug)]
 pub(super) struct ConsumerGroup {
     pub(super) id: String,
@@ -348,8 +353,46 @@ impl ConsumerGroup {
         records: Vec<Record>,
         purpose: Purpose,
     ) {
+        let is_deletion = matches!(
+            purpose,
+            Purpose::Tombstones { .. } | Purpose::DeleteGroup { .. }
+        );
+        let records = if is_deletion {
+            self.store_excess_tombstones(context, records)
+        } else {
+            records
+        };
+
         self.appends_in_flight += 1;
         context.append(records, purpose);
+    }
+
+    /// A group collects its offsets over many commits, so their tombstones may not fit into one batch. This appends full
+    /// batches of them ahead, and returns the remaining records in their order.
+    fn store_excess_tombstones(
+        &mut self,
+        context: &mut Context<'_>,
+        records: Vec<Record>,
+    ) -> Vec<Record> {
+        let mut remaining: Vec<Record> = Vec::new();
+        let mut bytes = 0;
+        for record in records {
+            if bytes >= TOMBSTONE_BATCH_BYTES {
+                let batch = remaining
+                    .extract_if(.., |record| matches!(record, Record::Offset { .. }))
+                    .collect();
+                let group = self.id.clone();
+                self.appends_in_flight += 1;
+                context.append(batch, Purpose::Tombstones { group });
+                bytes = 0;
+            }
+
+            if let Record::Offset { key, .. } = &record {
+                bytes += TOMBSTONE_OVERHEAD_BYTES + key.group.len() + key.topic.len();
+            }
+            remaining.push(record);
+        }
+        remaining
     }
 
     /// Returns the offsets that are committed, pending or in flight.

@@ -106,7 +106,18 @@ fn store_assignment(
         .values()
         .map(|member| member.assignment.len())
         .sum();
-    if new_bytes > old_bytes + free_bytes {
+
+    // Even without room, the members may take over the partitions of those that have left since the stored generation.
+    let mut stored_bytes = 0;
+    if let Some(image) = context.image.group(&group.id)
+        && let Some(stored) = &image.metadata
+    {
+        for member in &stored.members {
+            stored_bytes += member.assignment.len();
+        }
+    }
+
+    if new_bytes > old_bytes + free_bytes && new_bytes > stored_bytes {
         group.abandon_assignment(context, GroupError::NoRoomForMembers);
         return group.prepare(context);
     }

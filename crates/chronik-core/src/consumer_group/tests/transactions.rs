@@ -144,6 +144,32 @@ fn a_tenant_without_room_still_advances_its_offsets_in_transactions() {
     assert!(is_appended(&mut full, commit(0, 20)));
 }
 
+#[test]
+fn the_tombstones_of_a_large_group_take_several_batches() {
+    let group = "g".repeat(32_000);
+    let mut coordinator = Coordinator::load(Config::default(), Image::default(), 0);
+    for producer_id in 0..100 {
+        assert!(is_appended(
+            &mut coordinator,
+            commit_as(&group, producer_id)
+        ));
+    }
+
+    let mut actions = Vec::new();
+    let ticket = Ticket(0);
+    let request = Request::DeleteGroup { group };
+    coordinator.step(0, Event::Request { ticket, request }, &mut actions);
+
+    let mut tombstones = 0;
+    for action in actions {
+        if let Action::Append { records, .. } = action {
+            assert!(records.len() * 32_000 < 1 << 20);
+            tombstones += records.len();
+        }
+    }
+    assert_eq!(tombstones, 101);
+}
+
 fn commit_as(tenant: &str, producer_id: i64) -> Request {
     let partition = CommittedPartition {
         partition: producer_id as i32,
