@@ -6,10 +6,11 @@
 //! then reports that in its heartbeats, closes its client connections, and fails `/healthz` and `/readyz`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use chronik_admin::LogCode;
+use tokio::runtime::{Handle, RuntimeMetrics};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -34,6 +35,8 @@ struct Deadline {
     origin: Instant,
     /// When the thread has to report again, in milliseconds after `origin`.
     due_ms: AtomicU64,
+    /// Set if a task reports for a whole runtime.
+    runtime: OnceLock<RuntimeMetrics>,
 }
 
 struct WatchedThread {
@@ -41,6 +44,8 @@ struct WatchedThread {
     deadline: Weak<Deadline>,
     /// The deadline at the last check.
     seen_due_ms: u64,
+    /// What [`Deadline::finished_work`] returned at the last check.
+    seen_work: Duration,
     /// How long the thread has been overdue. This adds up checks instead of reading the clock, so that a pause of the
     /// whole process, which stops the checks too, is not blamed on one thread.
     overdue: Duration,
@@ -52,11 +57,13 @@ impl ProgressMonitor {
         let deadline = Arc::new(Deadline {
             origin: Instant::now(),
             due_ms: AtomicU64::new(0),
+            runtime: OnceLock::new(),
         });
         self.lock_threads().push(WatchedThread {
             name: name.into(),
             deadline: Arc::downgrade(&deadline),
             seen_due_ms: 0,
+            seen_work: Duration::ZERO,
             overdue: Duration::ZERO,
         });
         Progress(deadline)
@@ -66,6 +73,7 @@ impl ProgressMonitor {
     pub(crate) fn watch_runtime(&self, name: &str) -> impl Future<Output = ()> + use<> {
         let progress = self.watch(name);
         async move {
+            _ = progress.0.runtime.set(Handle::current().metrics());
             loop {
                 progress.expect_by(Instant::now() + RUNTIME_INTERVAL);
                 tokio::time::sleep(RUNTIME_INTERVAL).await;
@@ -125,12 +133,15 @@ impl ProgressMonitor {
             };
 
             let due_ms = deadline.due_ms.load(Ordering::Relaxed);
-            if due_ms == thread.seen_due_ms && due_ms < deadline.millis_at(now) {
+            let work = deadline.finished_work();
+            let is_unchanged = due_ms == thread.seen_due_ms && work == thread.seen_work;
+            if is_unchanged && due_ms < deadline.millis_at(now) {
                 thread.overdue += CHECK_INTERVAL;
             } else {
                 thread.overdue = Duration::ZERO;
             }
             thread.seen_due_ms = due_ms;
+            thread.seen_work = work;
             true
         });
 
@@ -152,6 +163,17 @@ impl Progress {
 }
 
 impl Deadline {
+    /// Returns for how long the workers of a runtime have run tasks. A worker adds to this between two tasks, so it
+    /// tells a frozen runtime from one whose reporting task only waits behind those of many clients.
+    fn finished_work(&self) -> Duration {
+        let Some(runtime) = self.runtime.get() else {
+            return Duration::ZERO;
+        };
+        (0..runtime.num_workers())
+            .map(|worker| runtime.worker_total_busy_duration(worker))
+            .sum()
+    }
+
     fn millis_at(&self, time: Instant) -> u64 {
         time.saturating_duration_since(self.origin).as_millis() as u64
     }
@@ -181,6 +203,28 @@ mod tests {
 
         progress.expect_by(late);
         assert_eq!(monitor.find_frozen(late, TIMEOUT), None);
+    }
+
+    #[tokio::test]
+    async fn a_runtime_is_frozen_only_if_it_runs_no_task_at_all() {
+        let monitor = ProgressMonitor::default();
+        let overdue = monitor.watch("worker");
+        _ = overdue.0.runtime.set(Handle::current().metrics());
+
+        let late = Instant::now() + Duration::from_secs(3600);
+        for _ in 0..8 {
+            let work = overdue.0.finished_work();
+            while overdue.0.finished_work() == work {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            assert_eq!(monitor.find_frozen(late, TIMEOUT), None);
+        }
+
+        // Without an await, this test blocks the runtime's only thread.
+        for _ in 0..3 {
+            assert_eq!(monitor.find_frozen(late, TIMEOUT), None);
+        }
+        assert_eq!(monitor.find_frozen(late, TIMEOUT), Some("worker".into()));
     }
 
     #[test]

@@ -211,6 +211,9 @@ async fn serve_requests(
     let mut watched = stopping.clone();
     let mut stop = pin!(stopped(&mut watched));
     loop {
+        // Requests that are already buffered need no I/O, so nothing else would let other connections take their turn.
+        tokio::task::coop::consume_budget().await;
+
         tokio::select! {
             biased;
             outcome = state.in_flight.next(), if state.may_finish() => state.finish(outcome)?,

@@ -26,13 +26,22 @@ pub(super) struct Accounts {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Charge {
     owner: Tenant,
-    members_bytes: usize,
-    offsets_bytes: usize,
+    members: PoolCharge,
+    offsets: PoolCharge,
+}
+
+#[derive(Clone, Debug, Default)]
+struct PoolCharge {
+    bytes: usize,
+    /// What did not fit into the owner's share.
+    excess_bytes: usize,
 }
 
 #[derive(Debug, Default)]
 struct Pool {
     ledger: Ledger,
+    /// What each tenant holds beyond its share. It counts only against that tenant.
+    excess: Ledger,
     capacity: usize,
 }
 
@@ -77,37 +86,42 @@ impl Accounts {
 
         let charge = &mut group.charge;
         self.members
-            .adjust(&charge.owner, &mut charge.members_bytes, members_bytes);
+            .adjust(&charge.owner, &mut charge.members, members_bytes);
         self.offsets
-            .adjust(&charge.owner, &mut charge.offsets_bytes, offsets_bytes);
+            .adjust(&charge.owner, &mut charge.offsets, offsets_bytes);
     }
 
     pub(super) fn release(&mut self, charge: &Charge) {
-        self.members
-            .ledger
-            .release(&charge.owner, charge.members_bytes);
-        self.offsets
-            .ledger
-            .release(&charge.owner, charge.offsets_bytes);
+        self.members.release(&charge.owner, &charge.members);
+        self.offsets.release(&charge.owner, &charge.offsets);
     }
 }
 
 impl Pool {
     fn room_for(&self, tenant: &Tenant) -> usize {
-        self.ledger.room_for(tenant, self.capacity)
+        let room = self.ledger.room_for(tenant, self.capacity);
+        room.saturating_sub(self.excess.held_by(tenant))
+    }
+
+    fn release(&mut self, owner: &Tenant, charge: &PoolCharge) {
+        self.ledger.release(owner, charge.bytes);
+        self.excess.release(owner, charge.excess_bytes);
     }
 
     /// A group can be larger than what was admitted, for example after the limit was lowered, or by the assignment that
     /// the coordinator computes. The charge then stops at the owner's share: the owner is refused, and others are not.
-    fn adjust(&mut self, owner: &Tenant, charged: &mut usize, actual: usize) {
-        if actual < *charged {
-            self.ledger.release(owner, *charged - actual);
-            *charged = actual;
-        } else if actual > *charged {
-            let added = (actual - *charged).min(self.room_for(owner));
-            self.ledger.charge(owner, added);
-            *charged += added;
+    fn adjust(&mut self, owner: &Tenant, charge: &mut PoolCharge, actual: usize) {
+        if actual == charge.bytes && charge.excess_bytes == 0 {
+            return;
         }
+
+        let room = self.ledger.room_for(owner, self.capacity);
+        self.release(owner, charge);
+
+        charge.bytes = actual.min(charge.bytes + room);
+        charge.excess_bytes = actual - charge.bytes;
+        self.ledger.charge(owner, charge.bytes);
+        self.excess.charge(owner, charge.excess_bytes);
     }
 }
 
@@ -136,4 +150,29 @@ pub(super) fn metadata_bytes(metadata: &GroupMetadata) -> usize {
         bytes += member.subscription.len() + member.assignment.len();
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_exceeds_a_share_is_paid_back_before_its_owner_gets_room_again() {
+        let mut pool = Pool {
+            capacity: 800,
+            ..Pool::default()
+        };
+        let greedy = Tenant::named("greedy");
+        let mut small = PoolCharge::default();
+        let mut large = PoolCharge::default();
+        pool.adjust(&greedy, &mut small, 100);
+        pool.adjust(&greedy, &mut large, 5_000);
+
+        pool.release(&greedy, &small);
+        assert_eq!(pool.room_for(&greedy), 0);
+        assert!(pool.room_for(&Tenant::named("modest")) > 0);
+
+        pool.release(&greedy, &large);
+        assert_eq!(pool.room_for(&greedy), 700);
+    }
 }
