@@ -531,6 +531,11 @@ fn log_config_warning(topic: &str, key: &str, value: &str) {
 fn check_assignments(view: &View, assignments: &[Vec<NodeId>]) -> Option<Vec<Vec<NodeId>>> {
     let factor = assignments.first()?.len();
     let is_valid = |replicas: &Vec<NodeId>| {
+        // The search for a repeated node is quadratic, and a client can send a list of any length.
+        if replicas.len() > view.catalog.nodes.len() {
+            return false;
+        }
+
         let distinct = replicas
             .iter()
             .enumerate()
