@@ -1,8 +1,6 @@
 //! Leadership transfers, node failures, and clusters without a leader.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use chronik_local::{ChronikOptions, wait};
@@ -12,7 +10,9 @@ use super::{ALL, CHANGE_BOUND, Three};
 use crate::support::admin_events::stream_events;
 use crate::support::disks::small_disk;
 use crate::support::kcat::load_into;
-use crate::support::{drive, server, test_dir};
+use crate::support::partitions::try_produce;
+use crate::support::wire::Wire;
+use crate::support::{server, test_dir};
 
 /// Upper bound for a read-only command, whichever nodes are unreachable.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -201,7 +201,12 @@ fn a_transfer_to_a_lagging_replica_is_rejected() {
     );
 
     three.cluster.node(3).pause().expect("a running node");
-    write(&three, LAG);
+    // A client library might bootstrap from the frozen node, and wait for it until it no longer counts as alive.
+    let mut leader = Wire::connect_to(three.cluster.node(1).kafka_address());
+    for _ in 0..LAG {
+        assert_eq!(try_produce(&mut leader, "orders", 0, "record"), 0);
+    }
+
     let rejected = transfer_to("3");
     assert_eq!(rejected.code, 11, "{rejected:?}");
 
@@ -408,19 +413,6 @@ fn an_unreachable_cluster_exits_with_3() {
         table.stdout.is_empty() && table.stderr.starts_with("error: "),
         "{table:?}"
     );
-}
-
-/// Produces this many batches sequentially: each is its own entry, and two nodes have written it before the next is
-/// sent.
-fn write(three: &Three, batches: usize) {
-    let input = three.dir.path().join("records.txt");
-    fs::write(&input, "record\n".repeat(batches)).expect("an input file");
-    let mut kcat = Command::new("kcat");
-    kcat.args(["-b", &three.cluster.bootstrap(), "-P", "-t", "orders", "-l"]);
-    kcat.arg(&input);
-    kcat.args(["-X", "batch.num.messages=1", "-X", "acks=all"]);
-    kcat.args(["-X", "max.in.flight.requests.per.connection=1"]);
-    drive("kcat", &mut kcat);
 }
 
 fn group_of(three: &Three, name: &str) -> Value {
