@@ -368,6 +368,7 @@ mod tests {
             group: GROUP,
             replicas: nodes.to_vec(),
             initial_voters: Vec::new(),
+            assigned_incarnations: Vec::new(),
             original_replicas: Vec::new(),
             stable_replicas: Vec::new(),
             reassigned_at: 0,

@@ -178,11 +178,14 @@ fn assert_refused_while_a_disk_hangs(command: &[&str]) {
     let _in_flight = wire.send(9, &request);
     await_finding(&three, &[1], "DISK_STALLED");
 
+    // The node with the hung disk must count itself too.
+    for asked in [1, 3] {
     let refused = wait::until("the refusal", CHANGE_BOUND, || {
-        let ended = three.run_on(&[1], command);
+        let ended = three.run_on(&[asked], command);
         (ended.code != 0 && format!("{ended:?}").contains("WOULD_LOSE_QUORUM")).then_some(())
     });
-    assert!(refused.is_ok(), "{:?}", three.run_on(&[1], command));
+    assert!(refused.is_ok(), "{:?}", three.run_on(&[asked], command));
+}
 }
 
 #[test]

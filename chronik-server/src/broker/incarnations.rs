@@ -115,8 +115,8 @@ impl Incarnations {
         if let RollbackVerdict::NoMajority(group) = &verdict
             && ending == Some(Ending::Replaced)
         {
-            if let Some(recovered) = find_partition_recovered_on(&view, node) {
-                return Some(RollbackVerdict::NoMajority(recovered));
+            if let Some(partition) = find_partition_needing_current_directory(&view, node) {
+                return Some(RollbackVerdict::NoMajority(partition));
             }
 
             // The node asks only while its successor is not running. Typically that was one start without its volume.
@@ -265,19 +265,19 @@ impl Incarnations {
     }
 }
 
-/// Names a partition that was recovered on the node's current data directory, and still depends on the node. No
-/// earlier incarnation is a voter of it, so reinstating one would leave it without a leader.
-fn find_partition_recovered_on(view: &View, node: NodeId) -> Option<String> {
+/// Names a partition that was created, reassigned or recovered while the node had its current data directory, and has
+/// no majority without the node. No other incarnation is a voter of it, so reinstating one would leave it without a
+/// leader.
+fn find_partition_needing_current_directory(view: &View, node: NodeId) -> Option<String> {
     let catalog = &view.catalog;
+    let current = catalog.incarnation(node);
     for topic in catalog.topics.values() {
         for (number, partition) in topic.partitions.iter().enumerate() {
-            let Some(forced) = catalog.recoveries.forced_leader(partition.group) else {
-                continue;
-            };
-            if forced.replica != catalog.replica_in(partition, node) {
+            if !partition.was_assigned_to(node, current) {
                 continue;
             }
 
+            // A leader that has just lost its only follower has not stepped down yet.
             let leader = view.reachable_leader(partition.group).node;
             if partition.replicas.len() <= 2 || leader.is_none_or(|leader| leader == node) {
                 return Some(format!("partition {}/{number}", topic.name));

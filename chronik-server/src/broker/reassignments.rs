@@ -15,18 +15,23 @@ use tokio::time::Instant;
 use super::{MetadataWatch, Proposals, ProposeError, View};
 use crate::clock;
 use crate::peer::{Peers, SuspectReason};
+use crate::shard::ShardRouter;
 
 /// Changes which nodes host replicas.
 #[derive(Clone)]
 pub struct Reassignments {
+    node: NodeId,
+    shard: ShardRouter,
     metadata: MetadataWatch,
     proposals: Proposals,
     peers: Peers,
 }
 
 impl Reassignments {
-    pub(super) fn new(metadata: MetadataWatch, proposals: Proposals, peers: Peers) -> Self {
+    pub(super) fn new(node: NodeId, shard: ShardRouter, metadata: MetadataWatch, proposals: Proposals, peers: Peers) -> Self {
         Reassignments {
+            node,
+            shard,
             metadata,
             proposals,
             peers,
@@ -148,8 +153,24 @@ impl Reassignments {
     }
 
     /// Checks that [`Reassignments::remove_node`] would begin now.
-    pub fn check_removal(&self, node: NodeId) -> Result<(), CatalogError> {
-        plan_voters_for_removal(&self.metadata.view(), &self.peers, node).map(drop)
+    pub async fn check_removal(&self, node: NodeId) -> Result<(), CatalogError> {
+        let view = self.metadata.view();
+        self.plan_voters_for_removal(&view, node).await.map(drop)
+    }
+
+    async fn plan_voters_for_removal(&self, view: &View, node: NodeId) -> Result<Vec<NodeId>, CatalogError> {
+        let inspection = self.shard.inspect().await;
+        let is_own_disk_working = inspection.is_some_and(|inspection| !inspection.is_disk_stalled);
+
+        // A node with a stalled disk is reachable, but acknowledges no entry.
+        let is_live = |other: NodeId| {
+            if other == self.node {
+                return is_own_disk_working;
+            }
+            !view.unreachable.contains_key(&other)
+                && self.peers.suspicion(other) != Some(SuspectReason::Stalled)
+        };
+        plan_voters_without(&view.catalog, node, is_live)
     }
 
     /// Permanently removes a node that no longer hosts any replica.
@@ -163,7 +184,7 @@ impl Reassignments {
     ) -> Result<Result<(), CatalogError>, ProposeError> {
         let deadline = Instant::now() + timeout;
         let view = self.metadata.view();
-        let wanted = match plan_voters_for_removal(&view, &self.peers, node) {
+        let wanted = match self.plan_voters_for_removal(&view, node).await {
             Ok(wanted) => wanted,
             Err(error) => return Ok(Err(error)),
         };
@@ -216,19 +237,6 @@ fn check_volumes(view: &View, moves: &[Reassignment]) -> Result<(), CatalogError
         }
     }
     Ok(())
-}
-
-fn plan_voters_for_removal(
-    view: &View,
-    peers: &Peers,
-    node: NodeId,
-) -> Result<Vec<NodeId>, CatalogError> {
-    // A node with a stalled disk is reachable, but acknowledges no entry.
-    let is_live = |other: NodeId| {
-        !view.unreachable.contains_key(&other)
-            && peers.suspicion(other) != Some(SuspectReason::Stalled)
-    };
-    plan_voters_without(&view.catalog, node, is_live)
 }
 
 fn time_until(deadline: Instant) -> Duration {

@@ -225,8 +225,9 @@ impl FenceMonitor {
     /// Says why the metadata leader does not reinstate this data directory.
     fn report_needed_directory(&self, group: &str) {
         let reason = format!(
-            "{group} was recovered on another data directory of this node, and cannot continue with this one; \
-             restart the node with the directory that it had during `partition recover`, even if that one began empty"
+            "{group} needs another data directory of this node, and cannot continue with this one; restart the node \
+             with the directory that it had last, even if that one began empty. To use this directory, first move \
+             that partition to other nodes with `chronikctl partition reassign`, or delete its topic"
         );
         let before = self.waiting_for.send_replace(Some(reason.clone()));
         if before.as_ref() != Some(&reason) {

@@ -157,11 +157,53 @@ fn an_earlier_volume_is_refused_after_a_recovery_on_the_later_one() {
     let mut three = Three::start();
     create_on(&three, TOPIC, &[3]);
     write_records(&three, TOPIC, "given up");
-    three.cluster.node_mut(3).kill().unwrap();
-    unmount(&three, 3);
-    three.cluster.node_mut(3).start().unwrap();
+    restart_without_volume(&mut three);
     let recover = ["partition", "recover", "--all", "--accept-data-loss", "-y"];
     await_output(&three, &recover, "recovered 1 partition");
+    assert_earlier_volume_is_refused(three);
+}
+
+#[test]
+#[ignore = "full: restarts a node three times"]
+fn an_earlier_volume_is_refused_after_a_recovery_on_the_other_replica() {
+    let mut three = Three::start();
+    create_on(&three, TOPIC, &[3, 2]);
+    write_records(&three, TOPIC, "before");
+    restart_without_volume(&mut three);
+    let recover = ["partition", "recover", "--all", "--accept-data-loss", "-y"];
+    await_output(&three, &recover, "recovered 1 partition");
+    await_healthy(&three);
+    assert_earlier_volume_is_refused(three);
+}
+
+#[test]
+fn an_earlier_volume_is_refused_while_a_topic_is_only_on_the_later_one() {
+    let mut three = Three::start();
+    restart_without_volume(&mut three);
+    create_on(&three, TOPIC, &[3]);
+    assert_earlier_volume_is_refused(three);
+}
+
+#[test]
+#[ignore = "full: restarts a node three times"]
+fn an_earlier_volume_is_refused_after_a_reassignment_to_the_later_one() {
+    let mut three = Three::start();
+    create_on(&three, TOPIC, &[2]);
+    restart_without_volume(&mut three);
+    await_healthy(&three);
+    let moved = three.run(&["partition", "reassign", "orders/0", "--to=3", "--yes"]);
+    assert_eq!(moved.code, 0, "{moved:?}");
+    assert_earlier_volume_is_refused(three);
+}
+
+fn restart_without_volume(three: &mut Three) {
+    three.cluster.node_mut(3).kill().unwrap();
+    unmount(three, 3);
+    three.cluster.node_mut(3).start().unwrap();
+}
+
+/// Gives node 3 its earlier volume back, and then the later one, on which the topic must continue.
+fn assert_earlier_volume_is_refused(mut three: Three) {
     let held = write_records(&three, TOPIC, "after");
 
     three.cluster.node_mut(3).kill().unwrap();
@@ -170,7 +212,7 @@ fn an_earlier_volume_is_refused_after_a_recovery_on_the_later_one() {
     fs::rename(&data_dir, &later).unwrap();
     fs::rename(volume(&three, 3), &data_dir).unwrap();
     three.cluster.spawn(&[3]).unwrap();
-    await_output(&three, &["doctor"], "orders/0 was recovered on another");
+    await_output(&three, &["doctor"], "orders/0 needs another data directory");
 
     three.cluster.node_mut(3).kill().unwrap();
     unmount(&three, 3);

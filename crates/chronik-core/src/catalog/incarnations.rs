@@ -51,6 +51,14 @@ impl Incarnations {
         self.latest.get(&node).map_or(1, |latest| latest.number)
     }
 
+    /// Returns each of these nodes with its latest incarnation.
+    pub(super) fn current_of(&self, nodes: &[NodeId]) -> Vec<(NodeId, u64)> {
+        nodes
+            .iter()
+            .map(|node| (*node, self.current(*node)))
+            .collect()
+    }
+
     /// Returns the highest incarnation of any node, or 0 if there is no node.
     pub(super) fn highest(&self) -> u64 {
         self.latest

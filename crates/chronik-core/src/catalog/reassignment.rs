@@ -215,6 +215,7 @@ pub(super) fn finish_reassignment(
         partition.count_removal(node);
     }
     partition.original_replicas.clear();
+    partition.assigned_incarnations = catalog.incarnations.current_of(&partition.replicas);
 
     // The second half of a rebuild is a reassignment back to the nodes that the partition had.
     if catalog.rebuilds.contains(&reassigned_at) {

@@ -220,6 +220,7 @@ fn force_leader(catalog: &mut Catalog, recovery: &PartitionRecovery) -> Result<(
     }
 
     discard_other_replicas(&mut partition, node, recovery.keeps_log)?;
+    partition.assigned_incarnations = catalog.incarnations.current_of(&partition.all_replicas());
     let leader = ForcedLeader {
         replica: catalog.replica_in(&partition, node),
         term: recovery.term,

@@ -43,6 +43,8 @@ pub struct Partition {
     pub replicas: Vec<NodeId>,
     /// The initial voters; a node that was wiped since then has a different replica id.
     pub initial_voters: Vec<ReplicaId>,
+    /// The incarnation of each replica's node at the latest recovery or finished reassignment; empty if there was none.
+    pub assigned_incarnations: Vec<(NodeId, u64)>,
     /// The replica nodes before the reassignment in progress; empty when there is none.
     pub original_replicas: Vec<NodeId>,
     /// The last stable assignment before the latest reassignment; empty if it was never recorded.
@@ -103,6 +105,7 @@ impl Partition {
             group,
             replicas,
             initial_voters,
+            assigned_incarnations: Vec::new(),
             original_replicas: Vec::new(),
             stable_replicas: Vec::new(),
             reassigned_at: 0,
@@ -122,6 +125,18 @@ impl Partition {
         self.replicas.contains(&node)
             || self.original_replicas.contains(&node)
             || self.observers.contains(&node)
+    }
+
+    /// Whether the partition got its present replicas while the node ran as this incarnation. The replica in any other
+    /// data directory of that node was no voter then.
+    pub fn was_assigned_to(&self, node: NodeId, incarnation: u64) -> bool {
+        if !self.assigned_incarnations.is_empty() {
+            return self.assigned_incarnations.contains(&(node, incarnation));
+        }
+
+        self.initial_voters
+            .iter()
+            .any(|voter| voter.node() == node && voter.incarnation() == incarnation)
     }
 
     pub fn is_reassigning(&self) -> bool {
