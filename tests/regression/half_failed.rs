@@ -180,12 +180,12 @@ fn assert_refused_while_a_disk_hangs(command: &[&str]) {
 
     // The node with the hung disk must count itself too.
     for asked in [1, 3] {
-    let refused = wait::until("the refusal", CHANGE_BOUND, || {
-        let ended = three.run_on(&[asked], command);
-        (ended.code != 0 && format!("{ended:?}").contains("WOULD_LOSE_QUORUM")).then_some(())
-    });
-    assert!(refused.is_ok(), "{:?}", three.run_on(&[asked], command));
-}
+        let refused = wait::until("the refusal", CHANGE_BOUND, || {
+            let ended = three.run_on(&[asked], command);
+            (ended.code != 0 && format!("{ended:?}").contains("WOULD_LOSE_QUORUM")).then_some(())
+        });
+        assert!(refused.is_ok(), "{:?}", three.run_on(&[asked], command));
+    }
 }
 
 #[test]

@@ -140,7 +140,13 @@ impl Broker {
                 proposals.clone(),
                 metrics.clone(),
             ),
-            reassignments: Reassignments::new(node, shard.clone(), metadata.clone(), proposals.clone(), peers.clone()),
+            reassignments: Reassignments::new(
+                node,
+                shard.clone(),
+                metadata.clone(),
+                proposals.clone(),
+                peers.clone(),
+            ),
             incarnations: Incarnations::new(
                 node,
                 shard.clone(),

@@ -28,7 +28,13 @@ pub struct Reassignments {
 }
 
 impl Reassignments {
-    pub(super) fn new(node: NodeId, shard: ShardRouter, metadata: MetadataWatch, proposals: Proposals, peers: Peers) -> Self {
+    pub(super) fn new(
+        node: NodeId,
+        shard: ShardRouter,
+        metadata: MetadataWatch,
+        proposals: Proposals,
+        peers: Peers,
+    ) -> Self {
         Reassignments {
             node,
             shard,
@@ -158,7 +164,11 @@ impl Reassignments {
         self.plan_voters_for_removal(&view, node).await.map(drop)
     }
 
-    async fn plan_voters_for_removal(&self, view: &View, node: NodeId) -> Result<Vec<NodeId>, CatalogError> {
+    async fn plan_voters_for_removal(
+        &self,
+        view: &View,
+        node: NodeId,
+    ) -> Result<Vec<NodeId>, CatalogError> {
         let inspection = self.shard.inspect().await;
         let is_own_disk_working = inspection.is_some_and(|inspection| !inspection.is_disk_stalled);
 

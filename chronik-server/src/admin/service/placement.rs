@@ -293,7 +293,10 @@ impl PlacementService {
         let node = NodeId(request.node_id);
         let reassignments = self.broker.reassignments();
         if request.dry_run {
-            reassignments.check_removal(node).await.map_err(catalog_error)?;
+            reassignments
+                .check_removal(node)
+                .await
+                .map_err(catalog_error)?;
         } else {
             match reassignments.remove_node(node, PROPOSE_TIMEOUT).await {
                 Ok(outcome) => outcome.map_err(catalog_error)?,
