@@ -87,6 +87,16 @@ impl DeletionGuard {
         }
     }
 
+    /// The views that are taken after this call have every change that was committed before the returned moment.
+    pub(crate) fn catalog_confirmed_at(&self) -> Option<Instant> {
+        let catalog = self.lock().catalog;
+        if catalog.is_applied {
+            catalog.confirmed_at
+        } else {
+            None
+        }
+    }
+
     pub(crate) fn is_catalog_current(&self, catalog: CatalogState) -> bool {
         let now = Instant::now();
         self.lock().guard.is_catalog_current(catalog, now)

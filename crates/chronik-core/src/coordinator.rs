@@ -43,7 +43,7 @@ pub trait StateMachine: Send + Sized + 'static {
     /// Starts serving, once the whole log is replayed.
     fn load(config: Self::Config, image: Self::Image, now_ms: u64) -> Self;
 
-    /// Shows the current catalog: once after loading, and before requests.
+    /// Shows the current catalog: once after loading, and before requests and events about the catalog.
     fn observe_catalog(&mut self, _catalog: &Catalog) {}
 
     /// Says what may expire: before every [`Event::Tick`].
@@ -103,6 +103,8 @@ pub enum Event<Request> {
     TopicsDeleted {
         topics: BTreeSet<String>,
     },
+    /// The catalog that was last shown has every change that was committed before the load. It comes once per load.
+    CatalogConfirmed,
     /// A timer tick, due at [`StateMachine::next_deadline_ms`].
     Tick,
 }

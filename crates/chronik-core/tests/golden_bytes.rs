@@ -166,6 +166,7 @@ fn offset_record(partition: i32, expires_at_ms: Option<i64>) -> Record {
         metadata: "note".to_owned(),
         committed_at_ms: NOW_MS,
         expires_at_ms,
+        topic_id: TopicId([7; 16]),
     };
     Record::Offset {
         key,

@@ -224,7 +224,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         {
             Some(partition) => {
                 if let Some(serving) = partition.serving() {
-                    serving.observe_catalog(&self.broker.view().catalog);
+                    serving.refresh_catalog(now_ms, &self.broker);
                 }
                 partition.submit(now_ms, request);
             }
@@ -262,7 +262,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             partition.reject_waiting(before_ms);
         }
 
-        self.report_deleted_topics();
+        self.report_catalog();
         self.report_key_count();
     }
 
@@ -476,7 +476,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         );
     }
 
-    fn report_deleted_topics(&mut self) {
+    fn report_catalog(&mut self) {
         let view = self.broker.view();
         let is_same = |old: &Topic, new: &Topic| old.id == new.id;
         let removed: BTreeSet<String> = self
@@ -495,13 +495,13 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
             .collect();
 
         self.seen = view.catalog.clone();
-        if removed.is_empty() {
-            return;
-        }
 
         let now_ms = self.clock.now_ms();
         for serving in self.partitions.values_mut().filter_map(Partition::serving) {
-            serving.on_topics_deleted(now_ms, removed.clone());
+            serving.refresh_catalog(now_ms, &self.broker);
+            if !removed.is_empty() {
+                serving.on_topics_deleted(now_ms, removed.clone());
+            }
         }
     }
 

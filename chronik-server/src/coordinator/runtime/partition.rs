@@ -1,6 +1,7 @@
 //! One partition of an internal topic that this node leads: first it loads, then it serves.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_core::catalog::Catalog;
@@ -72,6 +73,8 @@ pub(super) struct Serving<M: StateMachine> {
     snapshot_bytes: u64,
     lacks_records: bool,
     snapshot: Option<PendingSnapshot>,
+    /// When the load ended, until the catalog is confirmed as of a later moment.
+    unconfirmed_since: Option<Instant>,
 }
 
 type Transaction = (ProducerEpoch, Grant);
@@ -170,8 +173,9 @@ impl<M: StateMachine> Partition<M> {
             snapshot_bytes: loaded.snapshot_bytes,
             lacks_records: loaded.lacks_records,
             snapshot: None,
+            unconfirmed_since: Some(Instant::now()),
         };
-        serving.observe_catalog(catalog);
+        serving.machine.observe_catalog(catalog);
 
         let before = std::mem::replace(&mut self.stage, Stage::Serving(Box::new(serving)));
         if let Stage::Loading { waiting } = before {
@@ -244,8 +248,17 @@ impl<M: StateMachine> Serving<M> {
         );
     }
 
-    pub(super) fn observe_catalog(&mut self, catalog: &Catalog) {
-        self.machine.observe_catalog(catalog);
+    /// Shows the state machine the node's current catalog.
+    pub(super) fn refresh_catalog(&mut self, now_ms: u64, broker: &broker::Broker) {
+        // A confirmation covers only the views that are taken after it was read.
+        let confirmed = self
+            .unconfirmed_since
+            .take_if(|since| broker.deletion_guard().catalog_confirmed_at() >= Some(*since));
+        self.machine.observe_catalog(&broker.view().catalog);
+
+        if confirmed.is_some() {
+            self.step(now_ms, Event::CatalogConfirmed);
+        }
     }
 
     pub(super) fn on_topics_deleted(&mut self, now_ms: u64, topics: BTreeSet<String>) {

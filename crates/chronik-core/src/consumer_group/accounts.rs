@@ -12,7 +12,7 @@ use crate::pool::{Ledger, PoolUsage, Tenant};
 /// Estimates of the memory of a group, of a topic in it and of an offset, with their indexes but without their strings.
 const GROUP_BYTES: usize = 2_048;
 pub(super) const TOPIC_BYTES: usize = 768;
-const OFFSET_BYTES: usize = 96;
+const OFFSET_BYTES: usize = 112;
 /// How many maps have a group's id as their key.
 const GROUP_ID_COPIES: usize = 5;
 

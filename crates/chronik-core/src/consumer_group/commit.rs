@@ -8,6 +8,7 @@ use chronik_fault::injected;
 use super::accounts::{TOPIC_BYTES, offset_bytes, pending_offset_bytes};
 use super::append::Purpose;
 use super::coordinator::Context;
+use super::deleted_topics::current_topic_id;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
@@ -201,7 +202,7 @@ fn append_offsets(
             if error.is_none() {
                 records.push(offset_record(
                     group,
-                    context.now_ms,
+                    context,
                     request,
                     &topic.topic,
                     committed,
@@ -250,12 +251,12 @@ fn append_offsets(
 
 fn offset_record(
     group: &ConsumerGroup,
-    now_ms: u64,
+    context: &Context<'_>,
     request: &CommitRequest,
     topic: &str,
     committed: &CommittedPartition,
 ) -> Record {
-    let committed_at_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
+    let committed_at_ms = i64::try_from(context.now_ms).unwrap_or(i64::MAX);
     let retention_ms = request
         .retention_ms
         .map(|retention_ms| i64::try_from(retention_ms).unwrap_or(i64::MAX));
@@ -272,6 +273,7 @@ fn offset_record(
             committed_at_ms,
             expires_at_ms: retention_ms
                 .map(|retention_ms| committed_at_ms.saturating_add(retention_ms)),
+            topic_id: current_topic_id(context.catalog, topic),
         }),
     }
 }

@@ -1,6 +1,7 @@
 //! The interface of the group coordinator: its settings, its events, its actions, and the step function that connects
 //! them.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 
 use bytes::Bytes;
@@ -14,7 +15,9 @@ use super::message::{Enlistment, Reply, Request};
 use super::open_transactions::OpenTransactions;
 use super::records::{Record, RecordError};
 use super::transaction::Waiting;
-use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, modern, sync};
+use super::{
+    commit, delete, deleted_topics, describe, expire, fetch, heartbeat, join, leave, modern, sync,
+};
 use crate::catalog::Catalog;
 use crate::coordinator::{self, AppendError, Expiry, RawRecord, StateMachine, Ticket, Token};
 use crate::pool::PoolUsage;
@@ -56,6 +59,8 @@ pub(super) type Action = coordinator::Action<Reply>;
 pub struct Coordinator {
     config: Config,
     catalog: Catalog,
+    /// See [`deleted_topics`].
+    topics_in_doubt: BTreeSet<String>,
     image: Image,
     pub(super) groups: Groups,
     appends: Appends,
@@ -70,6 +75,7 @@ pub(super) struct Context<'a> {
     pub(super) now_ms: u64,
     pub(super) config: &'a Config,
     pub(super) catalog: &'a Catalog,
+    pub(super) topics_in_doubt: &'a BTreeSet<String>,
     pub(super) image: &'a Image,
     pub(super) open_transactions: &'a mut OpenTransactions,
     appends: &'a mut Appends,
@@ -147,6 +153,7 @@ impl StateMachine for Coordinator {
         Coordinator {
             config,
             catalog: Catalog::default(),
+            topics_in_doubt: BTreeSet::new(),
             image,
             groups,
             appends: Appends::default(),
@@ -158,6 +165,11 @@ impl StateMachine for Coordinator {
     }
 
     fn observe_catalog(&mut self, catalog: &Catalog) {
+        let is_first = self.catalog.version == 0;
+        if is_first {
+            self.topics_in_doubt = deleted_topics::find_stale_topics(&self.image, catalog);
+        }
+
         if catalog.version != self.catalog.version {
             self.catalog = catalog.clone();
         }
@@ -178,7 +190,12 @@ impl StateMachine for Coordinator {
             }
             Event::TopicsDeleted { topics } => {
                 let (mut context, groups) = self.context(now_ms, out);
-                delete::delete_topic_offsets(groups, &mut context, &topics);
+                deleted_topics::delete_offsets(groups, &mut context, &topics);
+            }
+            Event::CatalogConfirmed => {
+                let topics = std::mem::take(&mut self.topics_in_doubt);
+                let (mut context, groups) = self.context(now_ms, out);
+                deleted_topics::delete_offsets(groups, &mut context, &topics);
             }
             Event::Tick => self.tick(now_ms, out),
         }
@@ -337,6 +354,9 @@ impl Coordinator {
         if check_is_due && !expiry.is_paused {
             expire::expire(groups, &mut context, expiry.clock_set_at_ms);
             groups.remove_stale_owners(&mut context);
+
+            let topics = deleted_topics::find_stale_topics(context.image, context.catalog);
+            deleted_topics::delete_offsets(groups, &mut context, &topics);
         }
     }
 
@@ -348,6 +368,7 @@ impl Coordinator {
         let Coordinator {
             config,
             catalog,
+            topics_in_doubt,
             image,
             groups,
             appends,
@@ -359,6 +380,7 @@ impl Coordinator {
                 now_ms,
                 config,
                 catalog,
+                topics_in_doubt,
                 image,
                 open_transactions,
                 appends,

@@ -1,4 +1,4 @@
-//! Deletion of an empty group, of single offsets, or of all groups' offsets for a deleted topic.
+//! Deletion of an empty group, or of single offsets.
 
 use std::collections::BTreeSet;
 
@@ -36,30 +36,6 @@ pub(super) fn delete_offsets(
             Reply::DeleteOffsets(Err(GroupError::GroupIdNotFound)),
         ),
         Some(group) => delete_unsubscribed_offsets(group, context, ticket, request.topics),
-    }
-}
-
-pub(super) fn delete_topic_offsets(
-    groups: &mut Groups,
-    context: &mut Context<'_>,
-    topics: &BTreeSet<String>,
-) {
-    for group in groups.iter_mut() {
-        let keys: Vec<(String, i32)> = group
-            .known_offsets(context)
-            .into_iter()
-            .filter(|(name, _)| topics.contains(name))
-            .collect();
-        if !keys.is_empty() {
-            let records = keys
-                .iter()
-                .map(|(topic, partition)| group.offset_tombstone(topic, *partition))
-                .collect();
-            let purpose = Purpose::Tombstones {
-                group: group.id.clone(),
-            };
-            group.store(context, records, purpose);
-        }
     }
 }
 

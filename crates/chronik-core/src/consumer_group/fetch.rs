@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::coordinator::Context;
+use super::deleted_topics::is_stale;
 use super::error::GroupError;
 use super::group::Phase;
 use super::groups::Groups;
 use super::image::GroupImage;
 use super::message::{FetchRequest, FetchedPartition, FetchedTopic, Reply, Stability};
+use super::records::OffsetValue;
+use crate::catalog::Catalog;
 use crate::coordinator::Ticket;
 
 /// Only a group with the consumer protocol checks who fetches.
@@ -28,6 +31,12 @@ pub(super) fn must_wait(groups: &Groups, request: &FetchRequest) -> bool {
 
 pub(super) fn fetch(context: &mut Context<'_>, ticket: Ticket, request: FetchRequest) {
     let image = context.image.group(&request.group);
+    if image.is_some_and(|image| is_in_doubt(context, image, &request)) {
+        let reply = Reply::FetchOffsets(Err(GroupError::CoordinatorLoadInProgress));
+        return context.reply(ticket, reply);
+    }
+
+    let catalog = context.catalog;
     let mut unstable = BTreeSet::new();
     if request.stability == Stability::Required {
         let pending = context.image.pending.keys_of(&request.group);
@@ -35,7 +44,7 @@ pub(super) fn fetch(context: &mut Context<'_>, ticket: Ticket, request: FetchReq
     }
 
     let topics = match &request.topics {
-        None => all_topics(image),
+        None => all_topics(catalog, image),
         Some(topics) => topics.clone(),
     };
     let fetched = topics.into_iter().map(|(topic, partitions)| {
@@ -43,7 +52,10 @@ pub(super) fn fetch(context: &mut Context<'_>, ticket: Ticket, request: FetchReq
             .into_iter()
             .map(|partition| {
                 let is_unstable = unstable.contains(&(topic.as_str(), partition));
-                fetched(image, is_unstable, &topic, partition)
+                let value = image
+                    .and_then(|image| image.offset(&topic, partition))
+                    .filter(|value| !is_stale(catalog, &topic, value));
+                fetched(value, is_unstable, partition)
             })
             .collect();
         FetchedTopic { topic, partitions }
@@ -52,19 +64,43 @@ pub(super) fn fetch(context: &mut Context<'_>, ticket: Ticket, request: FetchReq
     context.reply(ticket, reply);
 }
 
-fn all_topics(image: Option<&GroupImage>) -> Vec<(String, Vec<i32>)> {
-    let offsets = image.into_iter().flat_map(|image| &image.offsets);
-    offsets
-        .map(|(topic, partitions)| (topic.clone(), partitions.keys().copied().collect()))
-        .collect()
+/// Whether the fetch concerns an offset that may only seem stale, because this node's catalog is behind.
+fn is_in_doubt(context: &Context<'_>, image: &GroupImage, request: &FetchRequest) -> bool {
+    if context.topics_in_doubt.is_empty() {
+        return false;
+    }
+
+    let mut doubtful = BTreeSet::new();
+    for (topic, _, value) in image.offsets() {
+        if context.topics_in_doubt.contains(topic) && is_stale(context.catalog, topic, value) {
+            doubtful.insert(topic);
+        }
+    }
+
+    match &request.topics {
+        None => !doubtful.is_empty(),
+        Some(topics) => topics
+            .iter()
+            .any(|(topic, _)| doubtful.contains(topic.as_str())),
+    }
 }
 
-fn fetched(
-    image: Option<&GroupImage>,
-    is_unstable: bool,
-    topic: &str,
-    partition: i32,
-) -> FetchedPartition {
+fn all_topics(catalog: &Catalog, image: Option<&GroupImage>) -> Vec<(String, Vec<i32>)> {
+    let mut topics = Vec::new();
+    for (topic, offsets) in image.into_iter().flat_map(|image| &image.offsets) {
+        let partitions: Vec<i32> = offsets
+            .iter()
+            .filter(|(_, value)| !is_stale(catalog, topic, value))
+            .map(|(partition, _)| *partition)
+            .collect();
+        if !partitions.is_empty() {
+            topics.push((topic.clone(), partitions));
+        }
+    }
+    topics
+}
+
+fn fetched(value: Option<&OffsetValue>, is_unstable: bool, partition: i32) -> FetchedPartition {
     let nothing = FetchedPartition {
         partition,
         offset: -1,
@@ -79,7 +115,7 @@ fn fetched(
             ..nothing
         };
     }
-    let Some(value) = image.and_then(|image| image.offset(topic, partition)) else {
+    let Some(value) = value else {
         return nothing;
     };
 

@@ -10,6 +10,7 @@
 //! - `index`: what keeps the cost of a request independent of the size of its group; `work`: the counters that show it.
 //! - `modern`: the second kind of group, with the consumer protocol (KIP-848).
 //! - `pending`: the offsets of open transactions; `transaction`: their markers.
+//! - `deleted_topics`: offsets that have outlived their topic.
 //! - `accounts`: the memory of each tenant.
 //! - one file per request: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
 
@@ -18,6 +19,7 @@ mod append;
 mod commit;
 mod coordinator;
 mod delete;
+mod deleted_topics;
 mod describe;
 mod error;
 mod expire;

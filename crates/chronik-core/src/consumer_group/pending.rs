@@ -72,6 +72,13 @@ impl PendingOffsets {
         !self.by_key.is_empty() && self.by_key.contains_key(&key(group, topic, partition))
     }
 
+    pub(super) fn values(&self, group: &str, topic: &str, partition: i32) -> &[(i64, OffsetValue)] {
+        match self.by_key.get(&key(group, topic, partition)) {
+            Some(values) => values,
+            None => &[],
+        }
+    }
+
     pub(super) fn keys_of<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a OffsetKey> {
         let keys = self
             .by_key

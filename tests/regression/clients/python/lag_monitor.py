@@ -21,6 +21,11 @@ def text(data):
     return data.read(max(number(data, "h"), 0)).decode()
 
 
+def varint(data):
+    byte = number(data, "B")
+    return byte if byte < 128 else byte - 128 + 128 * varint(data)
+
+
 def decode_key(data):
     if number(data, "h") == 2:
         return f"group {text(data)}"
@@ -28,11 +33,13 @@ def decode_key(data):
 
 
 def decode_value(key, data):
-    assert number(data, "h") == 3, "the version of the value"
+    version = number(data, "h")
     if key.startswith("group"):
+        assert version == 3
         protocol_type, generation = text(data), number(data, "i")
         return f"{generation} {protocol_type} {data.read().hex()}"
-    offset, _epoch, _metadata = number(data, "q"), number(data, "i"), text(data)
+    assert version == 4
+    offset, _epoch, _metadata = number(data, "q"), number(data, "i"), data.read(varint(data) - 1)
     return f"{offset} at {number(data, 'q')}"
 
 

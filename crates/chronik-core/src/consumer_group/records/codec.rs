@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 
+use super::modern::{encoded, read_tags, read_text, write_bytes, write_tags};
 use super::{GroupMetadata, MemberMetadata, OffsetKey, OffsetValue, RecordError};
+use crate::ids::TopicId;
 use crate::pool::Tenant;
 
 /// Versions 0 and 1 of a key both name an offset; 2 names a group.
@@ -12,9 +14,11 @@ const GROUP_KEY: i16 = 2;
 /// Far above the key versions that Kafka assigns.
 const OWNER_KEY: i16 = 10_000;
 const OWNER_VALUE: i16 = 0;
-/// The value version with an expiry, which later ones dropped.
-const OFFSET_VALUE_EXPIRING: i16 = 1;
-const OFFSET_VALUE: i16 = 3;
+/// The first version with tagged fields, which Kafka writes since 4.1.
+const OFFSET_VALUE: i16 = 4;
+const TOPIC_ID_TAG: usize = 0;
+/// Kafka stores an expiry only in version 1, which has no topic id. Its tools skip this tag.
+const EXPIRY_TAG: usize = 10_000;
 const GROUP_VALUE: i16 = 3;
 /// Minimum encoded size of a member: three strings, two numbers, two byte arrays.
 const MEMBER_BYTES_MIN: usize = 2 + 2 + 2 + 4 + 4 + 4;
@@ -54,20 +58,17 @@ pub(super) fn owner_value(owner: &Tenant) -> Bytes {
 
 pub(super) fn offset_value(value: &OffsetValue) -> Bytes {
     let mut out = Writer::default();
-    match value.expires_at_ms {
-        Some(expires_at_ms) => {
-            out.i16(OFFSET_VALUE_EXPIRING)
-                .i64(value.offset)
-                .text(&value.metadata);
-            out.i64(value.committed_at_ms).i64(expires_at_ms);
-        }
-        None => {
-            out.i16(OFFSET_VALUE)
-                .i64(value.offset)
-                .i32(value.leader_epoch);
-            out.text(&value.metadata).i64(value.committed_at_ms);
-        }
+    out.i16(OFFSET_VALUE)
+        .i64(value.offset)
+        .i32(value.leader_epoch);
+    write_bytes(&mut out, value.metadata.as_bytes());
+    out.i64(value.committed_at_ms);
+
+    let mut tags = vec![(TOPIC_ID_TAG, Bytes::copy_from_slice(&value.topic_id.0))];
+    if let Some(expires_at_ms) = value.expires_at_ms {
+        tags.push((EXPIRY_TAG, encoded(|field| _ = field.i64(expires_at_ms))));
     }
+    write_tags(&mut out, tags);
 
     out.finish()
 }
@@ -134,24 +135,30 @@ pub(super) fn read_owner_value(bytes: &[u8]) -> Result<Tenant, RecordError> {
 pub(super) fn read_offset_value(bytes: &[u8]) -> Result<OffsetValue, RecordError> {
     let mut input = Reader::new(bytes);
     let version = input.i16()?;
-    if !(0..=OFFSET_VALUE).contains(&version) {
+    if version != OFFSET_VALUE {
         return Err(RecordError::Version {
             what: "offset",
             version,
         });
     }
 
-    let value = OffsetValue {
+    let mut value = OffsetValue {
         offset: input.i64()?,
-        leader_epoch: if version >= 3 { input.i32()? } else { -1 },
-        metadata: input.text()?,
+        leader_epoch: input.i32()?,
+        metadata: read_text(&mut input)?,
         committed_at_ms: input.i64()?,
-        expires_at_ms: if version == OFFSET_VALUE_EXPIRING {
-            Some(input.i64()?).filter(|at| *at >= 0)
-        } else {
-            None
-        },
+        expires_at_ms: None,
+        topic_id: TopicId::ZERO,
     };
+
+    let mut tags = read_tags(&mut input)?;
+    if let Some(field) = tags.get_mut(&TOPIC_ID_TAG) {
+        value.topic_id = TopicId(field.array()?);
+    }
+    if let Some(field) = tags.get_mut(&EXPIRY_TAG) {
+        value.expires_at_ms = Some(field.i64()?);
+    }
+
     input.end()?;
     Ok(value)
 }

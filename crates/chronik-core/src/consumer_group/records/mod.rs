@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::coordinator::RawRecord;
+use crate::ids::TopicId;
 use crate::pool::Tenant;
 
 mod codec;
@@ -51,6 +52,9 @@ pub struct OffsetValue {
     pub committed_at_ms: i64,
     /// Only for clients that send a retention time.
     pub expires_at_ms: Option<i64>,
+    /// The topic that had the key's name at the time of the commit; [`TopicId::ZERO`] if there was none. The offset means
+    /// nothing in a later topic of that name.
+    pub topic_id: TopicId,
 }
 
 /// A generation with its members; without members, the last generation of an empty group.

@@ -341,7 +341,7 @@ fn read_held(input: &mut Reader<'_>, default_epoch: i32) -> Result<Held, RecordE
     Ok(held)
 }
 
-fn encoded(write: impl FnOnce(&mut Writer)) -> Bytes {
+pub(super) fn encoded(write: impl FnOnce(&mut Writer)) -> Bytes {
     let mut out = Writer::default();
     write(&mut out);
     out.finish()
@@ -367,7 +367,7 @@ fn read_varint(input: &mut Reader<'_>) -> Result<usize, RecordError> {
     Err(RecordError::Length(i32::MAX))
 }
 
-fn write_bytes(out: &mut Writer, bytes: &[u8]) {
+pub(super) fn write_bytes(out: &mut Writer, bytes: &[u8]) {
     write_varint(out, bytes.len() + 1);
     out.raw(bytes);
 }
@@ -395,7 +395,7 @@ fn read_optional(input: &mut Reader<'_>) -> Result<Option<String>, RecordError> 
         .transpose()
 }
 
-fn read_text(input: &mut Reader<'_>) -> Result<String, RecordError> {
+pub(super) fn read_text(input: &mut Reader<'_>) -> Result<String, RecordError> {
     read_optional(input)?.ok_or(RecordError::Length(-1))
 }
 
@@ -414,7 +414,7 @@ fn read_array<'a, T, C: FromIterator<T>>(
     (1..read_varint(input)?).map(|_| read(input)).collect()
 }
 
-fn write_tags(out: &mut Writer, fields: impl IntoIterator<Item = (usize, Bytes)>) {
+pub(super) fn write_tags(out: &mut Writer, fields: impl IntoIterator<Item = (usize, Bytes)>) {
     let fields = Vec::from_iter(fields);
     write_varint(out, fields.len());
     for (tag, bytes) in fields {
@@ -424,7 +424,9 @@ fn write_tags(out: &mut Writer, fields: impl IntoIterator<Item = (usize, Bytes)>
     }
 }
 
-fn read_tags<'a>(input: &mut Reader<'a>) -> Result<BTreeMap<usize, Reader<'a>>, RecordError> {
+pub(super) fn read_tags<'a>(
+    input: &mut Reader<'a>,
+) -> Result<BTreeMap<usize, Reader<'a>>, RecordError> {
     let count = read_varint(input)?;
     let field = |_| {
         let tag = read_varint(input)?;

@@ -20,6 +20,7 @@ fn offset() -> impl Strategy<Value = Record> {
         text(),
         any::<i64>(),
         prop::option::of(0..i64::MAX),
+        any::<[u8; 16]>(),
     );
 
     (key, prop::option::of(value)).prop_map(|((group, topic, partition), value)| Record::Offset {
@@ -29,13 +30,13 @@ fn offset() -> impl Strategy<Value = Record> {
             partition,
         },
         value: value.map(
-            |(offset, epoch, metadata, committed_at_ms, expires_at_ms)| OffsetValue {
+            |(offset, leader_epoch, metadata, committed_at_ms, expires_at_ms, id)| OffsetValue {
                 offset,
-                // The version that carries an expiry has no room for an epoch.
-                leader_epoch: if expires_at_ms.is_some() { -1 } else { epoch },
+                leader_epoch,
                 metadata,
                 committed_at_ms,
                 expires_at_ms,
+                topic_id: TopicId(id),
             },
         ),
     })
@@ -98,7 +99,7 @@ fn modern() -> impl Strategy<Value = Record> {
     use modern::*;
 
     let held = || {
-        let key = (0..3_u8, 0..200).prop_map(|(id, index)| (crate::ids::TopicId([id; 16]), index));
+        let key = (0..3_u8, 0..200).prop_map(|(id, index)| (TopicId([id; 16]), index));
         prop::collection::btree_map(key, any::<i32>(), 0..150)
     };
     let names = prop::collection::btree_set(text(), 0..3);
@@ -208,7 +209,7 @@ proptest! {
     }
 }
 
-/// Written down from the message definitions of Kafka: `OffsetCommitKey` 1, `OffsetCommitValue` 3.
+/// Written down from the message definitions of Kafka: `OffsetCommitKey` 1, `OffsetCommitValue` 4.
 #[test]
 fn an_offset_has_the_bytes_of_kafka() {
     let key = OffsetKey {
@@ -222,6 +223,7 @@ fn an_offset_has_the_bytes_of_kafka() {
         metadata: "m".into(),
         committed_at_ms: 9,
         expires_at_ms: None,
+        topic_id: TopicId(*b"0123456789abcdef"),
     };
 
     let raw = Record::Offset {
@@ -232,7 +234,7 @@ fn an_offset_has_the_bytes_of_kafka() {
     assert_eq!(&raw.key[..], b"\x00\x01\x00\x01g\x00\x02tt\x00\x00\x00\x03");
     assert_eq!(
         &raw.value.unwrap()[..],
-        b"\x00\x03\x00\x00\x00\x00\x00\x00\x00\x05\x00\x00\x00\x07\x00\x01m\x00\x00\x00\x00\x00\x00\x00\x09"
+        b"\x00\x04\x00\x00\x00\x00\x00\x00\x00\x05\x00\x00\x00\x07\x02m\x00\x00\x00\x00\x00\x00\x00\x09\x01\x00\x100123456789abcdef"
     );
 }
 

@@ -1,5 +1,6 @@
 //! The coordinator's rules, as scripts; its invariants, under random events.
 
+mod deleted_topics;
 mod invariants;
 mod modern;
 mod script;

@@ -480,7 +480,7 @@ fn records_of(write: &Write) -> &[RawRecord] {
     }
 }
 
-fn commit_request(group: &str, partition: i32, offset: i64) -> CommitRequest {
+pub(super) fn commit_request(group: &str, partition: i32, offset: i64) -> CommitRequest {
     let committed = CommittedPartition {
         partition,
         offset,
@@ -500,7 +500,7 @@ fn commit_request(group: &str, partition: i32, offset: i64) -> CommitRequest {
     }
 }
 
-fn fetch_request(group: &str, stability: Stability) -> Request {
+pub(super) fn fetch_request(group: &str, stability: Stability) -> Request {
     let topics = Some(vec![("t".to_owned(), (0..PARTITIONS).collect())]);
     Request::FetchOffsets(FetchRequest {
         member: None,
