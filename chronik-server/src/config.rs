@@ -387,6 +387,8 @@ config_table! {
         queued_request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
         /// Maximum number of partitions in all fetch sessions together; 0 turns sessions off. A consumer whose partitions do not fit uses full fetches, which cost more when many partitions are idle.
         fetch_session_partitions: u32 = "250000", range "0" to "100000000", change Restart;
+        /// Idempotent producers that the replicas of a node remember, counted once for each partition that they have written to; each takes 200 to 400 bytes. A tenant that has used up its share cannot start further producers until older ones expire.
+        producers: u32 = "1000000", range "16" to "1000000000", change Restart;
     }
 
     /// Removal of old records.

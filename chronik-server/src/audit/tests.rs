@@ -127,13 +127,17 @@ fn strangers_with_many_addresses_are_bounded_and_leave_the_events_of_users_whole
 fn a_full_queue_refuses_only_the_changes_of_its_largest_users() {
     let mut queue = Queue::default();
     let mallory = event("User:mallory").account();
-    let reserved = (0..2 * CAPACITY).filter(|_| queue.reserve(&mallory).is_ok());
-    assert_eq!(reserved.count(), CAPACITY);
+    for _ in 0..CAPACITY {
+        assert!(queue.reserve(&mallory).is_ok());
+    }
+    assert!(queue.reserve(&mallory).is_err());
     assert!(queue.usage().is_nearly_full());
 
     let alice = event("User:alice").account();
-    let reserved = (0..CAPACITY).filter(|_| queue.reserve(&alice).is_ok());
-    assert_eq!(reserved.count(), CAPACITY / 3);
+    for _ in 0..CAPACITY / 3 {
+        assert!(queue.reserve(&alice).is_ok());
+    }
+    assert!(queue.reserve(&alice).is_err());
 
     let denial = Record::new(event("User:mallory"), Outcome::Denied);
     assert_eq!(queue.push(denial), Ok(true));

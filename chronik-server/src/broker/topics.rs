@@ -13,7 +13,7 @@ use chronik_core::plan::placement::{self, Placer};
 use tracing::{info, warn};
 
 use super::{MetadataWatch, Proposals, ProposeError, Settings, View};
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Pool};
 
 /// A topic as a client asks for it.
 #[derive(Clone, Debug, Default)]
@@ -446,7 +446,7 @@ impl Topics {
             self.settings.max_partitions,
         );
         checked.inspect_err(|error| {
-            let rejections = &self.metrics.catalog.partition_cap_rejections;
+            let rejections = self.metrics.pool.refusals.at(Pool::Partitions);
             rejections.increment();
             if rejections.get().is_power_of_two() {
                 warn!(topic, "partitions were not created: {error}");

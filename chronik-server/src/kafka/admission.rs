@@ -242,6 +242,10 @@ impl Charge {
         &self.account.user
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.lock().bytes()
+    }
+
     /// Whether the request may take too long for an I/O thread.
     pub(super) fn is_heavy(&self) -> bool {
         self.is_heavy

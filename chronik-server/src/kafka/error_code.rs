@@ -188,8 +188,10 @@ impl From<&AppendError> for ErrorCode {
             AppendError::Transaction(error) => error.into(),
             AppendError::NotEnoughReplicas => ErrorCode::NotEnoughReplicas,
             AppendError::DiskFull => ErrorCode::KafkaStorageError,
-            // Both are retriable: the first was never appended, and the outcome of the second is unknown.
-            AppendError::Overloaded | AppendError::Unknown => ErrorCode::RequestTimedOut,
+            // All are retriable: the first two were never appended, and the outcome of the last is unknown.
+            AppendError::Overloaded | AppendError::TooManyProducers | AppendError::Unknown => {
+                ErrorCode::RequestTimedOut
+            }
             AppendError::TooLarge { .. } => ErrorCode::MessageTooLarge,
         }
     }
@@ -377,9 +379,10 @@ impl From<consumer_group::GroupError> for ErrorCode {
         use consumer_group::GroupError as Error;
         match error {
             Error::CoordinatorLoadInProgress => ErrorCode::CoordinatorLoadInProgress,
-            Error::CoordinatorNotAvailable | Error::NoRoomForMembers | Error::NoRoomForOffsets => {
-                ErrorCode::CoordinatorNotAvailable
-            }
+            Error::CoordinatorNotAvailable
+            | Error::NoRoomForMembers
+            | Error::NoRoomForOffsets
+            | Error::NoRoomForTransaction => ErrorCode::CoordinatorNotAvailable,
             Error::NotCoordinator => ErrorCode::NotCoordinator,
             Error::IllegalGeneration => ErrorCode::IllegalGeneration,
             Error::InconsistentGroupProtocol => ErrorCode::InconsistentGroupProtocol,

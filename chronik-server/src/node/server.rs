@@ -1231,6 +1231,8 @@ async fn recover(
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
         producer_id_expiration: config.retention.producer_id_expiration,
+        max_producers: config.limits.producers as usize,
+        max_partitions: config.cluster.max_partitions,
         compaction: shard::CompactorOptions {
             check_interval: config.compaction.check_interval,
             threads: config.compaction.threads as usize,

@@ -51,6 +51,7 @@ use super::maintenance::{
 };
 use super::metadata_service::MetadataService;
 use super::peer_io::PeerIo;
+use super::producer_accounts::ProducerAccounts;
 use super::read_index::{ReadIndexQueue, ReadRequest};
 use super::repairs::{self, RepairQueue};
 use super::replica::{Replica, ReplicaTable, RestoredState};
@@ -98,6 +99,7 @@ struct Shard {
     checkpointer: Checkpointer,
     window: WindowMonitor,
     retention: Retention,
+    producer_accounts: ProducerAccounts,
     compactor: Compactor,
     tiering: Tiering,
     transactions: OpenTransactions,
@@ -569,6 +571,15 @@ impl Shard {
             return;
         }
 
+        if let Payload::Batch { header, .. } = &append.payload
+            && !self
+                .producer_accounts
+                .admit(append.group, header, &mut self.replicas)
+        {
+            _ = append.reply.send(Err(AppendError::TooManyProducers));
+            return;
+        }
+
         if !self.log.record_budget().admit_batch(bytes) {
             let result = if injected!(FullDiskAcked) {
                 Ok(Appended {
@@ -721,7 +732,13 @@ impl Shard {
         self.publish_health();
         self.poll_disk();
         let stats = self.log.writer().stats();
-        gauges::publish_shard(&self.metrics, &self.replicas, &stats);
+        gauges::publish_shard(
+            &self.metrics,
+            &self.replicas,
+            &stats,
+            self.settings.max_partitions,
+        );
+        self.producer_accounts.publish_usage();
         self.window
             .update(now, &stats, &self.replicas, &self.metrics);
         self.publish_metadata_state();
@@ -859,6 +876,7 @@ impl Shard {
     fn review_replicas(&mut self) {
         for group in self.review.next_groups() {
             self.replicas.mark_reviewed(group);
+            self.producer_accounts.review(group, &self.replicas);
             self.broadcaster
                 .review(group, &self.replicas, &self.damaged);
             self.unsettled.remove(&group);

@@ -43,6 +43,7 @@ mod log_io;
 mod maintenance;
 mod metadata_service;
 mod peer_io;
+mod producer_accounts;
 mod read_index;
 mod readiness;
 mod reads;

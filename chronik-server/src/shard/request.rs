@@ -116,6 +116,10 @@ pub enum AppendError {
     Transaction(#[from] TransactionError),
     #[error("fewer replicas are in sync than min.insync.replicas requires")]
     NotEnoughReplicas,
+    #[error(
+        "no room for another idempotent producer; reuse producers, or raise `limits.producers`"
+    )]
+    TooManyProducers,
     #[error("the node is overloaded; retry later")]
     Overloaded,
     #[error("the disk is full")]

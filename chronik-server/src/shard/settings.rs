@@ -21,6 +21,8 @@ pub(crate) struct Settings {
     pub(crate) lag_rejoin_ticks: u64,
     /// The largest batch that fits into a segment, whatever else is in its frame.
     pub(crate) max_batch_bytes: u32,
+    /// `cluster.max_partitions`, to report how much of it is used.
+    pub(crate) max_partitions: u32,
 }
 
 impl Settings {

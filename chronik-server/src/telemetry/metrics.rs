@@ -213,8 +213,6 @@ metrics_table! {
         partitions: Gauge = "chronik_partitions";
         /// Recoveries from a lost majority in the history of the cluster; each may have lost records.
         recoveries: Gauge = "chronik_recoveries";
-        /// Topic creations and partition additions that this node rejected because of `cluster.max_partitions` or a user's limit of partitions.
-        partition_cap_rejections: Counter = "chronik_partition_cap_rejections_total";
         /// Time to create a topic, by phase.
         topic_creation: Family<TopicPhase, Seconds> = "chronik_topic_creation_seconds";
         /// Consumer groups that this node coordinates and that have members or committed offsets.
@@ -249,6 +247,8 @@ metrics_table! {
         refusals: Family<Pool, Counter> = "chronik_pool_refusals_total";
         /// Fetch sessions and finished transactional ids that were evicted to make room.
         evictions: Family<Pool, Counter> = "chronik_pool_evictions_total";
+        /// Consumer groups that get no assignment for new partitions, because their tenant has used up its share of `group.max_members_bytes`.
+        stalled_groups: Gauge = "chronik_pool_stalled_groups";
     }
 
     /// Traffic and size of each topic.

@@ -61,7 +61,6 @@ fn check_every_api(max_repetitions: usize, max_bytes: usize) {
         }
     }
 
-    node.stop();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct Node {
     address: SocketAddr,
     metrics: Arc<Metrics>,
     ids: Ids,
-    thread: JoinHandle<()>,
+    thread: Option<JoinHandle<()>>,
     _dir: TempDir,
 }
 
@@ -39,6 +39,19 @@ pub(crate) struct Measurement {
     pub(crate) charged_bytes: usize,
     pub(crate) is_served: bool,
     pub(crate) usage: Usage,
+}
+
+/// Stops the node before its directory is removed, also after a panic. A node that cannot write ends the process, and the
+/// test's captured output would be lost.
+impl Drop for Node {
+    fn drop(&mut self) {
+        kill_process(getpid(), Signal::TERM).expect("the node handles this signal");
+        let stopped = self.thread.take().expect("a node is dropped once").join();
+        assert!(
+            stopped.is_ok() || thread::panicking(),
+            "the node has failed"
+        );
+    }
 }
 
 impl Node {
@@ -92,14 +105,9 @@ impl Node {
             address: listeners.kafka,
             metrics,
             ids: Ids::default(),
-            thread,
+            thread: Some(thread),
             _dir: dir,
         }
-    }
-
-    pub(crate) fn stop(self) {
-        kill_process(getpid(), Signal::TERM).expect("the node handles this signal");
-        self.thread.join().expect("the node stops");
     }
 
     /// Creates a topic with a record, an offset for the shortest and the longest group id, and a transactional producer.
@@ -108,7 +116,7 @@ impl Node {
             .expect("the node accepts the state");
     }
 
-    fn try_restore_state(&mut self) -> Option<()> {
+    fn try_restore_state(&mut self) -> io::Result<()> {
         let topic = topic();
         let new_topic = requests::new_topic(&topic, PARTITIONS, 1, &[]);
         self.call(5, &requests::create_topics([new_topic], TIMEOUT));
@@ -138,9 +146,9 @@ impl Node {
         self.ids.producer_epoch = producer.producer_epoch;
 
         if errors.iter().all(|error| *error == 0) {
-            Some(())
+            Ok(())
         } else {
-            None
+            Err(io::Error::other(format!("error codes {errors:?}")))
         }
     }
 
@@ -190,6 +198,6 @@ impl Node {
             Connection::open(self.address, "cost", TIMEOUT).expect("the node listens");
         connection
             .call(version, request, TIMEOUT)
-            .expect("a response")
+            .unwrap_or_else(|error| panic!("no response to API {}: {error:?}", R::KEY))
     }
 }

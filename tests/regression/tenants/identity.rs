@@ -47,6 +47,49 @@ fn a_producer_does_not_escape_its_quota_by_reconnecting() {
 }
 
 #[test]
+fn a_new_producer_gets_its_turn_while_a_running_one_is_far_over_the_quota() {
+    let fixture = Fixture::start(|options| options);
+    fixture.change("acl create --allow alice --producer --topic orders");
+    fixture.change("quota set --user alice --producer-byte-rate 1KiB/s");
+
+    let mut running = fixture.connect("alice", &[]);
+    assert_eq!(try_produce(&mut running, TOPIC, 0, "first"), 0);
+    let large = batch(&vec![0; 900_000]);
+    assert_eq!(running.produce(TOPIC, 0, large.into(), -1).error_code, 0);
+
+    // The new producer is served, and then waits for the whole debt like the other one.
+    let produce = requests::produce(TOPIC, [(0, batch(b"new").into())], TIMEOUT);
+    let response = fixture.connect("alice", &[]).call(9, &produce);
+    assert_eq!(response.responses[0].partition_responses[0].base_offset, 2);
+    assert!(response.throttle_time_ms > 60_000);
+    fixture.broker.finish();
+}
+
+#[test]
+fn a_request_without_acks_waits_for_its_turn_however_long_that_takes() {
+    let fixture = Fixture::start(|options| options);
+    fixture.change("acl create --allow alice --producer --topic orders");
+    fixture.change("quota set --user alice --producer-byte-rate 1KiB/s");
+    let large = requests::produce(TOPIC, [(0, batch(&vec![0; 900_000]).into())], TIMEOUT);
+    assert!(fixture.connect("alice", &[]).gets_response(9, &large));
+
+    // A later request that would time out is refused. This one outlasts that refusal, and its own client.
+    let unacknowledged =
+        requests::produce(TOPIC, [(0, batch(b"kept").into())], TIMEOUT).with_acks(0);
+    let _unanswered = fixture.connect("alice", &[]).send(9, &unacknowledged);
+    assert!(!fixture.connect("alice", &[]).gets_response(9, &large));
+    let mut reader = Wire::connect(&fixture.broker);
+    assert_eq!(reader.fetch(12, &fetch_request(TOPIC)).high_watermark, 1);
+
+    fixture.change("quota set --user alice --producer-byte-rate 1MiB/s");
+    wait::until("the record", TIMEOUT, || {
+        (reader.fetch(12, &fetch_request(TOPIC)).high_watermark == 2).then_some(())
+    })
+    .unwrap();
+    fixture.broker.finish();
+}
+
+#[test]
 fn a_stranger_who_guesses_many_names_does_not_block_other_logins_from_its_address() {
     let fixture = Fixture::start(|options| options.with("limits.failed_logins_per_address", "1"));
     let address = fixture.broker.kafka_address();

@@ -8,10 +8,14 @@ use chronik_security::certificate::Validity;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
 use kafka_protocol::messages::*;
 use serde_json::Value;
 
-use crate::support::attacks::{init_request, join_with_metadata};
+use crate::support::attacks::{init_request, join_with_metadata, member_heartbeat, member_join};
+use crate::support::batches::batch_of;
 use crate::support::fetch_session::{self, Session};
 use crate::support::security::{log_in, secured_broker};
 use crate::support::transactional_producer::{GROUP_KEY, TRANSACTION_KEY};
@@ -22,6 +26,7 @@ const BOUND: Duration = Duration::from_secs(60);
 const TOPIC: &str = "orders";
 const MIN_POOL_BYTES: usize = 64 << 10;
 
+const REQUEST_TIMED_OUT: i16 = 7;
 const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 const PRODUCER_FENCED: i16 = 90;
@@ -152,6 +157,144 @@ fn a_user_without_acls_loses_its_fetch_session_to_a_smaller_one() {
 }
 
 #[test]
+fn a_user_with_too_many_producers_is_refused_and_no_producer_is_forgotten() {
+    let mut node = SharedNode::start_with(&[("limits.producers", "64")]);
+    for topic in ["orders-a", "orders-b"] {
+        node.greedy
+            .create_topic(requests::new_topic(topic, 1, 1, &[]), BOUND);
+    }
+
+    // Both topics draw on the share of their creator.
+    for producer in 0..28 {
+        assert!(produce_as(&mut node.greedy, "orders-a", producer).is_ok());
+        assert!(produce_as(&mut node.greedy, "orders-b", producer).is_ok());
+    }
+    let refusal =
+        (28..32).find_map(|producer| produce_as(&mut node.greedy, "orders-a", producer).err());
+    assert_eq!(refusal, Some(REQUEST_TIMED_OUT));
+    assert_eq!(pool_counter(&node.broker, "refusals", "producers"), 1);
+
+    // Another tenant starts a producer, and the retries of both are still recognized.
+    assert_eq!(produce_as(&mut node.modest, TOPIC, 100), Ok(0));
+    assert_eq!(produce_as(&mut node.modest, TOPIC, 100), Ok(0));
+    assert_eq!(produce_as(&mut node.greedy, "orders-a", 0), Ok(0));
+
+    node.broker.kill_and_restart();
+    await_warning(&node.broker, "producers", "User:CN=greedy");
+    let mut admin = Wire::connect(&node.broker);
+    admin.call(5, &requests::delete_topics(&["orders-b"], BOUND));
+    wait::until("room for a producer", BOUND, || {
+        produce_as(&mut admin, "orders-a", 50).ok()
+    })
+    .unwrap();
+    node.broker.finish();
+}
+
+#[test]
+fn health_names_the_user_with_the_most_partitions() {
+    let mut node = SharedNode::start_with(&[("cluster.max_partitions", "20")]);
+    node.greedy
+        .create_topic(requests::new_topic("orders-wide", 15, 1, &[]), BOUND);
+
+    await_warning(&node.broker, "partitions", "User:CN=greedy");
+    node.broker.finish();
+}
+
+#[test]
+#[ignore = "full: it opens 3,300 transactions"]
+fn health_names_the_tenant_with_the_most_open_transactions() {
+    let broker = Broker::start_with(&[
+        ("group.offsets_partitions", "1"),
+        ("transaction.state_partitions", "1"),
+    ]);
+    let mut wire = connect_as(&broker, "greedy");
+    wire.create_topic(requests::new_topic(TOPIC, 1, 1, &[]), BOUND);
+    create_coordinator(&mut wire, GROUP_KEY);
+    create_coordinator(&mut wire, TRANSACTION_KEY);
+
+    for number in 0..3_300 {
+        let name = TransactionalId(text(&format!("job-{number}")));
+        let producer = wire.call(4, &init_request(&name).with_transaction_timeout_ms(900_000));
+        let topic = TxnOffsetCommitRequestTopic::default()
+            .with_name(topic_name(TOPIC))
+            .with_partitions(vec![TxnOffsetCommitRequestPartition::default()]);
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(name)
+            .with_group_id(GroupId(text("jobs")))
+            .with_producer_id(producer.producer_id)
+            .with_producer_epoch(producer.producer_epoch)
+            .with_topics(vec![topic]);
+        assert_eq!(wire.call(5, &request).topics[0].partitions[0].error_code, 0);
+    }
+
+    await_warning(&broker, "open_transactions", "Client:greedy@");
+    broker.finish();
+}
+
+#[test]
+fn a_group_that_gets_no_new_partitions_for_lack_of_memory_is_reported() {
+    const STALLED: &str = "chronik_pool_stalled_groups";
+    let mut node = SharedNode::start_with(&[("group.max_members_bytes", "64KiB")]);
+    let topics = ["orders-new".to_owned()];
+    let joined = node
+        .greedy
+        .call(1, &member_join("greedy-stalled", 0, &topics));
+    assert_eq!(joined.error_code, 0);
+
+    // The assignments of other groups take all of the tenant's share, and then the topic appears.
+    let wide = ["orders-wide".to_owned()];
+    node.greedy
+        .create_topic(requests::new_topic(&wide[0], 500, 1, &[]), BOUND);
+    let refused = (0..100).find(|number| {
+        let request = member_join(&format!("greedy-{number}"), 0, &wide);
+        node.greedy.call(1, &request).error_code != 0
+    });
+    assert!(refused.is_some());
+    node.greedy
+        .create_topic(requests::new_topic(&topics[0], 1, 1, &[]), BOUND);
+
+    let heartbeat = member_heartbeat("greedy-stalled", 0, joined.member_epoch);
+    wait::until("the report", BOUND, || {
+        assert_eq!(node.greedy.call(1, &heartbeat).error_code, 0);
+        let log = std::fs::read_to_string(node.broker.log()).unwrap();
+        log.lines()
+            .any(|line| line.contains("get no assignment") && line.contains("greedy-stalled"))
+            .then_some(())
+    })
+    .unwrap();
+    assert_eq!(counter(&node.broker, STALLED), 1);
+
+    node.greedy
+        .call(1, &member_heartbeat("greedy-stalled", 0, -1));
+    fetch_session::await_gauge(&node.broker, STALLED, 0);
+    node.broker.finish();
+}
+
+#[test]
+fn an_empty_fetch_is_charged_for_the_partitions_that_it_reads_from_its_session() {
+    const CHARGED: &str = r#"chronik_kafka_request_charged_bytes_total{api="Fetch"}"#;
+    let broker = Broker::start_with(&[]);
+    let mut wire = Wire::connect(&broker);
+
+    // Every fetch reads the partitions of an unknown topic again. The larger session is served off the I/O threads.
+    for partitions in [1_000, 10_000] {
+        let positions: Vec<(i32, i64)> = (0..partitions).map(|partition| (partition, 0)).collect();
+        let opened = wire.call(
+            fetch_session::VERSION,
+            &fetch_session::request(0, 0, TOPIC, &positions),
+        );
+        let before = counter(&broker, CHARGED);
+
+        let empty = fetch_session::request(opened.session_id, 1, TOPIC, &[]);
+        let rows = fetch_session::rows(wire.call(fetch_session::VERSION, &empty));
+        assert_eq!(rows.len(), positions.len());
+        let charged = counter(&broker, CHARGED) - before;
+        assert!(charged >= 500 * rows.len() as u64, "{charged}");
+    }
+    broker.finish();
+}
+
+#[test]
 fn the_next_coordinator_knows_the_owners_and_fences_evicted_producers() {
     let dir = test_dir();
     let mut cluster = tolerant_options(&dir)
@@ -229,7 +372,14 @@ fn the_next_coordinator_knows_the_owners_and_fences_evicted_producers() {
 
 impl SharedNode {
     fn start() -> SharedNode {
-        let (broker, security) = secured_broker(|options| {
+        SharedNode::start_with(&[])
+    }
+
+    fn start_with(settings: &[(&str, &str)]) -> SharedNode {
+        let (broker, security) = secured_broker(|mut options| {
+            for &(key, value) in settings {
+                options = options.with(key, value);
+            }
             options
                 .with_listener("users", "ssl")
                 .with("listener.users.client_auth", "required")
@@ -402,6 +552,15 @@ fn sync(wire: &mut Wire, group: &str, joined: JoinGroupResponse) -> i16 {
 fn commit(wire: &mut Wire, group: &str, offset: i64) -> i16 {
     let response = wire.call(7, &requests::offset_commit(group, TOPIC, [(0, offset)]));
     response.topics[0].partitions[0].error_code
+}
+
+/// Sends the first batch of an idempotent producer, and returns its offset.
+fn produce_as(wire: &mut Wire, topic: &str, producer: u64) -> Result<i64, i16> {
+    let response = wire.produce(topic, 0, batch_of(producer, b"value").into(), -1);
+    match response.error_code {
+        0 => Ok(response.base_offset),
+        error => Err(error),
+    }
 }
 
 fn pool_counter(node: &Node, what: &str, pool: &str) -> u64 {

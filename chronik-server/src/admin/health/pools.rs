@@ -15,6 +15,9 @@ const POOLS: [Pool; Pool::COUNT] = [
     Pool::FetchSessions,
     Pool::AuditEvents,
     Pool::Catalog,
+    Pool::Partitions,
+    Pool::OpenTransactions,
+    Pool::Producers,
 ];
 
 /// Returns the pools of this node that are nearly full.
@@ -84,7 +87,9 @@ fn percent_of(pool: &FullPool, amount: u64) -> u64 {
 
 fn hint_for(pool: Pool) -> &'static str {
     match pool {
-        Pool::GroupMembers => "stop the surplus consumers, or raise `group.max_members_bytes`",
+        Pool::GroupMembers => {
+            "stop the surplus consumers, or raise `group.max_members_bytes`; the node's log names groups that get no new partitions"
+        }
         Pool::GroupOffsets => {
             "delete unused groups with `chronikctl group delete`, or raise `group.max_offsets_bytes`"
         }
@@ -94,5 +99,12 @@ fn hint_for(pool: Pool) -> &'static str {
         Pool::FetchSessions => "raise `limits.fetch_session_partitions`",
         Pool::AuditEvents => "check the disk of `audit.file`, or the reader of the node's log",
         Pool::Catalog => "delete unused topics, and the configs of unused consumer groups",
+        Pool::Partitions => "delete unused topics, or raise `cluster.max_partitions`",
+        Pool::OpenTransactions => {
+            "stop the producers that leave transactions open, or lower their `transaction.timeout.ms`"
+        }
+        Pool::Producers => {
+            "reuse producers, lower `retention.producer_id_expiration`, or raise `limits.producers`"
+        }
     }
 }

@@ -210,6 +210,7 @@ impl CoordinatorHandle {
         let pool = match error {
             GroupError::NoRoomForMembers => Pool::GroupMembers,
             GroupError::NoRoomForOffsets => Pool::GroupOffsets,
+            GroupError::NoRoomForTransaction => Pool::OpenTransactions,
             _ => return,
         };
         self.broker.metrics().pool.refusals.at(pool).increment();

@@ -596,6 +596,7 @@ fn append_error(error: &broker::AppendError) -> AppendError {
         | Error::Transaction(_)
         | Error::NotEnoughReplicas
         | Error::Overloaded
+        | Error::TooManyProducers
         | Error::DiskFull
         | Error::Unknown => AppendError::Unavailable,
     }

@@ -249,7 +249,7 @@ async fn fetch(
     let access = Access::of(context);
     let authorized_version = access.view().catalog.security.version();
     let topics = match &mut session {
-        Some(session) => session.list_ready(access.view(), request.read_committed),
+        Some(session) => session.list_ready(context, access.view(), &request),
         None => std::mem::take(&mut request.topics),
     };
     rows.add(context, &access, &request, topics);
@@ -308,7 +308,7 @@ async fn fetch(
                 context,
                 &Access::of(context),
                 &request,
-                session.take_marked(),
+                session.take_marked(context),
             );
         }
     };

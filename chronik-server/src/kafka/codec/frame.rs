@@ -52,6 +52,13 @@ pub(in crate::kafka) struct RequestFrame {
     pub(in crate::kafka) reservation: Reservation,
 }
 
+/// The beginning of a request that has not been read.
+pub(in crate::kafka) struct FrameHead<'a> {
+    /// The length of the whole request.
+    pub(in crate::kafka) len: usize,
+    pub(in crate::kafka) bytes: &'a [u8],
+}
+
 /// Only the length: the bytes may hold a password.
 impl fmt::Debug for RequestFrame {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -196,6 +203,29 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             }
         }
         Ok(api_key(&self.read_buffer[size_of::<u32>()..]))
+    }
+
+    /// Waits for as much of a produce request as fits the read buffer, after [`Self::peek_api_key`] has found it. Returns
+    /// `None` if [`Self::next`] is going to fail. Cancel safe.
+    pub(in crate::kafka) async fn peek_produce(&mut self) -> io::Result<Option<FrameHead<'_>>> {
+        let prefix: [u8; 4] = *self
+            .read_buffer
+            .first_chunk()
+            .expect("the API key has arrived");
+        let len = u32::from_be_bytes(prefix) as usize;
+        if len > self.limits.produce_bytes {
+            return Ok(None);
+        }
+
+        let end = (prefix.len() + len).min(READ_BUFFER_BYTES);
+        while self.read_buffer.len() < end {
+            if self.read().await? == 0 {
+                return Ok(None);
+            }
+        }
+
+        let bytes = &self.read_buffer[prefix.len()..end];
+        Ok(Some(FrameHead { len, bytes }))
     }
 
     /// The next message of a login, which may be a raw token of any length up to the limit. It is called only between frames,

@@ -9,6 +9,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::produce_head::ProduceHead;
 use super::{QuotaExceeded, Throttle, Usage};
 use crate::broker::View;
 use crate::kafka::codec::frame::{FrameError, FrameReader, RequestFrame};
@@ -22,8 +23,16 @@ pub(in crate::kafka) struct Gate {
     principal: Principal,
     /// That of the last request, recorded only while the cluster has quotas.
     client_id: String,
-    has_delayed_first_produce: bool,
-    has_produced: bool,
+    first_produce: FirstProduce,
+}
+
+/// What has become of the first produce request of a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstProduce {
+    NotSeen,
+    HasTurn,
+    /// Its turn would come after its client has timed out.
+    Refused,
 }
 
 impl Gate {
@@ -37,8 +46,7 @@ impl Gate {
             version: security.version(),
             principal,
             client_id: String::new(),
-            has_delayed_first_produce: false,
-            has_produced: false,
+            first_produce: FirstProduce::NotSeen,
         };
         gate.look_up_quotas();
         gate
@@ -50,9 +58,8 @@ impl Gate {
 
     /// Selects the quotas for a request that was just read. It takes a lock only if the view or the id has changed.
     pub(in crate::kafka) fn set_client_id(&mut self, client_id: &str) {
-        if self.views.has_changed().unwrap_or(false) {
-            self.reload();
-        }
+        self.reload_if_changed();
+
         // What is cut remains too long to be the name of a quota entity.
         let client_id = &client_id[..client_id.floor_char_boundary(MAX_NAME_BYTES + 4)];
         if !self.quotas.is_empty() && self.client_id != client_id {
@@ -61,18 +68,16 @@ impl Gate {
         }
     }
 
-    /// Charges a produce request that was just read. The first one is checked again here, because many new connections
-    /// may have waited for the same debt, and because the client id may not have been known before.
+    /// Charges a produce request that was just read.
     pub(in crate::kafka) fn admit_produce(
-        &mut self,
+        &self,
         request_bytes: usize,
     ) -> Result<(), QuotaExceeded> {
-        if !self.has_produced && !self.throttle.admits_new_producer() {
+        if self.first_produce == FirstProduce::Refused {
             let user = self.principal.clone();
             return Err(QuotaExceeded::ProducerByteRate { user });
         }
 
-        self.has_produced = true;
         self.throttle.charge_produce(request_bytes);
         Ok(())
     }
@@ -91,8 +96,7 @@ impl Gate {
         &mut self,
         reader: &mut FrameReader<impl AsyncRead + Unpin>,
     ) -> Result<(), FrameError> {
-        let may_be_first_produce =
-            !self.has_produced && !self.has_delayed_first_produce && self.throttle.has_quotas();
+        let may_be_first_produce = self.first_produce == FirstProduce::NotSeen;
         if !may_be_first_produce && self.throttle.muted_for_ms() == 0 {
             return Ok(());
         }
@@ -101,8 +105,7 @@ impl Gate {
         };
 
         if may_be_first_produce && key == ApiKey::Produce as i16 {
-            self.has_delayed_first_produce = true;
-            self.throttle.delay_first_produce();
+            self.first_produce = self.schedule_first_produce(reader).await?;
         }
 
         while let wait_ms @ 1.. = self.throttle.muted_for_ms() {
@@ -115,6 +118,39 @@ impl Gate {
         }
 
         Ok(())
+    }
+
+    /// Mutes the connection until the turn of its first produce request. Cancel safe.
+    async fn schedule_first_produce(
+        &mut self,
+        reader: &mut FrameReader<impl AsyncRead + Unpin>,
+    ) -> Result<FirstProduce, FrameError> {
+        self.reload_if_changed();
+        if self.quotas.is_empty() {
+            return Ok(FirstProduce::HasTurn);
+        }
+        let Some(frame) = reader.peek_produce().await? else {
+            return Ok(FirstProduce::HasTurn);
+        };
+
+        // A request whose ids are too long to be read here waits under the quotas that the connection has so far.
+        let mut timeout_ms = None;
+        if let Ok(head) = ProduceHead::read(frame.bytes) {
+            self.set_client_id(&head.client_id);
+            timeout_ms = head.timeout_ms;
+        }
+
+        if self.throttle.reserve_first_produce(frame.len, timeout_ms) {
+            Ok(FirstProduce::HasTurn)
+        } else {
+            Ok(FirstProduce::Refused)
+        }
+    }
+
+    fn reload_if_changed(&mut self) {
+        if self.views.has_changed().unwrap_or(false) {
+            self.reload();
+        }
     }
 
     fn reload(&mut self) {

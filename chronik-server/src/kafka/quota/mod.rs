@@ -5,10 +5,11 @@
 //! - [`Gate`]: keeps those quotas current, and holds back the next request while the connection is muted (KIP-219).
 //!
 //! A request may overdraw a bucket, so one of any size is served. Its connection then waits until the debt of that
-//! moment is paid, whatever other connections add later. Connections thus take turns. A new connection has not waited
-//! for a turn, so it may produce only while the debt is small.
+//! moment is paid, whatever other connections add later. Connections thus take turns. The first produce request of a connection
+//! waits only for the first requests of the connections before it, so running producers cannot keep a new one out.
 
 mod gate;
+mod produce_head;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -44,7 +45,9 @@ const MAX_CONNECTION_DELAY_MS: u64 = 1000;
 pub(super) enum QuotaExceeded {
     #[error("{user} already has the {limit} connections that its quota max_connections allows")]
     Connections { user: Principal, limit: usize },
-    #[error("{user} has overdrawn its producer_byte_rate too far to produce on a new connection")]
+    #[error(
+        "the new connections of {user} have used up its producer_byte_rate for longer than this request's timeout"
+    )]
     ProducerByteRate { user: Principal },
 }
 
@@ -53,6 +56,8 @@ pub(super) struct Usage {
     metrics: Arc<Metrics>,
     origin: Instant,
     clients: Mutex<Buckets<UsageKey>>,
+    /// Charged in advance for the first produce request of each connection. The debt is the time until the next free turn.
+    first_produces: Mutex<Buckets<UsageKey>>,
     connections: Mutex<Buckets<IpAddr>>,
     user_connections: UserConnections,
     /// The address is part of the key only for clients that have not authenticated.
@@ -76,6 +81,7 @@ impl Usage {
             metrics,
             origin: Instant::now(),
             clients: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
+            first_produces: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
             connections: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
             user_connections: UserConnections::default(),
             metadata_changes: Mutex::new(Buckets::new(BUCKETS, BURST_MS)),
@@ -130,6 +136,33 @@ impl Usage {
 
     fn debt_ms(&self, quota: &ClientQuota) -> u64 {
         lock(&self.clients).throttle_ms(&quota.shared_by, quota.rate, self.now_ms())
+    }
+
+    /// Reserves the next turn for a first produce request, and returns the time until then, unless that is too long.
+    fn reserve_turn(
+        &self,
+        quota: &ClientQuota,
+        request_bytes: usize,
+        max_wait_ms: u64,
+    ) -> Option<u64> {
+        let debt_ms = self.debt_ms(quota);
+        let mut turns = lock(&self.first_produces);
+        let now_ms = self.now_ms();
+        let wait_ms = turns.throttle_ms(&quota.shared_by, quota.rate, now_ms);
+        if wait_ms > max_wait_ms {
+            return None;
+        }
+
+        // A request that goes ahead of unpaid debt counts twice. New connections then get half of the rate, and the
+        // other half pays that debt.
+        let overtakes_debt = debt_ms.saturating_sub(wait_ms) > u64::from(BURST_MS);
+        let amount = if overtakes_debt {
+            2 * request_bytes
+        } else {
+            request_bytes
+        };
+        turns.charge(&quota.shared_by, quota.rate, amount as f64, now_ms);
+        Some(wait_ms)
     }
 
     fn charge_wal(&self, bytes: usize) -> u64 {

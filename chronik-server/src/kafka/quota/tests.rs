@@ -9,7 +9,7 @@ use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{HistoryId, NodeId};
 use chronik_core::security::{Founding, QuotaChange, QuotaEntity, SecurityChange};
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
 use super::*;
@@ -76,14 +76,27 @@ impl Node {
 
 /// Waits until the connection would read a request of this API.
 async fn await_turn(gate: &mut Gate, key: u8) {
+    await_frame(gate, &[0, 0, 0, 8, 0, key]).await;
+}
+
+/// Sends a produce request of version 3 without ids, and returns whether it is served.
+async fn produce(gate: &mut Gate, request_bytes: usize, acks: u8) -> bool {
+    let mut frame = (request_bytes as u32).to_be_bytes().to_vec();
+    frame.extend([0, 0, 0, 3, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0, acks]);
+    frame.resize(4 + request_bytes.min(8 << 10), 0);
+
+    await_frame(gate, &frame).await;
+    gate.admit_produce(request_bytes).is_ok()
+}
+
+async fn await_frame(gate: &mut Gate, bytes: &[u8]) {
     let limits = FrameLimits {
         produce_bytes: 1 << 20,
         other_bytes: 1 << 20,
         arrival_timeout: RUN,
         slowest_bytes_per_s: 1,
     };
-    let bytes = [0, 0, 0, 8, 0, key];
-    let mut reader = FrameReader::new(&bytes[..], limits, RequestBudget::new(8 << 20, 1 << 20));
+    let mut reader = FrameReader::new(bytes, limits, RequestBudget::new(8 << 20, 1 << 20));
     gate.await_turn(&mut reader).await.unwrap();
 }
 
@@ -106,8 +119,7 @@ async fn producers_share_their_quota_even_with_a_new_connection_for_each_request
             loop {
                 let mut gate = node.connect();
                 for _ in 0..requests_per_connection {
-                    await_turn(&mut gate, 0).await;
-                    gate.throttle().charge_produce(1 << 20);
+                    assert!(produce(&mut gate, 1 << 20, 1).await);
                     produced.fetch_add(1 << 20, Relaxed);
                     sleep(Duration::from_millis(2)).await;
                 }
@@ -121,15 +133,16 @@ async fn producers_share_their_quota_even_with_a_new_connection_for_each_request
 async fn reconnecting_producers_get_their_quota_and_no_more() {
     const SECONDS: usize = 3600;
 
-    for clients in [1, 16] {
+    for (clients, acks) in [(1, 1), (16, 1), (16, 0)] {
         for request_bytes in [2000, 15_000, 80_000] {
             let node = Node::with_quota("producer_byte_rate", 1000.0);
             let produced = AtomicUsize::new(0);
             let producers = join_all((0..clients).map(|_| async {
                 loop {
                     let mut gate = node.connect();
-                    await_turn(&mut gate, 0).await;
-                    if gate.admit_produce(request_bytes).is_ok() {
+                    let is_served = produce(&mut gate, request_bytes, acks).await;
+                    assert!(is_served || acks != 0);
+                    if is_served {
                         produced.fetch_add(request_bytes, Relaxed);
                     }
                 }
@@ -142,6 +155,38 @@ async fn reconnecting_producers_get_their_quota_and_no_more() {
                 "{clients} x {request_bytes}: {rate}"
             );
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_and_reconnecting_producers_share_one_quota() {
+    const SECONDS: usize = 36_000;
+    const REQUEST_BYTES: usize = 900_000;
+
+    let node = Node::with_quota("producer_byte_rate", 100_000.0);
+    let by_running = AtomicUsize::new(0);
+    let by_reconnecting = AtomicUsize::new(0);
+    let running = join_all((0..4).map(|_| async {
+        let mut gate = node.connect();
+        while produce(&mut gate, REQUEST_BYTES, 0).await {
+            by_running.fetch_add(REQUEST_BYTES, Relaxed);
+        }
+    }));
+    let reconnecting = async {
+        sleep(10 * RUN).await;
+        while produce(&mut node.connect(), REQUEST_BYTES, 1).await {
+            by_reconnecting.fetch_add(REQUEST_BYTES, Relaxed);
+        }
+    };
+    _ = timeout(
+        Duration::from_secs(SECONDS as u64),
+        join(running, reconnecting),
+    )
+    .await;
+
+    for produced in [&by_running, &by_reconnecting] {
+        let rate = produced.load(Relaxed) / SECONDS;
+        assert!((49_000..=51_000).contains(&rate), "{rate}");
     }
 }
 

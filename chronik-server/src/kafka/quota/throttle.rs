@@ -18,9 +18,8 @@ const SHORT_WAIT_MS: u64 = 5000;
 /// The longest mute. It is told to the client in full: Java then sends nothing and extends its timeouts, while with a
 /// shorter time it would send a request that times out unread.
 const LONG_WAIT_MS: u64 = 10 * 60 * 1000;
-/// The largest debt at which a new connection may produce. Its first request waits unread for that debt. After a longer
-/// wait the client would time out and send the request again, and each abandoned copy would add to the debt.
-const NEW_PRODUCER_DEBT_MS: u64 = 20_000;
+/// A producer is assumed to wait at least this long for a response, whatever timeout its request gives the broker.
+const CLIENT_TIMEOUT_MS: u64 = 30_000;
 /// A fetch returns at most this many seconds' worth of the quota, since each connection may overdraw by one fetch.
 const FETCH_SECONDS: f64 = 0.25;
 
@@ -90,7 +89,7 @@ impl Throttle {
         if self.is_timed.load(Relaxed) {
             self.charge_processing(Duration::ZERO);
         }
-        self.muted_for_ms() as i32
+        i32::try_from(self.muted_for_ms()).unwrap_or(i32::MAX)
     }
 
     /// Called when the request is read, so that the requests pipelined behind it stay unread.
@@ -259,31 +258,35 @@ impl Throttle {
         state.busy_since = if is_timed { Some(Instant::now()) } else { None };
     }
 
-    pub(super) fn has_quotas(&self) -> bool {
+    fn has_quotas(&self) -> bool {
         self.has_quotas.load(Relaxed)
     }
 
-    /// Mutes a connection before its first produce request, or a client could escape its debt by connecting again.
-    pub(super) fn delay_first_produce(&self) {
-        let debt_ms = self.producer_debt_ms();
-        let wait_ms = if debt_ms <= NEW_PRODUCER_DEBT_MS {
-            debt_ms
-        } else {
-            // The request will probably be refused. This only slows the client's next attempt.
-            SHORT_WAIT_MS
+    /// Mutes a connection until the turn of its first produce request, or a client could escape its debt by connecting
+    /// again. Returns false if the client would time out before that turn: it would send the request again, and its
+    /// abandoned copies would use up the turns.
+    pub(super) fn reserve_first_produce(
+        &self,
+        request_bytes: usize,
+        timeout_ms: Option<u64>,
+    ) -> bool {
+        let state = lock(&self.state);
+        let Some(quota) = &state.quotas.produce else {
+            return true;
         };
-        self.mute(QuotaKind::ProducerByteRate, wait_ms);
-    }
 
-    pub(super) fn admits_new_producer(&self) -> bool {
-        self.producer_debt_ms() <= NEW_PRODUCER_DEBT_MS
-    }
+        let max_wait_ms = match timeout_ms {
+            Some(timeout_ms) => timeout_ms.max(CLIENT_TIMEOUT_MS) - SHORT_WAIT_MS,
+            None => u64::MAX,
+        };
+        let turn_ms = self.usage.reserve_turn(quota, request_bytes, max_wait_ms);
 
-    fn producer_debt_ms(&self) -> u64 {
-        match &lock(&self.state).quotas.produce {
-            Some(quota) => self.usage.debt_ms(quota),
-            None => 0,
-        }
+        // Without a turn, the wait only slows the client's next attempt.
+        self.mute_in_full(
+            QuotaKind::ProducerByteRate,
+            turn_ms.unwrap_or(SHORT_WAIT_MS),
+        );
+        turn_ms.is_some()
     }
 
     pub(in crate::kafka) fn muted_for_ms(&self) -> u64 {
@@ -315,11 +318,15 @@ impl Throttle {
     }
 
     fn mute(&self, kind: QuotaKind, wait_ms: u64) {
+        self.mute_in_full(kind, wait_ms.min(LONG_WAIT_MS));
+    }
+
+    fn mute_in_full(&self, kind: QuotaKind, wait_ms: u64) {
         if wait_ms == 0 {
             return;
         }
         let now_ms = self.usage.now_ms();
-        let until_ms = now_ms + wait_ms.min(LONG_WAIT_MS);
+        let until_ms = now_ms.saturating_add(wait_ms);
         let previous_ms = self.muted_until_ms.fetch_max(until_ms, Relaxed);
         let added_ms = until_ms.saturating_sub(previous_ms.max(now_ms));
         self.usage.count_throttle(kind, added_ms);

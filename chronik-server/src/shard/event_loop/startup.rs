@@ -37,6 +37,7 @@ use crate::shard::maintenance::{
 };
 use crate::shard::metadata_service::MetadataService;
 use crate::shard::peer_io::PeerIo;
+use crate::shard::producer_accounts::ProducerAccounts;
 use crate::shard::read_index::ReadIndexQueue;
 use crate::shard::readiness::Readiness;
 use crate::shard::recovery::{Rebuilt, Replay};
@@ -75,6 +76,8 @@ pub(crate) struct Start {
     pub(crate) cache_bytes: usize,
     pub(crate) retention_interval: Duration,
     pub(crate) producer_id_expiration: Duration,
+    pub(crate) max_producers: usize,
+    pub(crate) max_partitions: u32,
     pub(crate) compaction: CompactorOptions,
     pub(crate) tier: TierOptions,
     pub(crate) scrub: scrubber::Settings,
@@ -231,6 +234,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let throttle = Arc::default();
     let damaged_groups = Arc::default();
     let producer_limit = ProducerLimit::default();
+    let producer_accounts = ProducerAccounts::new(start.max_producers, metrics.clone());
 
     let mut shards = Vec::new();
     for (id, inbox) in ShardId::all(count).zip(receivers) {
@@ -289,6 +293,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             unsettled: Default::default(),
             checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
             window: WindowMonitor::new(producer_limit.clone()),
+            producer_accounts: producer_accounts.clone(),
             retention: Retention::new(start.retention_interval, start.producer_id_expiration),
             compactor: Compactor::start(
                 compaction,
@@ -457,6 +462,7 @@ fn shard_settings(start: &Start) -> Settings {
         stall_timeout: (start.tick * start.election_ticks as u32).min(start.failure_timeout),
         lag_ticks: in_ticks(start.lag_max),
         lag_rejoin_ticks: in_ticks(ISR_REJOIN_AFTER.min(start.lag_max)),
+        max_partitions: start.max_partitions,
         max_batch_bytes: u32::try_from(start.log.segment_bytes / 2).unwrap_or(u32::MAX),
     }
 }

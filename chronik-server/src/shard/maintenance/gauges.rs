@@ -73,7 +73,12 @@ fn lagging_metadata_voters(metadata: &Replica, replicas: &ReplicaTable) -> Vec<N
 }
 
 /// Publishes the shard's counts of replicas. The first shard also publishes the gauges that concern the whole node.
-pub(crate) fn publish_shard(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) {
+pub(crate) fn publish_shard(
+    metrics: &Metrics,
+    replicas: &ReplicaTable,
+    stats: &Stats,
+    max_partitions: u32,
+) {
     let leaders = replicas.leader_count();
     metrics.raft.awake_groups.set_len(replicas.awake_count());
     metrics.raft.groups.set_len(replicas.count());
@@ -90,6 +95,11 @@ pub(crate) fn publish_shard(metrics: &Metrics, replicas: &ReplicaTable, stats: &
         let level = catalog.feature_level.0;
         metrics.catalog.feature_level.set(level.into());
         metrics.pool.usage.at(Pool::Catalog).set(catalog.usage());
+        metrics
+            .pool
+            .usage
+            .at(Pool::Partitions)
+            .set(catalog.partitions_usage(max_partitions));
         metrics.catalog.topics.set_len(catalog.topics.len());
         metrics
             .catalog

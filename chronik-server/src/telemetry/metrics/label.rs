@@ -94,7 +94,7 @@ labels! {
         ConnectionRate = "connection_rate",
         /// The client's user already had its `max_connections`.
         UserConnections = "max_connections",
-        /// A new connection sent records while its `producer_byte_rate` was far overdrawn.
+        /// Its first produce request would have timed out behind those of other new connections with its `producer_byte_rate`.
         ProducerQuota = "producer_quota",
         /// A trusted proxy did not begin with a valid PROXY header.
         ProxyHeader = "proxy_header",
@@ -154,6 +154,12 @@ labels! {
         AuditEvents = "audit_events",
         /// Bytes of the topics and configs in the cluster's metadata.
         Catalog = "catalog",
+        /// Partitions of the cluster, without those of internal topics.
+        Partitions = "partitions",
+        /// Open transactions with offsets in one partition of `__consumer_offsets`.
+        OpenTransactions = "open_transactions",
+        /// Idempotent producers that the replicas of a node remember.
+        Producers = "producers",
     }
 
     /// Why a transaction was aborted.

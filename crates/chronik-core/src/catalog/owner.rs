@@ -76,6 +76,16 @@ impl TopicOwners {
         }
     }
 
+    /// Returns the account for the idempotent producers of a partition. The log does not say which user wrote a batch,
+    /// so this is the user who added the partition. Administrators create topics for many tenants, and without
+    /// authentication all clients are one user, so each of those topics is an account of its own.
+    pub fn producer_account(&self, topic: &str, number: usize) -> Tenant {
+        match self.of_partition(number) {
+            Owner::User(user) if *user != Principal::anonymous() => Tenant::named(user.as_str()),
+            _ => Tenant::named(&format!("Topic:{topic}")),
+        }
+    }
+
     pub(super) fn of_partition(&self, number: usize) -> &Owner {
         let started = self.runs.partition_point(|run| run.first <= number);
         match self.runs[..started].last() {

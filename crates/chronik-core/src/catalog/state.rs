@@ -182,6 +182,14 @@ impl Catalog {
         capacity::measure_usage(self)
     }
 
+    /// Returns how much of `cluster.max_partitions` is in use.
+    pub fn partitions_usage(&self, max_partitions: u32) -> PoolUsage {
+        self.topics
+            .totals()
+            .user_partitions
+            .usage(max_partitions as usize)
+    }
+
     /// Returns the partitions that are being reassigned.
     pub fn reassigning(&self) -> impl Iterator<Item = (&Arc<Topic>, usize, &Partition)> {
         self.topics.reassigning()

@@ -254,6 +254,15 @@ impl Coordinator {
         self.groups.accounts().offsets_usage()
     }
 
+    pub fn open_transactions_usage(&self) -> PoolUsage {
+        self.open_transactions.usage()
+    }
+
+    /// Returns the groups that get no assignment for new partitions, because their owner has no memory left.
+    pub fn stalled_groups(&self) -> impl Iterator<Item = &str> {
+        self.groups.stalled_ids()
+    }
+
     fn serve(&mut self, now_ms: u64, ticket: Ticket, request: Request, out: &mut Vec<Action>) {
         let (mut context, groups) = self.context(now_ms, out);
         let context = &mut context;
@@ -273,7 +282,7 @@ impl Coordinator {
                     .open_transactions
                     .admits(enlistment.producer.id, &request.tenant)
                 {
-                    let reply = Reply::CommitOffsets(Err(GroupError::NoRoomForOffsets));
+                    let reply = Reply::CommitOffsets(Err(GroupError::NoRoomForTransaction));
                     return context.reply(ticket, reply);
                 }
                 commit::commit(groups, context, ticket, request, Some(enlistment))

@@ -11,6 +11,8 @@ pub enum GroupError {
     NoRoomForMembers,
     #[error("the group's owner has used up its share of `group.max_offsets_bytes`")]
     NoRoomForOffsets,
+    #[error("the tenant has used up its share of the open transactions that commit offsets")]
+    NoRoomForTransaction,
     #[error("another node coordinates this group")]
     NotCoordinator,
     #[error("the generation is not the group's current one")]

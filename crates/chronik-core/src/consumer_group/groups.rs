@@ -19,6 +19,8 @@ pub(super) struct Groups {
     /// Each group's next deadline, soonest first.
     due: BTreeSet<(u64, String)>,
     accounts: Accounts,
+    /// The groups whose next assignment waits for memory.
+    stalled: BTreeSet<String>,
 }
 
 impl Groups {
@@ -77,6 +79,10 @@ impl Groups {
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ConsumerGroup> {
         self.by_id.values_mut()
+    }
+
+    pub(super) fn stalled_ids(&self) -> impl Iterator<Item = &str> {
+        self.stalled.iter().map(String::as_str)
     }
 
     pub(super) fn accounts(&self) -> &Accounts {
@@ -138,6 +144,12 @@ impl Groups {
         migrate::advance(group, context);
         group.advance(context);
         self.accounts.update(group, context.image);
+
+        if matches!(&group.phase, Phase::Modern(modern) if modern.is_stalled()) {
+            self.stalled.insert(id.to_owned());
+        } else {
+            self.stalled.remove(id);
+        }
 
         if group.is_blank() && context.image.group(id).is_none() {
             if let Some(due_ms) = group.due_ms {

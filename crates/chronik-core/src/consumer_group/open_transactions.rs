@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::partition::MAX_OPEN;
-use crate::pool::{Ledger, Tenant};
+use crate::pool::{Ledger, PoolUsage, Tenant};
 
 #[derive(Debug, Default)]
 pub(super) struct OpenTransactions {
@@ -21,6 +21,10 @@ struct Holder {
 }
 
 impl OpenTransactions {
+    pub(super) fn usage(&self) -> PoolUsage {
+        self.ledger.usage(MAX_OPEN)
+    }
+
     pub(super) fn admits(&self, producer_id: i64, tenant: &Tenant) -> bool {
         self.by_producer.contains_key(&producer_id) || self.ledger.room_for(tenant, MAX_OPEN) > 0
     }

@@ -161,6 +161,10 @@ impl<K: Clone + Ord> Session<K> {
         }
     }
 
+    pub fn ready_count(&self) -> usize {
+        self.ready.len()
+    }
+
     /// The partitions to read, in order.
     pub fn ready(&self) -> impl Iterator<Item = (K, Position)> {
         let keys = self.ready.values();

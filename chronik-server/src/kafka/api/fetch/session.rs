@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chronik_core::fetch_session::{
-    Offsets, Position, Served, Session, SessionError, SessionKey, SessionPool,
+    INITIAL_EPOCH, Offsets, Position, Served, Session, SessionError, SessionKey, SessionPool,
 };
 use chronik_core::ids::NodeId;
 
@@ -21,6 +21,10 @@ const TOPIC_IDS_FROM: i16 = 13;
 const MAX_NAME_BYTES: usize = 249;
 /// The fetches of a session with more partitions are heavy requests.
 const LIGHT_SESSION_PARTITIONS: usize = 2_048;
+/// The working memory for reading one partition, as for one that a request names.
+const PARTITION_BYTES: usize = 512;
+/// While its user has no working memory left, a fetch reads this many partitions. The others stay ready for the next.
+const UNCHARGED_PARTITIONS: usize = 32;
 
 type Key = (TopicKey, i32);
 /// Empty once the session is evicted. The evicting request frees it, because the session's own connection may be idle.
@@ -157,14 +161,19 @@ impl FetchSession {
     }
 
     /// Returns the partitions that a fetch begins with, in order.
-    pub(super) fn list_ready(&mut self, view: &View, read_committed: bool) -> Vec<FetchTopic> {
+    pub(super) fn list_ready(
+        &mut self,
+        context: &RequestContext,
+        view: &View,
+        request: &FetchRequest,
+    ) -> Vec<FetchTopic> {
         let mut state = lock(&self.state);
         let Some(state) = state.as_mut() else {
             return Vec::new();
         };
 
         let conditions = Conditions {
-            read_committed,
+            read_committed: request.read_committed,
             security_version: view.catalog.security.version(),
             unreachable: view.unreachable.keys().copied().collect(),
         };
@@ -176,18 +185,34 @@ impl FetchSession {
         for group in self.marks.take() {
             state.mark(group);
         }
-        group_by_topic(state.ready())
+
+        // A full fetch names all partitions, so it was charged for them on admission.
+        if request.session_epoch == INITIAL_EPOCH || try_charge(context, state.ready_count()) {
+            group_by_topic(state.ready())
+        } else {
+            group_by_topic(state.ready().take(UNCHARGED_PARTITIONS))
+        }
     }
 
     /// Returns the partitions that have become ready while the fetch waited.
-    pub(super) fn take_marked(&mut self) -> Vec<FetchTopic> {
+    pub(super) fn take_marked(&mut self, context: &RequestContext) -> Vec<FetchTopic> {
         let mut state = lock(&self.state);
         let Some(state) = state.as_mut() else {
             return Vec::new();
         };
 
-        let marked = self.marks.take().into_iter();
-        group_by_topic(marked.filter_map(|group| state.mark(group)))
+        let marked = self.marks.take();
+        let is_charged = try_charge(context, state.ready_count() + marked.len());
+
+        let mut added = Vec::new();
+        for group in marked {
+            if let Some(partition) = state.mark(group)
+                && (is_charged || state.ready_count() <= UNCHARGED_PARTITIONS)
+            {
+                added.push(partition);
+            }
+        }
+        group_by_topic(added.into_iter())
     }
 
     /// Records the results, and removes those that tell the client nothing new.
@@ -267,6 +292,19 @@ impl fmt::Debug for FetchSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "fetch session {}", self.id())
     }
+}
+
+/// Raises the charge of a fetch to the partitions that it reads. Charging the idle ones too would let the long polls of
+/// ordinary consumers hold all working memory of their user.
+fn try_charge(context: &RequestContext, partitions: usize) -> bool {
+    let charge = context.charge();
+    let before = charge.bytes();
+    let is_covered = charge.try_cover(partitions * PARTITION_BYTES);
+
+    let added = charge.bytes().saturating_sub(before);
+    let metrics = &context.kafka().metrics().kafka;
+    metrics.charged_bytes.at(context.api()).add(added as u64);
+    is_covered
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

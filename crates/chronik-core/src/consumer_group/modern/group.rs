@@ -48,6 +48,8 @@ pub(in crate::consumer_group) struct ModernGroup {
     /// How many partitions the targets had when they were computed. The group stays charged for them when members
     /// leave, because it may assign them again without asking for room.
     target_partitions: usize,
+    /// Whether the last computation of targets was skipped for lack of memory.
+    lacks_room: bool,
     /// Responses that wait for the next append.
     waiting: Vec<(Ticket, Reply)>,
     /// Responses that wait for the append in flight, if there is one.
@@ -120,6 +122,11 @@ impl ModernGroup {
         let keys_bytes = 3 * self.state.members.len() * self.id.len();
         let targets_bytes = partitions_bytes(self.target_partitions);
         self.state.memory_bytes().max(targets_bytes) + self.matchers_bytes + keys_bytes
+    }
+
+    /// Whether members wait for an assignment that the group's owner has no memory for.
+    pub(in crate::consumer_group) fn is_stalled(&self) -> bool {
+        self.lacks_room && !self.state.members.is_empty()
     }
 
     pub(in crate::consumer_group) fn next_deadline_ms(&self) -> u64 {
@@ -340,10 +347,10 @@ impl ModernGroup {
 
         let hash = hash_topics(self.state.subscribed_topics(), catalog);
         let topics_changed = self.state.epoch.map(|epoch| epoch.topics_hash) != Some(hash);
-        if free_bytes == 0
+        self.lacks_room = free_bytes == 0
             && topics_changed
-            && self.subscribed_partitions(catalog) >= self.target_partitions
-        {
+            && self.subscribed_partitions(catalog) >= self.target_partitions;
+        if self.lacks_room {
             return;
         }
 

@@ -107,6 +107,7 @@ fn one_tenant_cannot_open_all_transactions_of_the_partition() {
         opened += 1;
     }
     assert_eq!(opened, limit / 8 * 7);
+    assert!(coordinator.open_transactions_usage().is_nearly_full());
 
     // The end of a transaction makes room for the next.
     let abort = Request::EndTransaction(end(0, 1, Outcome::Abort));
