@@ -20,6 +20,7 @@ mod chaos;
 mod clients;
 mod cluster;
 mod cold_files;
+mod compacted_readers;
 mod compaction;
 mod connect;
 mod connection_limits;

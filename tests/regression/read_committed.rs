@@ -141,14 +141,21 @@ fn compaction_stops_at_an_open_transaction_and_removes_aborted_records_and_marke
     a.send("aborted");
     a.abort();
     await_stable(&broker, 6);
+    // The last data batch stays although it is aborted, and so does the marker of a transaction that has a record.
+    await_values(&broker, &["new", "marker", "aborted", "marker"]);
+    assert_eq!(consume(&broker), ["new"]);
+
+    a.send("newest");
+    a.commit();
+    await_stable(&broker, 8);
     b.send("open");
-    await_values(&broker, &["new", "open"]);
+    await_values(&broker, &["newest", "marker", "open"]);
 
     broker.kill_and_restart();
     assert_eq!(aborted(&fetch(&broker, 0, COMMITTED)), []);
-    assert_eq!(consume(&broker), ["new"]);
+    assert_eq!(consume(&broker), ["newest"]);
     b.commit();
-    await_values(&broker, &["open"]);
+    await_values(&broker, &["open", "marker"]);
     assert_eq!(consume(&broker), ["open"]);
     broker.finish();
 }

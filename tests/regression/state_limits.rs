@@ -68,7 +68,7 @@ fn compaction_starts_the_next_pass_when_one_ends() {
         .with("compaction.check_interval", "5s");
     let broker = Broker::of(options.start().unwrap(), dir);
     let topic = format!(
-        r#"{{"name":"t","partitions":{PARTITIONS},"configs":{{"cleanup.policy":"compact"}}}}"#
+        r#"{{"name":"t","partitions":{PARTITIONS},"configs":{{"cleanup.policy":"compact","segment.bytes":"300000"}}}}"#
     );
     let created = probe::http_post(broker.admin_address().unwrap(), "/v1/topics/create", &topic);
     assert_eq!(created.unwrap().0, 200);

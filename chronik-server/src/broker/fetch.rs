@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::partition::{Aborted, AbortedList};
 use chronik_fault::injected;
-use chronik_records::batch;
+use chronik_records::{BatchHeader, batch};
 use chronik_wal::{Plan, StoredEntry};
 
 use tokio::time::Instant;
@@ -141,7 +141,7 @@ impl Fetcher {
             span.start_phase("fetch.wait");
             let _waiting = self.metrics.fetch.waiting.raise();
             let retries = attempt.await_retry(waiter, deadline).await;
-            if retries {
+            if retries || hide_empty_batches(&mut fetched, partitions, limits) {
                 return None;
             }
             return Some(add_aborted(fetched, aborted, partitions));
@@ -149,10 +149,10 @@ impl Fetcher {
 
         let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
             span.start_phase("fetch.read");
-            let (fetched, has_skipped_gap) = self
+            let (mut fetched, has_skipped_gap) = self
                 .load(found, partitions, limits, read_session, reserve)
                 .await;
-            if has_skipped_gap {
+            if has_skipped_gap || hide_empty_batches(&mut fetched, partitions, limits) {
                 return None;
             }
             self.observe_phase(FetchPhase::Serve, started_at);
@@ -471,6 +471,47 @@ fn add_aborted(
         }
     }
     fetched
+}
+
+/// Leaves out the batches without records, which compaction keeps for the state of their producers. Some clients cannot
+/// read them: kafka-go panics on two in a row, and loses its position if a response has nothing else.
+///
+/// A partition's last batch is served even if it is empty when the consumer needs it to advance: at the end of the log,
+/// or if nothing else was read. If the whole response has no records, the fetch goes on after that batch instead. In that
+/// case this moves the partition's offset and returns true.
+fn hide_empty_batches(
+    fetched: &mut [Result<Fetched, ReadError>],
+    partitions: &mut [ReadPartition],
+    limits: FetchLimits,
+) -> bool {
+    let has_records = |bytes: &Bytes| bytes.len() > batch::HEADER_LEN;
+    let response_has_records = fetched
+        .iter()
+        .flatten()
+        .any(|found| found.batches.iter().any(has_records));
+
+    let mut has_moved_offset = false;
+    for (result, partition) in fetched.iter_mut().zip(partitions) {
+        let Ok(found) = result else { continue };
+        let empty_last = found.batches.pop_if(|last| !has_records(last));
+        found.batches.retain(has_records);
+
+        let Some(empty_last) = empty_last else {
+            continue;
+        };
+        let Ok(header) = BatchHeader::read(&empty_last) else {
+            continue;
+        };
+        let is_at_end = header.next_offset() >= found.bounds.visible_end(limits.read_committed);
+        if is_at_end || (response_has_records && found.batches.is_empty()) {
+            found.batches.push(empty_last);
+        } else if !response_has_records && header.next_offset() > partition.offset {
+            partition.offset = header.next_offset();
+            has_moved_offset = true;
+        }
+    }
+
+    has_moved_offset
 }
 
 /// Drops whole batches before the requested offset, and those that reach beyond `end`.

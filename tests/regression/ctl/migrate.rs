@@ -126,6 +126,21 @@ fn migrate(source: &Node, also_found: &[&str]) {
         "topic alter old.orders --set cleanup.policy=compact --set min.compaction.lag.ms=1d --yes",
     );
     assert_verify(10, &["CONFIG_DIFFERS", "RECORDS_DIFFER"]);
+
+    let compacted = [
+        ("cleanup.policy", "compact"),
+        ("max.compaction.lag.ms", "60000"),
+    ];
+    create_topic(
+        &mut Wire::connect_to(source.kafka_address()),
+        "prices",
+        &compacted,
+    );
+    let (_, found) = codes(&ctl("migrate check --from old -o json"));
+    assert!(
+        found.contains("COMPACTION_HEAD") && found.contains("COMPACTION_LAG"),
+        "{found:?}"
+    );
 }
 
 /// Returns the exit code and the codes of the findings.

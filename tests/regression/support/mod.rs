@@ -317,10 +317,15 @@ pub(crate) fn java(version: &str, class: &str) -> Command {
 
 /// A script of `clients/python`, in an environment with the pinned packages.
 pub(crate) fn python(script: &str) -> Command {
+    python_with("python-clients", "requirements.txt", script)
+}
+
+/// The same in another environment, for packages that conflict with the usual ones.
+pub(crate) fn python_with(environment: &str, requirements_file: &str, script: &str) -> Command {
     let dir = clients_dir().join("python");
     let requirements =
-        fs::read_to_string(dir.join("requirements.txt")).expect("the pinned packages");
-    let python = venv::python("python-clients", &requirements)
+        fs::read_to_string(dir.join(requirements_file)).expect("the pinned packages");
+    let python = venv::python(environment, &requirements)
         .unwrap_or_else(|failed| panic!("{}", chain(&failed)));
     let mut command = Command::new(python);
     command.arg("-B").arg(dir.join(script));

@@ -220,6 +220,7 @@ fn an_operator_cannot_delete_records_through_the_tiered_storage_keys() {
 
     for (key, value, expected) in [
         ("max.message.bytes", "2000000", 200),
+        ("segment.ms", "1", 403),
         ("local.retention.ms", "1", 403),
         ("local.retention.bytes", "1", 403),
         ("remote.storage.enable", "true", 403),
@@ -227,7 +228,7 @@ fn an_operator_cannot_delete_records_through_the_tiered_storage_keys() {
         ("remote.log.delete.on.disable", "true", 403),
     ] {
         for body in [
-            json!({"topic": "orders", "set": {key: value, "segment.ms": "1"}}),
+            json!({"topic": "orders", "set": {key: value, "segment.jitter.ms": "1"}}),
             json!({"topic": "orders", "reset": [key]}),
         ] {
             let (status, _) = node.call(&operator, "/v1/configs/alter", &body);

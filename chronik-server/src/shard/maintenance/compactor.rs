@@ -13,7 +13,8 @@
 //! 1. It is below the clean offset of every replica and of the objects in the bucket (`clean_offset_of_all_copies`).
 //! 2. If the log has transaction markers, the leader has announced that offset in a [`Control::Settled`] entry. The
 //!    result of both limits is called `erasable_below` in the partition, and `tombstones_below` in a pass.
-//! 3. It has been kept for `delete.retention.ms`.
+//! 3. It has been kept for `delete.retention.ms`. For a marker, that time begins when its transaction has no record left.
+//! 4. A later data batch follows it.
 
 mod cleaner;
 mod pass;
@@ -343,6 +344,9 @@ impl Compactor {
             let is_still_allowed = config.is_some_and(|config| {
                 config.min_lag_ms <= running.config.min_lag_ms
                     && config.delete_retention_ms <= running.config.delete_retention_ms
+                    && config.max_lag_ms <= running.config.max_lag_ms
+                    && config.segment_ms <= running.config.segment_ms
+                    && config.segment_bytes <= running.config.segment_bytes
             });
             if !is_still_allowed {
                 self.cancel_pass(*group);
@@ -454,19 +458,30 @@ impl Compactor {
         let all_clean_below = self.clean_offset_of_all_copies(replica, index);
         let transactions = core.transaction_view(all_clean_below);
 
-        let first_dirty = chronik_wal::From::Offset(dirty_from as u64);
-        let dirty_entries = index.plan(group.0, first_dirty, usize::MAX);
+        // The scan begins at the start of a file, because only there is it known how many bytes come before. To remove
+        // tombstones it must also find the last data batch, which may be in any file.
+        let may_remove_tombstones = schedule.may_remove_tombstones(&state, now_ms);
+        let skipped_files = if may_remove_tombstones {
+            0
+        } else {
+            files[1..].partition_point(|file| file.first_offset <= dirty_from)
+        };
+        let pieces: Vec<_> = index.cold_files(group.0).collect();
+        let scan_from = chronik_wal::From::Index(pieces[skipped_files].first_index);
 
         Some(Job {
             group,
-            files: index.cold_files(group.0).collect(),
-            dirty: Some(dirty_entries),
+            files: pieces,
+            entries: Some(index.plan(group.0, scan_from, usize::MAX)),
+            skipped_bytes: files[..skipped_files].iter().map(|file| file.bytes).sum(),
+            log_bytes: state.bytes,
+            head: schedule.head(&state, &config, now_ms),
             dirty_from,
             config,
             now_ms,
             tombstones_below: transactions.erasable_below(),
             transactions,
-            may_remove_tombstones: schedule.may_remove_tombstones(&state, now_ms),
+            may_remove_tombstones,
             producer_batches: producer_batches(replica),
             is_cancelled: Arc::default(),
         })
@@ -514,9 +529,12 @@ impl Compactor {
                 warn!(%partition, offset = clean_offset, "a batch fails its checksum; the replica is not compacted beyond it");
                 metrics.failures.increment();
             }
-            // The pass got as far as it may: to the end of the cold files, to `min.compaction.lag.ms`, or to the last
-            // stable offset.
-            PassEnd::ColdFilesEnd | PassEnd::TooYoung | PassEnd::Unstable => {}
+            // The pass got as far as it may.
+            PassEnd::ColdFilesEnd
+            | PassEnd::Head { .. }
+            | PassEnd::LastBatchAborted { .. }
+            | PassEnd::TooYoung
+            | PassEnd::Unstable => {}
         }
     }
 
@@ -529,12 +547,16 @@ impl Compactor {
     ) -> LogState<'a> {
         let log = replica.partition().map(|partition| partition.log());
         let all_clean_below = self.clean_offset_of_all_copies(replica, index);
+        let clean_offset = index.clean_offset(replica.uid().0);
+        let newest_timestamp = index.newest_timestamp(replica.uid().0, clean_offset);
+
         LogState {
             files,
             bytes: index.bytes(replica.uid().0),
             start_offset: log.map_or(0, |log| log.start_offset()),
             last_stable_offset: log.map_or(0, |log| log.last_stable_offset()),
-            clean_offset: index.clean_offset(replica.uid().0) as i64,
+            newest_timestamp: newest_timestamp.unwrap_or(i64::MIN),
+            clean_offset: clean_offset as i64,
             tombstones_below: log.map_or(0, |log| log.erasable_below(all_clean_below)),
         }
     }
@@ -615,6 +637,7 @@ fn clean_log(replica: &Replica, index: &Index) -> CleanLog {
 
 /// Returns the base offsets of each producer's latest batches. A replica recovers the sequence numbers of idempotent
 /// producers from their headers, so a pass keeps such a batch as an empty one even if it removes all of its records.
+/// Fetch responses leave these out.
 fn producer_batches(replica: &Replica) -> HashSet<i64> {
     let Some(partition) = replica.partition() else {
         return HashSet::new();

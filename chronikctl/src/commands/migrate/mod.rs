@@ -194,6 +194,15 @@ fn value<'a>(configs: &'a Configs, key: &str) -> &'a str {
     configs.get(key).map_or("", |config| &config.value)
 }
 
+fn is_compacted(configs: &Configs) -> bool {
+    value(configs, "cleanup.policy").contains("compact")
+}
+
+/// Whether Chronik uses a config only for compaction, and the topic is not compacted.
+fn is_unused_segment_config(configs: &Configs, key: &str) -> bool {
+    matches!(key, "segment.bytes" | "segment.ms") && !is_compacted(configs)
+}
+
 /// Ignores the order and the spacing of a list.
 fn is_same_value(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|list| {

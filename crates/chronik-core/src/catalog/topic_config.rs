@@ -71,6 +71,10 @@ pub struct CompactionConfig {
     /// Maximum time before dirty records are compacted, however few they are.
     pub max_lag_ms: u64,
     pub delete_retention_ms: i64,
+    /// The most time that the timestamps in the uncleanable head may span.
+    pub segment_ms: u64,
+    /// The largest size of the uncleanable head.
+    pub segment_bytes: u64,
 }
 
 /// The largest batch that is accepted, whatever `max.message.bytes` says.
@@ -266,7 +270,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: 1,
             max: i64::MAX,
         },
-        description: "Maximum time that a record of a compacted topic stays uncompacted, whatever the dirty ratio, also on an idle node. The pass begins at the next compaction.check_interval.",
+        description: "Maximum time that a record of a compacted topic stays uncompacted, whatever the dirty ratio and segment.ms, also in an idle partition. The pass begins at the next compaction.check_interval, and takes the records that are older than half this time.",
     },
     ConfigKey {
         name: "max.message.bytes",
@@ -414,14 +418,14 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "segment.bytes",
-        role: Role::Operator,
+        role: Role::Admin,
         kind: Kind::Int,
         default: "1073741824",
         allowed: Allowed::Range {
             min: 14,
             max: i32::MAX as i64,
         },
-        description: "No effect: all partitions of a node share its segments (wal.segment_size), and retention cuts between batches.",
+        description: "Compaction spares at most this many of a partition's newest bytes, as Kafka spares its active segment. It affects neither retention nor the size of files.",
     },
     ConfigKey {
         name: "segment.index.bytes",
@@ -447,14 +451,14 @@ pub const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "segment.ms",
-        role: Role::Operator,
+        role: Role::Admin,
         kind: Kind::Long,
         default: "604800000",
         allowed: Allowed::Range {
             min: 1,
             max: i64::MAX,
         },
-        description: "No effect: retention cuts between batches and needs no roll.",
+        description: "Compaction spares a record until the partition has one that is this much newer, unless segment.bytes or max.compaction.lag.ms is reached first. It does not affect retention.",
     },
     ConfigKey {
         name: "unclean.leader.election.enable",
@@ -597,6 +601,8 @@ impl LogConfig {
                 min_lag_ms: long("min.compaction.lag.ms").unsigned_abs(),
                 max_lag_ms: long("max.compaction.lag.ms").unsigned_abs(),
                 delete_retention_ms: long("delete.retention.ms"),
+                segment_ms: long("segment.ms").unsigned_abs(),
+                segment_bytes: long("segment.bytes").unsigned_abs(),
             })
         } else {
             None

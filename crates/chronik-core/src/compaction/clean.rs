@@ -1,5 +1,7 @@
 //! Compaction of a single batch within one pass.
 
+use std::collections::BTreeSet;
+
 use chronik_records::batch::NO_TIMESTAMP;
 use chronik_records::{BatchHeader, Record, records};
 
@@ -7,7 +9,7 @@ use super::offset_map::{OffsetMap, OffsetMapFull};
 use crate::partition::Control;
 use crate::partition::TransactionView;
 
-/// The inputs of one compaction pass over the log.
+/// One compaction pass over the log.
 #[derive(Clone, Debug)]
 pub struct Pass {
     pub keys: OffsetMap,
@@ -17,6 +19,11 @@ pub struct Pass {
     /// No replica holds a record that is superseded by a tombstone, or aborted by a marker, below this offset.
     pub tombstones_below: i64,
     pub transactions: TransactionView,
+    /// Nothing expires from this offset on, which is at or before the log's last data batch. Many libraries restore
+    /// their state by reading until they see the record before the end offset, or before the last marker.
+    pub last_batch_offset: i64,
+    /// The producers of which the pass has kept transactional records since their last marker. It starts empty.
+    pub awaiting_marker: BTreeSet<i64>,
 }
 
 /// The result of compacting a batch.
@@ -61,8 +68,28 @@ pub fn index_keys(
 }
 
 impl Pass {
-    /// Decides which records of a batch to keep; `bytes` is the uncompressed data after its header.
-    pub fn clean(&self, header: &BatchHeader, bytes: &[u8]) -> Outcome {
+    /// Decides which records of a batch to keep; `bytes` is the uncompressed data after its header. It must be
+    /// called for the batches in order, from the start of the log.
+    pub fn clean(&mut self, header: &BatchHeader, bytes: &[u8]) -> Outcome {
+        // As in Kafka, a marker gets its delete horizon only when no record of its transaction is left.
+        if header.is_control() && self.awaiting_marker.remove(&header.producer_id) {
+            return Outcome {
+                retained: Retained::Unchanged,
+                tombstones_until_ms: None,
+            };
+        }
+
+        let outcome = self.clean_records(header, bytes);
+        if header.is_transactional()
+            && !header.is_control()
+            && outcome.retained != Retained::Nothing
+        {
+            self.awaiting_marker.insert(header.producer_id);
+        }
+        outcome
+    }
+
+    fn clean_records(&self, header: &BatchHeader, bytes: &[u8]) -> Outcome {
         let all: Result<Vec<Record<&[u8]>>, _> = if self.transactions.is_aborted(header) {
             Ok(Vec::new())
         } else {
@@ -122,9 +149,10 @@ impl Pass {
     }
 
     fn should_retain(&self, header: &BatchHeader, record: &Record<&[u8]>) -> bool {
+        let is_at_end = header.base_offset >= self.last_batch_offset;
         let Some(key) = record.key else {
             // Without a key, no later record could ever replace it.
-            return false;
+            return is_at_end;
         };
         let offset = record.offset(header);
         if !header.is_control() && self.keys.newest(key).is_some_and(|newest| newest > offset) {
@@ -136,7 +164,7 @@ impl Pass {
             .is_some_and(|horizon| horizon <= self.now_ms);
         let is_expired =
             expires(header, record) && is_past_horizon && offset < self.tombstones_below;
-        !is_expired
+        is_at_end || !is_expired
     }
 }
 

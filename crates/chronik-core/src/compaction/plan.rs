@@ -1,13 +1,17 @@
 //! Decides when a log is due for a compaction pass, and when its tombstones may be removed.
 
+use super::head::{Head, elapsed_ms};
 use crate::catalog::topic_config::CompactionConfig;
 
 /// Moving entries to cold files may roll the WAL segment that the whole node shares. So the dirty ratio causes a move
 /// only if the log has at least this many bytes in the WAL, or has waited for [`MAX_MOVE_WAIT_MS`].
 const MIN_MOVE_BYTES: u64 = 1 << 20;
-/// How long dirty records wait before they are moved, however small they are.
-const MAX_MOVE_WAIT_MS: i64 = 600_000;
+/// How long dirty records wait before they are moved, however small they are. A shorter `segment.ms` replaces it.
+const MAX_MOVE_WAIT_MS: u64 = 600_000;
 const RETRY_AFTER_MS: i64 = 60_000;
+/// Records leave the head of a busy log all the time. They are compacted in steps of this part of a segment, because
+/// every pass rewrites the clean part of the log.
+const STEPS_PER_SEGMENT: u64 = 4;
 
 /// One of the files that hold the start of a log. Only they can be compacted; the rest of the log is in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +30,8 @@ pub struct LogState<'a> {
     pub start_offset: i64,
     /// Compaction stops here. Without open transactions, this is the high watermark.
     pub last_stable_offset: i64,
+    /// The newest timestamp from the clean offset on.
+    pub newest_timestamp: i64,
     /// The clean offset that is on disk.
     pub clean_offset: i64,
     /// See [`tombstones_below`].
@@ -47,6 +53,15 @@ pub enum PassEnd {
     ColdFilesEnd,
     /// The next pass goes on at once.
     MapFull,
+    /// The [`Head`] begins at the next batch, which had this many bytes before it when the pass started.
+    Head {
+        bytes_before: u64,
+    },
+    /// The next batch is the last data batch. It must stay, but it is aborted, so the log is not clean beyond it. Up to
+    /// `scanned_below`, only markers follow.
+    LastBatchAborted {
+        scanned_below: i64,
+    },
     /// The next batch is younger than the minimum lag.
     TooYoung,
     /// The next batch is not below the last stable offset.
@@ -85,6 +100,12 @@ pub struct Schedule {
     /// As of the last pass, which may not be on disk yet.
     clean_offset: i64,
     clean_bytes: u64,
+    /// When a pass last rewrote the log; 0 if it is unknown.
+    rewritten_ms: i64,
+    /// The timestamp of the first dirty batch, if the last pass found that the head begins there.
+    head_timestamp: Option<i64>,
+    /// The dirty batches below this offset cause no pass; see [`PassEnd::LastBatchAborted`].
+    scanned_below: i64,
     /// The earliest time at which a pass may be able to remove tombstones.
     tombstones_due_ms: i64,
     /// The last pass kept expired tombstones because the members were clean only up to this offset; 0 if it did not.
@@ -101,6 +122,9 @@ impl Schedule {
             newest_ms: now_ms,
             clean_offset: 0,
             clean_bytes: 0,
+            rewritten_ms: 0,
+            head_timestamp: None,
+            scanned_below: 0,
             tombstones_due_ms: now_ms.saturating_add(config.delete_retention_ms),
             tombstones_blocked_at: 0,
             retry_at_ms: 0,
@@ -115,7 +139,7 @@ impl Schedule {
         can_move: bool,
         now_ms: i64,
     ) -> Option<Step> {
-        let dirty_from = self.dirty_from(log);
+        let dirty_from = self.dirty_from(log).max(self.scanned_below);
         if self.newest_offset != log.last_stable_offset {
             self.newest_offset = log.last_stable_offset;
             self.newest_ms = now_ms;
@@ -132,16 +156,20 @@ impl Schedule {
         let cold_bytes: u64 = log.files.iter().map(|file| file.bytes).sum();
         let clean_bytes = self.estimate_clean_bytes(log.files, dirty_from);
         let cleanable = self.estimate_cleanable_fraction(config, now_ms);
-        let is_late = self.oldest_ms < now_ms.saturating_sub_unsigned(config.max_lag_ms);
-        let cleanable_bytes = cleanable * log.bytes.saturating_sub(clean_bytes) as f64;
+        let is_late = self.is_late(config, now_ms);
+        let dirty_bytes = log.bytes.saturating_sub(clean_bytes);
+        let bytes_before_head = self.estimate_bytes_before_head(log, dirty_bytes, config, now_ms);
+        let cleanable_bytes = (cleanable * dirty_bytes as f64).min(bytes_before_head as f64);
         let is_due_up_to = |bytes: u64| {
             let dirty = cleanable_bytes.min(bytes.saturating_sub(clean_bytes) as f64);
             let has_ratio = dirty >= config.dirty_ratio * (clean_bytes as f64 + dirty);
-            cleanable > 0.0 && (is_late || has_ratio)
+            cleanable > 0.0 && (is_late || (has_ratio && bytes_before_head > 0))
         };
+
+        let waited_ms = elapsed_ms(self.oldest_ms.max(self.created_ms), now_ms);
         let is_worth_moving = is_late
             || log.bytes.saturating_sub(cold_bytes) >= MIN_MOVE_BYTES
-            || now_ms.saturating_sub(self.oldest_ms.max(self.created_ms)) >= MAX_MOVE_WAIT_MS;
+            || waited_ms >= MAX_MOVE_WAIT_MS.min(config.segment_ms);
         let is_wal_dirty = log.last_stable_offset > dirty_from.max(cold_end);
         if can_move && is_wal_dirty && is_worth_moving && is_due_up_to(log.bytes) {
             return Some(Step::Move);
@@ -158,6 +186,16 @@ impl Schedule {
         clean_offset.max(log.start_offset)
     }
 
+    /// Returns the head for a pass that starts now.
+    pub fn head(&self, log: &LogState<'_>, config: &CompactionConfig, now_ms: i64) -> Head {
+        Head {
+            config: *config,
+            newest_timestamp: log.newest_timestamp,
+            is_late: self.is_late(config, now_ms),
+            now_ms,
+        }
+    }
+
     /// Whether a pass is worthwhile even if it finds no new keys.
     pub fn may_remove_tombstones(&self, log: &LogState<'_>, now_ms: i64) -> bool {
         self.tombstones_due_ms <= now_ms && log.tombstones_below > self.tombstones_blocked_at
@@ -168,19 +206,30 @@ impl Schedule {
             // A producer's clock that is ahead must not postpone the maximum lag.
             self.oldest_ms = match report.end {
                 PassEnd::TooYoung => timestamp,
+                // Nor must old timestamps take records out of the head that are known to have arrived later.
+                PassEnd::Head { .. } => timestamp.max(self.oldest_ms).min(now_ms),
                 _ => timestamp.clamp(0, now_ms.max(0)),
             };
         }
 
-        if report.end == PassEnd::CorruptBatch {
-            self.on_failure(now_ms);
+        self.head_timestamp = None;
+        match report.end {
+            PassEnd::Head { bytes_before } => {
+                self.head_timestamp = report.end_timestamp;
+                self.clean_bytes = bytes_before;
+            }
+            PassEnd::LastBatchAborted { scanned_below } => self.scanned_below = scanned_below,
+            PassEnd::CorruptBatch => self.on_failure(now_ms),
+            PassEnd::ColdFilesEnd | PassEnd::MapFull | PassEnd::TooYoung | PassEnd::Unstable => {}
         }
+
         let Some(clean_bytes) = report.clean_bytes else {
             return;
         };
 
         self.clean_offset = report.clean_offset;
         self.clean_bytes = clean_bytes;
+        self.rewritten_ms = now_ms;
 
         let was_blocked = report.tombstones_until_ms <= report.started_ms;
         self.tombstones_blocked_at = if was_blocked {
@@ -204,6 +253,41 @@ impl Schedule {
     /// A repair may bring back erased records, so only the clean offset on disk counts from here on.
     pub fn on_damage(&mut self) {
         self.clean_offset = 0;
+        self.head_timestamp = None;
+        self.scanned_below = 0;
+    }
+
+    fn is_late(&self, config: &CompactionConfig, now_ms: i64) -> bool {
+        self.oldest_ms < now_ms.saturating_sub_unsigned(config.max_lag_ms)
+    }
+
+    /// How many dirty bytes may have left the head; 0 if they are less than a step. Only a pass can tell how many have
+    /// left it by their timestamps, so in that case all count.
+    fn estimate_bytes_before_head(
+        &self,
+        log: &LogState<'_>,
+        dirty_bytes: u64,
+        config: &CompactionConfig,
+        now_ms: i64,
+    ) -> u64 {
+        let Some(head_timestamp) = self.head_timestamp else {
+            return dirty_bytes;
+        };
+
+        // The clock completes a step too, because the log may get no further record.
+        let step_ms = config.segment_ms / STEPS_PER_SEGMENT;
+        let span_ms = elapsed_ms(head_timestamp, log.newest_timestamp);
+        let excess_ms = span_ms.saturating_sub(config.segment_ms);
+        if excess_ms > 0 && excess_ms.max(elapsed_ms(self.rewritten_ms, now_ms)) >= step_ms {
+            return dirty_bytes;
+        }
+
+        let excess_bytes = dirty_bytes.saturating_sub(config.segment_bytes);
+        if excess_bytes >= config.segment_bytes / STEPS_PER_SEGMENT {
+            excess_bytes
+        } else {
+            0
+        }
     }
 
     /// One file may hold both clean and dirty entries; only the last pass knows how much of it is clean.

@@ -1,7 +1,7 @@
 //! In any order of compaction, replication, node replacement and election, a caught-up replica has the newest value of
 //! each key and no deleted key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_records::{BatchBuilder, BatchHeader, Header, Record, batch, records};
 use proptest::prelude::*;
@@ -286,12 +286,14 @@ impl World {
             }
         };
 
-        let pass = Pass {
+        let mut pass = Pass {
             keys,
             now_ms: self.now_ms,
             delete_retention_ms: 0,
             tombstones_below: tombstones_below(ids.into_iter(), as_of, reported),
             transactions: TransactionView::default(),
+            last_batch_offset: i64::MAX,
+            awaiting_marker: BTreeSet::new(),
         };
 
         let node = &mut self.nodes[at];
@@ -364,7 +366,7 @@ proptest! {
         }
         let mut keys = OffsetMap::new((0, 0), 100, 1 << 20);
         let _ = index_keys(&header, &bytes, 0, &mut keys);
-        let pass = Pass { keys, now_ms: 0, delete_retention_ms: 0, tombstones_below: 0, transactions: TransactionView::default() };
+        let mut pass = Pass { keys, now_ms: 0, delete_retention_ms: 0, tombstones_below: 0, transactions: TransactionView::default(), last_batch_offset: i64::MAX, awaiting_marker: BTreeSet::new() };
         pass.clean(&header, &bytes);
     }
 
@@ -395,6 +397,8 @@ fn a_tombstone_is_removed_after_its_horizon_once_all_replicas_are_clean() {
         delete_retention_ms: 100,
         tombstones_below: 100,
         transactions: TransactionView::default(),
+        last_batch_offset: i64::MAX,
+        awaiting_marker: BTreeSet::new(),
     };
     let outcome = pass.clean(&first, &bytes);
     assert_eq!(outcome.tombstones_until_ms, Some(5_100));
@@ -414,6 +418,9 @@ fn a_tombstone_is_removed_after_its_horizon_once_all_replicas_are_clean() {
         pass.tombstones_below = tombstones_below;
         assert_eq!(pass.clean(&marked, &bytes).retained, retained);
     }
+
+    pass.last_batch_offset = marked.base_offset;
+    assert_eq!(pass.clean(&marked, &bytes).retained, Retained::Unchanged);
 }
 
 const NOW_MS: i64 = 1_000_000_000;
@@ -423,6 +430,8 @@ const CONFIG: CompactionConfig = CompactionConfig {
     min_lag_ms: 0,
     max_lag_ms: i64::MAX as u64,
     delete_retention_ms: 1_000,
+    segment_ms: 4_000_000,
+    segment_bytes: 40 * MIB,
 };
 /// A pass that has left 4 MiB below offset 100, and no tombstone.
 const PASS: PassReport = PassReport {
@@ -457,6 +466,7 @@ fn check(
         files: &[file],
         bytes: file.bytes + wal,
         start_offset: 0,
+        newest_timestamp: NOW_MS + after_ms,
         last_stable_offset: file.next_offset + wal as i64,
         clean_offset: 100,
         tombstones_below: 100,
@@ -503,6 +513,73 @@ fn the_maximum_lag_counts_from_the_last_check_that_found_the_log_clean() {
     assert_eq!(
         check(restarted, &config, (0, 10), 0),
         Some(plan::Step::Move)
+    );
+}
+
+#[test]
+fn the_head_is_limited_by_size_by_timestamps_and_by_the_maximum_lag() {
+    // The clock alone takes nothing out of the head.
+    let mut head = Head {
+        config: CONFIG,
+        newest_timestamp: 5_000_000,
+        is_late: false,
+        now_ms: NOW_MS,
+    };
+    assert!(head.begins_at(1_000_000, 40 * MIB));
+    assert!(!head.begins_at(999_999, 40 * MIB));
+    assert!(!head.begins_at(1_000_000, 40 * MIB + 1));
+    assert!(!head.begins_at(i64::MIN, 1));
+
+    head.config.max_lag_ms = 1_000;
+    head.is_late = true;
+    assert!(head.begins_at(NOW_MS - 500, 1));
+    assert!(!head.begins_at(NOW_MS - 501, 1));
+    assert!(!head.begins_at(i64::MAX, 1));
+}
+
+#[test]
+fn a_pass_is_due_only_when_a_step_has_left_the_head() {
+    let config = CompactionConfig {
+        dirty_ratio: 0.0,
+        ..CONFIG
+    };
+    let report = PassReport {
+        end: PassEnd::Head {
+            bytes_before: 4 * MIB,
+        },
+        end_timestamp: Some(NOW_MS - 4_000_000),
+        ..PASS
+    };
+
+    for (dirty_bytes, after_ms, expected) in [
+        (49 * MIB, 999_999, None),
+        (50 * MIB, 0, Some(plan::Step::Pass)),
+        (MIB, 1_000_000, Some(plan::Step::Pass)),
+    ] {
+        let schedule = &mut schedule_after(report, &config);
+        assert_eq!(
+            check(schedule, &config, (dirty_bytes, 0), after_ms),
+            expected
+        );
+    }
+}
+
+#[test]
+fn an_aborted_last_batch_causes_no_further_pass() {
+    let config = CompactionConfig {
+        max_lag_ms: 1_000,
+        ..CONFIG
+    };
+    let report = PassReport {
+        end: PassEnd::LastBatchAborted { scanned_below: 102 },
+        ..PASS
+    };
+
+    let schedule = &mut schedule_after(report, &config);
+    assert_eq!(check(schedule, &config, (2, 0), 5_000), None);
+    assert_eq!(
+        check(schedule, &config, (3, 0), 7_000),
+        Some(plan::Step::Pass)
     );
 }
 
@@ -554,6 +631,7 @@ fn a_pass_after_a_repair_scans_all_keys_again() {
         files: &[],
         bytes: MIB,
         start_offset: 0,
+        newest_timestamp: NOW_MS,
         last_stable_offset: PASS.clean_offset,
         clean_offset: 0,
         tombstones_below: 0,
@@ -583,6 +661,8 @@ fn a_rewritten_batch_without_record_timestamps_keeps_its_append_time() {
         delete_retention_ms: 100,
         tombstones_below: 0,
         transactions: TransactionView::default(),
+        last_batch_offset: i64::MAX,
+        awaiting_marker: BTreeSet::new(),
     };
     index_keys(&untimed, &bytes, 0, &mut pass.keys).unwrap();
     let Retained::Records(rewritten, _) = pass.clean(&untimed, &bytes).retained else {

@@ -1,5 +1,7 @@
 //! Compaction of a log that has transactions.
 
+use std::collections::BTreeSet;
+
 use chronik_records::{Marker, batch};
 
 use super::{OffsetMap, Pass, Retained, without_records};
@@ -34,6 +36,8 @@ fn an_old_snapshot_learns_from_a_compacted_log_that_its_transactions_have_ended(
         delete_retention_ms: 0,
         tombstones_below: 100,
         transactions: leader.replica.transaction_view(100),
+        last_batch_offset: i64::MAX,
+        awaiting_marker: BTreeSet::new(),
     };
     assert!(pass.is_spent(&Control::Settled { below: 5 }, 8) && !pass.is_spent(&settled, 8));
 }
@@ -54,29 +58,32 @@ fn compaction_drops_aborted_batches_at_once_and_markers_only_when_they_are_settl
             delete_retention_ms: 100,
             tombstones_below: transactions.erasable_below(),
             transactions,
+            last_batch_offset: i64::MAX,
+            awaiting_marker: BTreeSet::new(),
         }
     };
     let batches: Vec<_> = leader
         .batches()
         .map(|(header, bytes)| (header, bytes[batch::HEADER_LEN..].to_vec()))
         .collect();
-    let first = pass_at(&leader, 1000, 0);
+    let mut first = pass_at(&leader, 1000, 0);
     let view = &first.transactions;
     let seen = batches
         .iter()
         .map(|(header, _)| (view.hides_keys(header), view.is_unstable(header)));
     let normal = (false, false);
     assert!(seen.eq([normal, normal, (true, false), normal, (false, true)]));
-    let clean = |at: usize| first.clean(&batches[at].0, &batches[at].1).retained;
+    let mut clean = |at: usize| first.clean(&batches[at].0, &batches[at].1).retained;
+    // The first marker gets no delete horizon, because its transaction still has a record.
     assert_eq!(
-        [clean(0), clean(2)],
-        [Retained::Unchanged, Retained::Nothing]
+        [clean(0), clean(1), clean(2)],
+        [Retained::Unchanged, Retained::Unchanged, Retained::Nothing]
     );
     let Retained::Records(header, records) = clean(3) else {
         panic!("the marker gets a delete horizon")
     };
     assert!(Marker::read(&header, &batch::assemble(&header, &records)).is_some());
-    let is_erased = |pass: Pass| pass.clean(&header, &records).retained == Retained::Nothing;
+    let is_erased = |mut pass: Pass| pass.clean(&header, &records).retained == Retained::Nothing;
     let controls = leader
         .entries
         .iter()

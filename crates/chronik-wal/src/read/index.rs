@@ -374,6 +374,31 @@ impl Index {
         if plan.is_empty() { None } else { Some(plan) }
     }
 
+    /// The newest timestamp of the records from `offset` on, without reading a file. A sealed segment or a cold file
+    /// that reaches beyond the offset counts as a whole.
+    pub fn newest_timestamp(&self, group: GroupUid, offset: u64) -> Option<i64> {
+        let entries = self.groups.get(&group)?;
+        let files = entries
+            .cold
+            .iter()
+            .map(|held| (held.file.next_offset, held.file.max_ts));
+        let spans = entries
+            .spans
+            .iter()
+            .map(|span| (span.next_offset, span.max_ts));
+        let rows = entries
+            .rows
+            .iter()
+            .map(|row| (row.next_offset(), row.max_ts));
+
+        files
+            .chain(spans)
+            .chain(rows)
+            .filter(|(next_offset, _)| *next_offset > offset)
+            .map(|(_, max_ts)| max_ts)
+            .max()
+    }
+
     /// Stored bytes of the group's live entries; an estimate once a sealed segment is
     /// partly trimmed.
     pub fn bytes(&self, group: GroupUid) -> u64 {

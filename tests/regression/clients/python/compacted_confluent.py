@@ -19,6 +19,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from steps import equal
 
 KEYS = 400
+BATCH_RECORDS = 50
 TIMEOUT_SECONDS = 60
 CONFIG = {
     "cleanup.policy": "compact",
@@ -51,7 +52,7 @@ def write(bootstrap, topic, path, seed, records, codec):
             "enable.idempotence": True,
             "compression.type": codec,
             "linger.ms": 5,
-            "batch.num.messages": 50,
+            "batch.num.messages": BATCH_RECORDS,
         }
     )
 
@@ -62,7 +63,8 @@ def write(bootstrap, topic, path, seed, records, codec):
     for number in range(int(records)):
         key = f"key-{choose.randrange(KEYS)}"
         value = None
-        if choose.random() > 0.2:
+        # Tombstones in the last batch would never expire.
+        if choose.random() > 0.2 or number >= int(records) - BATCH_RECORDS:
             value = f"{seed}-{number}-" + choose.randbytes(300).hex()
         model[key] = value
         while True:

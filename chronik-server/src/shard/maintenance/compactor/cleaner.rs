@@ -172,6 +172,8 @@ mod tests {
                 delete_retention_ms: 0,
                 tombstones_below: 0,
                 transactions: Default::default(),
+                last_batch_offset: i64::MAX,
+                awaiting_marker: Default::default(),
             };
             let mut cleaner = Cleaner::new(pass, header.next_offset(), HashSet::new());
             let Rewritten::Replaced { bytes, .. } = cleaner.rewrite_batch(header, &stored) else {

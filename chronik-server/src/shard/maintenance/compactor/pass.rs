@@ -5,7 +5,7 @@
 //! record whose key has a later offset in the map. The threads run at low priority and pause often, and report to the
 //! shard with [`LogEvent::PassFinished`].
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +13,13 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::topic_config::CompactionConfig;
-use chronik_core::compaction::{OffsetMap, OffsetMapFull, Pass, PassEnd, PassReport, index_keys};
+use chronik_core::compaction::{
+    Head, OffsetMap, OffsetMapFull, Pass, PassEnd, PassReport, index_keys,
+};
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::TransactionView;
 use chronik_inbox::Sender;
-use chronik_records::decompress_records;
+use chronik_records::{BatchHeader, decompress_records};
 use chronik_wal::{
     ColdPiece, ColdStore, Plan, ReadError, Reader, ReplaceError, Row, StoredEntry, WalEvent,
 };
@@ -37,9 +39,13 @@ pub(super) struct Job {
     pub(super) group: GroupUid,
     /// The log's cold files; there is at least one.
     pub(super) files: Vec<ColdPiece>,
-    /// The read plan for the entries from `dirty_from` on. A plan keeps the files that it points to on disk, so the
-    /// scan takes it out of the job and drops it before any file is replaced.
-    pub(super) dirty: Option<Plan>,
+    /// The read plan for the scan, from the start of a file at or before `dirty_from` to the end of the log. A plan keeps
+    /// the files that it points to on disk, so the scan takes it out of the job and drops it before any file is replaced.
+    pub(super) entries: Option<Plan>,
+    /// The size of the files before that plan.
+    pub(super) skipped_bytes: u64,
+    pub(super) log_bytes: u64,
+    pub(super) head: Head,
     pub(super) dirty_from: i64,
     pub(super) config: CompactionConfig,
     pub(super) now_ms: i64,
@@ -72,6 +78,17 @@ struct Scan {
     end_offset: i64,
     /// The last entry with a record below `end_offset`, or a later one without records.
     last_index: u64,
+    /// The size of the log before the next entry.
+    bytes_before: u64,
+    /// The last stable data batch of the log, or any that is beyond the end of the pass.
+    last_batch: Option<DataBatch>,
+}
+
+/// A batch that has records and is not a marker.
+#[derive(Clone, Copy)]
+struct DataBatch {
+    row: Row,
+    header: BatchHeader,
 }
 
 /// Pauses after each mebibyte for as long as that took to process. A thread thus leaves the disk and its core idle half
@@ -143,6 +160,8 @@ impl Worker {
             delete_retention_ms: job.config.delete_retention_ms,
             tombstones_below: job.tombstones_below,
             transactions: std::mem::take(&mut job.transactions),
+            last_batch_offset: scan.last_batch.map_or(0, |batch| batch.header.base_offset),
+            awaiting_marker: BTreeSet::new(),
         };
         let mut cleaner = Cleaner::new(
             pass,
@@ -197,41 +216,83 @@ impl Worker {
             end_timestamp: None,
             end_offset: last.next_offset as i64,
             last_index: last.last_index,
+            bytes_before: job.skipped_bytes,
+            last_batch: None,
         };
 
-        if let Some(plan) = job.dirty.take()
-            && records > 0
-        {
+        if let Some(plan) = job.entries.take() {
             self.reader.each(&plan, &mut |entry| {
                 pacer.pace(entry.bytes.len());
                 scan.add_entry(&entry, job)
             })?;
         }
+
+        scan.spare_aborted_last_batch(job);
         Ok(scan)
     }
 }
 
 impl Scan {
-    /// Adds the keys of one entry to the map, or ends the scan if the pass must not go beyond this entry.
+    /// Takes the next entry. Beyond the end of the pass, the scan goes on only to learn whether a data batch follows.
     fn add_entry(&mut self, entry: &StoredEntry, job: &Job) -> ControlFlow<()> {
-        let StoredEntry { row, bytes } = entry;
-        if row.index > self.last_index {
-            return ControlFlow::Break(());
+        let row = entry.row;
+        let content = Content::of(&row, &entry.bytes);
+        if row.index <= self.last_index && row.next_offset() as i64 > job.dirty_from {
+            self.add_keys(entry, &content, job);
+        }
+        self.bytes_before += entry.bytes.len() as u64;
+
+        let Content::Batch(header) = content else {
+            return ControlFlow::Continue(());
+        };
+        let is_data = header.record_count > 0 && !header.is_control();
+        if is_data && !job.transactions.is_unstable(&header) {
+            self.last_batch = Some(DataBatch { row, header });
         }
 
+        if is_data && row.index > self.last_index {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    }
+
+    /// The last data batch stays even if it is aborted. No aborted record may be left below the clean offset, so the
+    /// pass ends before it. Neither that batch nor the markers after it have added a key to the map.
+    fn spare_aborted_last_batch(&mut self, job: &Job) {
+        if let Some(DataBatch { row, header }) = self.last_batch
+            && self.end != PassEnd::CorruptBatch
+            && (job.dirty_from..self.end_offset).contains(&header.base_offset)
+            && job.transactions.hides_keys(&header)
+        {
+            let end = PassEnd::LastBatchAborted {
+                scanned_below: self.end_offset,
+            };
+            self.end_at(end, &row, header.base_offset);
+        }
+    }
+
+    /// Adds the keys of a dirty entry to the map, or ends the pass if it must not go beyond this entry.
+    fn add_keys(&mut self, entry: &StoredEntry, content: &Content, job: &Job) {
+        let StoredEntry { row, bytes } = entry;
         let first_dirty = (row.base_offset as i64).max(job.dirty_from);
-        let header = match Content::of(row, bytes) {
+        let header = match *content {
             Content::Batch(header) => header,
             // It may hold a tombstone, so the log cannot be called clean beyond it.
             Content::CorruptBatch => return self.end_at(PassEnd::CorruptBatch, row, first_dirty),
-            Content::Empty | Content::Control | Content::Members => {
-                return ControlFlow::Continue(());
-            }
+            Content::Empty | Content::Control | Content::Members => return,
         };
 
         if header.record_count > 0 {
             self.end_timestamp = Some(header.max_timestamp);
+
+            let bytes_before = self.bytes_before;
+            let bytes_to_end = job.log_bytes.saturating_sub(bytes_before);
+            if job.head.begins_at(header.max_timestamp, bytes_to_end) {
+                return self.end_at(PassEnd::Head { bytes_before }, row, first_dirty);
+            }
         }
+
         let min_lag_ms = job.config.min_lag_ms;
         if min_lag_ms > 0 && header.max_timestamp > job.now_ms.saturating_sub_unsigned(min_lag_ms) {
             return self.end_at(PassEnd::TooYoung, row, first_dirty);
@@ -240,18 +301,19 @@ impl Scan {
             return self.end_at(PassEnd::Unstable, row, first_dirty);
         }
         if job.transactions.hides_keys(&header) {
-            return ControlFlow::Continue(());
+            return;
         }
 
         let records = decompress_records(bytes, LARGE_BATCH_BYTES).unwrap_or_default();
-        match index_keys(&header, &records, job.dirty_from, &mut self.keys) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(OffsetMapFull { offset }) => self.end_at(PassEnd::MapFull, row, offset),
+        if let Err(OffsetMapFull { offset }) =
+            index_keys(&header, &records, job.dirty_from, &mut self.keys)
+        {
+            self.end_at(PassEnd::MapFull, row, offset);
         }
     }
 
-    /// Ends the scan at `offset`, which is in the entry of `row` or at its start.
-    fn end_at(&mut self, end: PassEnd, row: &Row, offset: i64) -> ControlFlow<()> {
+    /// Ends the pass at `offset`, which is in the entry of `row` or at its start.
+    fn end_at(&mut self, end: PassEnd, row: &Row, offset: i64) {
         self.end = end;
         self.end_offset = offset;
         let is_partly_scanned = offset > row.base_offset as i64;
@@ -260,7 +322,6 @@ impl Scan {
         } else {
             row.index - 1
         };
-        ControlFlow::Break(())
     }
 }
 

@@ -11,7 +11,10 @@ use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use crate::commands::config::readable_value;
 use crate::commands::migrate::findings::Severity::{Error, Info, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
-use crate::commands::migrate::{Cluster, Configs, Topic, is_same_value, loses_records, value};
+use crate::commands::migrate::{
+    Cluster, Configs, Topic, is_compacted, is_same_value, is_unused_segment_config, loses_records,
+    value,
+};
 use crate::commands::topic::CREATE_TOPICS;
 use crate::exit::Failure;
 use crate::kafka::{rejection, text, topic_name};
@@ -39,6 +42,21 @@ const CONFIG_REFUSED: Rule = Rule(
     "remove the config, or add it to MirrorMaker's config.properties.exclude",
 );
 const SET_DEFAULT: &str = "MirrorMaker copies no defaults: use chronikctl config set --cluster, or set it on the source's topics";
+const COMPACTION_HEAD: Rule = Rule(
+    Info,
+    "COMPACTION_HEAD",
+    "lower segment.bytes or segment.ms if the topic must stay small",
+);
+const COMPACTION_LAG: Rule = Rule(
+    Warning,
+    "COMPACTION_LAG",
+    "set min.compaction.lag.ms to the time for which consumers must see every update",
+);
+const SEGMENT_UNUSED: Rule = Rule(
+    Info,
+    "CONFIG_NO_EFFECT",
+    "make sure that retention.ms and retention.bytes alone keep enough",
+);
 const TOPIC_EXISTS: Rule = Rule(
     Warning,
     "TOPIC_EXISTS",
@@ -75,6 +93,8 @@ pub(super) async fn check(
         findings.add(RECORD_SIZE, &topic.name, message);
     }
 
+    check_compaction(topic, &configs, findings);
+
     let mut name = topic.copy.as_str();
     if target.partition_count(name).is_some() {
         let message = "the target already has this topic";
@@ -108,6 +128,9 @@ pub(super) async fn check(
         let Some(old) = configs.get(key).filter(|old| old.source != "topic") else {
             continue;
         };
+        if is_unused_segment_config(&configs, key) {
+            continue;
+        }
         if is_same_value(&old.value, new) || !has_effect(target, key, new, effects).await? {
             continue;
         }
@@ -124,6 +147,31 @@ pub(super) async fn check(
     }
 
     Ok(())
+}
+
+/// Names what differs because a partition in Chronik has no segments of its own.
+fn check_compaction(topic: &Topic, configs: &Configs, findings: &mut Findings) {
+    for (key, config) in configs {
+        if config.source == "topic" && is_unused_segment_config(configs, key) {
+            let message = format!(
+                "{key} has no effect: the topic is not compacted, and retention waits for no segment"
+            );
+            findings.add(SEGMENT_UNUSED, &topic.name, message);
+        }
+    }
+
+    if !is_compacted(configs) {
+        return;
+    }
+
+    let message = "compaction always spares a full segment.ms or segment.bytes, while Kafka's active segment is often shorter";
+    findings.add(COMPACTION_HEAD, &topic.name, message);
+
+    let max_lag_ms = value(configs, "max.compaction.lag.ms").parse::<i64>();
+    if max_lag_ms.is_ok_and(|lag_ms| lag_ms < i64::MAX) {
+        let message = "max.compaction.lag.ms also compacts an idle partition, while Kafka waits for the next write";
+        findings.add(COMPACTION_LAG, &topic.name, message);
+    }
 }
 
 /// Returns the topic that the target would create. A response names only one problem, so the request is repeated

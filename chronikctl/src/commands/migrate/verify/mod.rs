@@ -13,7 +13,10 @@ use self::log::Meter;
 use self::partitions::{GroupOffsets, Rules, Side, compare_offsets, compare_records};
 use super::findings::Severity::{Error, Warning};
 use super::findings::{Findings, Rule};
-use super::{Cluster, Configs, Selection, Topic, acls, is_same_value, loses_records};
+use super::{
+    Cluster, Configs, Selection, Topic, acls, is_same_value, is_unused_segment_config,
+    loses_records,
+};
 use crate::commands::config::readable_value;
 use crate::commands::group::describe::committed;
 use crate::exit::Failure;
@@ -175,6 +178,10 @@ impl Verifier {
 
         let ignored = self.ignored_keys.get_or_insert_default();
         for (key, old) in old.iter().filter(|(key, _)| !ignored.contains(*key)) {
+            if is_unused_segment_config(new, key) {
+                continue;
+            }
+
             let (severity, new) = match new.get(key) {
                 Some(new) if is_same_value(&old.value, &new.value) => continue,
                 None if old.source != "topic" => continue,

@@ -193,6 +193,8 @@ impl Host {
             delete_retention_ms: 10 * ROUND_MS as i64,
             tombstones_below: transactions.erasable_below(),
             transactions,
+            last_batch_offset: 0,
+            awaiting_marker: BTreeSet::new(),
         };
 
         let log = self.replica.log();
@@ -204,6 +206,9 @@ impl Host {
                 Some(header) if !pass.transactions.hides_keys(header) => {
                     let records = &row.entry.data[HEADER_LEN..];
                     index_keys(header, records, 0, &mut pass.keys).expect("all keys fit");
+                    if header.record_count > 0 && !header.is_control() {
+                        pass.last_batch_offset = header.base_offset;
+                    }
                 }
                 _ => {}
             }
