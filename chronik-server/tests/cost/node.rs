@@ -116,7 +116,7 @@ impl Node {
             .expect("the node accepts the state");
     }
 
-    fn try_restore_state(&mut self) -> io::Result<()> {
+    fn try_restore_state(&mut self) -> Option<()> {
         let topic = topic();
         let new_topic = requests::new_topic(&topic, PARTITIONS, 1, &[]);
         self.call(5, &requests::create_topics([new_topic], TIMEOUT));
@@ -146,9 +146,9 @@ impl Node {
         self.ids.producer_epoch = producer.producer_epoch;
 
         if errors.iter().all(|error| *error == 0) {
-            Ok(())
+            Some(())
         } else {
-            Err(io::Error::other(format!("error codes {errors:?}")))
+            None
         }
     }
 
