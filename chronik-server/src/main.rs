@@ -216,16 +216,10 @@ fn restore(loaded: &Loaded, request: &RestoreRequest) -> ExitCode {
         Newest::Overall
     };
 
-    // A restore from a whole backup chooses its snapshots itself.
-    let is_backup = stored::backup_address(&request.files).is_some();
-    let names = if is_backup { &[][..] } else { &request.files };
-    with_files(&loaded.config, names, newest, |files| {
+    with_files(&loaded.config, &request.files, newest, |files| {
         let mut request = request.clone();
-        if !is_backup {
-            request.files = files.to_vec();
-        }
-        let mut note = |line: &str| _ = writeln!(io::stderr(), "{line}");
-        match restore::run(&loaded.config, &request, &mut note) {
+        request.files = files.to_vec();
+        match restore::run(&loaded.config, &request) {
             Ok(restoration) => (json!(restoration).to_string(), true),
             Err(error) => (error.to_admin().to_json(), false),
         }

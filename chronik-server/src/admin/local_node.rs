@@ -329,6 +329,15 @@ pub(super) fn tiering_to_proto(status: &event::TierStatus) -> Option<Tiering> {
         failing_ms: failure.map_or(0, |failure| failure.duration.as_millis() as u64),
         growth_bytes_per_second: status.growth_bytes_per_second,
         lost_objects: status.lost_objects.clone(),
+        read_error: status.read_error.clone(),
+        held_partitions: status
+            .held_partitions
+            .iter()
+            .map(|(group, offset)| HeldPartition {
+                group: group.clone(),
+                missing_below: *offset,
+            })
+            .collect(),
     })
 }
 

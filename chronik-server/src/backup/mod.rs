@@ -164,8 +164,7 @@ impl Snapshots {
     }
 
     fn reserve(&self, group: Option<(GroupUid, String)>, cause: Cause) -> u64 {
-        // An id is a time, and later ids are higher. One from a clock that is ahead would stop the schedule until then,
-        // and would let objects be deleted that the snapshot still names.
+        // An id is a time, and later ids are higher. One from a clock that is ahead would stop the schedule until then.
         let now_ms = self.deletion_guard.cluster_time_ms();
         let row = Row {
             group,

@@ -1,4 +1,4 @@
-//! Snapshots in the bucket, as `<cluster id>/snapshots/<node>/<id>.snap`: their names, and how they are fetched.
+//! Snapshots in the bucket, as `ADDRESS/snapshots/NODE/ID.snap`: their names, and how they are fetched.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -49,16 +49,12 @@ pub struct LocalFiles {
 const DIRECTORY: &str = "snapshots";
 const EXTENSION: &str = ".snap";
 
-pub(super) fn key(cluster_id: &str, node: u32, id: u64) -> String {
-    format!("{}/{node}/{id}{EXTENSION}", prefix(cluster_id))
-}
-
-pub(super) fn prefix(cluster_id: &str) -> String {
-    format!("{cluster_id}/{DIRECTORY}")
+pub(super) fn key(node: u32, id: u64) -> String {
+    format!("{DIRECTORY}/{node}/{id}{EXTENSION}")
 }
 
 /// Returns the snapshots among these objects, oldest first.
-pub(super) fn select(objects: Vec<ObjectInfo>) -> Vec<StoredSnapshot> {
+fn select(objects: Vec<ObjectInfo>) -> Vec<StoredSnapshot> {
     let parse = |object: ObjectInfo| {
         let mut segments = object.key.strip_suffix(EXTENSION)?.rsplit('/');
         let id = segments.next()?.parse().ok()?;
@@ -70,9 +66,9 @@ pub(super) fn select(objects: Vec<ObjectInfo>) -> Vec<StoredSnapshot> {
     snapshots
 }
 
-/// Returns the snapshots of a cluster, oldest first. It blocks.
-pub fn list(bucket: &Bucket, cluster_id: &str) -> Result<Vec<StoredSnapshot>, BucketError> {
-    bucket.list(&prefix(cluster_id)).wait().map(select)
+/// Returns the snapshots of a cluster, oldest first.
+pub(crate) async fn list(bucket: &Bucket) -> Result<Vec<StoredSnapshot>, BucketError> {
+    bucket.list(DIRECTORY).await.map(select)
 }
 
 /// Copies an object to a file, unverified: reading a snapshot checks it. It blocks.
@@ -87,18 +83,6 @@ pub fn download(bucket: &Bucket, object: &ObjectInfo, to: &Path) -> Result<(), S
 /// Whether an argument is a bucket address rather than a path.
 pub fn is_address(argument: &Path) -> bool {
     argument.to_string_lossy().contains("://")
-}
-
-/// Returns the address if these arguments name a cluster's whole backup rather than snapshots.
-pub fn backup_address(names: &[PathBuf]) -> Option<BucketUrl> {
-    let [name] = names else {
-        return None;
-    };
-    let url: BucketUrl = name.to_str()?.parse().ok()?;
-    let (parent, last) = url.split_last();
-    let is_snapshot =
-        last.ends_with(EXTENSION) || [last, parent.split_last().1].contains(&DIRECTORY);
-    if is_snapshot { None } else { Some(url) }
 }
 
 impl LocalFiles {
@@ -196,11 +180,12 @@ impl StoredError {
         let (code, hint) = match self {
             Self::Missing(_) | Self::Bucket(BucketError::NotFound(_)) => (
                 Code::NotFound,
-                "name URL/CLUSTERID/snapshots, with /NODE or /NODE/ID.snap to narrow it",
+                "name URL/CLUSTERID/HISTORYID/snapshots, with /NODE or /NODE/ID.snap to narrow it; for records, use `chronikctl backup restore`",
             ),
             Self::Bucket(BucketError::NoBucket(_)) => (Code::NotFound, settings),
             Self::Bucket(BucketError::Denied(_)) => (Code::PermissionDenied, settings),
             Self::Bucket(BucketError::Invalid(_)) => (Code::InvalidArgument, settings),
+            Self::Bucket(BucketError::OnHold(_)) => (Code::Blocked, "chronikctl health"),
             Self::Bucket(_) => (Code::Unreachable, settings),
             Self::Address(_) => (Code::InvalidArgument, ""),
             Self::Write { .. } => (Code::Internal, "set TMPDIR to a writable directory"),
@@ -218,7 +203,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let bucket = Bucket::directory(dir.path());
         for (node, id) in [(1, 9), (1, 10), (2, 11), (2, 8)] {
-            let put = bucket.put(&key("c", node, id), id.to_string().into());
+            let put = bucket.put(&format!("c/{}", key(node, id)), id.to_string().into());
             put.wait().expect("stored");
         }
 

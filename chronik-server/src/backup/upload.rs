@@ -74,7 +74,7 @@ impl Uploader {
 
     /// Never returns. After a start it stores the newest snapshot again, which also proves that the bucket works.
     pub(super) async fn run(self) {
-        if self.bucket.is_default() {
+        if self.bucket.is_default() || !self.broker.await_caught_up().await {
             return std::future::pending().await;
         }
 
@@ -119,10 +119,8 @@ impl Uploader {
 
     async fn store(&self, id: u64, info: &FileInfo) -> Result<(), UploadError> {
         let bytes = self.read_verified(id, info).await?;
-        let cluster_id = self.wait_for_cluster_id().await;
-        let key = stored::key(&cluster_id, self.node, id);
-        let marker = self.broker.view().catalog.bucket.marker();
-        self.bucket.check_marker(&cluster_id, marker).await?;
+        let key = stored::key(self.node, id);
+        self.broker.ownership().confirm_write().await?;
         self.bucket.put(&key, bytes.clone()).await?;
 
         let copy = self.bucket.get(&key, 0..info.bytes).await?;
@@ -130,23 +128,18 @@ impl Uploader {
             return Err(UploadError::ReadBack);
         }
 
-        let listed = self.bucket.list(&stored::prefix(&cluster_id)).await?;
-        let listed = stored::select(listed);
+        let listed = stored::list(&self.bucket).await?;
         self.metrics.snapshot.stored.set_unsigned(id / 1000);
         self.snapshots.uploads.send_modify(|status| {
             status.newest = Some(id);
             status.visible_nodes = listed.iter().map(|snapshot| snapshot.node).collect();
         });
-        info!(snapshot = id, address = %self.bucket.url().join(&key), "snapshot stored in the bucket");
+        info!(snapshot = id, address = %self.bucket.address().join(&key), "snapshot stored in the bucket");
 
-        // The older copies stay until a later upload. An outdated catalog would not even show a hold.
-        if self.broker.deletion_guard().await_permit().await.is_err() {
-            return Ok(());
-        }
-
-        // Another copy of this cluster may be alive, or the older snapshots may have what a recovery gave up.
-        if self.broker.view().catalog.bucket.hold().is_some() {
-            return Ok(());
+        match self.broker.ownership().confirm_deletion().await {
+            // The older copies stay until a later upload.
+            Err(BucketError::OnHold(_)) => return Ok(()),
+            confirmed => confirmed?,
         }
 
         for snapshot in surplus(&listed, self.node, id, self.keep) {
@@ -169,17 +162,6 @@ impl Uploader {
             return Err(UploadError::Damaged);
         }
         Ok(bytes.into())
-    }
-
-    async fn wait_for_cluster_id(&self) -> String {
-        let mut views = self.broker.view_changes();
-        let known = views.wait_for(|view| !view.catalog.cluster_id.is_empty());
-        let cluster_id = known.await.map(|view| view.catalog.cluster_id.to_string());
-        match cluster_id {
-            Ok(cluster_id) => cluster_id,
-            // The node is stopping.
-            Err(_) => std::future::pending().await,
-        }
     }
 }
 

@@ -9,6 +9,7 @@ mod incarnations;
 mod leadership;
 mod metadata_watch;
 mod offsets;
+mod ownership;
 mod proposals;
 mod reassignments;
 mod remote_reads;
@@ -42,6 +43,7 @@ pub use incarnations::Incarnations;
 pub use leadership::Leadership;
 use metadata_watch::MetadataWatch;
 pub use offsets::{BatchFound, EpochEnd, Offsets};
+pub(crate) use ownership::Ownership;
 pub use proposals::Proposals;
 pub use reassignments::Reassignments;
 pub(crate) use remote_reads::RemoteReads;
@@ -100,6 +102,7 @@ pub struct Broker {
     incarnations: Incarnations,
     repair_source: RepairSource,
     tier: Tier,
+    ownership: Ownership,
     transactions: TransactionCalls,
 }
 
@@ -132,6 +135,7 @@ impl Broker {
         let leadership = Leadership::new(node, shard.clone(), peers.clone(), metadata.clone());
         let (transactions, transaction_queue) = TransactionCalls::new();
         let broker = Broker {
+            ownership: Ownership::new(remote.bucket().clone(), proposals.clone(), metadata.clone()),
             offsets: Offsets::new(shard.clone(), fetcher.clone(), remote),
             tier: Tier::new(shard.clone()),
             topics: Topics::new(
@@ -222,6 +226,10 @@ impl Broker {
 
     pub fn tier(&self) -> &Tier {
         &self.tier
+    }
+
+    pub(crate) fn ownership(&self) -> &Ownership {
+        &self.ownership
     }
 
     pub fn transactions(&self) -> &TransactionCalls {

@@ -56,6 +56,10 @@ impl RemoteReads {
         }
     }
 
+    pub(super) fn bucket(&self) -> &Bucket {
+        &self.bucket
+    }
+
     /// Returns what is downloaded from `offset` on, and starts the next downloads. It never waits.
     pub(super) fn read(
         &self,

@@ -55,6 +55,15 @@ impl Client {
         }
     }
 
+    /// Returns a client whose keys are relative to a prefix of this one's.
+    pub(super) fn below(self, prefix: &str) -> Result<Self, BucketError> {
+        Ok(Self {
+            root: self.locate(prefix)?,
+            url: self.url.join(prefix),
+            store: self.store,
+        })
+    }
+
     pub(super) async fn put(&self, key: &str, bytes: Bytes) -> Result<(), BucketError> {
         let location = self.locate(key)?;
         let put = self.store.put(&location, PutPayload::from(bytes)).await;

@@ -24,6 +24,9 @@ pub enum BucketError {
     /// A timeout, the network, or an error of the server.
     #[error("{0}")]
     Unavailable(String),
+    /// The cluster may not delete in the bucket now.
+    #[error("{0}")]
+    OnHold(String),
 }
 
 /// The library keeps the type with the HTTP status private, so the status is taken from its text.

@@ -13,46 +13,47 @@ use crate::config::Provider;
 const CONTENT: &[u8] = b"Chronik writes to this bucket only while this object exists.\n";
 
 impl Bucket {
-    pub(crate) fn put_marker(&self, cluster_id: &str, marker: u64) -> Request<()> {
-        self.put(&key(cluster_id, marker), Bytes::from_static(CONTENT))
+    pub(crate) fn put_marker(&self, marker: u64) -> Request<()> {
+        self.put(&key(marker), Bytes::from_static(CONTENT))
     }
 
-    pub(crate) fn delete_marker(&self, cluster_id: &str, marker: u64) -> Request<()> {
-        self.delete(&key(cluster_id, marker))
+    pub(crate) fn delete_marker(&self, marker: u64) -> Request<()> {
+        self.delete(&key(marker))
     }
 
     /// Fails unless the bucket has the marker, if there is one. Only a directory can be exchanged below a running node,
     /// so other stores are asked until they have shown it once.
-    pub(crate) async fn check_marker(
-        &self,
-        cluster_id: &str,
-        marker: Option<u64>,
-    ) -> Result<(), BucketError> {
+    pub(crate) async fn check_marker(&self, marker: Option<u64>) -> Result<(), BucketError> {
         let Some(marker) = marker else {
             return Ok(());
         };
-        if self.0.has_marker.load(Ordering::Relaxed) {
+        if self.shared.has_marker.load(Ordering::Relaxed) {
             return Ok(());
         }
+        self.read_marker(marker).await
+    }
 
-        let key = key(cluster_id, marker);
+    /// Fails unless the marker can be read right now.
+    pub(crate) async fn read_marker(&self, marker: u64) -> Result<(), BucketError> {
+        let key = key(marker);
         match self.get(&key, 0..1).await {
             // One that an operator has created may be empty.
             Ok(_) | Err(BucketError::OutOfRange(_)) => {
                 let is_lasting = self.url().provider() != Provider::Directory;
-                self.0.has_marker.store(is_lasting, Ordering::Relaxed);
+                self.shared.has_marker.store(is_lasting, Ordering::Relaxed);
                 Ok(())
             }
             Err(BucketError::NotFound(_)) => Err(BucketError::NoBucket(format!(
-                "{} is not the bucket that has this cluster's records: it lacks {key}; mount it, correct \
+                "{} is not the bucket that has this cluster's records: it lacks {}; mount it, correct \
                  `object_store.url`, or copy the previous bucket there (docs/runbooks/bucket-outage.md)",
-                self.url()
+                self.url(),
+                self.address().join(&key)
             ))),
             Err(error) => Err(error),
         }
     }
 }
 
-fn key(cluster_id: &str, marker: u64) -> String {
-    format!("{cluster_id}/markers/{marker:016x}")
+fn key(marker: u64) -> String {
+    format!("markers/{marker:016x}")
 }

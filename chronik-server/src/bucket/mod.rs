@@ -1,5 +1,8 @@
 //! The bucket: put, ranged get, list and delete, each with a bound on its time and memory.
 //!
+//! A node's handle puts `CLUSTERID/HISTORYID` before every key, so a cluster cannot write or delete outside its own
+//! prefix. It reads the objects of other clusters through a [`Bucket::view`], which refuses every change.
+//!
 //! Requests run on a runtime of their own, which the first request starts. A node that makes no request has no thread,
 //! file or connection for this.
 
@@ -8,7 +11,6 @@ mod error;
 mod marker;
 
 use std::ops::Range;
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -17,6 +19,7 @@ use std::time::Instant;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use chronik_core::ids::ClusterHistory;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, oneshot};
 use tracing::{info, warn};
@@ -44,9 +47,23 @@ static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
         .build()
 });
 
-/// A handle to a bucket. Keys are relative to its URL, with segments separated by `/`.
+/// A handle to a part of a bucket. Keys are relative to its [address](Bucket::address), with segments separated by `/`.
 #[derive(Clone)]
-pub struct Bucket(Arc<Shared>);
+pub struct Bucket {
+    shared: Arc<Shared>,
+    scope: Scope,
+}
+
+/// What a handle can reach.
+#[derive(Clone)]
+enum Scope {
+    /// The prefix of the node's cluster, which a new node learns only after its start.
+    Cluster(Arc<dyn Fn() -> ClusterHistory + Send + Sync>),
+    /// This prefix, without puts and deletions.
+    ReadOnly(Arc<str>),
+    #[cfg(test)]
+    Everything,
+}
 
 /// A listed object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,59 +97,72 @@ struct Shared {
 
 impl Bucket {
     /// The node's bucket. Wrong settings are reported by its requests, so that they never keep a node from starting.
-    pub fn new(config: &Config, metrics: Arc<Metrics>) -> Self {
+    ///
+    /// `cluster` returns the node's cluster, with an empty id until it has one.
+    pub fn of_cluster(
+        config: &Config,
+        cluster: impl Fn() -> ClusterHistory + Send + Sync + 'static,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         let settings = &config.object_store;
         let url = settings
             .url
             .clone()
             .unwrap_or_else(|| BucketUrl::directory(&config.node.data_dir.join(DEFAULT_DIR)));
-        Self::create(url, settings.url.is_none(), settings, metrics)
+        Bucket {
+            shared: Shared::new(url, settings.url.is_none(), settings, metrics),
+            scope: Scope::Cluster(Arc::new(cluster)),
+        }
     }
 
-    /// Another bucket or prefix, with the endpoint and the credentials of `settings`.
+    /// A read-only handle to any address, with the endpoint and the credentials of `settings`.
     pub fn at(url: BucketUrl, settings: &ObjectStore, metrics: Arc<Metrics>) -> Self {
-        Self::create(url, false, settings, metrics)
+        Bucket {
+            shared: Shared::new(url, false, settings, metrics),
+            scope: Scope::ReadOnly(Arc::from("")),
+        }
     }
 
     /// A local directory, with default settings and metrics of its own.
-    pub fn directory(dir: &Path) -> Self {
+    #[cfg(test)]
+    pub(crate) fn directory(dir: &std::path::Path) -> Self {
         let settings = Config::default().object_store;
-        Self::at(BucketUrl::directory(dir), &settings, Arc::default())
+        Bucket {
+            shared: Shared::new(BucketUrl::directory(dir), false, &settings, Arc::default()),
+            scope: Scope::Everything,
+        }
     }
 
-    fn create(
-        url: BucketUrl,
-        is_default: bool,
-        settings: &ObjectStore,
-        metrics: Arc<Metrics>,
-    ) -> Self {
-        let turns = settings.max_requests as usize;
-        Self(Arc::new(Shared {
-            url,
-            is_default,
-            settings: settings.clone(),
-            metrics,
-            client: Mutex::new(None),
-            admitted: Arc::new(Semaphore::new(MAX_WAITING + 2 * turns)),
-            put_turns: Semaphore::new(turns),
-            other_turns: Semaphore::new(turns),
-            is_failing: Default::default(),
-            has_marker: AtomicBool::new(false),
-        }))
+    /// A read-only handle to another address. Below the same URL, it shares this one's connections and limits.
+    pub fn view(&self, address: &BucketUrl) -> Bucket {
+        let shared = &self.shared;
+        match shared.url.key_of(address) {
+            Some(prefix) => Bucket {
+                shared: shared.clone(),
+                scope: Scope::ReadOnly(Arc::from(prefix)),
+            },
+            None => Bucket::at(address.clone(), &shared.settings, shared.metrics.clone()),
+        }
     }
 
+    /// What keys are relative to. For a node's handle, this is `URL/CLUSTERID/HISTORYID`.
+    pub fn address(&self) -> BucketUrl {
+        self.shared.url.join(&self.prefix().unwrap_or_default())
+    }
+
+    /// For a node's handle, this is `object_store.url`.
     pub fn url(&self) -> &BucketUrl {
-        &self.0.url
+        &self.shared.url
     }
 
     /// Whether `object_store.url` is empty. The bucket is then in the data directory, where no other node can read it.
     pub fn is_default(&self) -> bool {
-        self.0.is_default
+        self.shared.is_default
     }
 
     /// Stores an object durably. After an error the object either does not exist or is complete.
     pub fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        let metrics = self.0.metrics.clone();
+        let metrics = self.shared.metrics.clone();
         self.start(BucketOperation::Put, key, move |client, key| async move {
             let size = check_size(&key, bytes.len() as u64)?;
             client.put(&key, bytes).await?;
@@ -143,7 +173,7 @@ impl Bucket {
 
     /// Returns exactly the bytes of the range. The caller verifies their checksum.
     pub fn get(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        let metrics = self.0.metrics.clone();
+        let metrics = self.shared.metrics.clone();
         self.start(BucketOperation::Get, key, move |client, key| async move {
             let size = check_size(&key, range.end.saturating_sub(range.start))?;
             let bytes = match size {
@@ -180,6 +210,36 @@ impl Bucket {
         })
     }
 
+    fn prefix(&self) -> Result<String, BucketError> {
+        match &self.scope {
+            Scope::Cluster(current_cluster) => {
+                let cluster = current_cluster();
+                if cluster.cluster_id.is_empty() {
+                    let problem =
+                        "this node has no prefix in the bucket before it has joined a cluster";
+                    return Err(BucketError::Unavailable(problem.to_owned()));
+                }
+                Ok(format!("{}/{}", cluster.cluster_id, cluster.history_id))
+            }
+            Scope::ReadOnly(prefix) => Ok(prefix.to_string()),
+            #[cfg(test)]
+            Scope::Everything => Ok(String::new()),
+        }
+    }
+
+    /// Returns the prefix of a request's key, unless this handle may not make the request.
+    fn authorize(&self, operation: BucketOperation) -> Result<String, BucketError> {
+        let is_change = matches!(operation, BucketOperation::Put | BucketOperation::Delete);
+        if is_change && matches!(self.scope, Scope::ReadOnly(_)) {
+            let problem = format!(
+                "{} is read-only: a cluster changes only its own prefix",
+                self.address()
+            );
+            return Err(BucketError::Invalid(problem));
+        }
+        self.prefix()
+    }
+
     fn start<T, F>(
         &self,
         operation: BucketOperation,
@@ -191,14 +251,22 @@ impl Bucket {
         F: Future<Output = Result<T, BucketError>> + Send + 'static,
     {
         let (mut reply, result) = oneshot::channel();
-        let shared = self.0.clone();
+        let prefix = match self.authorize(operation) {
+            Ok(prefix) => prefix,
+            Err(error) => {
+                _ = reply.send(Err(error));
+                return Request(result);
+            }
+        };
+
+        let shared = self.shared.clone();
         let key = key.to_owned();
         let refusal = match (&*RUNTIME, shared.admitted.clone().try_acquire_owned()) {
             (Ok(runtime), Ok(admitted)) => {
                 runtime.spawn(async move {
                     let _admitted = admitted;
                     let result = tokio::select! {
-                        result = shared.run(operation, key, call) => result,
+                        result = shared.run(operation, prefix, key, call) => result,
                         () = reply.closed() => return,
                     };
                     _ = reply.send(result);
@@ -216,9 +284,31 @@ impl Bucket {
 }
 
 impl Shared {
+    fn new(
+        url: BucketUrl,
+        is_default: bool,
+        settings: &ObjectStore,
+        metrics: Arc<Metrics>,
+    ) -> Arc<Shared> {
+        let turns = settings.max_requests as usize;
+        Arc::new(Shared {
+            url,
+            is_default,
+            settings: settings.clone(),
+            metrics,
+            client: Mutex::new(None),
+            admitted: Arc::new(Semaphore::new(MAX_WAITING + 2 * turns)),
+            put_turns: Semaphore::new(turns),
+            other_turns: Semaphore::new(turns),
+            is_failing: Default::default(),
+            has_marker: AtomicBool::new(false),
+        })
+    }
+
     async fn run<T, F>(
         &self,
         operation: BucketOperation,
+        prefix: String,
         key: String,
         call: impl FnOnce(Client, String) -> F,
     ) -> Result<T, BucketError>
@@ -233,7 +323,7 @@ impl Shared {
                 BucketOperation::Put => self.put_turns.acquire().await,
                 _ => self.other_turns.acquire().await,
             };
-            let client = self.connect().await?;
+            let client = self.connect().await?.below(&prefix)?;
             call(client, key).await
         };
         let result = tokio::time::timeout(timeout, request).await;
@@ -300,7 +390,7 @@ impl Shared {
 
 impl fmt::Debug for Bucket {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Bucket({})", self.0.url)
+        write!(formatter, "Bucket({})", self.shared.url)
     }
 }
 
@@ -318,6 +408,12 @@ impl<T> Future for Request<T> {
         let result = Pin::new(&mut self.0).poll(context);
         result.map(|result| result.unwrap_or_else(|_| Err(ended())))
     }
+}
+
+/// Returns a number for a key that must never be used twice.
+pub(crate) fn random() -> u64 {
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    high ^ low
 }
 
 fn check_size(key: &str, size: u64) -> Result<u64, BucketError> {

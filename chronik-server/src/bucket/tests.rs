@@ -2,8 +2,10 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
+use std::path::Path;
 use std::time::Duration;
 
+use chronik_core::ids::HistoryId;
 use object_store::aws::AmazonS3ConfigKey;
 use proptest::prelude::*;
 
@@ -62,15 +64,15 @@ async fn a_directory_that_has_gone_is_not_taken_for_the_bucket() {
     let mounted = dir.path().join("bucket");
     let away = dir.path().join("away");
     let bucket = Bucket::directory(&mounted);
-    assert_eq!(bucket.check_marker("c", None).await, Ok(()));
+    assert_eq!(bucket.check_marker(None).await, Ok(()));
 
-    bucket.put_marker("c", 7).await.expect("stored");
-    assert_eq!(bucket.check_marker("c", Some(7)).await, Ok(()));
+    bucket.put_marker(7).await.expect("stored");
+    assert_eq!(bucket.check_marker(Some(7)).await, Ok(()));
     std::fs::rename(&mounted, &away).expect("renamed");
-    let gone = bucket.check_marker("c", Some(7)).await;
+    let gone = bucket.check_marker(Some(7)).await;
     assert!(matches!(gone, Err(BucketError::NoBucket(_))), "{gone:?}");
     std::fs::rename(&away, &mounted).expect("renamed");
-    assert_eq!(bucket.check_marker("c", Some(7)).await, Ok(()));
+    assert_eq!(bucket.check_marker(Some(7)).await, Ok(()));
 }
 
 #[test]
@@ -101,7 +103,7 @@ fn a_directory_stores_lists_and_deletes_objects() {
     assert!(matches!(missing, Err(BucketError::NotFound(_))));
     assert_eq!(keys(&bucket, ""), ["a/1/y", "a/10/x"]);
 
-    let bytes = &bucket.0.metrics.bucket.bytes;
+    let bytes = &bucket.shared.metrics.bucket.bytes;
     assert_eq!(bytes.at(Direction::Out).get(), 30);
     assert_eq!(bytes.at(Direction::In).get(), 3);
 }
@@ -114,6 +116,32 @@ async fn keys_outside_the_prefix_and_huge_ranges_are_refused() {
     assert!(matches!(outside, Err(BucketError::Invalid(_))));
     let huge = bucket.get("x", 0..u64::MAX).await;
     assert!(matches!(huge, Err(BucketError::Invalid(_))));
+}
+
+#[test]
+fn a_cluster_reads_the_prefix_of_another_and_cannot_change_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut config = Config::default();
+    config.object_store.url = Some(BucketUrl::directory(dir.path()));
+    let [first, second] = [1, 2].map(|history| {
+        let cluster = move || ClusterHistory {
+            cluster_id: "same".into(),
+            history_id: HistoryId([history; 16]),
+        };
+        Bucket::of_cluster(&config, cluster, Arc::default())
+    });
+    first.put("a/x", "1".into()).wait().expect("stored");
+
+    assert!(keys(&second, "").is_empty());
+    second.delete("a/x").wait().expect("it does not exist");
+    let escaping = format!("../{}/a/x", HistoryId([1; 16]));
+    assert!(second.delete(&escaping).wait().is_err());
+
+    let view = second.view(&first.address());
+    assert!(view.put("a/x", "2".into()).wait().is_err());
+    assert!(view.delete("a/x").wait().is_err());
+    assert_eq!(keys(&view, ""), ["a/x"]);
+    assert_eq!(view.get("a/x", 0..1).wait().expect("read"), "1");
 }
 
 #[test]
@@ -168,7 +196,7 @@ fn a_request_to_a_silent_server_ends() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
     let dir = tempfile::tempdir().expect("a directory");
     let bucket = s3(&listener, dir.path(), Duration::from_millis(100));
-    let error = bucket.delete("x").wait().expect_err("no response");
+    let error = bucket.list("x").wait().expect_err("no response");
     assert!(error.to_string().contains("request_timeout"), "{error}");
 }
 

@@ -314,11 +314,11 @@ fn restore_command() -> Command {
             .action(ArgAction::SetTrue)
     };
     Command::new("restore")
-        .about("Restore a data directory from a backup or from snapshots, to rejoin a cluster or to bootstrap a new one; prints JSON")
+        .about("Restore a data directory from snapshots, to rejoin a cluster or to bootstrap a new one; prints JSON")
         .arg(file_argument().num_args(1..).action(ArgAction::Append))
         .arg(flag(
             "new-cluster",
-            "After losing all nodes: bootstrap a new cluster, with records from the backup at URL/CLUSTERID, or without them from snapshots",
+            "After losing all nodes: bootstrap a new cluster, without records",
         ))
         .arg(flag("dry-run", "Show what would be done without doing it"))
 }
@@ -344,7 +344,7 @@ fn snapshot_command() -> Command {
 fn file_argument() -> Arg {
     Arg::new("file")
         .value_name("FILE")
-        .help("A snapshot file, or a bucket address: URL/CLUSTERID/snapshots/NODE/ID.snap, or without the last one or two parts for the newest")
+        .help("A snapshot file, or a bucket address: URL/CLUSTERID/HISTORYID/snapshots/NODE/ID.snap, or without the last one or two parts for the newest")
         .required(true)
         .value_parser(clap::value_parser!(PathBuf))
 }

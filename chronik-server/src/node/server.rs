@@ -60,11 +60,10 @@ use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatc
 use crate::storage::DirectoryId;
 use crate::storage::data_dir::{DataDir, DataDirError, DirectoryIdentity, new_history_id};
 use crate::storage::snapshot::Restored;
-use crate::storage::snapshot::format::Cause;
 use crate::telemetry::logging::{self, LogControl};
 use crate::telemetry::metrics::{Metrics, Visit};
 use crate::telemetry::traces::Exporter;
-use crate::tier::{StoredSnapshots, TierService};
+use crate::tier::TierService;
 use crate::tls::{self, Port, Tls};
 
 #[derive(Debug, thiserror::Error)]
@@ -166,7 +165,6 @@ struct BoundNode {
     watchdog: WatchdogLink,
     data_dir: Arc<DataDir>,
     identity: DirectoryIdentity,
-    bucket: Bucket,
     peer_context: PeerContext,
     discovery: Discovery,
 }
@@ -295,7 +293,6 @@ async fn bind_node(
 
     let (data_dir, identity) = DataDir::open(&config)?;
     let data_dir = Arc::new(data_dir);
-    let bucket = Bucket::new(&config, metrics.clone());
     let (peer_context, transport) = PeerContext::new(
         &config,
         &identity,
@@ -352,7 +349,6 @@ async fn bind_node(
         watchdog,
         data_dir,
         identity,
-        bucket,
         peer_context,
         discovery,
     };
@@ -392,7 +388,6 @@ async fn start_services(
         watchdog,
         data_dir,
         identity,
-        bucket,
         peer_context,
         mut discovery,
     } = node;
@@ -401,6 +396,9 @@ async fn start_services(
 
     // The broker, through which all other components reach the partitions.
     let shard = started.shard.clone();
+    let views = started.view.clone();
+    let current_cluster = move || views.borrow().catalog.cluster_history();
+    let bucket = Bucket::of_cluster(&config, current_cluster, metrics.clone());
     let remote = RemoteReader::new(bucket.clone(), &config, metrics.clone());
     let remote = RemoteReads::new(bucket.clone(), remote, shard.clone());
     let (broker, transaction_queue) = Broker::new(
@@ -452,11 +450,7 @@ async fn start_services(
         shard: shard.clone(),
         broker: broker.clone(),
     };
-    let tier = tier.run(
-        started.tier_jobs,
-        stored_snapshots(&snapshots),
-        stopping.clone(),
-    );
+    let tier = tier.run(started.tier_jobs, stopping.clone());
 
     let admin_executor = admin.executor();
     let admin = admin.start_services(admin::Components {
@@ -1266,15 +1260,6 @@ fn tier_options(config: &Config) -> shard::TierOptions {
         check_interval: tier.check_interval,
         threads: tier.threads as usize,
         is_private: config.object_store.url.is_none(),
-    }
-}
-
-fn stored_snapshots(snapshots: &backup::Snapshots) -> StoredSnapshots {
-    let uploads = snapshots.uploads();
-    let snapshots = snapshots.clone();
-    StoredSnapshots {
-        newest_ms: Box::new(move || uploads.borrow().newest.map_or(0, |id| id as i64)),
-        request: Box::new(move || _ = snapshots.create(None, Cause::Time)),
     }
 }
 

@@ -43,7 +43,9 @@ pub(crate) use read::{Data, Find, Found, Position, Read, ReadReply};
 pub use read::{Description, KeptState, OffsetQuery, ProducerState, ReadError, Source};
 pub(crate) use repair::{DamagedFile, RepairEvent, RepairJob, RepairReport, StoredLog};
 pub use tier::{Backup, UploadState};
-pub(crate) use tier::{Location, RemoteLog, TierEvent, TierJob, TierOptions, describe_object};
+pub(crate) use tier::{
+    BucketCondition, Location, RemoteLog, TierEvent, TierJob, TierOptions, describe_object,
+};
 pub(crate) use transaction::{Enlisted, Question, Questions};
 
 /// The closed list of events that a shard handles.

@@ -7,10 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 
-use bytes::Bytes;
-use chronik_core::catalog::{Catalog, Command, Proposal, Topic};
+use chronik_core::catalog::{Catalog, Command, Proposal};
 use chronik_core::ids::{GroupUid, ReplicaId};
-use chronik_core::partition::Restore;
 use chronik_core::raft::{Lag, RaftGroup, Settings as GroupSettings, changes_members};
 use chronik_core::wire::WireError;
 use chronik_records::{BatchError, BatchHeader, Record, RecordsError, batch, decompress_records};
@@ -309,16 +307,6 @@ fn unapplied_commands(
     let entries = replica.group().unapplied();
     let proposals = entries.filter(|entry| !entry.data.is_empty() && !changes_members(entry));
     proposals.map(|entry| Ok(Proposal::decode(&entry.data)?.command))
-}
-
-/// Returns the creation record and the checkpoint state of a replica on the first node of a restored cluster.
-pub(crate) fn encode_replica(topic: &Topic, number: usize, restore: Restore) -> (Bytes, Bytes) {
-    let partition = &topic.partitions[number];
-    let me = partition.initial_voters[0];
-    let creation = ReplicaCreation::of_partition(me, topic, number, true);
-    let creation = creation.expect("the first node has every partition");
-    let replica = restore.into_replica::<()>(&idle_settings(partition.group, me));
-    (creation.encode(), replica.encode())
 }
 
 /// The settings of a replica that is only inspected, and never ticked.

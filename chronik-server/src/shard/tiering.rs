@@ -41,7 +41,8 @@ use tracing::{error, warn};
 
 use super::damage::DamagedReplicas;
 use super::event::{
-    Backup, Location, TierEvent, TierFailure, TierJob, TierOptions, TierStatus, UploadState,
+    Backup, BucketCondition, Location, TierEvent, TierFailure, TierJob, TierOptions, TierStatus,
+    UploadState,
 };
 use super::log_io::LogIo;
 use super::maintenance::TopicPass;
@@ -60,10 +61,11 @@ pub(crate) struct Tiering {
     queue: VecDeque<GroupUid>,
     job_sender: mpsc::Sender<TierJob>,
     running_jobs: usize,
-    /// When the node's newest snapshot in the bucket was taken.
-    snapshot_ms: i64,
-    /// Whether the deletions of some partition wait for a newer snapshot than that.
-    wants_snapshot: bool,
+    /// A probe has shown that the bucket is not newer than the cluster. Until then the manifests are no proof that the
+    /// bucket has any records, so nothing is trimmed locally.
+    are_manifests_trusted: bool,
+    /// Why the last probes could not read the bucket.
+    read_error: Option<String>,
     /// The partitions that were asked for a backup and have not uploaded all of it.
     pending_backups: BTreeSet<GroupUid>,
     /// Notified when no backup is pending.
@@ -127,6 +129,8 @@ struct LostObject {
 struct Totals {
     /// Includes followers, whose disks also keep the records that wait for an upload.
     all_backlog_bytes: u64,
+    /// A local replica lacks records that the bucket has.
+    reads_from_bucket: bool,
     // The other fields count only partitions that are led here, so that each is counted once in the cluster.
     backlog_bytes: u64,
     remote_bytes: u64,
@@ -134,6 +138,7 @@ struct Totals {
     /// The objects in the deletion queues, which the metrics call obsolete.
     pending_deletions: usize,
     longest_wait_ms: i64,
+    held_partitions: Vec<(String, i64)>,
     /// Why the last job of one of the partitions failed.
     error: Option<String>,
 }
@@ -156,8 +161,8 @@ impl Tiering {
             queue: VecDeque::new(),
             job_sender,
             running_jobs: 0,
-            snapshot_ms: 0,
-            wants_snapshot: false,
+            are_manifests_trusted: options.is_private,
+            read_error: None,
             pending_backups: BTreeSet::new(),
             backup_waiters: Vec::new(),
             outage: None,
@@ -215,15 +220,14 @@ impl Tiering {
                     self.on_damaged_object(replica, &object);
                 }
             }
-            TierEvent::PollSnapshotDemand { taken_at_ms, reply } => {
-                // A new snapshot satisfies the partitions that were waiting for one.
-                if taken_at_ms != self.snapshot_ms {
-                    self.wants_snapshot = false;
+            TierEvent::BucketProbed { condition, reply } => {
+                self.read_error = None;
+                match condition {
+                    BucketCondition::Good => self.are_manifests_trusted = true,
+                    BucketCondition::Newer => self.are_manifests_trusted = false,
+                    BucketCondition::Unreadable(reason) => self.read_error = Some(reason),
                 }
-                self.snapshot_ms = taken_at_ms;
-
-                // Each demand is reported once. A partition that still waits renews it in its next step.
-                _ = reply.send(std::mem::take(&mut self.wants_snapshot));
+                _ = reply.send(());
             }
             TierEvent::RequestBackup { groups, reply } => {
                 let groups = groups.unwrap_or_else(|| replicas.iter().map(Replica::uid).collect());
@@ -329,7 +333,7 @@ impl Tiering {
             }
             self.enqueue(group);
 
-            if !trims_locally {
+            if !trims_locally || !self.are_manifests_trusted {
                 continue;
             }
             let Ok(permit) = permit else {
@@ -406,13 +410,10 @@ impl Tiering {
 
         let replica = replicas.get(group)?;
         let location = Location::of(replica, replicas)?;
-        let inputs = UploadInputs::of(replica, replicas, self.options, self.snapshot_ms)?;
+        let inputs = UploadInputs::of(replica, replicas, self.options)?;
         let context = inputs.context(index);
         let step = tiered.next_step(&context);
 
-        if tiered.uploader.wants_snapshot(&context) {
-            self.wants_snapshot = true;
-        }
         if tiered.uploader.is_backed_up(context.log) {
             self.pending_backups.remove(&group);
         }
@@ -479,8 +480,7 @@ impl Tiering {
             }
         };
 
-        let Some(inputs) = UploadInputs::of(replica, replicas, self.options, self.snapshot_ms)
-        else {
+        let Some(inputs) = UploadInputs::of(replica, replicas, self.options) else {
             // The topic was deleted during the job.
             self.remove_group(key.group);
             return;
@@ -605,8 +605,12 @@ impl Tiering {
             objects: totals.objects,
             backlog_bytes: totals.backlog_bytes,
             lost_objects: lost_objects.map(|lost| lost.description.clone()).collect(),
+            held_partitions: totals.held_partitions,
             ..TierStatus::default()
         };
+        if totals.reads_from_bucket {
+            status.read_error = self.read_error.clone();
+        }
 
         if let Some(reason) = totals.error {
             let outage = self.outage.get_or_insert(Outage {
@@ -642,8 +646,7 @@ impl Tiering {
             let Some(replica) = replicas.visit(*group, Visit::Maintenance) else {
                 continue;
             };
-            let Some(inputs) = UploadInputs::of(replica, replicas, self.options, self.snapshot_ms)
-            else {
+            let Some(inputs) = UploadInputs::of(replica, replicas, self.options) else {
                 continue;
             };
 
@@ -653,6 +656,7 @@ impl Tiering {
                 0
             };
             totals.all_backlog_bytes += backlog;
+            totals.reads_from_bucket |= inputs.log.first_entry_offset() > inputs.log.start_offset();
             if !replica.group().is_leader() {
                 replica.status().set_remote_bytes(0);
                 continue;
@@ -669,6 +673,13 @@ impl Tiering {
                 && let Some(since_ms) = tiered.uploader.waiting_since_ms()
             {
                 totals.longest_wait_ms = totals.longest_wait_ms.max(now_ms - since_ms);
+            }
+            if let Some(missing) = tiered.uploader.missing_object()
+                && totals.held_partitions.len() < MAX_LOST_OBJECTS
+            {
+                totals
+                    .held_partitions
+                    .push((replica.name().to_string(), missing.next_offset));
             }
             if totals.error.is_none() {
                 totals.error = tiered.recent_error().cloned();
@@ -750,7 +761,6 @@ struct UploadInputs<'a> {
     catalog: &'a Catalog,
     config: TierConfig,
     options: TierOptions,
-    snapshot_ms: i64,
     now_ms: i64,
     expire_as_of_ms: Option<i64>,
 }
@@ -761,7 +771,6 @@ impl<'a> UploadInputs<'a> {
         replica: &'a Replica,
         replicas: &'a ReplicaTable,
         options: TierOptions,
-        snapshot_ms: i64,
     ) -> Option<UploadInputs<'a>> {
         let catalog = replicas.catalog()?;
         let (topic, _) = replicas.topic_of(replica)?;
@@ -778,7 +787,6 @@ impl<'a> UploadInputs<'a> {
             catalog,
             config: TierConfig::of(topic),
             options,
-            snapshot_ms,
             now_ms,
             expire_as_of_ms: permit.map(|permit| permit.confirmed_at_ms),
         })
@@ -796,7 +804,6 @@ impl<'a> UploadInputs<'a> {
             backlog_bytes: backlog_bytes(group, self.log, index),
             clean_offset: index.clean_offset(group.0) as i64,
             cold_end: last_cold_file.map_or(0, |file| file.next_offset as i64),
-            snapshot_ms: self.snapshot_ms,
             now_ms: self.now_ms,
             expire_as_of_ms: self.expire_as_of_ms,
         }

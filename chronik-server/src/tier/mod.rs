@@ -3,16 +3,15 @@
 //! One task runs three loops until the node stops:
 //!
 //! - It starts a thread for each job. The shards divide `tier.threads` among them, which bounds the number of threads.
-//! - It tells the shards about the node's newest stored snapshot. An object is deleted only after a snapshot that no
-//!   longer names it is in the bucket, so this loop also requests snapshots when deletions wait for one.
+//! - It probes the bucket, and tells the shards whether it can be read and whether it shows a newer state.
 //! - On the metadata leader, it deletes the objects of deleted topics, whose partitions no longer have a leader to do it.
 
 mod worker;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use chronik_core::catalog::{BucketChange, Command};
+use chronik_core::catalog::{BucketChange, Command, Hold};
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::tier::DeletionDelay;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -21,8 +20,8 @@ use tokio::sync::{mpsc, watch};
 use tracing::{debug, info};
 
 use crate::broker::Broker;
-use crate::bucket::{Bucket, BucketError};
-use crate::shard::event::ControlEvent;
+use crate::bucket::{Bucket, BucketError, random};
+use crate::shard::event::{BucketCondition, ControlEvent};
 use crate::shard::{ShardRouter, TierEvent, TierJob, TierOptions};
 use worker::Worker;
 
@@ -36,29 +35,22 @@ pub(crate) struct TierService {
     pub(crate) broker: Broker,
 }
 
-/// The node's snapshots, as far as deletions depend on them.
-pub(crate) struct StoredSnapshots {
-    /// When the newest one in the bucket was taken; 0 if there is none.
-    pub(crate) newest_ms: Box<dyn Fn() -> i64 + Send + Sync>,
-    pub(crate) request: Box<dyn Fn() + Send + Sync>,
-}
-
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_DELETIONS: usize = 8;
+/// While all is well, the bucket is probed once in this many of `tier.check_interval`.
+const CHECKS_PER_PROBE: u32 = 6;
 
 impl TierService {
     /// Runs until the node stops. A job that is unfinished then leaves at most an object that a later sweep finds.
     pub(crate) async fn run(
         self,
         jobs: mpsc::Receiver<TierJob>,
-        snapshots: StoredSnapshots,
         mut stopping: watch::Receiver<bool>,
     ) {
-        let (request_snapshot, snapshot_requests) = mpsc::channel(1);
         tokio::select! {
             () = self.run_jobs(jobs) => {}
-            () = self.report_snapshots_to_shards(&snapshots, snapshot_requests) => {}
-            () = self.empty_deleted_topics(&snapshots, request_snapshot) => {}
+            () = self.watch_bucket() => {}
+            () = self.empty_deleted_topics() => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }
@@ -93,98 +85,52 @@ impl TierService {
     }
 
     /// Fails unless this node's bucket is the one with the cluster's objects.
-    ///
-    /// A node with a wrong URL or an unmounted directory would upload where no other node can read, and the replicas would
-    /// then trim those records. So the cluster's first job stores a *marker*, a random number, both in the bucket and in
-    /// the catalog, and every job checks that the bucket has it.
     async fn check_bucket(&self) -> Result<(), BucketError> {
-        let cluster_id = self.broker.view().catalog.cluster_id.clone();
-        let marker = self.broker.view().catalog.bucket.marker();
-        let marker = match marker {
-            Some(marker) => marker,
-            None => self.mark_bucket(&cluster_id).await?,
-        };
-        self.bucket.check_marker(&cluster_id, Some(marker)).await
+        let ownership = self.broker.ownership();
+        ownership.mark_bucket().await?;
+        ownership.confirm_write().await
     }
 
-    /// Stores a new marker, and returns the one that the catalog has accepted. Several first jobs may race, so that may
-    /// be the marker of another one.
-    async fn mark_bucket(&self, cluster_id: &str) -> Result<u64, BucketError> {
-        let own_marker = random();
-        self.bucket.put_marker(cluster_id, own_marker).await?;
-
-        let proposal = self.propose_marker(own_marker);
-        let Ok(Some(marker)) = tokio::time::timeout(PROPOSE_TIMEOUT, proposal).await else {
-            let problem = "the first upload waits for a leader of the metadata log";
-            return Err(BucketError::Unavailable(problem.to_owned()));
-        };
-
-        if marker != own_marker {
-            _ = self.bucket.delete_marker(cluster_id, own_marker).await;
-        }
-        Ok(marker)
-    }
-
-    /// Proposes a marker, and waits until this node's catalog has one.
-    async fn propose_marker(&self, marker: u64) -> Option<u64> {
-        let mut views = self.broker.view_changes();
-        let command = Command::ChangeBucket(BucketChange::Mark(marker));
-        let proposals = self.broker.proposals();
-        proposals.propose(command, PROPOSE_TIMEOUT).await.ok()?;
-
-        let marked = views.wait_for(|view| view.catalog.bucket.marker().is_some());
-        let view = marked.await.ok()?;
-        view.catalog.bucket.marker()
-    }
-
-    /// Tells the shards when the newest stored snapshot was taken, and requests a new one if deletions wait for it.
-    async fn report_snapshots_to_shards(
-        &self,
-        snapshots: &StoredSnapshots,
-        mut snapshot_requests: mpsc::Receiver<()>,
-    ) {
-        let pause = Duration::from_millis(self.options.settings.delete_after_ms.unsigned_abs());
-        let mut requested_at: Option<Instant> = None;
+    /// Probes the bucket, so that an outage or a newer state is noticed even if nothing is uploaded or deleted.
+    async fn watch_bucket(&self) {
+        let mut pause = self.options.check_interval;
+        let mut has_failed = false;
         loop {
-            tokio::time::sleep(self.options.check_interval).await;
-            if !self.broker.view().catalog.bucket.is_used() {
+            tokio::time::sleep(pause).await;
+            pause = self.options.check_interval;
+            let view = self.broker.view();
+            if self.options.is_private || !view.is_caught_up || !view.catalog.bucket.is_used() {
                 continue;
             }
 
-            let taken_at_ms = self.newest_snapshot_ms(snapshots);
-            let responses = self
-                .shard
-                .call_tiering(|reply| TierEvent::PollSnapshotDemand { taken_at_ms, reply })
-                .await;
-            let partitions_wait = responses.is_some_and(|responses| responses.contains(&true));
-            let deleted_topics_wait = snapshot_requests.try_recv().is_ok();
-
-            // While the bucket is down no snapshot gets stored, and requests without a pause would only push the older
-            // snapshots off the local disk.
-            let is_due = requested_at.is_none_or(|at| at.elapsed() >= pause);
-            if (partitions_wait || deleted_topics_wait) && is_due && !self.options.is_private {
-                requested_at = Some(Instant::now());
-                (snapshots.request)();
+            // One failed request is no outage.
+            let result = self.broker.ownership().probe().await;
+            let is_first_failure = result.is_err() && !has_failed;
+            has_failed = result.is_err();
+            if is_first_failure {
+                continue;
             }
-        }
-    }
 
-    /// Returns when the newest stored snapshot was taken. A private bucket holds no snapshots, so no restore can need its
-    /// objects; the current time then lets deletions proceed without one.
-    fn newest_snapshot_ms(&self, snapshots: &StoredSnapshots) -> i64 {
-        if self.options.is_private {
-            self.broker.deletion_guard().cluster_time_ms().cast_signed()
-        } else {
-            (snapshots.newest_ms)()
+            let is_outdated = self.broker.view().catalog.bucket.hold() == Some(Hold::Outdated);
+            let condition = match result {
+                Err(error) => BucketCondition::Unreadable(error.to_string()),
+                Ok(()) if is_outdated => BucketCondition::Newer,
+                Ok(()) => BucketCondition::Good,
+            };
+            if condition == BucketCondition::Good {
+                pause *= CHECKS_PER_PROBE;
+            }
+
+            let event = |reply| TierEvent::BucketProbed {
+                condition: condition.clone(),
+                reply,
+            };
+            _ = self.shard.call_tiering(event).await;
         }
     }
 
     /// Deletes the objects of deleted topics, after the same wait as for any other object.
-    async fn empty_deleted_topics(
-        &self,
-        snapshots: &StoredSnapshots,
-        request_snapshot: mpsc::Sender<()>,
-    ) {
+    async fn empty_deleted_topics(&self) {
         let mut delay = DeletionDelay::default();
         let delay_ms = self.options.settings.delete_after_ms;
         loop {
@@ -195,22 +141,16 @@ impl TierService {
 
             let view = self.broker.view();
             let bucket = &view.catalog.bucket;
-            let snapshot_ms = self.newest_snapshot_ms(snapshots);
             let now_ms = permit.now_ms;
 
             // The wait runs on every node, so that a new metadata leader does not begin it again.
-            let deletable_below =
-                delay.deletable_below(bucket.deletions(), delay_ms, snapshot_ms, now_ms);
+            let deletable_below = delay.deletable_below(bucket.deletions(), delay_ms, now_ms);
 
             let is_leader = view.leader(GroupUid::META).node == Some(self.broker.settings().node);
-            let has_deleted_topics = !bucket.deleted_topics(u64::MAX).is_empty();
-            if !is_leader || !view.is_caught_up || !has_deleted_topics {
+            if !is_leader || !view.is_caught_up {
                 continue;
             }
 
-            if delay.wants_snapshot(delay_ms, snapshot_ms, now_ms) {
-                _ = request_snapshot.try_send(());
-            }
             for topic in bucket.deleted_topics(deletable_below) {
                 if let Err(error) = self.empty_topic(topic).await {
                     debug!(%topic, %error, "cannot delete the objects of a deleted topic");
@@ -221,34 +161,30 @@ impl TierService {
         }
     }
 
-    /// Deletes everything below the prefixes of a deleted topic, and then removes the topic from the catalog's list.
+    /// Deletes everything below the prefix of a deleted topic, and then removes the topic from the catalog's list.
     async fn empty_topic(&self, topic: TopicId) -> Result<(), BucketError> {
         let bucket = &self.bucket;
         let metrics = &self.broker.metrics().tier;
-        let view = self.broker.view();
-        let cluster_id = &view.catalog.cluster_id;
-        let marker = view.catalog.bucket.marker();
-        bucket.check_marker(cluster_id, marker).await?;
+        let ownership = self.broker.ownership();
+
+        // A directory that is not mounted would look empty.
+        ownership.confirm_write().await?;
 
         let mut objects = 0;
-        for prefix in view.catalog.topic_prefixes(topic) {
-            for partition in bucket.list_dirs(&prefix).await? {
-                // Deletions may have been put on hold or paused since this loop began.
-                let is_paused = self.broker.deletion_guard().await_permit().await.is_err();
-                if is_paused || self.broker.view().catalog.bucket.hold().is_some() {
-                    return Ok(());
-                }
+        let prefix = topic.to_string();
+        for partition in bucket.list_dirs(&prefix).await? {
+            let listed = bucket.list(&format!("{prefix}/{partition}")).await?;
+            let count = listed.len() as u64;
 
-                let listed = bucket.list(&format!("{prefix}/{partition}")).await?;
-                let count = listed.len() as u64;
-                stream::iter(listed)
-                    .map(|object| bucket.delete(&object.key))
-                    .buffer_unordered(CONCURRENT_DELETIONS)
-                    .try_collect::<Vec<()>>()
-                    .await?;
-                metrics.deleted.add(count);
-                objects += count;
-            }
+            // Deletions may have been put on hold or paused since this loop began.
+            ownership.confirm_deletion().await?;
+            stream::iter(listed)
+                .map(|object| bucket.delete(&object.key))
+                .buffer_unordered(CONCURRENT_DELETIONS)
+                .try_collect::<Vec<()>>()
+                .await?;
+            metrics.deleted.add(count);
+            objects += count;
         }
 
         if objects > 0 {
@@ -261,9 +197,4 @@ impl TierService {
         _ = proposals.propose(emptied, PROPOSE_TIMEOUT).await;
         Ok(())
     }
-}
-
-fn random() -> u64 {
-    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
-    high ^ low
 }

@@ -3,7 +3,7 @@
 //! A worker changes only the bucket. Its result goes back to the shard, where the partition's uploader records it in the
 //! manifest. A job may therefore fail or be abandoned at any point: what it has written is an orphan for a later sweep.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
@@ -113,11 +113,22 @@ impl Worker<'_> {
             }
             Work::Page(edit) => Ok(Done::Written(self.edit_page(edit)?)),
             Work::Delete(deletions) => {
+                if let Some(missing) = self.find_missing_object(&request.entries)? {
+                    return Ok(Done::Incomplete(missing));
+                }
+
+                let ownership = self.service.broker.ownership();
+                match self.runtime.block_on(ownership.confirm_deletion()) {
+                    // This is no failure of the bucket, and `health` reports it by itself.
+                    Err(BucketError::OnHold(_)) => return Ok(Done::Failed),
+                    confirmed => confirmed?,
+                }
+
                 self.delete_pending(deletions)?;
                 Ok(Done::Deleted)
             }
             Work::Sweep(sweep) => {
-                let sweep = self.sweep_prefixes(sweep.clone(), &request.entries)?;
+                let sweep = self.sweep_prefix(sweep.clone(), &request.entries)?;
                 metrics.sweeps.increment();
                 Ok(Done::Swept(sweep))
             }
@@ -263,7 +274,7 @@ impl Worker<'_> {
     /// Compares the manifest with the bucket's listing in both directions. An object that is listed but not in the manifest
     /// is an orphan, and is noted in the returned sweep. An object of the manifest that is not listed, or is listed with
     /// another size, may be lost, and is probed.
-    fn sweep_prefixes(&self, mut sweep: Sweep, entries: &[Object]) -> Result<Sweep, JobError> {
+    fn sweep_prefix(&self, mut sweep: Sweep, entries: &[Object]) -> Result<Sweep, JobError> {
         let mut manifest_objects = entries.to_vec();
 
         // Without all pages, orphans cannot be told from the objects that those list. So a damaged page fails the sweep,
@@ -276,36 +287,79 @@ impl Worker<'_> {
             manifest_objects.extend(page.read_page(&bytes)?);
         }
 
-        let origins = sweep.origins();
-        let mut listed_names_and_sizes = HashSet::new();
-        for origin in &origins {
-            let prefix = self.location.prefix(*origin);
-            for listed in self.service.bucket.list(prefix).wait()? {
-                let name = listed.key.strip_prefix(prefix).unwrap_or_default();
-                if let Some(name) = ObjectName::parse(*origin, name.trim_start_matches('/')) {
-                    sweep.add_listed(name);
-                    listed_names_and_sizes.insert((name, listed.size));
-                }
-            }
+        let listed = self.list_objects()?;
+        for name in listed.keys() {
+            sweep.add_listed(*name);
         }
-
-        let unlisted = manifest_objects
-            .iter()
-            .filter(|object| origins.contains(&object.name.origin))
-            .filter(|object| !listed_names_and_sizes.contains(&(object.name, object.len)));
-        for object in unlisted.take(MAX_MISSING) {
-            self.probe_object(object);
-        }
+        self.probe_unlisted(&manifest_objects, &listed)?;
         Ok(sweep)
     }
 
-    /// Reports an object unless its last byte can be read. A listing alone is no proof, because it may be stale.
-    fn probe_object(&self, object: &Object) {
-        let key = self.location.key(object.name);
-        let last_byte = object.len.saturating_sub(1)..object.len;
-        if let Err(error) = self.service.bucket.get(&key, last_byte).wait() {
-            self.report_if_damaged(object, &error.into());
+    /// Returns the newest object or page of the manifest that the bucket lacks.
+    fn find_missing_object(&self, entries: &[Object]) -> Result<Option<Object>, JobError> {
+        let mut expected = Vec::new();
+        for entry in entries {
+            if !entry.is_page() {
+                expected.push(*entry);
+                continue;
+            }
+
+            match self.get_verified_page(entry) {
+                Ok(bytes) => expected.extend(entry.read_page(&bytes)?),
+                Err(error) if error.is_damage() => {
+                    self.report_if_damaged(entry, &error);
+                    return Ok(Some(*entry));
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
+
+        self.probe_unlisted(&expected, &self.list_objects()?)
+    }
+
+    /// Returns the partition's objects in the bucket, with their sizes.
+    fn list_objects(&self) -> Result<HashMap<ObjectName, u64>, BucketError> {
+        let prefix = self.location.prefix();
+        let mut sizes = HashMap::new();
+        for listed in self.service.bucket.list(prefix).wait()? {
+            let name = listed.key.strip_prefix(prefix).unwrap_or_default();
+            if let Some(name) = ObjectName::parse(name.trim_start_matches('/')) {
+                sizes.insert(name, listed.size);
+            }
+        }
+        Ok(sizes)
+    }
+
+    /// Reports the expected objects that are missing or truncated, and returns the newest of them. A listing alone is no
+    /// proof, because it may be stale, so the last byte of each is read.
+    fn probe_unlisted(
+        &self,
+        expected: &[Object],
+        listed: &HashMap<ObjectName, u64>,
+    ) -> Result<Option<Object>, JobError> {
+        let mut missing = Vec::new();
+        for object in expected.iter().rev() {
+            if listed.get(&object.name) == Some(&object.len) {
+                continue;
+            }
+
+            let key = self.location.key(object.name);
+            let last_byte = object.len.saturating_sub(1)..object.len;
+            let Err(error) = self.service.bucket.get(&key, last_byte).wait() else {
+                continue;
+            };
+            let error = RemoteError::from(error);
+            if !error.is_damage() {
+                return Err(error.into());
+            }
+
+            self.report_if_damaged(object, &error);
+            missing.push(*object);
+            if missing.len() == MAX_MISSING {
+                break;
+            }
+        }
+        Ok(missing.into_iter().max_by_key(|object| object.next_offset))
     }
 
     fn begin_object(&self, first_index: u64, first_offset: i64) -> std::io::Result<ObjectBuilder> {

@@ -124,6 +124,8 @@ finding_codes! {
     UploadsFailing = "UPLOADS_FAILING", Warning;
     SnapshotUploadFailed = "SNAPSHOT_UPLOAD_FAILED", Warning;
     BucketNotShared = "BUCKET_NOT_SHARED", Warning;
+    BucketUnreadable = "BUCKET_UNREADABLE", Critical;
+    ObjectsKept = "OBJECTS_KEPT", Warning;
     DeletionsOnHold = "DELETIONS_ON_HOLD", Warning;
     DeletionsPaused = "DELETIONS_PAUSED", Warning;
 

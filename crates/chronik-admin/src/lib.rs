@@ -41,43 +41,6 @@ macro_rules! hide_fields {
 
 hide_fields!(SetUserRequest, SaltedPassword, TokenCreated);
 
-impl std::fmt::Display for v1::RestoredPartition {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let group = &self.group;
-        let start = self.start_offset;
-        let end = self.end_offset;
-        if start >= end {
-            return write!(
-                formatter,
-                "{group}: no records; continues at offset {}",
-                self.next_offset
-            );
-        }
-
-        let place = if self.tiered {
-            "in the bucket"
-        } else {
-            "to download"
-        };
-        write!(
-            formatter,
-            "{group}: offsets {start} to {}, {} bytes {place}",
-            end - 1,
-            self.bytes
-        )?;
-
-        if self.next_offset > end {
-            write!(
-                formatter,
-                "; offsets {end} to {} are LOST",
-                self.next_offset - 1
-            )
-        } else {
-            Ok(())
-        }
-    }
-}
-
 /// Every `kind` of a [`v1::ClusterEvent`].
 pub const EVENT_KINDS: [&str; 20] = [
     "LEADER_CHANGED",

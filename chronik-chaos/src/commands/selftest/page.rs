@@ -117,7 +117,7 @@ cargo test --locked -p chronik-core -p chronik-wal --features chronik-core/plant
 | `assigned-before-revoked`, `epoch-answered-early`, `old-epoch-commits`, `lost-response-fences` | chronik-core, the simulator's `consumer_groups::the_planted_group_faults_are_detected` |
 | `hibernates-through-suspicion`, `hibernates-while-behind`, `digest-ignores-term` | chronik-core, the simulator's `hibernation::the_planted_hibernation_faults_are_detected` |
 | `repair-takes-uncommitted`, `repair-takes-other-term` | chronik-core, `repair::tests::the_planted_repair_faults_are_detected` |
-| `trim-before-manifest`, `upload-above-commit`, `manifest-gap-accepted`, `sweep-before-own-commit`, `deleted-before-snapshot`, `restore-skips-gap`, `restore-deletes-in-old-prefix` | chronik-core, the simulator's `tiering::the_planted_tiering_faults_are_detected` |
+| `trim-before-manifest`, `upload-above-commit`, `manifest-gap-accepted`, `sweep-before-own-commit` | chronik-core, the simulator's `tiering::the_planted_tiering_faults_are_detected` |
 
 The nightly step `test-full` plants these in a server whose bucket has an outage (`s3::faults::the_mutants_of_an_outage_are_caught`):
 

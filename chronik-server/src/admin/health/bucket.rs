@@ -27,35 +27,43 @@ pub(in crate::admin) fn check_bucket(
     health.bucket_snapshot_age_ms = ages.min();
     health.warnings.extend(find_failed_uploads(&buckets));
     health.warnings.extend(find_unshared(&buckets, has_records));
-    if has_records && let Some(hold) = deletion_hold(catalog) {
+    if let Some(hold) = catalog.bucket.hold() {
         health.warnings.push(describe_hold(hold));
     }
 }
 
-/// Names the reason for a hold. That of a restore comes first, because its objects may be a living cluster's.
+/// Names the reason for a hold.
 pub(in crate::admin) fn deletion_hold(catalog: &Catalog) -> Option<&'static str> {
-    if catalog
-        .bucket
-        .inherited()
-        .iter()
-        .any(|inherited| !inherited.is_adopted)
-    {
-        return Some("restored");
-    }
-    catalog.bucket.hold().map(|hold| match hold {
-        Hold::Relocated => "relocated",
-        Hold::Recovered => "recovered",
-    })
+    catalog.bucket.hold().map(name_hold)
 }
 
-/// The hint is not the command that ends the hold, which on a drill would delete the living cluster's objects.
-fn describe_hold(reason: &str) -> Reason {
+fn name_hold(hold: Hold) -> &'static str {
+    match hold {
+        Hold::Relocated => "relocated",
+        Hold::Recovered => "recovered",
+        Hold::Outdated => "rolled back or copied",
+    }
+}
+
+fn describe_hold(hold: Hold) -> Reason {
+    let message = match hold {
+        Hold::Relocated => {
+            "nothing is deleted in the bucket until you confirm that this cluster no longer runs at its old addresses"
+        }
+        Hold::Recovered => {
+            "nothing is deleted in the bucket until you confirm that the lost nodes will not return"
+        }
+        Hold::Outdated => {
+            "the bucket shows a newer state than this cluster has: older data directories were put back, or a copy of the cluster has run; nothing is deleted in the bucket, and tiered records stay on the disks, until you give up that state"
+        }
+    };
+
     Reason {
         code: FindingCode::DeletionsOnHold.name().to_owned(),
         count: 1,
-        message: "obsolete objects stay in the bucket until an operator confirms that no other cluster needs them; see docs/backup.md".to_owned(),
-        hint: "chronikctl backup status".to_owned(),
-        items: vec![reason.to_owned()],
+        message: format!("{message} (docs/object-storage.md)"),
+        hint: "chronikctl backup allow-deletions".to_owned(),
+        items: vec![name_hold(hold).to_owned()],
     }
 }
 

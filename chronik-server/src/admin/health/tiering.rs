@@ -1,4 +1,5 @@
-//! Reports failing uploads, which leave the cluster healthy until a disk fills, and objects that are lost.
+//! Reports failing uploads, which leave the cluster healthy until a disk fills, a bucket that cannot be read, and objects
+//! that are lost.
 
 use std::time::Duration;
 
@@ -30,10 +31,64 @@ pub(in crate::admin) fn check_tiering(nodes: &[NodeRow], health: &mut Health) {
         });
     }
 
+    let all: Vec<_> = tiered.clone().collect();
+    if let Some(reason) = describe_unreadable_bucket(&all) {
+        health.healthy = false;
+        health.reasons.push(reason);
+    }
+    health.warnings.extend(describe_held_partitions(&all));
+
     let failing: Vec<_> = tiered
         .filter(|(_, tiering)| tiering.error.is_some())
         .collect();
     health.warnings.extend(describe_failures(&failing));
+}
+
+fn describe_unreadable_bucket(nodes: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {
+    let error = nodes
+        .iter()
+        .find_map(|(_, tiering)| tiering.read_error.as_ref())?;
+    let affected: Vec<u64> = nodes
+        .iter()
+        .filter(|(_, tiering)| tiering.read_error.is_some())
+        .map(|(status, _)| status.node_id)
+        .collect();
+    let subject = node_list(affected.iter().copied());
+
+    Some(Reason {
+        code: FindingCode::BucketUnreadable.name().to_owned(),
+        count: affected.len() as u64,
+        message: format!(
+            "{subject} cannot read the bucket ({error}); consumers wait for the records that are only there"
+        ),
+        hint: "chronikctl storage check".to_owned(),
+        items: affected.iter().take(EXAMPLES).map(u64::to_string).collect(),
+    })
+}
+
+fn describe_held_partitions(nodes: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {
+    let held: Vec<_> = nodes
+        .iter()
+        .flat_map(|(_, tiering)| &tiering.held_partitions)
+        .collect();
+    let first = held.first()?;
+    let (topic, number) = first.group.rsplit_once('/')?;
+    let offset = first.missing_below;
+
+    Some(Reason {
+        code: FindingCode::ObjectsKept.name().to_owned(),
+        count: held.len() as u64,
+        message: format!(
+            "the bucket lacks objects of {}, so obsolete ones that may have the same records are kept; put the missing objects back, or give up the records (docs/object-storage.md)",
+            plural(held.len(), "partition")
+        ),
+        hint: format!("chronikctl topic trim {topic} --partition {number} --before {offset}"),
+        items: held
+            .iter()
+            .take(EXAMPLES)
+            .map(|partition| partition.group.clone())
+            .collect(),
+    })
 }
 
 fn describe_failures(failing: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {

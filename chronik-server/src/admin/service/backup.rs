@@ -79,7 +79,6 @@ impl BackupService {
         check_cluster(&view.catalog, request.expect.as_ref())?;
         if !request.dry_run && deletion_hold(&view.catalog).is_some() {
             self.propose(BucketChange::Release).await?;
-            self.propose(BucketChange::Adopt).await?;
             info!(
                 request = request.request_id,
                 "deletions in the bucket allowed by an operator"
@@ -199,7 +198,7 @@ impl BackupService {
 
         Ok(BackupStatus {
             cluster_id: catalog.cluster_id.to_string(),
-            address: self.bucket.url().join(&catalog.cluster_id).to_string(),
+            address: self.bucket.address().to_string(),
             partitions: user_partitions(catalog).map(describe).collect(),
             nodes,
             deletion_hold: deletion_hold(catalog).map(str::to_owned),

@@ -5,6 +5,7 @@
 
 mod backup;
 mod bounds;
+mod bucket_snapshots;
 mod cluster;
 mod configs;
 mod groups;
@@ -101,7 +102,7 @@ impl Api {
     ) -> Result<BoxStream<'static, Result<SnapshotChunk, AdminError>>, AdminError> {
         let snapshots = self.services()?.snapshots();
         let audited = call.begin(&request)?;
-        let mut chunks = snapshots.download(request).boxed();
+        let mut chunks = snapshots.download(request);
         let first = call::finish(audited, chunks.next().await.transpose())?;
         Ok(call.supervise(stream::iter(first.map(Ok)).chain(chunks).boxed()))
     }
@@ -194,7 +195,12 @@ impl AdminServices {
                 snapshots.clone(),
                 bucket.clone(),
             ),
-            snapshots: SnapshotService::new(fanout.clone(), broker.clone(), snapshots),
+            snapshots: SnapshotService::new(
+                fanout.clone(),
+                broker.clone(),
+                snapshots,
+                bucket.clone(),
+            ),
             storage: StorageService::new(
                 fanout.clone(),
                 broker.clone(),

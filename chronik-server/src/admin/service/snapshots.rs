@@ -7,15 +7,17 @@ use std::time::Duration;
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::ids::{GroupUid, NodeId};
-use futures_util::stream::{self, Stream};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use serde_json::json;
 use tracing::info;
 
+use super::bucket_snapshots::BucketSnapshots;
 use crate::admin::errors::{blocked, check_cluster, unknown_node};
 use crate::admin::fanout::{FORWARD_TIMEOUT, Fanout, QUERY_TIMEOUT, Responses};
 use crate::admin::names;
 use crate::backup::{Row, Snapshots, State};
 use crate::broker::Broker;
+use crate::bucket::Bucket;
 use crate::limits;
 use crate::storage::snapshot::format::{Cause, FormatError};
 use crate::storage::snapshot::{self, Content, GroupSummary, Verified};
@@ -28,11 +30,18 @@ pub(in crate::admin) struct SnapshotService {
     fanout: Arc<Fanout>,
     broker: Broker,
     snapshots: Snapshots,
+    in_bucket: BucketSnapshots,
 }
 
 impl SnapshotService {
-    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker, snapshots: Snapshots) -> Self {
+    pub(super) fn new(
+        fanout: Arc<Fanout>,
+        broker: Broker,
+        snapshots: Snapshots,
+        bucket: Bucket,
+    ) -> Self {
         SnapshotService {
+            in_bucket: BucketSnapshots::new(broker.clone(), bucket),
             fanout,
             broker,
             snapshots,
@@ -51,9 +60,19 @@ impl SnapshotService {
             None
         };
         let remote = self.fanout.broadcast_to(request, QUERY_TIMEOUT, is_target);
-        let list = self.merge_lists(local, remote.await?);
+        let mut list = self.merge_lists(local, remote.await?);
+
+        if request.bucket {
+            match self.in_bucket.list(request.node_id).await {
+                Ok(copies) => list.in_bucket = copies,
+                Err(error) => list.bucket_error = Some(error.to_string()),
+            }
+        }
+
         match only {
-            Some(node) if list.nodes.is_empty() => Err(unknown_node(node)),
+            Some(node) if list.nodes.is_empty() && list.in_bucket.is_empty() => {
+                Err(unknown_node(node))
+            }
             _ => Ok(list),
         }
     }
@@ -119,7 +138,11 @@ impl SnapshotService {
     pub(in crate::admin) fn download(
         &self,
         request: SnapshotDownloadRequest,
-    ) -> impl Stream<Item = Result<SnapshotChunk, AdminError>> + Send + use<> {
+    ) -> BoxStream<'static, Result<SnapshotChunk, AdminError>> {
+        if request.bucket {
+            return self.in_bucket.download(request);
+        }
+
         stream::try_unfold(
             (self.clone(), Some(0)),
             move |(service, offset)| async move {
@@ -130,9 +153,10 @@ impl SnapshotService {
                 let next = offset + chunk.data.len() as u64;
                 let is_last = chunk.data.len() < limits::SNAPSHOT_CHUNK_BYTES;
                 let next_offset = if is_last { None } else { Some(next) };
-                Ok(Some((chunk, (service, next_offset))))
+                Ok::<_, AdminError>(Some((chunk, (service, next_offset))))
             },
         )
+        .boxed()
     }
 
     async fn read_chunk(
@@ -229,6 +253,10 @@ impl SnapshotService {
         &self,
         request: SnapshotDeleteRequest,
     ) -> Result<SnapshotDeleted, AdminError> {
+        if request.bucket {
+            return self.in_bucket.delete(&request).await;
+        }
+
         match self.fanout.remote_target(Some(request.node_id))? {
             Some(node) => self.fanout.call(node, request, READ_TIMEOUT).await,
             None => self.delete_local(&request).await,
@@ -305,6 +333,7 @@ impl SnapshotService {
             cluster_id: self.broker.view().catalog.cluster_id.to_string(),
             queried_node: self.fanout.local_id().0,
             nodes,
+            ..SnapshotList::default()
         }
     }
 }

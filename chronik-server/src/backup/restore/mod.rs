@@ -1,25 +1,19 @@
-//! Builds a node's data directory from snapshots, or from a whole backup with its records. This runs while no node uses
-//! the directory, and never revives an old identity: a restored node either rejoins its cluster as a new incarnation or
-//! bootstraps a new cluster.
+//! Builds a node's data directory from snapshots. This runs while no node uses the directory, and never revives an old
+//! identity: a restored node either rejoins its cluster as a new incarnation or bootstraps a new cluster.
 
-mod from_bucket;
-mod import;
 mod restore_cluster;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use chronik_admin::FindingCode;
-use chronik_admin::v1::{Restoration, RestoredFile, RestoredPartition};
+use chronik_admin::v1::{Restoration, RestoredFile};
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{BucketChange, Catalog, Command};
+use chronik_core::catalog::Catalog;
 use chronik_core::consumer_group::Image;
 use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
 
-use self::from_bucket::{Backup, Records};
 use self::restore_cluster::{NewCluster, NewClusterError};
-use super::stored::StoredError;
-use crate::bucket::BucketError;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::coordinator::TRANSACTIONS_TOPIC;
@@ -64,14 +58,6 @@ pub enum RestoreRejected {
     NewCluster(#[from] Box<dyn std::error::Error + Send + Sync>),
     #[error("the snapshot cannot be written to {}: {source}", path.display())]
     Write { path: PathBuf, source: FormatError },
-    #[error("{0}")]
-    NoBackup(String),
-    #[error(transparent)]
-    Bucket(#[from] BucketError),
-    #[error("the object {0} is damaged")]
-    DamagedObject(String),
-    #[error("cannot write the records: {0}")]
-    Import(#[from] chronik_wal::ImportError),
 }
 
 /// The contents to write to the data directory.
@@ -79,22 +65,14 @@ struct RestorePlan {
     identity: DirectoryIdentity,
     header: Header,
     parts: Vec<Part>,
-    /// The partitions that get records from the bucket.
-    records: BTreeMap<GroupUid, Records>,
 }
 
 /// Size limit for a section of the file.
 const SECTION_BYTES: usize = 1 << 20;
 
-/// Performs the restore, or only reports what it would do in a dry run. For a backup, `print` gets where each partition
-/// will end before anything is written, and then the progress.
-pub fn run(
-    config: &Config,
-    request: &RestoreRequest,
-    print: &mut dyn FnMut(&str),
-) -> Result<Restoration, RestoreRejected> {
+/// Performs the restore, or only reports what it would do in a dry run.
+pub fn run(config: &Config, request: &RestoreRequest) -> Result<Restoration, RestoreRejected> {
     DataDir::check_vacant(&config.node.data_dir)?;
-    let mut backup = Backup::find(config, request)?;
     if !request.new_cluster {
         match (request.files.len(), config.cluster.is_single_node()) {
             (1, true) => return Err(RestoreRejected::Alone),
@@ -103,46 +81,26 @@ pub fn run(
         }
     }
 
-    let (files, parts) = match &mut backup {
-        Some(backup) => backup.read_snapshots()?,
-        None => read_all(&request.files)?,
-    };
+    let (files, parts) = read_all(&request.files)?;
     let header = files[0].1.header.clone();
-    let mut parts = restore_cluster::newest(parts);
+    let parts = restore_cluster::newest(parts);
     let catalog = files
         .iter()
         .filter_map(|(_, content)| content.catalog.as_ref());
     let catalog = catalog.max_by_key(|catalog| catalog.version);
-    let mut catalog = catalog
+    let catalog = catalog
         .expect("a snapshot of a node has the catalog")
         .clone();
-    let records = match &mut backup {
-        Some(backup) => backup.plan_records(&catalog, &mut parts)?,
-        None => BTreeMap::new(),
-    };
-    if !records.is_empty() && !catalog.bucket.is_used() {
-        // The snapshots are older than the first upload.
-        _ = catalog.apply(Command::ChangeBucket(BucketChange::Use));
-    }
 
-    let mut plan = if request.new_cluster {
+    let plan = if request.new_cluster {
         plan_new_cluster(config, header, &parts, &catalog)?
     } else {
-        plan_rejoin(config, header, parts.values().cloned().collect(), &catalog)?
+        plan_rejoin(config, header, parts.into_values().collect(), &catalog)?
     };
-    plan.records = records;
 
-    let restoration = report(config, request, &plan, &catalog, files, backup.as_ref());
-    if backup.is_some() {
-        restoration
-            .offsets
-            .iter()
-            .for_each(|partition| print(&partition.to_string()));
-        restoration.changes.iter().for_each(|line| print(line));
-    }
-
+    let restoration = report(config, request, &plan, &catalog, files);
     if !request.dry_run {
-        write(config, plan, backup.as_ref(), print)?;
+        write(config, plan)?;
     }
     Ok(restoration)
 }
@@ -167,7 +125,6 @@ fn plan_rejoin(
         },
         header: local_header(header, config),
         parts,
-        records: BTreeMap::new(),
     })
 }
 
@@ -220,7 +177,6 @@ fn plan_new_cluster(
             ..local_header(header, config)
         },
         parts,
-        records: BTreeMap::new(),
     })
 }
 
@@ -236,54 +192,13 @@ fn local_header(header: Header, config: &Config) -> Header {
 }
 
 /// Writes the identity last: without it, no node starts from the other files.
-fn write(
-    config: &Config,
-    plan: RestorePlan,
-    backup: Option<&Backup>,
-    print: &mut dyn FnMut(&str),
-) -> Result<(), RestoreRejected> {
-    let RestorePlan {
-        mut identity,
-        header,
-        parts,
-        mut records,
-    } = plan;
-
-    let (imported, parts): (Vec<Part>, Vec<Part>) = parts
-        .into_iter()
-        .partition(|part| records.contains_key(&part.group));
+fn write(config: &Config, plan: RestorePlan) -> Result<(), RestoreRejected> {
     let data_dir = DataDir::take_vacant(&config.node.data_dir)?;
     let path = data_dir.path().join(RESTORED_FILE);
-    let write_file = |parts: &[Part]| {
-        let sha256 = write_parts(&path, &header, parts);
-        let path = path.clone();
-        sha256.map_err(|source| RestoreRejected::Write { path, source })
-    };
-    let sha256 = write_file(&parts)?;
+    let written = write_parts(&path, &plan.header, &plan.parts);
+    let sha256 = written.map_err(|source| RestoreRejected::Write { path, source })?;
 
-    if let Some(backup) = backup
-        && !imported.is_empty()
-    {
-        let meta = parts.iter().find(|part| part.group == GroupUid::META);
-        let state = &meta.expect("it has no records").install.state;
-        let catalog = Catalog::decode(state).expect("it was encoded just now");
-        let mut imported = restore_cluster::newest(imported);
-        let take = |group: GroupUid| {
-            let records = records.remove(&group);
-            let imported = imported.remove(&group);
-            Some((records?, imported?))
-        };
-        import::write_log(
-            identity.log_options(config),
-            backup.bucket(),
-            &catalog,
-            take,
-            print,
-        )?;
-
-        identity.feature_level = catalog.feature_level;
-    }
-
+    let mut identity = plan.identity;
     identity.restored = Some(hex(&sha256));
     data_dir.write_identity(&identity)?;
     Ok(())
@@ -356,7 +271,6 @@ fn report(
     plan: &RestorePlan,
     catalog: &Catalog,
     files: Files,
-    backup: Option<&Backup>,
 ) -> Restoration {
     let images = plan.parts.iter().filter_map(|part| {
         let image = part.consumer_groups.as_deref()?;
@@ -368,24 +282,13 @@ fn report(
     let node = config.node.id;
     let from = files[0].1.header.cluster_id.clone();
     let mut changes = vec![format!(
-        "{} gets the state of {topics} topics with {partitions} partitions and {consumer_groups} consumer groups{}",
+        "{} gets the state of {topics} topics with {partitions} partitions and {consumer_groups} consumer groups; no records are in it",
         config.node.data_dir.display(),
-        if backup.is_some() {
-            ""
-        } else {
-            "; no records are in it"
-        }
     )];
 
     let start_first =
         "start this node first; the other nodes join it once it runs, with empty data directories";
-    if request.new_cluster && backup.is_some() {
-        changes.extend([
-            format!("node {node} bootstraps a NEW cluster with an id of its own, which reads the objects of cluster {from} and deletes none of them until `chronikctl backup allow-deletions`"),
-            "partitions may end at different times, records deleted after the snapshots come back, and offsets that the backup does not know will be reused".to_owned(),
-            start_first.to_owned(),
-        ]);
-    } else if request.new_cluster {
+    if request.new_cluster {
         changes.extend([
             format!("node {node} bootstraps a NEW cluster with an id of its own; cluster {from} must not run any more"),
             "all records are lost: partitions are empty and continue at their old end offsets, so that committed offsets keep their meaning".to_owned(),
@@ -404,12 +307,11 @@ fn report(
     if request.new_cluster && catalog.topic(TRANSACTIONS_TOPIC).is_some() {
         changes.push("open transactions are aborted, a committed one may be restored only in part, and every transactional id gets a new producer id".to_owned());
     }
-    match backup {
-        Some(backup) => changes.extend(backup.warnings().iter().map(|warning| format!("WARNING: {warning}"))),
-        None if request.new_cluster && catalog.bucket.is_used() => changes.push(format!(
-            "WARNING: the bucket has records of this cluster; to get them back, restore URL/{from} instead"
-        )),
-        None => {}
+    if request.new_cluster && catalog.bucket.is_used() {
+        changes.push(format!(
+            "WARNING: the bucket has records of this cluster; to get them back, start an empty cluster instead and run `chronikctl backup restore URL/{from}/{}`",
+            catalog.history_id
+        ));
     }
 
     let file = |(path, content): (PathBuf, Content)| RestoredFile {
@@ -438,34 +340,7 @@ fn report(
         consumer_groups: consumer_groups as u64,
         files: files.into_iter().map(file).collect(),
         changes,
-        offsets: backup.map_or_else(Vec::new, |_| report_offsets(plan, catalog)),
     }
-}
-
-/// Says where each partition of a user's topic begins and ends.
-fn report_offsets(plan: &RestorePlan, catalog: &Catalog) -> Vec<RestoredPartition> {
-    let parts = plan.parts.iter();
-    let next_offsets: BTreeMap<_, _> = parts
-        .map(|part| (part.group, part.high_watermark))
-        .collect();
-    let mut offsets = Vec::new();
-    for topic in catalog.topics.values().filter(|topic| !topic.internal) {
-        for (number, partition) in topic.partitions.iter().enumerate() {
-            let next_offset = next_offsets[&partition.group];
-            let records = plan.records.get(&partition.group);
-            let objects = records.iter().flat_map(|records| &records.objects);
-            offsets.push(RestoredPartition {
-                group: format!("{}/{number}", topic.name),
-                start_offset: records.map_or(next_offset, |records| records.plan.start_offset),
-                end_offset: records.map_or(next_offset, |records| records.plan.end.offset),
-                next_offset,
-                tiered: records.is_some_and(|records| records.stays_in_bucket),
-                bytes: objects.map(|(object, _)| object.bytes).sum(),
-            });
-        }
-    }
-
-    offsets
 }
 
 impl RestoreRejected {
@@ -518,16 +393,6 @@ impl RestoreRejected {
             RestoreRejected::OtherCluster { .. } => (Code::WrongCluster, "", ""),
             RestoreRejected::FixedCluster(_) => {
                 (Code::Blocked, "FIXED_CLUSTER: ", "remove `cluster.id`")
-            }
-            RestoreRejected::NoBackup(_) => (Code::NotFound, "", "see docs/backup.md"),
-            RestoreRejected::Bucket(error) => return StoredError::from(error.clone()).to_admin(),
-            RestoreRejected::DamagedObject(_) => (
-                Code::Blocked,
-                "DAMAGED: ",
-                "put back a good copy, or move it away to give up its records; then empty the data directory and repeat",
-            ),
-            RestoreRejected::Import(_) => {
-                (Code::Internal, "", "empty the data directory and repeat")
             }
             RestoreRejected::NewCluster(_) => (
                 Code::Blocked,

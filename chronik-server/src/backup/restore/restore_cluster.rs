@@ -1,5 +1,5 @@
 //! Builds the initial state of a new cluster after all nodes of the old one are lost: its topics, their offset bounds,
-//! and the offsets of consumer groups. Records are added by `import`.
+//! and the offsets of consumer groups. It has no records.
 
 use std::collections::BTreeMap;
 

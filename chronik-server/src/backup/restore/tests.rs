@@ -42,10 +42,6 @@ fn request(files: &[&PathBuf]) -> RestoreRequest {
     }
 }
 
-fn run(config: &Config, request: &RestoreRequest) -> Result<Restoration, RestoreRejected> {
-    super::run(config, request, &mut |_| {})
-}
-
 fn rejection(config: &Config, request: &RestoreRequest) -> AdminError {
     run(config, request)
         .expect_err("it should be rejected")

@@ -37,6 +37,8 @@ impl Inspection {
         tier.backlog_bytes += more.backlog_bytes;
         tier.growth_bytes_per_second += more.growth_bytes_per_second;
         tier.lost_objects.extend(more.lost_objects);
+        tier.held_partitions.extend(more.held_partitions);
+        tier.read_error = tier.read_error.take().or(more.read_error);
 
         let failures = tier.failure.take().into_iter().chain(more.failure);
         tier.failure = failures.max_by_key(|failure| failure.duration);
@@ -54,6 +56,10 @@ pub(crate) struct TierStatus {
     /// The growth of the backlog of all local replicas since the failure began.
     pub(crate) growth_bytes_per_second: u64,
     pub(crate) lost_objects: Vec<String>,
+    /// Why the bucket cannot be read, while it has records that the local replicas lack.
+    pub(crate) read_error: Option<String>,
+    /// The first partitions that delete no objects, each with the offset below which the bucket lacks some.
+    pub(crate) held_partitions: Vec<(String, i64)>,
 }
 
 /// Why work on the bucket fails, and for how long it has.

@@ -43,11 +43,10 @@ pub(crate) enum TierEvent {
         group: GroupUid,
         object: Box<Object>,
     },
-    /// Sent every `tier.check_interval`. It tells when the node's newest stored snapshot was taken, and asks whether
-    /// deletions wait for a newer one.
-    PollSnapshotDemand {
-        taken_at_ms: i64,
-        reply: oneshot::Sender<bool>,
+    /// The result of the node's periodic probe.
+    BucketProbed {
+        condition: BucketCondition,
+        reply: oneshot::Sender<()>,
     },
     /// Uploads everything committed of these partitions, or of all. The response lists those that are led here.
     RequestBackup {
@@ -59,6 +58,15 @@ pub(crate) enum TierEvent {
     AwaitBackups(oneshot::Sender<()>),
     /// Describes how far each partition that is led here is uploaded.
     Uploads(oneshot::Sender<Vec<UploadState>>),
+}
+
+/// What a probe of the bucket has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum BucketCondition {
+    Good,
+    /// It shows a newer state than the cluster has, so it may lack objects that the manifests name.
+    Newer,
+    Unreadable(String),
 }
 
 /// How far a partition is uploaded, as its leader sees it.
@@ -84,12 +92,11 @@ pub enum Backup {
     Done,
 }
 
-/// Where the objects of a partition are in the bucket.
+/// Where the objects of a partition are, below a cluster's address.
 #[derive(Clone, Debug)]
 pub(crate) struct Location {
     pub(crate) topic: TopicId,
-    /// By origin: a restored cluster also has objects below the prefixes of its predecessors.
-    prefixes: Vec<String>,
+    prefix: String,
 }
 
 /// Entries of a manifest whose records are no longer on this node.
@@ -101,26 +108,25 @@ pub(crate) struct RemoteLog {
 }
 
 impl Location {
-    /// Returns `None` while the partition is not in this node's catalog.
-    pub(crate) fn of(replica: &Replica, replicas: &ReplicaTable) -> Option<Location> {
-        let catalog = replicas.catalog()?;
-        let (topic, number) = replicas.topic_of(replica)?;
-        let prefixes = (0..=catalog.bucket.origin())
-            .map(|origin| catalog.partition_prefix(origin, topic.id, number as u32));
-        Some(Location {
-            topic: topic.id,
-            prefixes: prefixes.collect::<Option<_>>()?,
-        })
+    pub(crate) fn new(topic: TopicId, partition: u32) -> Location {
+        Location {
+            topic,
+            prefix: format!("{topic}/{partition}"),
+        }
     }
 
-    /// An origin that the catalog does not know has a prefix without objects.
-    pub(crate) fn prefix(&self, origin: u32) -> &str {
-        let prefix = self.prefixes.get(origin as usize);
-        prefix.map_or("unknown-cluster", String::as_str)
+    /// Returns `None` while the partition is not in this node's catalog.
+    pub(crate) fn of(replica: &Replica, replicas: &ReplicaTable) -> Option<Location> {
+        let (topic, number) = replicas.topic_of(replica)?;
+        Some(Location::new(topic.id, number as u32))
+    }
+
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
     }
 
     pub(crate) fn key(&self, name: ObjectName) -> String {
-        format!("{}/{name}", self.prefix(name.origin))
+        format!("{}/{name}", self.prefix)
     }
 }
 

@@ -13,7 +13,7 @@ pub use part::Part;
 pub(crate) use restored::{Restored, RestoredError};
 pub use verify::is_valid;
 pub(crate) use verify::{
-    Check, Content, FileInfo, GroupSummary, Verified, decode_parts, inspect, read_parts, verify,
+    Check, Content, FileInfo, GroupSummary, Verified, inspect, read_parts, verify,
 };
 
 /// Formats bytes as `sha256sum` does.

@@ -96,12 +96,6 @@ pub(crate) fn read_parts(path: &Path) -> Result<(Content, Vec<Part>), FormatErro
     Ok((content, collect_parts(files::open(path)?)?))
 }
 
-/// The same for a snapshot in memory.
-pub(crate) fn decode_parts(bytes: &[u8]) -> Result<(Content, Vec<Part>), FormatError> {
-    let content = Verified::of(SnapshotReader::open(bytes)).outcome?;
-    Ok((content, collect_parts(SnapshotReader::open(bytes)?)?))
-}
-
 fn collect_parts<R: Read>(mut reader: SnapshotReader<R>) -> Result<Vec<Part>, FormatError> {
     let mut parts = Vec::new();
     while let Some(section) = reader.section()? {

@@ -28,7 +28,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
                 "the cluster was {cause}; it will delete the objects that it no longer needs, also those from before"
             ));
             plan.change(
-                "if the original cluster still runs or may return, it loses records for good",
+                "if another copy of this cluster still runs or may return, it loses the records that no backup has, for good",
             );
         }
         None => plan.change("none: deletions are allowed already"),

@@ -86,6 +86,8 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         FindingCode::MinIsrTooHigh,
         FindingCode::SnapshotUploadFailed,
         FindingCode::BucketNotShared,
+        FindingCode::BucketUnreadable,
+        FindingCode::ObjectsKept,
         FindingCode::UploadsFailing,
         FindingCode::DeletionsOnHold,
         FindingCode::DeletionsPaused,

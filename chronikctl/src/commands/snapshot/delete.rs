@@ -1,4 +1,4 @@
-//! `chronikctl snapshot delete`: permanently deletes a snapshot file.
+//! `chronikctl snapshot delete`: permanently deletes a node's snapshot file and its copy in the bucket.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, SnapshotDeleteRequest, SnapshotDeleted};
@@ -8,7 +8,7 @@ use super::name::{self, Name, Stored};
 use crate::args::Consent;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
-use crate::output::{Report, Tone, bytes};
+use crate::output::{Report, Tone, Warning, bytes};
 use crate::session::Session;
 use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
@@ -17,6 +17,9 @@ pub(crate) struct Args {
     /// NODE/ID as in `snapshot list`
     #[arg(value_parser = name::parse_stored)]
     snapshot: Name,
+    /// Delete only the node's file
+    #[arg(long)]
+    keep_in_bucket: bool,
     #[command(flatten)]
     consent: Consent,
 }
@@ -26,35 +29,74 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         unreachable!("the argument parser rejects files")
     };
 
-    let stored = name::find(session, node, id).await?;
+    let stored = if args.keep_in_bucket {
+        Stored {
+            copy: None,
+            unchecked: None,
+            ..name::find_on_node(session, node, id).await?
+        }
+    } else {
+        name::find(session, node, id).await?
+    };
     let name = stored.name();
     let action = format!("delete snapshot {name}");
     let mut plan = Plan::new(session, &stored.cluster_id, action);
     plan.status_command = "chronikctl snapshot list".to_owned();
-    plan.change(format!(
-        "node {} frees {}",
-        stored.node,
-        bytes(stored.file.bytes)
-    ));
-    plan.change("a snapshot that was not downloaded cannot be recovered");
 
-    let mut request = SnapshotDeleteRequest {
+    let on_node = SnapshotDeleteRequest {
         node_id: stored.node,
         snapshot_id: id,
         expect: Some(Expect {
             cluster_id: Some(stored.cluster_id.clone()),
             term: None,
         }),
-        dry_run: true,
+        dry_run: false,
+        bucket: false,
         request_id: plan.request_id.clone(),
     };
 
-    // A snapshot that is still being created is rejected before the confirmation prompt.
-    submit(&stored.client, &request).await?;
-    request.dry_run = false;
+    // The file goes first, so that its node cannot upload it again.
+    let mut requests = Vec::new();
+    if let Some(file) = &stored.file {
+        plan.change(format!("node {} frees {}", stored.node, bytes(file.bytes)));
+        requests.push(on_node.clone());
+    }
+    if let Some(copy) = &stored.copy {
+        plan.change(format!("{} is deleted", copy.address));
+        requests.push(SnapshotDeleteRequest {
+            bucket: true,
+            ..on_node
+        });
+    }
+    plan.change("a snapshot that was not downloaded cannot be recovered");
+
+    // A snapshot that is still being created, or a hold on deletions, is reported before the confirmation prompt.
+    for request in &requests {
+        let dry_run = SnapshotDeleteRequest {
+            dry_run: true,
+            ..request.clone()
+        };
+        submit(&stored.client, &dry_run).await?;
+    }
+
     let act = async {
-        let deleted = submit(&stored.client, &request).await?;
+        let mut deleted = SnapshotDeleted {
+            node_id: stored.node,
+            snapshot_id: id,
+            ..SnapshotDeleted::default()
+        };
+        for request in &requests {
+            deleted.freed_bytes += submit(&stored.client, request).await?.freed_bytes;
+        }
+
         let mut report = Report::of("SnapshotDeleted", &stored.cluster_id, &deleted);
+        if let Some(cause) = &stored.unchecked {
+            report.warnings.push(Warning {
+                code: "COPY_MAY_REMAIN".to_owned(),
+                message: format!("another copy may remain, so repeat this later: {cause}"),
+            });
+        }
+
         let free = bytes(deleted.freed_bytes);
         let headline = if is_gone(session, &stored).await? {
             (Tone::Good, format!("deleted {name}, freed {free}"))
@@ -70,12 +112,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     mutate::execute(session, &args.consent, plan, act).await
 }
 
-/// Whether the snapshot's node, the only one that knows of it, no longer lists it.
+/// Whether the file and the copy that were to be deleted are no longer listed.
 async fn is_gone(session: &Session, stored: &Stored) -> Result<bool, Failure> {
     let exists = async || {
-        let (_, list) = list::fetch(session, Some(stored.node)).await?;
-        let mut files = list.nodes.iter().flat_map(|node| &node.snapshots);
-        Ok(files.any(|file| file.snapshot_id == stored.file.snapshot_id))
+        let (client, list) = list::fetch_with_bucket(session, None).await?;
+        let now = Stored::select(client, &list, stored.node, stored.id);
+        Ok(now.file.is_some() || (stored.copy.is_some() && now.copy.is_some()))
     };
     let exists = poll_until(VERIFY_TIMEOUT, |exists| !exists, exists).await?;
     Ok(!exists)

@@ -1,4 +1,4 @@
-//! `chronikctl snapshot download`: copies a snapshot to this machine and verifies it against the node's checksum.
+//! `chronikctl snapshot download`: copies a snapshot from its node or from the bucket to this machine, and verifies it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -82,11 +82,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Ok(report)
 }
 
-/// Downloads the file and returns its length and checksum, which matches the one that the node reported.
+/// Downloads the file and returns its length and checksum. A node's file is compared with the checksum that
+/// the node reported; a copy in the bucket is verified by the node that sends it.
 async fn copy(session: &Session, stored: &Stored, to: &Path) -> Result<(u64, String), Failure> {
+    let intact = stored.file.as_ref().filter(|file| file.state == "complete");
     let request = SnapshotDownloadRequest {
         node_id: stored.node,
-        snapshot_id: stored.file.snapshot_id,
+        snapshot_id: stored.id,
+        bucket: intact.is_none() && stored.copy.is_some(),
     };
     let mut snapshots = stored.client.snapshots();
     let mut chunks = stored
@@ -116,7 +119,7 @@ async fn copy(session: &Session, stored: &Stored, to: &Path) -> Result<(u64, Str
 
     file.sync_all().map_err(|error| failed(to, &error))?;
     let sha256 = hex(&hash.finalize());
-    if !stored.file.sha256.is_empty() && sha256 != stored.file.sha256 {
+    if intact.is_some_and(|file| file.sha256 != sha256) {
         let message = format!(
             "checksum mismatch: the download of {} differs from the node's file",
             stored.name()

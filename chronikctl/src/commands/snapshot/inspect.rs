@@ -28,7 +28,7 @@ pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report
                 .await?
         }
         Name::Stored { node, id } => {
-            let stored = name::find(session, *node, *id).await?;
+            let stored = name::find_on_node(session, *node, *id).await?;
             let request = SnapshotInspectRequest {
                 node_id: stored.node,
                 snapshot_id: *id,

@@ -1,7 +1,9 @@
-//! `chronikctl snapshot list`: lists the stored and in-progress snapshots of every node.
+//! `chronikctl snapshot list`: lists the stored and in-progress snapshots of every node, and their copies in the bucket.
 
 use chronik_admin::client::Client;
-use chronik_admin::v1::{SnapshotFile, SnapshotList, SnapshotListRequest, SnapshotNode};
+use chronik_admin::v1::{
+    BucketSnapshot, SnapshotFile, SnapshotList, SnapshotListRequest, SnapshotNode,
+};
 
 use crate::clock;
 use crate::exit::Failure;
@@ -29,18 +31,54 @@ const COLUMNS: [Column; 11] = [
     Column::text("sha256").wide(),
 ];
 
+const BUCKET_COLUMNS: [Column; 5] = [
+    Column::text("in the bucket"),
+    Column::text("age"),
+    Column::number("size"),
+    Column::text("created").wide(),
+    Column::text("address").wide(),
+];
+
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (_, list) = fetch(session, args.node).await?;
+    let (_, list) = fetch_with_bucket(session, args.node).await?;
     Ok(render(&list, clock::wall_ms()))
 }
 
+/// Lists only the files on the nodes.
 pub(super) async fn fetch(
     session: &Session,
     node_id: Option<u64>,
 ) -> Result<(Client, SnapshotList), Failure> {
+    query(
+        session,
+        SnapshotListRequest {
+            node_id,
+            bucket: false,
+        },
+    )
+    .await
+}
+
+pub(super) async fn fetch_with_bucket(
+    session: &Session,
+    node_id: Option<u64>,
+) -> Result<(Client, SnapshotList), Failure> {
+    query(
+        session,
+        SnapshotListRequest {
+            node_id,
+            bucket: true,
+        },
+    )
+    .await
+}
+
+async fn query(
+    session: &Session,
+    request: SnapshotListRequest,
+) -> Result<(Client, SnapshotList), Failure> {
     let call = |client: Client| async move {
         let mut snapshots = client.snapshots();
-        let request = SnapshotListRequest { node_id };
         client.with_timeout(snapshots.list(request)).await
     };
     let (client, list) = session.query(call).await?;
@@ -67,9 +105,36 @@ pub(crate) fn render(list: &SnapshotList, now_ms: u64) -> Report {
         }
     }
 
-    report.rows = Rows::Custom(rows);
     report.tables.push(table);
+
+    if !list.in_bucket.is_empty() {
+        let mut table = Table::new(&BUCKET_COLUMNS);
+        for copy in &list.in_bucket {
+            table.row(bucket_row(copy, now_ms));
+            rows.push(serde_json::to_value(copy).expect("a snapshot serializes to JSON"));
+        }
+        report.tables.push(table);
+    }
+    if let Some(error) = &list.bucket_error {
+        report.warnings.push(Warning {
+            code: "BUCKET_UNREADABLE".to_owned(),
+            message: format!("the snapshots in the bucket are not listed: {error}"),
+        });
+    }
+
+    report.rows = Rows::Custom(rows);
     report
+}
+
+fn bucket_row(copy: &BucketSnapshot, now_ms: u64) -> Vec<Cell> {
+    let id = copy.snapshot_id;
+    vec![
+        format!("{}/{id}", copy.node_id).into(),
+        duration_ms(now_ms.saturating_sub(id)).into(),
+        bytes(copy.bytes).into(),
+        clock::rfc3339(id).into(),
+        copy.address.as_str().into(),
+    ]
 }
 
 /// Returns a JSON row that includes the node ID.

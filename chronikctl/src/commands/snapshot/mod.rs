@@ -28,7 +28,7 @@ pub(crate) enum Snapshot {
         after_help = "Examples:\n  chronikctl snapshot create --yes\n  chronikctl snapshot create --node 2 --dry-run\n  chronikctl snapshot create --group meta --yes"
     )]
     Create(create::Args),
-    /// Lists the snapshots of all nodes
+    /// Lists the snapshots of all nodes, and those in the bucket
     #[command(
         after_help = "Examples:\n  chronikctl snapshot list\n  chronikctl snapshot list --node 2 -o wide"
     )]
@@ -43,12 +43,12 @@ pub(crate) enum Snapshot {
         after_help = "Examples:\n  chronikctl snapshot verify 2/1795287340123\n  chronikctl snapshot verify ./chronik-2-1795287340123.snap"
     )]
     Verify(server::SnapshotArgs),
-    /// Copies a snapshot to this machine
+    /// Copies a snapshot to this machine, from its node or else from the bucket
     #[command(
         after_help = "Examples:\n  chronikctl snapshot download 2/1795287340123\n  chronikctl snapshot download 2/1795287340123 --to backup.snap"
     )]
     Download(download::Args),
-    /// Permanently deletes a snapshot
+    /// Permanently deletes a snapshot, on its node and in the bucket
     #[command(after_help = "Examples:\n  chronikctl snapshot delete 2/1795287340123 --yes")]
     Delete(delete::Args),
     /// Creates a local data directory from a snapshot; no node may be using the directory
@@ -59,7 +59,7 @@ pub(crate) enum Snapshot {
 const RESTORE: &str = "Examples:
   chronikctl snapshot restore backup.snap --data-dir /var/lib/chronik --config chronik.toml
   chronikctl snapshot restore backup.snap --data-dir ./data --node 2 --peers 1@a:9192,2@b:9192,3@c:9192 --dry-run
-  chronikctl snapshot restore s3://logs/CLUSTERID/snapshots --data-dir /var/lib/chronik --config chronik.toml
+  chronikctl snapshot restore s3://logs/CLUSTERID/HISTORYID/snapshots --data-dir /var/lib/chronik --config chronik.toml
   chronikctl snapshot restore one.snap two.snap --data-dir ./data --node 1 --new-cluster";
 
 pub(crate) async fn run(session: &Session, snapshot: &Snapshot) -> Result<Report, Failure> {

@@ -1,10 +1,11 @@
 //! Snapshot names: `NODE/ID`, a number that only one node has, or a file on this machine or its address in a bucket.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use chronik_admin::Code;
 use chronik_admin::client::Client;
-use chronik_admin::v1::SnapshotFile;
+use chronik_admin::v1::{BucketSnapshot, SnapshotFile, SnapshotList};
 
 use super::list;
 use crate::exit::Failure;
@@ -17,12 +18,16 @@ pub(crate) enum Name {
     File(PathBuf),
 }
 
-/// A snapshot on a node, and a client that reaches it.
+/// A snapshot on a node, in the bucket or in both, and a client that reaches it.
 pub(super) struct Stored {
     pub(super) client: Client,
     pub(super) cluster_id: String,
     pub(super) node: u64,
-    pub(super) file: SnapshotFile,
+    pub(super) id: u64,
+    pub(super) file: Option<SnapshotFile>,
+    pub(super) copy: Option<BucketSnapshot>,
+    /// Why the node or the bucket may have the snapshot although it was not found there.
+    pub(super) unchecked: Option<String>,
 }
 
 /// Parser for clap; any text is a valid name.
@@ -49,22 +54,24 @@ pub(super) fn parse_stored(text: &str) -> Result<Name, String> {
 
 /// Resolves a snapshot ID, with an optional node, to a snapshot.
 pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Result<Stored, Failure> {
-    let (client, list) = list::fetch(session, node).await?;
+    let (client, list) = list::fetch_with_bucket(session, node).await?;
     let hint = "chronikctl snapshot list";
-    let mut found = Vec::new();
+    let mut owners = BTreeSet::new();
     for row in &list.nodes {
-        let file = row.snapshots.iter().find(|file| file.snapshot_id == id);
-        found.extend(file.map(|file| (row.node_id, file)));
+        if row.snapshots.iter().any(|file| file.snapshot_id == id) {
+            owners.insert(row.node_id);
+        }
+    }
+    for copy in &list.in_bucket {
+        if copy.snapshot_id == id {
+            owners.insert(copy.node_id);
+        }
     }
 
-    match found.as_slice() {
-        [(node, file)] => Ok(Stored {
-            client,
-            cluster_id: list.cluster_id.clone(),
-            node: *node,
-            file: (*file).clone(),
-        }),
-        [(one, _), ..] => {
+    let owners = Vec::from_iter(owners);
+    match owners.as_slice() {
+        [node] => Ok(Stored::select(client, &list, *node, id)),
+        [one, ..] => {
             let message =
                 format!("several nodes have a snapshot {id}: specify the node, as in {one}/{id}");
             Err(Failure::usage(message).hint(hint))
@@ -77,14 +84,66 @@ pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Resul
                 );
                 Err(Failure::new(Code::Unreachable, message).hint(hint))
             }
-            _ => Err(Failure::new(Code::NotFound, format!("there is no snapshot {id}")).hint(hint)),
+            _ => match &list.bucket_error {
+                Some(error) => {
+                    let message = format!(
+                        "no node has a snapshot {id}, and the bucket cannot be listed: {error}"
+                    );
+                    Err(Failure::new(Code::Unreachable, message).hint("chronikctl storage check"))
+                }
+                None => Err(
+                    Failure::new(Code::NotFound, format!("there is no snapshot {id}")).hint(hint),
+                ),
+            },
         },
     }
 }
 
+/// Like [`find`], for commands that the snapshot's node runs on its file.
+pub(super) async fn find_on_node(
+    session: &Session,
+    node: Option<u64>,
+    id: u64,
+) -> Result<Stored, Failure> {
+    let stored = find(session, node, id).await?;
+    if stored.file.is_none()
+        && let Some(copy) = &stored.copy
+    {
+        let message = format!("snapshot {} was found only in the bucket", stored.name());
+        let hint = format!("download it first, or name its address: {}", copy.address);
+        return Err(Failure::new(Code::NotFound, message).hint(hint));
+    }
+    Ok(stored)
+}
+
 impl Stored {
+    /// Picks out what a list says about one snapshot.
+    pub(super) fn select(client: Client, list: &SnapshotList, node: u64, id: u64) -> Stored {
+        let row = list.nodes.iter().find(|row| row.node_id == node);
+        let file = row.and_then(|row| row.snapshots.iter().find(|file| file.snapshot_id == id));
+        let copy = list
+            .in_bucket
+            .iter()
+            .find(|copy| copy.node_id == node && copy.snapshot_id == id);
+        let unchecked = if row.is_some_and(|row| !row.reachable) {
+            Some(format!("node {node} is unreachable"))
+        } else {
+            list.bucket_error.clone()
+        };
+
+        Stored {
+            client,
+            cluster_id: list.cluster_id.clone(),
+            node,
+            id,
+            file: file.cloned(),
+            copy: copy.cloned(),
+            unchecked,
+        }
+    }
+
     pub(super) fn name(&self) -> String {
-        format!("{}/{}", self.node, self.file.snapshot_id)
+        format!("{}/{}", self.node, self.id)
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct Args {
     /// The cluster's nodes, including this one, if no configuration sets them
     #[arg(long, value_name = "ID@HOST:PORT,..")]
     peers: Option<String>,
-    /// All nodes are lost: bootstrap a new cluster; it has records only if FILE is the address of a backup
+    /// All nodes are lost: bootstrap a new cluster without records
     #[arg(long)]
     new_cluster: bool,
     #[command(flatten)]
@@ -65,8 +65,6 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     plan.check("DIRECTORY_NOT_EMPTY", true, format!("{directory} is empty"));
     plan.changes.extend(planned.changes.iter().cloned());
-    plan.changes
-        .extend(planned.offsets.iter().map(ToString::to_string));
     let act = async { Ok(render(&args.restore(session, None).await?)) };
     mutate::execute(session, &args.consent, plan, act).await
 }

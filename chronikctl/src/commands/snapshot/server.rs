@@ -24,7 +24,7 @@ pub(crate) struct Program {
 /// A snapshot on a node, in a file on this machine, or in a bucket.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotArgs {
-    /// NODE/ID as in `snapshot list`, a file, or a bucket address like s3://BUCKET/CLUSTERID/snapshots/NODE/ID.snap
+    /// NODE/ID as in `snapshot list`, a file, or a bucket address like s3://BUCKET/CLUSTERID/HISTORYID/snapshots/NODE/ID.snap
     #[arg(value_parser = name::parse)]
     pub(super) snapshot: Name,
     /// A node's configuration, whose `[object_store]` has the endpoint and the credentials for a bucket address

@@ -21,7 +21,7 @@ pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report
             Ok(render("", &file.display().to_string(), &verification))
         }
         Name::Stored { node, id } => {
-            let stored = name::find(session, *node, *id).await?;
+            let stored = name::find_on_node(session, *node, *id).await?;
             let request = SnapshotVerifyRequest {
                 node_id: stored.node,
                 snapshot_id: *id,

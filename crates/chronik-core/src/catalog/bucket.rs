@@ -1,9 +1,8 @@
-//! What the catalog knows about the bucket: under which prefixes the cluster has objects, and which it may delete.
-
-use std::sync::Arc;
+//! What the catalog knows about the bucket: how nodes recognize it, and whether they may delete there.
 
 use serde::{Deserialize, Serialize};
 
+use super::generations::{Generation, Generations};
 use super::owner::{Owned, OwnedMap};
 use super::tiering::is_enabled;
 use super::{Configs, Topic};
@@ -15,8 +14,7 @@ pub struct BucketState {
     is_used: bool,
     marker: Option<u64>,
     hold: Option<Hold>,
-    /// The clusters that this one was restored from, oldest first. The position of one is the origin of its objects.
-    inherited: Vec<Inherited>,
+    generations: Generations,
     /// Deleted topics whose prefixes are not empty yet, each with its number among the deletions. They stay charged to
     /// their owners, who could otherwise fill the catalog by creating and deleting topics.
     deleted: OwnedMap<TopicId, u64, 0>,
@@ -29,13 +27,8 @@ pub struct BucketState {
 pub enum Hold {
     Relocated,
     Recovered,
-}
-
-/// A cluster whose objects this one reads. It may be alive, so they are deleted only after an adoption.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Inherited {
-    pub cluster_id: Arc<str>,
-    pub is_adopted: bool,
+    /// The bucket has a generation that this catalog does not know.
+    Outdated,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,20 +38,18 @@ pub enum BucketChange {
     /// Has no effect while the bucket is unused.
     Hold(Hold),
     Release,
-    /// Allows deletions under all inherited prefixes.
-    Adopt,
     /// The prefixes of these deleted topics are empty.
     Emptied(Vec<TopicId>),
     /// The bucket has a marker with this number. Only the first has an effect.
     Mark(u64),
+    /// Begins the next generation, with this random number.
+    BeginGeneration(u64),
+    /// A node has found this generation in the bucket. Its own catalog may be behind, so the metadata log decides whether
+    /// the generation is unknown.
+    ObserveGeneration(Generation),
 }
 
 impl BucketState {
-    /// The origin of the objects that this cluster writes.
-    pub fn origin(&self) -> u32 {
-        self.inherited.len() as u32
-    }
-
     /// Whether any partition may have objects.
     pub fn is_used(&self) -> bool {
         self.is_used
@@ -73,15 +64,16 @@ impl BucketState {
         self.hold
     }
 
-    pub fn inherited(&self) -> &[Inherited] {
-        &self.inherited
+    pub fn generations(&self) -> &Generations {
+        &self.generations
     }
 
-    /// Whether objects of this origin may be deleted, if there is no hold.
-    pub fn owns(&self, origin: u32) -> bool {
-        match self.inherited.get(origin as usize) {
-            Some(inherited) => inherited.is_adopted,
-            None => origin == self.origin(),
+    /// Whether [`BucketChange::ObserveGeneration`] would change nothing.
+    pub fn has_observed(&self, generation: Generation) -> bool {
+        if self.hold == Some(Hold::Outdated) {
+            generation.number <= self.generations.highest()
+        } else {
+            self.generations.expects(generation)
         }
     }
 
@@ -112,15 +104,20 @@ impl BucketState {
         match change {
             BucketChange::Use => self.is_used = true,
             BucketChange::Hold(hold) => {
-                if self.is_used {
+                if self.is_used && self.hold != Some(Hold::Outdated) {
                     self.hold = Some(hold);
                 }
             }
-            BucketChange::Release => self.hold = None,
+            BucketChange::Release => {
+                self.hold = None;
+                self.generations.accept_all_observed();
+            }
             BucketChange::Mark(marker) => self.marker = self.marker.or(Some(marker)),
-            BucketChange::Adopt => {
-                for inherited in &mut self.inherited {
-                    inherited.is_adopted = true;
+            BucketChange::BeginGeneration(random) => self.generations.begin(random),
+            BucketChange::ObserveGeneration(generation) => {
+                if !self.generations.expects(generation) {
+                    self.generations.observe(generation);
+                    self.hold = Some(Hold::Outdated);
                 }
             }
             BucketChange::Emptied(topics) => {
@@ -149,18 +146,11 @@ impl BucketState {
         }
     }
 
-    /// Returns the state of a cluster that is restored from this one. What this one has adopted, it may still use.
-    pub(super) fn inherit(&self, cluster_id: &Arc<str>) -> BucketState {
-        let ids = self.inherited.iter().map(|older| &older.cluster_id);
+    /// Returns the state of a cluster that is restored from a snapshot of this one. Its prefix is empty, but its topics
+    /// may be tiered.
+    pub(super) fn for_new_cluster(&self) -> BucketState {
         BucketState {
             is_used: self.is_used,
-            inherited: ids
-                .chain([cluster_id])
-                .map(|cluster_id| Inherited {
-                    cluster_id: cluster_id.clone(),
-                    is_adopted: false,
-                })
-                .collect(),
             ..BucketState::default()
         }
     }

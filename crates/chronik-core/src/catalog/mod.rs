@@ -19,6 +19,7 @@ mod bucket;
 mod capacity;
 pub mod command;
 mod configs;
+mod generations;
 mod group_config;
 mod incarnations;
 mod lifecycle;
@@ -43,13 +44,14 @@ pub mod zones;
 #[cfg(test)]
 mod tests;
 
-pub use bucket::{BucketChange, BucketState, Hold, Inherited};
+pub use bucket::{BucketChange, BucketState, Hold};
 pub use capacity::MAX_ENCODED_BYTES;
 pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
     ReassignmentPlan,
 };
 pub(crate) use configs::inherit;
+pub use generations::{Generation, Generations};
 pub use group_config::{GroupChanges, GroupConfigs, GroupKey};
 pub use incarnations::Ending;
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};

@@ -7,7 +7,6 @@
 use imbl::{OrdMap, OrdSet};
 
 use super::incarnations::{Incarnations, UNKNOWN_DIRECTORY};
-use super::tiering::{DELETE_ON_DISABLE, is_enabled};
 use super::{Catalog, Partition, Recoveries, Topic, Topics};
 use crate::ids::{ClusterHistory, NodeId, ReplicaId};
 
@@ -40,10 +39,6 @@ pub(super) fn restore_catalog(
             }
         }
 
-        // This config would delete the restored records, which are only in the bucket.
-        if old.bucket.is_used() && !is_enabled(&topic.configs) {
-            topic.configs.remove(DELETE_ON_DISABLE);
-        }
         topics.add(topic);
     }
 
@@ -65,7 +60,7 @@ pub(super) fn restore_catalog(
         rebuilds: OrdSet::new(),
         recoveries: Recoveries::default(),
         security: old.security.clone(),
-        bucket: old.bucket.inherit(&old.cluster_id),
+        bucket: old.bucket.for_new_cluster(),
         topic_defaults: old.topic_defaults.clone(),
         group_configs: old.group_configs.clone(),
         incarnations,

@@ -320,28 +320,6 @@ impl Catalog {
         position.unwrap_or(zones.len())
     }
 
-    /// The id of the cluster under whose prefix the objects of an origin are.
-    pub fn cluster_of(&self, origin: u32) -> Option<&str> {
-        if origin == self.bucket.origin() {
-            return Some(&self.cluster_id);
-        }
-
-        let inherited = self.bucket.inherited().get(origin as usize)?;
-        Some(&inherited.cluster_id)
-    }
-
-    /// An object's key is this prefix, a slash, and its name.
-    pub fn partition_prefix(&self, origin: u32, topic: TopicId, partition: u32) -> Option<String> {
-        Some(format!("{}/{topic}/{partition}", self.cluster_of(origin)?))
-    }
-
-    /// Returns the prefixes of a topic under which this cluster may delete.
-    pub fn topic_prefixes(&self, topic: TopicId) -> Vec<String> {
-        let owned = (0..=self.bucket.origin()).filter(|origin| self.bucket.owns(*origin));
-        let clusters = owned.filter_map(|origin| self.cluster_of(origin));
-        clusters.map(|id| format!("{id}/{topic}")).collect()
-    }
-
     /// Checks the rules between keys, and returns the configs of a topic, or of a new one, after these changes.
     pub fn changed_configs<'a>(
         &self,

@@ -9,8 +9,6 @@ use crate::partition::manifest::{DamagedPage, Manifest, Object, ObjectName, Pend
 /// One piece of work on the bucket for one partition.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// This cluster, under whose prefix new objects are written.
-    pub origin: u32,
     /// The term of the leader, which becomes part of the names of new objects.
     pub term: u64,
     pub work: Work,
@@ -28,8 +26,11 @@ pub enum Work {
     Page(PageEdit),
     /// Delete these objects. For a page with contents, first delete the objects that it lists. An object that is
     /// already missing counts as deleted.
+    ///
+    /// The caller first makes sure that the bucket has every object of the manifest. If one is missing, an obsolete object
+    /// or an orphan may be the only copy of its records.
     Delete(Vec<PendingDeletion>),
-    /// Read the pages, and then list the partition's prefix of each origin.
+    /// Read the pages, and then list the partition's prefix.
     Sweep(Sweep),
 }
 
@@ -47,6 +48,8 @@ pub enum Done {
     /// The bucket has confirmed that it holds these.
     Written(Vec<Object>),
     Deleted,
+    /// Nothing was deleted, because the bucket lacks objects of the manifest. This is the newest of them.
+    Incomplete(Object),
     Swept(Sweep),
     Failed,
 }
@@ -78,8 +81,6 @@ pub struct Paged {
 /// sweep. And the objects of later leaders are recognized by the term in their names.
 #[derive(Clone, Debug)]
 pub struct Sweep {
-    /// The clusters whose prefixes are listed. The last one is this cluster.
-    origins: Vec<u32>,
     term: u64,
     unread_pages: Vec<Object>,
     /// The objects that the manifest, its deletion queue and the pages read so far name.
@@ -94,7 +95,6 @@ impl Job {
     /// Returns the name for one PUT. The caller draws `random` anew each time, so that no key is written twice.
     pub fn name(&self, first_offset: i64, random: u64) -> ObjectName {
         ObjectName {
-            origin: self.origin,
             first_offset,
             term: self.term,
             random,
@@ -128,7 +128,7 @@ impl PageEdit {
 }
 
 impl Sweep {
-    pub(super) fn new(manifest: &Manifest, origins: Vec<u32>, term: u64) -> Sweep {
+    pub(super) fn new(manifest: &Manifest, term: u64) -> Sweep {
         let entries = manifest.entries();
         let mut named: BTreeSet<ObjectName> = entries.iter().map(|entry| entry.name).collect();
         for pending in manifest.pending_deletion() {
@@ -136,7 +136,6 @@ impl Sweep {
         }
 
         Sweep {
-            origins,
             term,
             unread_pages: entries.iter().copied().filter(Object::is_page).collect(),
             named,
@@ -147,10 +146,6 @@ impl Sweep {
     /// The pages that the caller has yet to download and pass to [`Sweep::add_page`].
     pub fn pages(&self) -> Vec<Object> {
         self.unread_pages.clone()
-    }
-
-    pub fn origins(&self) -> Vec<u32> {
-        self.origins.clone()
     }
 
     pub fn add_page(&mut self, page: &Object, bytes: &[u8]) -> Result<(), DamagedPage> {
@@ -167,8 +162,8 @@ impl Sweep {
             return;
         }
 
-        // This leader may be deposed without knowing it yet. Terms of other clusters cannot be compared with its own.
-        let is_of_later_leader = self.origins.last() == Some(&name.origin) && name.term > self.term;
+        // This leader may be deposed without knowing it yet.
+        let is_of_later_leader = name.term > self.term;
         if !is_of_later_leader && self.orphans.len() < MAX_ORPHANS {
             self.orphans.insert(name);
         }

@@ -4,8 +4,7 @@
 //! or deletes objects, and then a control entry records the result on every replica. Nothing here performs I/O.
 //!
 //! Raft is the only fencing. No object name is written twice, so a deposed leader that is still uploading can overwrite
-//! nothing. It only leaves *orphans*: objects that no manifest names, which a later *sweep* finds. Only committed
-//! entries are uploaded, so the records of an orphan are valid, and a restore may use them.
+//! nothing. It only leaves *orphans*: objects that no manifest names, which a later *sweep* finds.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -14,12 +13,10 @@
 //! | `uploader`, `job` | the leader's decisions, and the work that it gives to the owner of the I/O |
 //! | `upkeep` | which manifest entries are merged, rewritten, put into a page or taken out of one |
 //! | `delay` | the wait before a deletion |
-//! | `restore` | the objects from which a partition of a lost cluster continues |
 
 mod config;
 mod delay;
 mod job;
-mod restore;
 mod retention;
 mod upkeep;
 mod uploader;
@@ -32,6 +29,5 @@ mod transaction_tests;
 pub use config::{Limits, Settings, TierConfig};
 pub use delay::DeletionDelay;
 pub use job::{Done, Job, PageEdit, Paged, Span, Sweep, Work};
-pub use restore::{RestorePlan, RestorePlanner};
 pub use retention::{LocalRetention, local_retention};
 pub use uploader::{Proposal, Step, UploadContext, Uploader};

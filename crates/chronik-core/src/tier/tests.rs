@@ -1,4 +1,4 @@
-//! Manifests and their formats, backups of compacted logs, and restores. The simulator's `tiering` runs
+//! Manifests and their formats, and backups of compacted logs. The simulator's `tiering` runs
 //! the rest under faults.
 
 use bytes::Bytes;
@@ -120,7 +120,6 @@ fn entries_that_a_snapshot_includes_do_not_change_its_manifest() {
 #[test]
 fn a_hundred_thousand_objects_take_few_entries() {
     let job = |edit: &PageEdit| Job {
-        origin: 0,
         term: 1,
         work: Work::Page(edit.clone()),
     };
@@ -165,7 +164,6 @@ struct Compacted {
     replica: Replica<()>,
     uploader: Uploader,
     now_ms: i64,
-    snapshot_ms: i64,
     may_delete: bool,
 }
 
@@ -191,7 +189,6 @@ impl Compacted {
             replica,
             uploader: Uploader::default(),
             now_ms: 1,
-            snapshot_ms: 0,
             may_delete: true,
         };
         compacted.replica.group_mut().campaign();
@@ -226,7 +223,6 @@ impl Compacted {
             backlog_bytes: 0,
             clean_offset: 20,
             cold_end: 25,
-            snapshot_ms: self.snapshot_ms,
             now_ms: self.now_ms,
             expire_as_of_ms: self.may_delete.then_some(self.now_ms),
         };
@@ -261,13 +257,9 @@ fn the_backup_of_a_compacted_log_gets_the_new_records_before_it_loses_the_old() 
     assert!(matches!(log.work(), Some(Work::Rewrite(span)) if span.first_offset == 0));
     assert!(log.work().is_none());
 
-    // Tombstones stay for as long as a restore could find the records that they supersede.
+    // Tombstones stay for as long as the bucket has the records that they supersede.
     assert_eq!(log.replica.log().manifest().clean_offset(), 0);
     log.now_ms += Settings::default().delete_after_ms;
-    assert!(matches!(log.work(), Some(Work::Sweep(_))));
-    assert!(log.work().is_none());
-
-    log.snapshot_ms = log.now_ms;
     assert!(matches!(log.work(), Some(Work::Delete(pending)) if pending.len() == 1));
     assert_eq!(log.replica.log().manifest().clean_offset(), 20);
 }
@@ -282,7 +274,6 @@ fn while_deletions_are_paused_uploads_go_on_and_the_deletion_delay_stands_still(
     assert!(log.work().is_none());
 
     log.now_ms += 10 * delay_ms;
-    log.snapshot_ms = log.now_ms;
     assert!(log.work().is_none());
 
     log.may_delete = true;
@@ -290,7 +281,6 @@ fn while_deletions_are_paused_uploads_go_on_and_the_deletion_delay_stands_still(
     assert!(log.work().is_none());
 
     log.now_ms += delay_ms;
-    log.snapshot_ms = log.now_ms;
     assert!(matches!(log.work(), Some(Work::Delete(_))));
 }
 
@@ -304,39 +294,6 @@ fn a_new_replica_of_a_tiered_partition_begins_at_the_end_of_the_manifest() {
     let log = Log::installed(&install.state).unwrap();
     assert_eq!((log.start_offset(), log.end_offset()), (0, 10));
     assert_eq!(log.epoch_at(0), Some(1));
-}
-
-fn plan(entries: &[Object], listed: &[Object]) -> RestorePlan {
-    let names = listed.iter().map(|object| object.name).collect();
-    let planner = RestorePlanner::new(&log_with(entries, 100), 0, names);
-    let needed = planner.footers_needed();
-    let found = listed.iter().filter(|object| needed.contains(&object.name));
-    planner.finish(found.map(|object| (*object, Vec::new())).collect())
-}
-
-#[test]
-fn a_restore_passes_over_a_longer_orphan_and_stops_at_a_gap() {
-    let listed = [(0, 10), (10, 20), (10, 25), (20, 30), (40, 50)];
-    let listed = listed.map(|(first, next)| object(first, next));
-    let plan = plan(&listed[..1], &listed);
-    assert_eq!(offsets(&plan.entries), [(0, 10), (10, 20), (20, 30)]);
-    assert_eq!((plan.added, plan.beyond_gap.clone()), (2, Some(30..50)));
-
-    let log = plan.into_log(end_of(object(40, 50)), &[], None);
-    let log = Log::installed(&log.snapshot(51)).unwrap();
-    assert_eq!((log.start_offset(), log.end_offset()), (0, 50));
-    assert_eq!(log.remote_entries(25).len(), 1);
-    assert_eq!((log.remote_entries(30).len(), log.backlog()), (0, 50..50));
-}
-
-#[test]
-fn a_restore_replaces_or_reports_missing_objects() {
-    let entries = [0, 10, 20, 30, 40].map(|first| object(first, first + 10));
-    let merged = plan(&entries, &[entries[0], object(10, 60)]);
-    assert_eq!(offsets(&merged.entries), [(0, 10), (10, 60)]);
-    let holed = plan(&entries, &[entries[1], entries[3], entries[4]]);
-    assert_eq!((holed.start_offset, holed.end.offset), (10, 50));
-    assert_eq!((holed.missing.len(), &holed.missing[0]), (1, &(20..30)));
 }
 
 #[test]
@@ -377,7 +334,7 @@ fn the_catalog_remembers_prefixes_until_they_may_be_emptied() {
         assert_eq!(catalog.bucket.deleted_topics(1).len(), expected);
     }
 
-    let mut restored = catalog.restore_cluster(
+    let restored = catalog.restore_cluster(
         &ClusterHistory {
             cluster_id: "new".into(),
             history_id: HistoryId([8; 16]),
@@ -387,11 +344,6 @@ fn the_catalog_remembers_prefixes_until_they_may_be_emptied() {
     );
     let markers = [&catalog, &restored].map(|cluster| cluster.bucket.marker());
     assert_eq!(markers, [Some(7), None]);
-    let clusters = [0, 1, 2].map(|origin| restored.cluster_of(origin));
-    assert_eq!(clusters, [Some("old"), Some("new"), None]);
-    assert_eq!(restored.topic_prefixes(id), [format!("new/{id}")]);
-    apply(&mut restored, Command::ChangeBucket(BucketChange::Adopt));
-    assert_eq!(restored.topic_prefixes(id).len(), 2);
 }
 
 fn damage(bytes: &[u8], flips: &[(usize, u8)]) -> Vec<u8> {
@@ -407,9 +359,9 @@ proptest! {
     fn a_name_is_parsed_from_its_key_only(
         first_offset in 0..i64::MAX, term: u64, random: u64, is_page: bool
     ) {
-        let name = ObjectName { origin: 3, first_offset, term, random, is_page };
-        prop_assert_eq!(ObjectName::parse(3, &name.to_string()), Some(name));
-        prop_assert_eq!(ObjectName::parse(3, &[name.to_string().as_str(), "-1"].concat()), None);
+        let name = ObjectName { first_offset, term, random, is_page };
+        prop_assert_eq!(ObjectName::parse(&name.to_string()), Some(name));
+        prop_assert_eq!(ObjectName::parse(&[name.to_string().as_str(), "-1"].concat()), None);
     }
 
     #[test]

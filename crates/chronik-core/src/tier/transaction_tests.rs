@@ -24,7 +24,6 @@ fn an_upload_ends_before_the_oldest_open_transaction() {
         backlog_bytes: 0,
         clean_offset: 0,
         cold_end: 0,
-        snapshot_ms: 0,
         now_ms: 1,
         expire_as_of_ms: Some(1),
     });

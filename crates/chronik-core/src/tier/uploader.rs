@@ -3,7 +3,7 @@
 //! The bucket holds a partition's log as *objects*, each an immutable copy of consecutive Raft entries. The replicated
 //! manifest lists them. A *manifest entry* is either one such object, which is then called *inline*, or a *page* that
 //! lists many older ones. An object that leaves the manifest waits in the manifest's *deletion queue*, because running
-//! fetches may still read it, and because the snapshots in the bucket contain older manifests that a restore would use.
+//! fetches may still read it.
 //!
 //! A partition does one thing at a time, in a cycle of three calls:
 //!
@@ -31,10 +31,8 @@ use super::upkeep::{
     MAX_INLINE_OBJECTS, count_inline_objects, fill_page, find_mergeable_run, find_stale_run,
     has_stale_object, open_page,
 };
-use crate::catalog::BucketState;
-use crate::partition::manifest::{
-    Change, MAX_PENDING_DELETIONS, Object, ObjectName, PendingDeletion,
-};
+use crate::catalog::{BucketState, Hold};
+use crate::partition::manifest::{Change, MAX_PENDING_DELETIONS, Object, ObjectName};
 use crate::partition::{Control, Log};
 use crate::raft::RaftGroup;
 
@@ -53,9 +51,6 @@ pub struct UploadContext<'a> {
     /// The offset after the replica's last cold file. Compaction reads only cold files, so every record that has caused
     /// the removal of an older one is below this offset.
     pub cold_end: i64,
-    /// When the capture of this node's newest snapshot in the bucket began. An object is deleted only if it had left the
-    /// manifest by then, so that a restore from that snapshot does not need it.
-    pub snapshot_ms: i64,
     pub now_ms: i64,
     /// The time as of which records expire, or `None` while the node may not delete; see [`crate::deletion`]. Uploads
     /// and merges go on then, because they lose nothing.
@@ -94,6 +89,10 @@ pub struct Uploader {
     /// name, so the old one then matches no manifest entry.
     damaged: Option<ObjectName>,
     deletion_delay: DeletionDelay,
+    /// The object whose absence from the bucket has stopped the last deletion.
+    missing: Option<Box<Object>>,
+    /// Whether the last decision saw [`Hold::Outdated`].
+    was_outdated: bool,
     /// `None` until the first decision.
     next_sweep_ms: Option<i64>,
     /// One for each [`JobKind`], so that work which cannot succeed does not stop the rest.
@@ -186,6 +185,7 @@ impl Uploader {
     /// wait anew when it becomes the leader.
     pub fn next_step(&mut self, context: &UploadContext<'_>) -> Option<Step> {
         self.update_timers(context);
+        self.review_missing_object(context);
         if self.running.is_some() || self.is_proposing {
             return None;
         }
@@ -233,9 +233,16 @@ impl Uploader {
         // `None` means that the job has failed, or that its result cannot be used.
         let change = match (job.kind, done) {
             (_, Done::Failed) => None,
-            (JobKind::Delete, Done::Deleted) => Some(Change::Forgotten {
-                below: job.forgotten_below,
-            }),
+            (_, Done::Incomplete(object)) => {
+                self.missing = Some(Box::new(object));
+                None
+            }
+            (JobKind::Delete, Done::Deleted) => {
+                self.missing = None;
+                Some(Change::Forgotten {
+                    below: job.forgotten_below,
+                })
+            }
             (JobKind::Sweep, Done::Swept(sweep)) => {
                 let orphans = self.finish_sweep(sweep, context);
                 if orphans.is_empty() {
@@ -290,19 +297,9 @@ impl Uploader {
         self.damaged = Some(name);
     }
 
-    /// Whether deletions wait only for a newer snapshot of this node in the bucket.
-    pub fn wants_snapshot(&self, context: &UploadContext<'_>) -> bool {
-        if !context.group.is_serving() || context.log.manifest().pending_deletion().is_empty() {
-            return false;
-        }
-
-        if context.expire_as_of_ms.is_none() {
-            return false;
-        }
-
-        let delay_ms = context.settings.delete_after_ms;
-        self.deletion_delay
-            .wants_snapshot(delay_ms, context.snapshot_ms, context.now_ms)
+    /// Returns the object for whose absence from the bucket none of the partition's objects are deleted.
+    pub fn missing_object(&self) -> Option<&Object> {
+        self.missing.as_deref()
     }
 
     /// Since when committed records have been missing from the bucket.
@@ -333,6 +330,32 @@ impl Uploader {
             let wait_ms = settings.delete_after_ms.min(settings.sweep_every_ms);
             self.next_sweep_ms = Some(context.now_ms.saturating_add(wait_ms));
         }
+
+        // The newer state of the cluster may have deleted objects that this manifest names. A sweep finds out while the
+        // replicas still have their records.
+        let is_outdated = context.bucket.hold() == Some(Hold::Outdated);
+        if is_outdated && !self.was_outdated {
+            self.next_sweep_ms = Some(context.now_ms);
+        }
+        self.was_outdated = is_outdated;
+    }
+
+    /// Lets deletions be tried again at once when the missing object has been trimmed or replaced. If a page covers its
+    /// offsets, only the next attempt can tell.
+    fn review_missing_object(&mut self, context: &UploadContext<'_>) {
+        let Some(missing) = &self.missing else {
+            return;
+        };
+
+        let entries = context.log.manifest().entries_from(missing.first_offset());
+        let is_in_manifest = entries
+            .first()
+            .is_some_and(|entry| entry.name == missing.name || entry.is_page());
+        let has_expired = missing.next_offset <= context.log.start_offset();
+        if !is_in_manifest || has_expired || !context.group.is_leader() {
+            self.missing = None;
+            self.backoffs[JobKind::Delete as usize] = Backoff::default();
+        }
     }
 
     /// Returns how many objects at the front of the deletion queue have waited long enough to be deleted.
@@ -345,14 +368,8 @@ impl Uploader {
         let manifest = context.log.manifest();
         let total = manifest.total_deletions();
         let delay_ms = context.settings.delete_after_ms;
-        let snapshot_ms = if injected!(DeletedBeforeSnapshot) {
-            i64::MAX
-        } else {
-            context.snapshot_ms
-        };
-
         let delay = &mut self.deletion_delay;
-        let deletable_below = delay.deletable_below(total, delay_ms, snapshot_ms, context.now_ms);
+        let deletable_below = delay.deletable_below(total, delay_ms, context.now_ms);
 
         // The delay counts all objects that have ever entered the queue, including those that have left it since.
         let already_deleted = manifest.forgotten();
@@ -459,7 +476,6 @@ impl Uploader {
             forgotten_below: planned.forgotten_below,
         }));
         Some(Step::Run(Job {
-            origin: context.bucket.origin(),
             term,
             work: planned.work,
         }))
@@ -503,10 +519,6 @@ impl Uploader {
     }
 
     /// Plans the deletion of the objects at the front of the deletion queue that have waited long enough.
-    ///
-    /// A restored cluster inherits objects from the cluster that wrote the backup, which may still be using them. Those
-    /// leave the queue without being deleted. If the operator later *adopts* them, which declares that cluster gone,
-    /// sweeps find them again.
     fn plan_deletion(&mut self, context: &UploadContext<'_>) -> Option<PlannedJob> {
         let deletable = self.advance_deletion_delay(context);
         let count = deletable.min(MAX_DELETIONS_PER_JOB);
@@ -516,23 +528,7 @@ impl Uploader {
         }
 
         let manifest = context.log.manifest();
-        debug_assert!(count as usize <= manifest.pending_deletion().len());
-
-        // An expired page is deleted `with_contents`: together with the objects that it lists. Those may be inherited even
-        // if this cluster wrote the page, so they are deleted only if all predecessors are adopted.
-        let mut predecessors = 0..context.bucket.origin();
-        let owns_all_origins = predecessors.all(|origin| may_delete_from(context, origin));
-
-        let mut deletions = Vec::new();
-        for pending in manifest.pending_deletion().iter().take(count as usize) {
-            if may_delete_from(context, pending.object.name.origin) {
-                deletions.push(PendingDeletion {
-                    object: pending.object,
-                    with_contents: pending.with_contents && owns_all_origins,
-                });
-            }
-        }
-
+        let deletions = manifest.pending_deletion()[..count as usize].to_vec();
         Some(PlannedJob {
             work: Work::Delete(deletions),
             replaced: Vec::new(),
@@ -544,8 +540,7 @@ impl Uploader {
         let manifest = context.log.manifest();
         let is_due = self.next_sweep_ms? <= context.now_ms;
         let uses_bucket = context.config.uploads || !manifest.is_unused();
-        let are_deletions_on_hold = context.bucket.hold().is_some();
-        let may_delete = context.expire_as_of_ms.is_some() && !are_deletions_on_hold;
+        let may_delete = context.expire_as_of_ms.is_some();
         if !is_due || !uses_bucket || !may_delete {
             return None;
         }
@@ -560,10 +555,7 @@ impl Uploader {
             return None;
         }
 
-        let origins = (0..=context.bucket.origin())
-            .filter(|origin| may_delete_from(context, *origin))
-            .collect();
-        let sweep = Sweep::new(manifest, origins, context.group.term());
+        let sweep = Sweep::new(manifest, context.group.term());
         Some(PlannedJob::new(Work::Sweep(sweep), Vec::new()))
     }
 
@@ -646,7 +638,13 @@ impl Uploader {
 
     /// Schedules the next sweep, and returns the orphans that this one found.
     fn finish_sweep(&mut self, sweep: Sweep, context: &UploadContext<'_>) -> Vec<ObjectName> {
-        let orphans = sweep.into_orphans();
+        // During a hold, objects that this manifest does not name may belong to a newer one. The sweep has then only
+        // looked for missing objects.
+        let orphans = if context.bucket.hold().is_some() {
+            Vec::new()
+        } else {
+            sweep.into_orphans()
+        };
         self.backoffs[JobKind::Sweep as usize] = Backoff::default();
 
         // A sweep that reached its limit has left orphans behind, so the next one stays due.
@@ -769,9 +767,4 @@ impl PlannedJob {
         let replaced = edit.source.iter().chain(&edit.added).copied().collect();
         PlannedJob::new(Work::Page(edit), replaced)
     }
-}
-
-/// Whether this cluster owns the objects below the prefix of `origin`: it wrote them, or has adopted them.
-fn may_delete_from(context: &UploadContext<'_>, origin: u32) -> bool {
-    context.bucket.owns(origin) || injected!(RestoreDeletesInOldPrefix)
 }

@@ -1,18 +1,18 @@
-//! Three replicas of a tiered partition and a faulty bucket. Every record must stay readable and restorable through
+//! Three replicas of a tiered partition and a faulty bucket. Every record must stay readable through
 //! changes of leader, and in the end the bucket must hold exactly what the manifest names.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use chronik_core::catalog::{BucketState, Catalog};
-use chronik_core::ids::{ClusterHistory, GroupUid, HistoryId, NodeId};
+use chronik_core::catalog::BucketState;
+use chronik_core::ids::GroupUid;
 use chronik_core::partition::manifest::{Change, Object, ObjectName};
-use chronik_core::partition::{Acks, Action, Control, Log, Replica, Restore};
+use chronik_core::partition::{Acks, Action, Control, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_core::raft::{self, Lag, Persist, RaftAction, Trim};
 use chronik_core::tier::{
-    Done, Job, Limits, Proposal, RestorePlanner, Settings, Span, Step, TierConfig, UploadContext,
-    Uploader, Work, local_retention,
+    Done, Job, Limits, Proposal, Settings, Span, Step, TierConfig, UploadContext, Uploader, Work,
+    local_retention,
 };
 use chronik_fault::Fault;
 use chronik_records::batch::{self, BatchHeader};
@@ -26,8 +26,6 @@ const ROUND_MS: i64 = 500;
 const RECORD_BYTES: u64 = 100;
 /// On the seeds that have a retention.
 const RETAINED_RECORDS: u64 = 700;
-/// The cluster was restored from another one, whose origin is 0.
-const ORIGIN: u32 = 1;
 
 /// A record's offset and its value, which is its timestamp.
 type Record = (i64, i64);
@@ -53,7 +51,6 @@ struct Node {
     uploader: Uploader,
     job: Option<Job>,
     done: Option<Done>,
-    snapshot_ms: i64,
 }
 
 enum Content {
@@ -85,8 +82,6 @@ struct World {
     /// The values of the committed records, by offset.
     committed: Vec<i64>,
     deleted_below: i64,
-    /// The commit index and the state of the newest stored snapshot.
-    snapshot: Option<(u64, Bytes)>,
     seen: BTreeSet<&'static str>,
 }
 
@@ -110,9 +105,6 @@ fn the_planted_tiering_faults_are_detected() {
         (Fault::UploadAboveCommit, "is not committed"),
         (Fault::ManifestGapAccepted, "ends beyond the log"),
         (Fault::SweepBeforeOwnCommit, "is pending deletion"),
-        (Fault::DeletedBeforeSnapshot, "the stored snapshot"),
-        (Fault::RestoreSkipsGap, "a restore"),
-        (Fault::RestoreDeletesInOldPrefix, "the old cluster"),
     ] {
         let _guard = chronik_fault::inject(fault);
         let mut reasons = (0..SEEDS).filter_map(|seed| World::new(seed).run().err());
@@ -123,15 +115,6 @@ fn the_planted_tiering_faults_are_detected() {
 
 impl World {
     fn new(seed: u64) -> World {
-        let catalog = Catalog::default();
-        let restored = catalog.restore_cluster(
-            &ClusterHistory {
-                cluster_id: "new".into(),
-                history_id: HistoryId([8; 16]),
-            },
-            NodeId(1),
-            &[NodeId(1)],
-        );
         let retained = (seed & 2 != 0).then_some(RETAINED_RECORDS * RECORD_BYTES);
         let shared = Shared {
             config: TierConfig {
@@ -150,23 +133,19 @@ impl World {
                 // Without merging, there are enough objects for pages.
                 merge_below_bytes: (seed & 1) * 50 * RECORD_BYTES,
             },
-            state: restored.bucket,
+            state: BucketState::default(),
             now_ms: 0,
         };
 
-        let mut bucket = Bucket::default();
-        let inherited = Content::Page(Bytes::new());
-        bucket.objects.insert(ObjectName::default(), inherited);
         World {
             rng: Rng::new(seed),
             shared,
             nodes: (1..=3).map(Node::new).collect(),
             network: Vec::new(),
             isolated: None,
-            bucket,
+            bucket: Bucket::default(),
             committed: Vec::new(),
             deleted_below: 0,
-            snapshot: None,
             seen: BTreeSet::new(),
         }
     }
@@ -184,7 +163,7 @@ impl World {
         let objects = self.bucket.expand(entries)?;
         let named = entries.iter().chain(&objects).map(|object| object.name);
         let named: BTreeSet<ObjectName> = named.collect();
-        let stored = self.bucket.list(ORIGIN);
+        let stored = self.bucket.list();
         ensure(named.iter().eq(&stored), "the bucket has garbage")?;
         ensure(log.backlog().is_empty(), "records were not uploaded")?;
         let inline = entries.iter().filter(|entry| !entry.is_page());
@@ -227,7 +206,6 @@ impl World {
 
         if round.is_multiple_of(25) {
             self.check_reads()?;
-            self.check_restore()?;
         }
         Ok(())
     }
@@ -301,19 +279,11 @@ impl World {
             return Ok(());
         }
 
-        let view = self.shared.view(&node.replica, node.snapshot_ms);
+        let view = self.shared.view(&node.replica);
         let step = match node.done.take() {
             Some(done) => node.uploader.on_job_done(&view, done).map(Step::Propose),
             None => node.uploader.next_step(&view),
         };
-        let is_due = node.uploader.wants_snapshot(&view) || self.rng.per_mille(50);
-        if is_due && view.group.is_serving() && self.rng.per_mille(100) {
-            let index = view.group.committed();
-            node.snapshot_ms = self.shared.now_ms;
-            if self.snapshot.as_ref().is_none_or(|newest| newest.0 < index) {
-                self.snapshot = Some((index, view.log.snapshot(index)));
-            }
-        }
 
         match step {
             Some(Step::Run(job)) => node.job = Some(job),
@@ -379,9 +349,8 @@ impl World {
                     let bytes = self.bucket.get_page(page).unwrap_or_default();
                     sweep.add_page(page, &bytes).is_ok()
                 });
-                for origin in sweep.origins() {
-                    let listed = self.bucket.list(origin).into_iter();
-                    listed.for_each(|name| sweep.add_listed(name));
+                for name in self.bucket.list() {
+                    sweep.add_listed(name);
                 }
                 ("sweep", is_read.then_some(Done::Swept(sweep)))
             }
@@ -463,9 +432,7 @@ impl World {
             .map(|pending| pending.object.name);
         let is_named =
             pending.any(|name| manifest.entries().iter().any(|entry| entry.name == name));
-        ensure(!is_named, "an object of the manifest is pending deletion")?;
-        let is_intact = self.bucket.objects.contains_key(&ObjectName::default());
-        ensure(is_intact, "an object of the old cluster was deleted")
+        ensure(!is_named, "an object of the manifest is pending deletion")
     }
 
     fn check_reads(&self) -> Verdict {
@@ -486,39 +453,6 @@ impl World {
         ensure(has_epoch, "the epochs do not reach back to the start")
     }
 
-    /// Plans two restores: from the bucket as it is, and with the first object after the snapshot unreadable.
-    fn check_restore(&self) -> Verdict {
-        let Some((_, state)) = &self.snapshot else {
-            return Ok(());
-        };
-
-        let log = Log::installed(state).map_err(|error| error.to_string())?;
-        let named = self.bucket.read(log.manifest().entries());
-        named.map_err(|reason| format!("the stored snapshot is useless: {reason}"))?;
-        for unreadable in [0, 1] {
-            let planner = RestorePlanner::new(&log, ORIGIN, self.bucket.list(ORIGIN));
-            let needed = planner.footers_needed().into_iter().skip(unreadable);
-            let found = needed.filter_map(|name| match &self.bucket.objects[&name] {
-                Content::Records(object, _) => Some((*object, Vec::new())),
-                Content::Page(_) => None,
-            });
-            let plan = planner.finish(found.collect());
-            let records = self.bucket.read(&plan.entries)?;
-            let is_complete = self.has_all(&records, plan.start_offset, plan.end.offset);
-            ensure(is_complete, "a restore misses records")?;
-
-            let leader = self.leader().map(|node| node.replica.log().manifest());
-            let uploaded = leader.map_or(0, |manifest| manifest.end().offset);
-
-            // Retention may have overtaken the uploads, which leaves a gap.
-            let has_gap = unreadable > 0 || plan.beyond_gap.is_some() || plan.entries.is_empty();
-            let is_current = plan.end.offset >= uploaded || has_gap;
-            ensure(is_current, "a restore ends before the manifest")?;
-        }
-
-        Ok(())
-    }
-
     fn has_all(&self, records: &[Record], start: i64, end: i64) -> bool {
         let wanted = |record: &Record| (start..end).contains(&record.0);
         let expected = (start..end).map(|offset| (offset, self.committed[offset as usize]));
@@ -527,7 +461,7 @@ impl World {
 }
 
 impl Shared {
-    fn view<'a>(&'a self, replica: &'a Replica<Ticket>, snapshot_ms: i64) -> UploadContext<'a> {
+    fn view<'a>(&'a self, replica: &'a Replica<Ticket>) -> UploadContext<'a> {
         let backlog = replica.log().backlog();
         UploadContext {
             group: replica.group(),
@@ -538,7 +472,6 @@ impl Shared {
             backlog_bytes: backlog.end.abs_diff(backlog.start) * RECORD_BYTES,
             clean_offset: 0,
             cold_end: 0,
-            snapshot_ms,
             now_ms: self.now_ms,
             expire_as_of_ms: Some(self.now_ms),
         }
@@ -569,7 +502,6 @@ impl Node {
             uploader: Uploader::default(),
             job: None,
             done: None,
-            snapshot_ms: 0,
         }
     }
 
@@ -669,9 +601,8 @@ impl Bucket {
         Done::Written(vec![object])
     }
 
-    fn list(&self, origin: u32) -> Vec<ObjectName> {
-        let names = self.objects.keys().copied();
-        names.filter(|name| name.origin == origin).collect()
+    fn list(&self) -> Vec<ObjectName> {
+        self.objects.keys().copied().collect()
     }
 
     fn get_page(&self, page: &Object) -> Option<Bytes> {

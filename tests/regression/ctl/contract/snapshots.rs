@@ -66,6 +66,7 @@ fn listed(nodes: Vec<SnapshotNode>) -> SnapshotList {
         cluster_id: CLUSTER.to_owned(),
         queried_node: 1,
         nodes,
+        ..SnapshotList::default()
     }
 }
 

@@ -15,6 +15,7 @@ use crate::broker::Broker;
 use crate::bucket::{Bucket, BucketError};
 use crate::clock;
 
+const PREFIX: &str = "checks";
 /// Each phase has ended on all nodes before the next one begins.
 const PHASES: [&str; 3] = [WRITE, READ, DELETE];
 const WRITE: &str = "write";
@@ -34,7 +35,6 @@ pub(super) struct BucketChecker {
 /// One node's part of one check.
 struct Probe<'a> {
     bucket: &'a Bucket,
-    prefix: String,
     check_id: u64,
     node: u64,
 }
@@ -122,7 +122,6 @@ impl BucketChecker {
     ) -> Result<NodeBucketCheck, AdminError> {
         let probe = Probe {
             bucket: &self.bucket,
-            prefix: format!("{}/checks", self.broker.view().catalog.cluster_id),
             check_id: request.check_id,
             node: self.fanout.local_id().0,
         };
@@ -132,10 +131,9 @@ impl BucketChecker {
         match request.phase.as_str() {
             WRITE => {
                 let view = self.broker.view();
-                let cluster_id = &view.catalog.cluster_id;
                 let marker = view.catalog.bucket.marker();
                 let put = async {
-                    self.bucket.check_marker(cluster_id, marker).await?;
+                    self.bucket.check_marker(marker).await?;
                     probe.put().await
                 };
                 steps.push(step("put", deadline, put).await);
@@ -186,7 +184,7 @@ async fn step(
 impl Probe<'_> {
     /// An object contains its own key.
     fn key(&self, node: u64) -> String {
-        format!("{}/{:016x}-{node}", self.prefix, self.check_id)
+        format!("{PREFIX}/{:016x}-{node}", self.check_id)
     }
 
     async fn put(&self) -> Result<(), StepError> {
@@ -219,7 +217,7 @@ impl Probe<'_> {
     }
 
     async fn list(&self) -> Result<(), StepError> {
-        let objects = self.bucket.list(&self.prefix).await?;
+        let objects = self.bucket.list(PREFIX).await?;
         let key = self.key(self.node);
         if !objects.iter().any(|object| object.key == key) {
             return Err("a listing lacks an object that was stored before it".into());
@@ -230,7 +228,7 @@ impl Probe<'_> {
     async fn delete(&self) -> Result<(), StepError> {
         let key = self.key(self.node);
         self.bucket.delete(&key).await?;
-        let left = self.bucket.list(&self.prefix).await?;
+        let left = self.bucket.list(PREFIX).await?;
         for object in left {
             if object.key == key {
                 return Err("a listing has an object that was deleted before it".into());

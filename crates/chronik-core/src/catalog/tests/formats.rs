@@ -222,7 +222,10 @@ fn every_command_has_its_golden_bytes() {
     golden.add_variants(&commands(), Command::encode);
     golden.add_variants(&GroupKey::ALL, encode_value);
     golden.add_variants(SecurityProtocol::ALL, encode_value);
-    golden.add_variants(&[Hold::Relocated, Hold::Recovered], encode_value);
+    golden.add_variants(
+        &[Hold::Relocated, Hold::Recovered, Hold::Outdated],
+        encode_value,
+    );
 
     let destinations = [
         Destination::Nodes(nodes(&[1])),
@@ -242,9 +245,13 @@ fn every_command_has_its_golden_bytes() {
         BucketChange::Use,
         BucketChange::Hold(Hold::Recovered),
         BucketChange::Release,
-        BucketChange::Adopt,
         BucketChange::Emptied(vec![DELETED]),
         BucketChange::Mark(77),
+        BucketChange::BeginGeneration(78),
+        BucketChange::ObserveGeneration(crate::catalog::Generation {
+            number: 5,
+            random: 79,
+        }),
     ];
     golden.add_variants(&bucket_changes, encode_value);
 

@@ -6,8 +6,8 @@
 //! An *entry* of the manifest is an [`Object`]. It describes either one object with records, or a *page*: an object that
 //! lists up to thousands of older objects, which keeps the manifest of a long log small.
 //!
-//! An object that leaves the manifest is not deleted at once, because running fetches and stored snapshots may still
-//! name it. It joins the queue of [`PendingDeletion`]s. The leader later deletes the front of that queue from the bucket,
+//! An object that leaves the manifest is not deleted at once, because running fetches may still
+//! read it. It joins the queue of [`PendingDeletion`]s. The leader later deletes the front of that queue from the bucket,
 //! and records that with [`Change::Forgotten`]. The decisions are made in `tier`.
 
 mod change;
@@ -49,7 +49,7 @@ pub struct Position {
     pub offset: i64,
 }
 
-/// An object that the manifest no longer names. Readers and stored snapshots may still need it for a while.
+/// An object that the manifest no longer names. Readers may still need it for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingDeletion {
     /// Only its name, length, checksum and clean offset are kept.
@@ -110,7 +110,7 @@ impl Manifest {
     /// The offset up to which the bucket's copy of a compacted log is clean.
     ///
     /// A tombstone may be removed only when no copy of the log holds a record that it supersedes, and the bucket is one
-    /// such copy. Objects that are pending deletion count too, because a restore may use a snapshot that names them.
+    /// such copy. Objects that are pending deletion count too, because a replica may still be reading them.
     pub fn clean_offset(&self) -> i64 {
         self.pending_deletion
             .iter()

@@ -16,8 +16,6 @@ use crate::wire::{Reader, Writer};
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct ObjectName {
-    /// The cluster under whose prefix it is: see `Catalog::cluster_of`.
-    pub origin: u32,
     pub first_offset: i64,
     /// The term of the leader that wrote it.
     pub term: u64,
@@ -58,11 +56,10 @@ const PAGE_VERSION: u8 = 1;
 
 impl ObjectName {
     /// Accepts only what is displayed the same again, so a foreign key is never taken for an object.
-    pub fn parse(origin: u32, last_segment: &str) -> Option<ObjectName> {
+    pub fn parse(last_segment: &str) -> Option<ObjectName> {
         let page = last_segment.strip_suffix(PAGE_SUFFIX);
         let mut fields = page.unwrap_or(last_segment).split('-');
         let name = ObjectName {
-            origin,
             first_offset: fields.next()?.parse().ok()?,
             term: fields.next()?.parse().ok()?,
             random: u64::from_str_radix(fields.next()?, 16).ok()?,

@@ -7,7 +7,6 @@ use super::*;
 fn object(first_offset: i64, next_offset: i64) -> Object {
     Object {
         name: ObjectName {
-            origin: 1,
             first_offset,
             term: 2,
             random: 3,
