@@ -88,6 +88,24 @@ step = [
 expect = { acked_min = 1 }
 "#;
 
+/// One restore begins just before the bucket fails, and one while a node is down.
+const BACKED_UP: &str = r#"
+name = "backed-up"
+duration = "6s"
+cluster = { nodes = 3, partitions = 2, min_isr = 0 }
+workload = { rate = 50 }
+step = [
+  { at = "2s", fault = "command", target = "n1", with = { command = "create_backup" } },
+  { at = "2100ms", fault = "command", target = "n1", with = { command = "restore_topic", seed = 1 } },
+  { at = "2200ms", fault = "bucket_errors", target = "all", for = "1s" },
+  { at = "2300ms", fault = "command", target = "n1", with = { command = "verify_backup" } },
+  { at = "4s", fault = "kill", target = "n3", for = "1s" },
+  { at = "4100ms", fault = "command", target = "n1", with = { command = "restore_deleted_topic", seed = 2 } },
+  { at = "5500ms", fault = "command", target = "n1", with = { command = "delete_backup" } },
+]
+expect = { acked_min = 1 }
+"#;
+
 const ATTACHED: &str = r#"
 name = "attached"
 duration = "1s"
@@ -105,6 +123,25 @@ const SAFETY: i32 = 5;
 #[test]
 fn kills_lose_no_acknowledged_record() {
     passes(&["run", "kill-random", "--duration", "14s"]);
+}
+
+#[test]
+#[ignore = "full: the checks around two faults take a minute"]
+fn an_operator_restores_backups_through_faults() {
+    let dir = test_dir();
+    let scenario = dir.path().join("backed-up.toml");
+    fs::write(&scenario, BACKED_UP).unwrap();
+
+    let mut tool = Command::new(chaos());
+    tool.arg("run").arg(&scenario).args(["--seed", "1"]);
+    tool.arg("--chronikctl").arg(chronikctl());
+    assert_success(&mut tool, dir.path());
+
+    let schedule = fs::read_to_string(dir.path().join("runs/backed-up-1/schedule.jsonl")).unwrap();
+    assert!(
+        schedule.contains("--as restored-1`: accepted"),
+        "{schedule}"
+    );
 }
 
 #[test]

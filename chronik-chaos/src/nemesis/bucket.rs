@@ -1,10 +1,11 @@
-//! An outage of the bucket: its directory disappears, as if it were unmounted, while a tiered topic has records to upload.
+//! Faults of the bucket: its directory disappears as if it were unmounted, or every request to it fails.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use chronik_local::wait;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::filler::produce_record;
 use super::{Active, NemesisError, Proof, World};
@@ -14,6 +15,7 @@ use crate::kafka::{CALL_TIMEOUT, call_any, create_topic, error_code};
 const TOPIC: &str = "chaos-tiered";
 const DIRECTORY: &str = "bucket";
 const UNMOUNTED: &str = "unmounted";
+const BLOCKED: &str = "blocked";
 const RECORD_BYTES: usize = 64 << 10;
 /// A failed upload is repeated after at most a minute.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -77,6 +79,36 @@ pub(super) fn mount(world: &mut World, active: &Active) -> Result<Option<Proof>,
         Ok(()) => Ok("the backlog was uploaded afterwards".to_owned()),
         Err(late) => Err(world.report_liveness_failure(&late)),
     }))
+}
+
+pub(super) fn block(world: &World, active: &mut Active) -> Result<(), NemesisError> {
+    let bucket = directory(world, active)?;
+    let blocked = fs::create_dir_all(&bucket)
+        .and_then(|()| fs::write(bucket.with_extension(BLOCKED), ""))
+        .and_then(|()| swap_with_blocker(&bucket));
+
+    active.proof = Some(match blocked {
+        Ok(()) => Ok("a file took the place of the bucket's directory".to_owned()),
+        Err(error) => Err(format!("cannot block the bucket: {error}")),
+    });
+    Ok(())
+}
+
+pub(super) fn unblock(world: &World, active: &Active) -> Result<Option<Proof>, NemesisError> {
+    let bucket = directory(world, active)?;
+    if bucket.is_file()
+        && let Err(error) = swap_with_blocker(&bucket)
+    {
+        return Ok(Some(Err(format!("cannot put the bucket back: {error}"))));
+    }
+    Ok(None)
+}
+
+/// Swaps in one step, so that no node finds the name free and creates an empty bucket.
+fn swap_with_blocker(bucket: &Path) -> io::Result<()> {
+    let blocker = bucket.with_extension(BLOCKED);
+    renameat_with(CWD, bucket, CWD, blocker.as_path(), RenameFlags::EXCHANGE)
+        .map_err(io::Error::from)
 }
 
 /// The directory of a node is `nodes/N` in that of the run.

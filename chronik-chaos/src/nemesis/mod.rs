@@ -187,6 +187,7 @@ impl World {
             Fault::CorruptAtRest => corrupt::damage(self, &mut active, lasts)?,
             Fault::StallMove => {}
             Fault::BucketOutage => bucket::unmount(self, &mut active)?,
+            Fault::BucketErrors => bucket::block(self, &mut active)?,
             Fault::Wipe => operator::wipe(self, &mut active)?,
             Fault::LostDisk => data_loss::lose_disk(self, &mut active)?,
             Fault::WrongDisk => data_loss::swap_disk(self, &mut active)?,
@@ -240,6 +241,7 @@ impl World {
                 None
             }
             Fault::BucketOutage => bucket::mount(self, &active)?,
+            Fault::BucketErrors => bucket::unblock(self, &active)?,
             Fault::LostDisk => data_loss::start_empty(self, &active)?,
             Fault::WrongDisk => data_loss::restore_disk(self, &active)?,
             Fault::Rollback => operator::roll_back(self, &active)?,

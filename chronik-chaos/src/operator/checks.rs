@@ -326,16 +326,19 @@ pub(super) fn check_data(operator: &Operator, world: &mut World) -> Result<(), R
     for topic in OPERATED_TOPICS {
         for partition in 0..OPERATED_PARTITIONS {
             let name = format!("{topic}/{partition}");
-            judge_audit(world, &name, || {
+            judge_audit(world, LOST_BEFORE_RETENTION, &name, || {
                 operator.topics.audit_partition(topic, partition)
             })?;
         }
     }
-    judge_audit(world, IDLE_GROUP, || operator.topics.audit_idle_offset())
+    judge_audit(world, LOST_BEFORE_RETENTION, IDLE_GROUP, || {
+        operator.topics.audit_idle_offset()
+    })
 }
 
-fn judge_audit(
+pub(super) fn judge_audit(
     world: &mut World,
+    invariant: &str,
     name: &str,
     audit: impl Fn() -> Audit + Sync,
 ) -> Result<(), Reported> {
@@ -353,7 +356,7 @@ fn judge_audit(
     });
 
     if let Some(text) = loss {
-        return Err(report_violation(world, LOST_BEFORE_RETENTION, text));
+        return Err(report_violation(world, invariant, text));
     }
     match timeout {
         Some(text) => Err(report_timeout(world, &text)),

@@ -1,5 +1,6 @@
 //! Chooses the arguments of a step's command, and runs the commands that move replicas.
 
+use super::backups::{self, Place};
 use super::ctl::Reply;
 use super::{Operator, Reported, doctor, nodes, topics};
 use crate::nemesis::{Proof, World};
@@ -34,7 +35,19 @@ pub(super) fn run_command(
         OperatorCommand::SetRetention => topics::set_retention(operator, world, rng),
         OperatorCommand::SetCleanupPolicy => topics::set_cleanup_policy(operator, world, rng),
         OperatorCommand::SetTiering => Ok(topics::set_tiering(operator, world, rng)),
-        OperatorCommand::RecreateTopic => Ok(topics::recreate(operator, world, rng)),
+        OperatorCommand::RecreateTopic => {
+            let topic = choose(rng, &OPERATED_TOPICS);
+            Ok(topics::recreate(operator, world, topic, rng))
+        }
+        OperatorCommand::CreateBackup => Ok(backups::create(operator, world)),
+        OperatorCommand::VerifyBackup => backups::verify(operator, world, rng)?,
+        OperatorCommand::DeleteBackup => backups::delete(operator, world, rng),
+        OperatorCommand::RestoreTopic => {
+            backups::start_restore(operator, world, Place::BesideOriginal, rng)
+        }
+        OperatorCommand::RestoreDeletedTopic => {
+            backups::start_restore(operator, world, Place::OwnName, rng)
+        }
         OperatorCommand::Doctor => {
             let count = doctor::follow_advice(operator, world)?;
             Ok(format!("`doctor` printed {count} commands"))

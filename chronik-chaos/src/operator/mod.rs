@@ -3,6 +3,7 @@
 //! A command that is refused is fine; a command that is accepted must be safe. The operator also keeps the faults of a
 //! run within what a cluster should tolerate, and checks the cluster before, during and after each of them.
 
+mod backups;
 mod checks;
 mod commands;
 mod ctl;
@@ -19,9 +20,11 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
+pub(crate) use backups::BACKUP_BROKEN;
 pub(crate) use checks::{HEALTH_UNTRUE, LOST_BEFORE_RETENTION, NO_LIVE_MAJORITY};
 pub(crate) use doctor::DOCTOR_COMMAND_FAILS;
 
+use self::backups::Backups;
 use self::ctl::{Ctl, Reply};
 use self::groups::{FAULT_TOLERANT_VOTERS, Group, parse_groups};
 use crate::history::RunClock;
@@ -55,6 +58,7 @@ pub(crate) struct Operator {
     /// The commands of `doctor` that were run since the latest fault began. Repeating them would only take time.
     followed_advice: BTreeSet<String>,
     topics: OperatedTopics,
+    backups: Backups,
     /// Whether the operated topics and the idle group's offset were created.
     has_data: bool,
     /// The progress of the run's ordinary workload.
@@ -95,6 +99,7 @@ impl Operator {
             operations: Vec::new(),
             outage: None,
             followed_advice: BTreeSet::new(),
+            backups: Backups::default(),
             has_data: false,
             topics: OperatedTopics::start(bootstrap, clients.seed, world.network.as_ref())?,
             progress: Arc::clone(&clients.progress),
@@ -178,7 +183,8 @@ impl Operator {
     /// Checks the cluster after a fault was healed, before a later command can excuse a loss.
     pub(crate) fn check_after_fault(&mut self, world: &mut World) -> Result<(), Reported> {
         checks::await_settled(self, world)?;
-        self.check_data(world)
+        self.check_data(world)?;
+        backups::check_restores(self, world)
     }
 
     /// Lets all reassignments finish, and checks the cluster at rest.
@@ -187,6 +193,7 @@ impl Operator {
         checks::await_reassignments(self, world)?;
         let groups = checks::await_settled(self, world)?;
         checks::await_service(self, world)?;
+        backups::check_at_end(self, world)?;
         checks::await_healthy(self, world, &groups)?;
 
         doctor::follow_advice(self, world)?;

@@ -35,8 +35,19 @@ const COMMANDS: [OperatorCommand; 18] = [
     OperatorCommand::Doctor,
 ];
 
+/// Half of the runs also draw from these. They need each other, so a run has all of them or none.
+const BACKUP_COMMANDS: [OperatorCommand; 7] = [
+    OperatorCommand::CreateBackup,
+    OperatorCommand::CreateBackup,
+    OperatorCommand::VerifyBackup,
+    OperatorCommand::DeleteBackup,
+    OperatorCommand::RestoreTopic,
+    OperatorCommand::RestoreTopic,
+    OperatorCommand::RestoreDeletedTopic,
+];
+
 /// The faults that a cluster of three or more nodes should tolerate, with their targets.
-const FAULTS: [(Fault, &str); 12] = [
+const FAULTS: [(Fault, &str); 14] = [
     (Fault::Kill, "one"),
     (Fault::Kill, "metadata_leader"),
     (Fault::Stop, "one"),
@@ -49,6 +60,8 @@ const FAULTS: [(Fault, &str); 12] = [
     (Fault::SlowResolver, "all"),
     (Fault::Clock, "one"),
     (Fault::Clock, "leader(any)"),
+    (Fault::BucketErrors, "all"),
+    (Fault::BucketErrors, "all"),
 ];
 
 /// Generates a scenario from its seed alone. Without `nodes`, the seed also decides the size of the cluster.
@@ -67,6 +80,13 @@ pub(crate) fn generate_scenario(seed: u64, nodes: Option<u32>) -> Scenario {
         steps: Vec::new(),
         now_ms: 1_000,
     };
+    if rng.below(2) == 0 {
+        // The first backup waits for some records, and has to outlast all that follows.
+        schedule.now_ms += 3_000;
+        schedule.add_command(rng, OperatorCommand::CreateBackup);
+        schedule.commands.extend(BACKUP_COMMANDS);
+    }
+
     for _ in 0..ROUNDS {
         schedule.add_round(rng);
     }
@@ -148,13 +168,18 @@ impl Schedule {
 
     fn add_commands(&mut self, rng: &mut Rng) {
         for _ in 0..2 + rng.below(4) {
-            let with = Parameters {
-                command: Some(choose(rng, &self.commands)),
-                seed: Some(rng.below(1_000_000)),
-                ..Parameters::default()
-            };
-            self.add_step(rng, Fault::Command, "one", with);
+            let command = choose(rng, &self.commands);
+            self.add_command(rng, command);
         }
+    }
+
+    fn add_command(&mut self, rng: &mut Rng, command: OperatorCommand) {
+        let with = Parameters {
+            command: Some(command),
+            seed: Some(rng.below(1_000_000)),
+            ..Parameters::default()
+        };
+        self.add_step(rng, Fault::Command, "one", with);
     }
 
     fn add_step(&mut self, rng: &mut Rng, fault: Fault, target: &str, with: Parameters) {

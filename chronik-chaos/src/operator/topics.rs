@@ -45,7 +45,7 @@ fn format_retention(retention_ms: i64) -> String {
 }
 
 pub(super) fn create_all(
-    operator: &Operator,
+    operator: &mut Operator,
     world: &mut World,
     rng: &mut Rng,
 ) -> Result<(), Reported> {
@@ -99,16 +99,21 @@ fn create(
     describe(&arguments, &reply)
 }
 
-fn delete(operator: &Operator, world: &mut World, topic: &str) -> Reply {
+pub(super) fn delete(operator: &mut Operator, world: &mut World, topic: &str) -> Reply {
     let reply = operator.run(world, &format!("topic delete {topic} --yes"));
     if !reply.is_refused() {
         operator.topics.forget_topic(topic);
+        operator.backups.forget_restore(topic);
     }
     reply
 }
 
-pub(super) fn recreate(operator: &Operator, world: &mut World, rng: &mut Rng) -> String {
-    let topic = choose(rng, &OPERATED_TOPICS);
+pub(super) fn recreate(
+    operator: &mut Operator,
+    world: &mut World,
+    topic: &'static str,
+    rng: &mut Rng,
+) -> String {
     let deleted = describe(
         &format!("topic delete {topic}"),
         &delete(operator, world, topic),

@@ -245,15 +245,24 @@ impl Stage {
         let uses_transactions = scenario.workload.transactions.is_some();
         cluster.formation = scenario.formation();
         if scenario.has_operator() {
-            let interval = cluster.settings.entry("retention.check_interval".into());
-            interval.or_insert_with(|| "500ms".into());
+            // Records and objects are deleted within the run.
+            for (key, value) in [
+                ("retention.check_interval", "500ms"),
+                ("tier.delete_after", "2s"),
+                ("tier.sweep_interval", "5s"),
+            ] {
+                cluster
+                    .settings
+                    .entry(key.into())
+                    .or_insert_with(|| value.into());
+            }
         }
         if (uses_transactions || scenario.has_operator()) && plan.target.is_chronik() {
             let interval = cluster.settings.entry("compaction.check_interval".into());
             interval.or_insert_with(|| "1s".into());
         }
 
-        if scenario.has_operator() || scenario.faults().any(|fault| fault == Fault::BucketOutage) {
+        if scenario.has_operator() || scenario.faults().any(Fault::needs_bucket) {
             cluster
                 .settings
                 .extend(crate::nemesis::bucket_settings(run_dir));

@@ -61,6 +61,7 @@ faults! {
     CorruptAtRest "corrupt_at_rest" "damages a data file of a stopped node; waits for the repair when healed",
     StallMove "stall_move" "holds a move to cold files at `stage`",
     BucketOutage "bucket_outage" "takes away the directory that all nodes have as their bucket, while a tiered topic uploads",
+    BucketErrors "bucket_errors" "makes every request to the bucket fail, by putting a file in the place of its directory",
     Wipe "wipe" "SIGKILL and restart without data, node by node as soon as /readyz is 200",
     LostDisk "lost_disk" "SIGKILL and loss of all data; when healed, recovers a lost majority and starts the node empty",
     WrongDisk "wrong_disk" "restarts the node with a data directory of another cluster; with its own when healed",
@@ -253,6 +254,10 @@ impl Fault {
         )
     }
 
+    pub(crate) fn needs_bucket(self) -> bool {
+        matches!(self, Fault::BucketOutage | Fault::BucketErrors)
+    }
+
     /// Whether it relies on Chronik's admin port, files or limits.
     pub(crate) fn needs_chronik(self, with: &Parameters) -> bool {
         use Fault::{ColdStart, DuplicateId, LostDisk, Probe, Rollback, Upgrade, Wipe, WrongDisk};
@@ -261,7 +266,7 @@ impl Fault {
             Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk | ColdStart | Probe
         ) || self.needs_security()
             || self == Fault::OpenTransaction
-            || self == Fault::BucketOutage
+            || self.needs_bucket()
             || with.file.is_some()
             || with.stage.is_some()
             || with.filler == Some(Filler::Topic)

@@ -36,6 +36,13 @@ pub(crate) enum OperatorCommand {
     SetCleanupPolicy,
     SetTiering,
     RecreateTopic,
+    CreateBackup,
+    VerifyBackup,
+    DeleteBackup,
+    /// Starts to restore a topic of a kept backup under a new name.
+    RestoreTopic,
+    /// Deletes a topic, and starts to restore it under its own name.
+    RestoreDeletedTopic,
     /// Runs `doctor` and the commands that it prints.
     Doctor,
 }

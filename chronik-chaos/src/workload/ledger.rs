@@ -120,8 +120,13 @@ impl Ledger {
         self.partitions[partition][sequence].offset = Some(offset);
     }
 
-    pub(super) fn count_sent(&self, partition: usize) -> usize {
-        self.partitions[partition].len()
+    /// The last record may still be on its way, unless it was acknowledged.
+    pub(super) fn count_answered(&self, partition: usize) -> usize {
+        let records = &self.partitions[partition];
+        match records.last() {
+            Some(last) if last.offset.is_none() => records.len() - 1,
+            _ => records.len(),
+        }
     }
 
     /// Judges the first `count` records by a complete read of the partition, which began after they were answered.

@@ -32,7 +32,7 @@ pub(crate) use finals::read_final;
 pub(crate) use health::{HEALTHY_BUT_UNREADABLE, ReadOutcome, read_at};
 pub(crate) use ledger::Policy;
 pub(crate) use operated::{
-    Audit, IDLE_GROUP, OPERATED_PARTITIONS, OPERATED_TOPICS, OperatedTopics,
+    Audit, BackedUpTopic, IDLE_GROUP, OPERATED_PARTITIONS, OPERATED_TOPICS, OperatedTopics,
 };
 pub(crate) use processor::{OUTPUT_TOPIC, STATE_TOPIC, TRANSACTIONAL_ID_PREFIX, transactional_id};
 pub(crate) use producer::{attempt_result, is_final};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use chronik_records::BatchBuilder;
 
 use super::auditor::{FETCH_BYTES, FETCH_WAIT};
-use super::ledger::{Ledger, Policy, key_of};
+use super::ledger::{Ledger, Lost, Policy, key_of};
 use super::router::{Destination, Router};
 use super::{TOPIC, spawn};
 use crate::kafka::{
@@ -63,6 +63,23 @@ pub(crate) struct WriteStatus {
     pub(crate) acked_ms: i64,
     /// Whether the latest write was refused with NOT_ENOUGH_REPLICAS.
     pub(crate) is_refused: bool,
+}
+
+/// What a backup must have of one topic.
+#[derive(Clone, Debug)]
+pub(crate) struct BackedUpTopic {
+    name: &'static str,
+    /// How many records of each partition had been answered when the backup began.
+    answered: [usize; OPERATED_PARTITIONS],
+    /// As of the backup's end. Until then, retention and compaction could still remove records.
+    ledger: Ledger,
+    ended_ms: i64,
+}
+
+impl BackedUpTopic {
+    pub(crate) fn name(&self) -> &'static str {
+        self.name
+    }
 }
 
 /// The result of comparing what the cluster holds with what it has acknowledged.
@@ -136,11 +153,10 @@ impl OperatedTopics {
 
     /// Reads a partition from its leader, and compares it with the ledger.
     pub(crate) fn audit_partition(&self, topic: &'static str, partition: usize) -> Audit {
-        let Some(sent) = self.with_ledger(topic, |ledger| ledger.count_sent(partition)) else {
+        let Some(answered) = self.with_ledger(topic, |ledger| ledger.count_answered(partition))
+        else {
             return Audit::Intact;
         };
-        // The last record may still be on its way, and be stored after the read.
-        let answered = sent.saturating_sub(1);
         let Some(read) = self.shared.read_partition(topic, partition as i32) else {
             return Audit::Unanswered;
         };
@@ -148,18 +164,53 @@ impl OperatedTopics {
         let lost = self.with_ledger(topic, |ledger| {
             ledger.find_lost(partition, answered, &read, now_ms())
         });
-        let lost = lost.unwrap_or_default();
-        let (Some(first), Some(last)) = (lost.first(), lost.last()) else {
-            return Audit::Intact;
+        describe_losses(topic, partition, &lost.unwrap_or_default())
+    }
+
+    /// Runs a command that creates a backup, and returns what that backup must have if the command succeeds.
+    pub(crate) fn record_backup<T>(&self, create: impl FnOnce() -> T) -> (T, Vec<BackedUpTopic>) {
+        let mut answered_before = BTreeMap::new();
+        for (name, state) in self.shared.lock_topics().iter() {
+            let answered: [usize; OPERATED_PARTITIONS] =
+                std::array::from_fn(|partition| state.ledger.count_answered(partition));
+            answered_before.insert(*name, answered);
+        }
+
+        let result = create();
+
+        let mut backed_up = Vec::new();
+        for (name, answered) in answered_before {
+            if let Some(ledger) = self.with_ledger(name, |ledger| ledger.clone()) {
+                backed_up.push(BackedUpTopic {
+                    name,
+                    answered,
+                    ledger,
+                    ended_ms: now_ms(),
+                });
+            }
+        }
+        (result, backed_up)
+    }
+
+    /// Reads a partition of a restored topic. Its retention is paused, so it must have all that its backup had.
+    pub(crate) fn audit_restored(
+        &self,
+        topic: &'static str,
+        partition: usize,
+        source: &BackedUpTopic,
+    ) -> Audit {
+        let Some(read) = self.shared.read_partition(topic, partition as i32) else {
+            return Audit::Unanswered;
         };
-        Audit::Lost(format!(
-            "{} acknowledged records of {topic}/{partition} are gone before their retention: offsets {} to {}, written {} to {} ms ago",
-            lost.len(),
-            first.offset,
-            last.offset,
-            first.age_ms,
-            last.age_ms
-        ))
+
+        let mut ledger = source.ledger.clone();
+        let lost = ledger.find_lost(
+            partition,
+            source.answered[partition],
+            &read,
+            source.ended_ms,
+        );
+        describe_losses(topic, partition, &lost)
     }
 
     /// Returns whether the coordinator has acknowledged the one commit of the idle group.
@@ -301,6 +352,20 @@ impl Shared {
         }
         Some(read)
     }
+}
+
+fn describe_losses(topic: &str, partition: usize, lost: &[Lost]) -> Audit {
+    let (Some(first), Some(last)) = (lost.first(), lost.last()) else {
+        return Audit::Intact;
+    };
+    Audit::Lost(format!(
+        "{} acknowledged records of {topic}/{partition} are gone before their retention: offsets {} to {}, written {} to {} ms ago",
+        lost.len(),
+        first.offset,
+        last.offset,
+        first.age_ms,
+        last.age_ms
+    ))
 }
 
 fn send_record(
