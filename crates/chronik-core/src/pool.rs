@@ -17,7 +17,18 @@ const WARNING_PERCENT: u128 = 80;
 const CLIENT_ID_CHARS: usize = 64;
 
 /// The account that an entry of a pool is charged to. The default stands for entries without a known owner.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct Tenant(Arc<str>);
 
 /// How much of a pool each tenant holds, in the unit of that pool.

@@ -104,6 +104,17 @@ impl Catalog {
             .map_or(Ok(()), |feature| self.require(feature))
     }
 
+    /// Returns the catalog that a backup stores. Its records are newer than this catalog, so the producer ids that are
+    /// taken come from `latest`.
+    pub(crate) fn copy_for_backup(&self, left_out: &[TopicId], latest: &Catalog) -> Catalog {
+        let mut copy = self.clone();
+        copy.next_producer_id = self.next_producer_id.max(latest.next_producer_id);
+        for topic in left_out {
+            copy.topics.remove(*topic);
+        }
+        copy
+    }
+
     /// Encodes the whole state, for a snapshot or a checkpoint.
     ///
     /// The feature level precedes the derived encoding, so that a program can refuse a level that it does not support

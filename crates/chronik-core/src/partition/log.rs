@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use chronik_records::Marker;
 use chronik_records::batch::{self, BatchHeader};
+use serde::{Deserialize, Serialize};
 
 use super::control::Control;
 use super::manifest::{Change, Manifest, Object};
@@ -61,7 +62,7 @@ struct Recorded {
 }
 
 /// A leader epoch (its Raft term) and its start offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochStart {
     pub epoch: i32,
     pub offset: i64,

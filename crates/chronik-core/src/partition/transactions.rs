@@ -209,6 +209,14 @@ impl Transactions {
         self.settled_below = self.settled_below.min(end_offset);
     }
 
+    /// Returns the state for a backup that ends at `end_offset`, which is at most the last stable offset.
+    pub(crate) fn copy_below(&self, end_offset: i64) -> Transactions {
+        let mut copy = self.clone();
+        copy.commit(u64::MAX);
+        copy.abandon(end_offset);
+        copy
+    }
+
     pub(super) fn retain_open(&mut self, keeps: impl Fn(&OpenTransaction) -> bool) {
         for (id, removed) in self
             .open
@@ -231,7 +239,7 @@ impl Transactions {
         self.aborted = AbortedList::default();
     }
 
-    pub(super) fn encode(&self, out: &mut Writer) {
+    pub(crate) fn encode(&self, out: &mut Writer) {
         out.count(self.open.len());
         for transaction in self.open.values() {
             transaction.encode(out);
@@ -245,7 +253,7 @@ impl Transactions {
         out.i64(self.markers_end).i64(self.settled_below);
     }
 
-    pub(super) fn decode(input: &mut Reader<'_>) -> Result<Transactions, WireError> {
+    pub(crate) fn decode(input: &mut Reader<'_>) -> Result<Transactions, WireError> {
         let open = read_all(input, OpenTransaction::BYTES, OpenTransaction::decode)?;
         let ending = read_all(input, OpenTransaction::BYTES + 16, |input| {
             Ok(Ending {

@@ -8,12 +8,14 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | `backup` | restore points: their format, their keys and their schedule |
 //! | `config` | the settings of a topic and of the node |
 //! | `retention` | what leaves the local disk, and what leaves the bucket |
 //! | `uploader`, `job` | the leader's decisions, and the work that it gives to the owner of the I/O |
 //! | `upkeep` | which manifest entries are merged, rewritten, put into a page or taken out of one |
 //! | `delay` | the wait before a deletion |
 
+pub mod backup;
 mod config;
 mod delay;
 mod job;

@@ -25,10 +25,8 @@ use crate::raft::MAX_POSITION;
 use crate::wire::{Reader, WireError, Writer};
 
 pub use change::Change;
-#[cfg(test)]
-pub(crate) use object::checksum;
-pub(crate) use object::total_bytes;
 pub use object::{DamagedPage, Object, ObjectName};
+pub(crate) use object::{checksum, is_valid_list, total_bytes};
 
 /// What a partition has in the bucket. It depends on the committed control entries alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,7 +201,7 @@ impl Manifest {
 
     pub(crate) fn decode(input: &mut Reader<'_>) -> Result<Manifest, WireError> {
         let manifest: Manifest = input.value(MAX_ENCODED_BYTES)?;
-        if !object::is_valid_list(&manifest.entries) {
+        if !is_valid_list(&manifest.entries) {
             return Err(input.unknown("list of objects", manifest.entries.len() as u64));
         }
 

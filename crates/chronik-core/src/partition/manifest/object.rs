@@ -146,7 +146,7 @@ impl Object {
 }
 
 /// Whether the objects are valid, in log order and without an overlap.
-pub(super) fn is_valid_list(objects: &[Object]) -> bool {
+pub(crate) fn is_valid_list(objects: &[Object]) -> bool {
     let is_ordered = objects.is_sorted_by(|object, next| object.next_offset <= next.first_offset());
     is_ordered && objects.iter().all(Object::is_valid)
 }

@@ -1,0 +1,79 @@
+//! The keys of backups below a cluster's address, and what a listing of them means.
+//!
+//! The bucket alone says which backups exist, so a node with an outdated catalog cannot overlook one. A backup begins
+//! with an *intent*, an object that is stored before any manifest is read. An object that the backup names therefore
+//! leaves its manifest after the intent exists, and a deletion that lists the backups after it was planned finds the intent.
+//! The intent stays when the root is stored, because a listing is not atomic and might otherwise miss both.
+
+use std::collections::BTreeSet;
+
+/// The prefix of roots and intents.
+pub const BACKUPS: &str = "backups";
+/// The prefix of parts, which the frequent listing of the roots need not include.
+pub const PARTS: &str = "backup-parts";
+/// A verification notes each damaged object here, under the object's own key. The next backup then does not trust it.
+pub const DAMAGE_NOTES: &str = "damaged";
+
+/// The ids of the backups at one address. A later backup has a higher id.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    pub complete: BTreeSet<u64>,
+    /// These have an intent and no root. They may come to name any object, so none may be deleted.
+    pub unfinished: BTreeSet<u64>,
+}
+
+impl Listing {
+    /// Ignores keys that are neither a root nor an intent.
+    pub fn from_keys<'a>(keys: impl IntoIterator<Item = &'a str>) -> Listing {
+        let mut complete = BTreeSet::new();
+        let mut unfinished = BTreeSet::new();
+        for key in keys {
+            let digits = key.trim_matches(|letter: char| !letter.is_ascii_digit());
+            let Ok(id) = digits.parse::<u64>() else {
+                continue;
+            };
+            if key == root_key(id) {
+                complete.insert(id);
+            } else if key == intent_key(id) {
+                unfinished.insert(id);
+            }
+        }
+
+        unfinished.retain(|id| !complete.contains(id));
+        Listing {
+            complete,
+            unfinished,
+        }
+    }
+
+    /// Returns the id for a new backup: the time, unless an earlier backup was made by a clock that was ahead.
+    pub fn next_id(&self, now_ms: u64) -> u64 {
+        let highest = self.complete.last().max(self.unfinished.last());
+        highest.map_or(now_ms, |id| now_ms.max(id.saturating_add(1)))
+    }
+}
+
+pub fn root_key(id: u64) -> String {
+    format!("{BACKUPS}/{id}.backup")
+}
+
+pub fn intent_key(id: u64) -> String {
+    format!("{BACKUPS}/{id}.started")
+}
+
+pub fn part_key(id: u64, part: u64) -> String {
+    format!("{PARTS}/{id}/{part:016x}")
+}
+
+/// Returns the backup that a part belongs to.
+pub fn parse_part_key(key: &str) -> Option<u64> {
+    let (id, _) = key
+        .strip_prefix(PARTS)?
+        .strip_prefix('/')?
+        .split_once('/')?;
+    id.parse().ok()
+}
+
+pub fn damage_note_key(object_key: &str) -> String {
+    format!("{DAMAGE_NOTES}/{object_key}")
+}

@@ -1,0 +1,30 @@
+//! Backups: restore points in the bucket, which name the objects that the partitions had at one time.
+//!
+//! A backup copies no records. It consists of *sections* with the catalog, the consumer offsets and the objects of each
+//! partition. The sections are packed into a few *parts*, which are objects in the bucket. The *root* says where each
+//! section is. It is stored last, so a backup exists either completely or not at all.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `contents` | what a backup holds of partitions, topics and consumer groups |
+//! | `format` | the root, the sections, and the writer that packs them |
+//! | `layout` | the keys in the bucket, and what a listing of them means |
+//! | `schedule` | when a backup is due, and which ones expire |
+
+mod contents;
+mod format;
+pub mod layout;
+mod schedule;
+
+#[cfg(test)]
+mod tests;
+
+pub use contents::{
+    CommittedOffset, GroupOffsets, PartitionBackup, TopicBackup, TopicOffsets, Totals,
+};
+pub use format::{
+    Backup, BackupWriter, DamagedBackup, Part, PartitionSection, Section, decode_partitions,
+    decode_value, encode_value,
+};
+pub use layout::Listing;
+pub use schedule::Schedule;

@@ -1,0 +1,57 @@
+//! When a backup is due or overdue, and which backups expire.
+
+use super::format::Backup;
+
+/// A backup that seems to come from further in the future than this was made by a wrong clock.
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+
+/// The settings `backup.every` and `backup.keep`. All methods take the readable backups, oldest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Schedule {
+    pub every_ms: Option<u64>,
+    pub keep: usize,
+}
+
+impl Schedule {
+    /// A backup that a command has created does not postpone the next scheduled one.
+    pub fn is_due(&self, backups: &[&Backup], now_ms: u64) -> bool {
+        let Some(every_ms) = self.every_ms else {
+            return false;
+        };
+        let Some(newest) = backups.iter().rfind(|backup| backup.is_scheduled) else {
+            return true;
+        };
+
+        let is_from_future = newest.created_ms > now_ms.saturating_add(MAX_CLOCK_SKEW_MS);
+        is_from_future || now_ms.saturating_sub(newest.created_ms) >= every_ms
+    }
+
+    /// Whether a whole interval has passed since a backup became due. Without any backup, one failure is enough.
+    pub fn is_overdue(&self, backups: &[&Backup], has_failed: bool, now_ms: u64) -> bool {
+        let Some(every_ms) = self.every_ms else {
+            return false;
+        };
+        match backups.last() {
+            Some(newest) => now_ms.abs_diff(newest.created_ms) > every_ms.saturating_mul(2),
+            None => has_failed,
+        }
+    }
+
+    /// Returns the ids of the backups that newer ones have replaced.
+    ///
+    /// Age alone expires nothing, so neither a wrong clock nor failing backups can remove the last good one. Scheduled
+    /// backups and the others are counted separately; otherwise a script that creates backups in a loop would push out
+    /// the whole history.
+    pub fn find_expired(&self, backups: &[&Backup]) -> Vec<u64> {
+        let mut expired = Vec::new();
+        for is_scheduled in [true, false] {
+            let newest_first = backups
+                .iter()
+                .rev()
+                .filter(|backup| backup.is_scheduled == is_scheduled);
+            expired.extend(newest_first.skip(self.keep.max(1)).map(|backup| backup.id));
+        }
+        expired.sort_unstable();
+        expired
+    }
+}
