@@ -2,6 +2,7 @@
 
 mod acls;
 mod admin;
+mod client_certificates;
 mod ctl;
 mod foreign;
 mod kafka_tools;

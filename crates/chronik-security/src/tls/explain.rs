@@ -6,6 +6,7 @@ use std::io;
 use rustls::InvalidMessage::{InvalidContentType, UnknownProtocolVersion};
 use rustls::{AlertDescription, CertificateError};
 
+use super::client_verifier::Refusal;
 use crate::certificate::format_time;
 
 /// The explanation for a plaintext client whose first response [`starts_tls_record`].
@@ -74,6 +75,10 @@ fn explain_certificate(error: &CertificateError) -> String {
         InvalidPurpose | InvalidPurposeContext { .. } => {
             "lacks the key usage for its role; a server needs serverAuth and a client needs clientAuth".to_owned()
         }
+        UnsupportedSignatureAlgorithmContext { .. } | UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "is signed in a way that is not supported, such as with SHA-1 or by a P-521 key; issue it again with SHA-256, from a CA with a P-256, P-384 or RSA key".to_owned()
+        }
+        Other(cause) if cause.0.is::<Refusal>() => cause.0.to_string(),
         other => format!("is not valid ({other}); issue a new one"),
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Every configuration uses `ring`, offers TLS 1.3 and 1.2, and accepts no early data.
 
+mod client_verifier;
 mod explain;
 mod files;
 mod set;

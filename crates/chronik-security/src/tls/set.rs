@@ -12,6 +12,7 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVeri
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
+use super::client_verifier::ClientVerifier;
 use super::explain::explain_rustls;
 use super::{Fingerprint, TlsError, has_exact_name, provider, server_name};
 use crate::certificate::{Description, format_time, now};
@@ -231,13 +232,16 @@ impl TlsSet {
     ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let missing = "certificates of clients and nodes cannot be verified without a CA; set `ca`";
         let roots = self.roots.clone().ok_or_else(|| TlsError::new(missing))?;
-        let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider())
+        let mut builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .with_crls(self.crls.clone())
             .allow_unknown_revocation_status();
         if is_optional {
             builder = builder.allow_unauthenticated();
         }
-        builder.build().map_err(unusable)
+
+        let standard = builder.build().map_err(unusable)?;
+        let verifier = ClientVerifier::new(standard, roots, &self.crls).map_err(unusable)?;
+        Ok(Arc::new(verifier))
     }
 
     fn server_verifier(&self) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
