@@ -1,11 +1,11 @@
 //! ListTransactions: the transactional ids that this node coordinates.
 
 use chronik_core::transaction_coordinator::{Description, Filter, Phase};
+use chronik_regex::{Regex, compile_anchored};
 use kafka_protocol::messages::list_transactions_response::TransactionState;
 use kafka_protocol::messages::{
     ListTransactionsRequest, ListTransactionsResponse, ProducerId, TransactionalId,
 };
-use regex_lite::{Regex, RegexBuilder};
 
 use super::convert::text;
 use crate::kafka::authorization::{self, Access};
@@ -89,16 +89,10 @@ async fn list(
     Ok(listed)
 }
 
-/// A pattern must match the whole id. It is first compiled alone, so that it cannot close the enclosing group.
+/// A pattern must match the whole id.
 fn compile(pattern: &str) -> Result<Regex, ErrorCode> {
-    let build = |text: &str| {
-        let built = RegexBuilder::new(text)
-            .size_limit(COMPILED_BYTES_MAX)
-            .build();
-        built.ok()
-    };
-    let valid = Some(pattern)
-        .filter(|pattern| pattern.len() <= PATTERN_BYTES_MAX && build(pattern).is_some());
-    let whole = valid.and_then(|pattern| build(&format!("^(?:{pattern})$")));
-    whole.ok_or(ErrorCode::InvalidRegularExpression)
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(ErrorCode::InvalidRegularExpression);
+    }
+    compile_anchored(pattern, COMPILED_BYTES_MAX).map_err(|_| ErrorCode::InvalidRegularExpression)
 }

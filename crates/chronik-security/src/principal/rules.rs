@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use regex_lite::{Captures, Regex, RegexBuilder};
+use chronik_regex::{Captures, Regex, compile, compile_anchored};
 
 use super::Error;
 use crate::sasl::check_user;
@@ -93,15 +93,10 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
         _ => return Err(syntax.to_owned()),
     };
 
-    let compile = |pattern: &str| {
-        let compiled = RegexBuilder::new(pattern)
-            .size_limit(MAX_COMPILED_PATTERN_BYTES)
-            .build();
-        compiled.map_err(|error| format!("invalid pattern: {error}"))
-    };
-    let search = compile(pattern)?;
+    let explain = |error: chronik_regex::Error| format!("invalid pattern: {error}");
+    let search = compile(pattern, MAX_COMPILED_PATTERN_BYTES).map_err(explain)?;
     let replace = Replace {
-        whole: compile(&format!(r"\A(?:{pattern})\z"))?,
+        whole: compile_anchored(pattern, MAX_COMPILED_PATTERN_BYTES).map_err(explain)?,
         replacement: parse_replacement(replacement, &search).ok_or(
             "a `$` in the replacement names no group of the pattern; write `\\$` for a dollar sign",
         )?,

@@ -4,9 +4,9 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use chronik_regex::{Regex, compile_anchored};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use regex_lite::{Regex, RegexBuilder};
 
 use crate::catalog::{Catalog, Topic};
 
@@ -34,12 +34,12 @@ pub(super) fn compile(pattern: &str) -> Option<(Regex, usize)> {
         return None;
     }
 
-    let build = |pattern: &str, bytes| RegexBuilder::new(pattern).size_limit(bytes).build().ok();
-    let anchored = format!("^(?:{pattern})$");
     COMPILED_BYTES.into_iter().find_map(|bytes| {
-        // On its own first: `a)|(b` would be valid between the anchors, and escape them.
-        build(pattern, bytes).filter(|regex| regex.captures_len() <= 1 + GROUPS_MAX)?;
-        Some((build(&anchored, bytes)?, bytes))
+        let regex = compile_anchored(pattern, bytes).ok()?;
+        if regex.captures_len() > 1 + GROUPS_MAX {
+            return None;
+        }
+        Some((regex, bytes))
     })
 }
 
