@@ -68,6 +68,11 @@ impl Identity {
         }
     }
 
+    pub(super) fn with_super_user(mut self, is_super_user: bool) -> Identity {
+        self.is_super_user = is_super_user;
+        self
+    }
+
     pub(super) fn with_groups(mut self, names: &[String]) -> Identity {
         self.groups = names.iter().map(|name| Principal::group(name)).collect();
         self

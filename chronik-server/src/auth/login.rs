@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{Auth, Identity, Method, Unavailable, passwords};
 use crate::audit::Outcome;
 use crate::clock;
+use crate::config::ADMIN_PORT;
 
 /// The least time that a failed login takes. It also hides whether the user exists, and with how many iterations.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
@@ -47,7 +48,10 @@ impl Auth {
     ) -> Result<Identity, LoginError> {
         let connection = Identity::anonymous(listener, address);
         let Some(certificate) = certificates.first() else {
-            return Ok(connection);
+            // Any client reaches the admin port without credentials, also where every Kafka listener requires them.
+            let is_super_user = &**connection.listener() != ADMIN_PORT
+                && self.is_super_user(connection.principal().as_str());
+            return Ok(connection.with_super_user(is_super_user));
         };
         let attempt = Attempt::new(self, &connection, Method::Certificate);
         let user = principal::subject(certificate).and_then(|subject| self.0.rules.map(&subject));

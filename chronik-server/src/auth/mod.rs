@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use chronik_core::security::{
-    AuthorizationMode, Decision, Operation, Requester, Resource, ResourceType, Role,
+    AuthorizationMode, Decision, Operation, Principal, Requester, Resource, ResourceType, Role,
 };
 use chronik_security::principal::Rules;
 use tokio::sync::watch;
@@ -119,6 +119,15 @@ pub fn warnings(config: &Config) -> Vec<String> {
         warnings.push(
             "neither `security.super_users` nor `security.bootstrap_user_file` is set, \
              so a new cluster has no administrator who can log in over TLS; set one of them"
+                .to_owned(),
+        );
+    }
+
+    let super_users = &config.security.super_users.0;
+    if super_users.contains(&Principal::anonymous().to_string()) {
+        warnings.push(
+            "`security.super_users` has User:ANONYMOUS, so Kafka clients without a login bypass all ACLs; \
+             remove it if only Kafka's brokers needed it"
                 .to_owned(),
         );
     }

@@ -426,7 +426,7 @@ impl Value for Principals {
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let rejection = ValueError::Syntax {
-            expected: "principals like User:admin or User:CN=admin,O=example, other than User:ANONYMOUS and User:*",
+            expected: "principals like User:admin or User:CN=admin,O=example, other than User:*",
         };
         let mut principals: Vec<String> = Vec::new();
 
@@ -445,7 +445,7 @@ impl Value for Principals {
 
         if principals
             .iter()
-            .any(|principal| matches!(principal.as_str(), "User:" | "User:*" | "User:ANONYMOUS"))
+            .any(|principal| matches!(principal.as_str(), "User:" | "User:*"))
         {
             return Err(rejection);
         }

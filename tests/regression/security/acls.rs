@@ -24,7 +24,7 @@ use serde_json::Value;
 
 use crate::support::fetch_session::Session;
 use crate::support::partitions::try_append;
-use crate::support::security::{log_in, secured_broker};
+use crate::support::security::{connector, log_in, secured_broker};
 use crate::support::wire::Wire;
 use crate::support::{Broker, server, test_dir};
 
@@ -99,6 +99,28 @@ fn a_client_can_do_only_what_its_acls_allow() {
     assert_eq!(session.fetch(&[])[0].error_code, TOPIC_DENIED);
     assert_eq!(allow(&mut admin, &[READ]), [0]);
     assert_eq!(session.fetch(&[])[0].error_code, 0);
+    broker.finish();
+}
+
+#[test]
+fn an_anonymous_super_user_bypasses_acls_but_has_no_admin_role() {
+    let (mut broker, security) =
+        secured_broker(|options| options.with_listener("open", "plaintext"));
+    broker.set("security.super_users", "User:admin;User:ANONYMOUS");
+    broker.kill_and_restart();
+
+    let mut client = Wire::connect_to(broker.listener("open"));
+    assert_eq!(allow(&mut client, &[READ]), [0]);
+
+    let without_login = log_in(broker.kafka_address(), &security.anonymous()).unwrap();
+    assert!(!Wire::from(without_login).gets_response(7, &create_request(&["t"])));
+
+    let admin = probe::Endpoint::new(
+        broker.admin_address().unwrap(),
+        &connector(&security.anonymous()),
+    );
+    let (status, body) = probe::http_post(&admin, "/v1/topics/create", r#"{"name":"t"}"#).unwrap();
+    assert_eq!(status, 401, "{body}");
     broker.finish();
 }
 

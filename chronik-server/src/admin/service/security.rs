@@ -431,9 +431,13 @@ impl<'a> SecurityService<'a> {
             principal: principal.to_string(),
             role: role.to_string(),
         });
+
+        // The anonymous user has no role, even as a super user.
+        let mut super_users = self.local.super_users().to_vec();
+        super_users.retain(|user| user != Principal::anonymous().as_str());
         Ok(RoleList {
             bindings: bindings.collect(),
-            super_users: self.local.super_users().to_vec(),
+            super_users,
         })
     }
 

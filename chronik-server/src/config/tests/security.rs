@@ -160,10 +160,7 @@ fn contradictions_name_their_line_and_the_fix() {
             "security.super_users = ['User:a', 'b']",
             "principals like User:admin",
         ),
-        (
-            "security.super_users = ['User:ANONYMOUS']",
-            "other than User:ANONYMOUS",
-        ),
+        ("security.super_users = ['User:*']", "other than User:*"),
     ] {
         let rejection = rejection(file);
         assert!(rejection.contains(expected), "{file}: {rejection}");
