@@ -157,7 +157,7 @@ config_table! {
     security: Security {
         /// Whether the node starts although a port that is not bound to loopback lacks TLS or authentication; the flag `--insecure` says the same. Any host that reaches such a port can read and destroy data.
         insecure: bool = "false", change Restart;
-        /// Principals that bypass ACLs and have the admin role, like `User:admin` or `User:CN=admin,O=example`. With a certificate they also work without a quorum.
+        /// Principals that bypass ACLs and have the admin role, like `User:admin` or `User:CN=admin,O=example`. With a certificate they also work without a quorum. `User:ANONYMOUS` applies only on Kafka listeners, and has no role.
         super_users: Principals = "", change Restart;
         /// File with one line `NAME:PASSWORD`: the first administrator of a new cluster, as a SCRAM user. It is read only until the cluster is formed, and can then be deleted.
         bootstrap_user_file: Option<PathBuf> = "", change Immutable;
@@ -257,7 +257,7 @@ config_table! {
         auto_create: bool = "true", change Restart;
         /// Number of partitions of a topic that is created automatically or without a partition count.
         default_partitions: u32 = "4", range "1" to "10000", change Restart;
-        /// Whether a new topic that asks for 2 replicas gets 3 if the cluster has 3 nodes that are not drained: under Raft, 2 replicas tolerate no failure. Explicit assignments are never changed.
+        /// Whether a new topic that asks for 2 replicas gets 3 if the cluster has 3 nodes that are not drained: under Raft, 2 replicas tolerate no failure. A Kafka client's reassignment that changes the factor to 2 is then refused. Explicit assignments of a new topic are never changed.
         raise_replication_factor: bool = "true", change Restart;
     }
 

@@ -264,6 +264,7 @@ fn fetch_errors(cluster: &Cluster, node: usize, is_over: &AtomicBool) -> Vec<i16
 fn three_racks() -> (Cluster, TestDir) {
     let dir = test_dir();
     let mut cluster = tolerant_options(&dir)
+        .with("topic.raise_replication_factor", "false")
         .with_numbered("node.rack", "rack-")
         .cluster(ALL.len())
         .unwrap_or_else(|refused| panic!("{refused}"));

@@ -6,17 +6,23 @@ use std::process::Command;
 use chronik_client::requests::new_topic;
 use chronik_client::topic_name;
 use chronik_local::{Cluster, probe};
+use kafka_protocol::messages::create_partitions_request::{
+    CreatePartitionsAssignment, CreatePartitionsTopic,
+};
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{BrokerId, MetadataRequest};
+use kafka_protocol::messages::{BrokerId, CreatePartitionsRequest, MetadataRequest};
 
 use crate::support::batches::batch;
 use crate::support::partitions::try_append;
+use crate::support::reassignment::{reassign_of, reassignment_request};
 use crate::support::topics::{alter_configs, create, create_topic, describe_configs};
 use crate::support::wire::Wire;
 use crate::support::{Broker, chronikctl, is_kafka_the_target, test_dir, tolerant_options};
 
 const MESSAGE_TOO_LARGE: i16 = 10;
+const INVALID_REPLICATION_FACTOR: i16 = 38;
+const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 
 /// Every topic config of Kafka 4.3.
 const CONFIGS: [(&str, &str); 33] = [
@@ -112,6 +118,19 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
     broker.finish();
 }
 
+/// A tool that copies the described configs into Kafka must not make it fsync every record.
+#[test]
+fn the_flush_configs_have_the_defaults_of_kafka() {
+    let broker = Broker::start();
+    let mut wire = Wire::connect(&broker);
+    create_topic(&mut wire, "plain", &[]);
+
+    let configs = describe_configs(&mut wire, "plain");
+    assert_eq!(configs["flush.messages"], i64::MAX.to_string());
+    assert_eq!(configs["flush.ms"], i64::MAX.to_string());
+    broker.finish();
+}
+
 #[test]
 fn max_message_bytes_above_the_limit_acts_as_the_limit() {
     let broker = Broker::start();
@@ -161,6 +180,30 @@ fn two_replicas_become_three_unless_they_are_assigned() {
     let log = fs::read_to_string(cluster.node(1).log()).unwrap();
     assert!(log.contains("raised from 2 to 3"));
 
+    // A tool whose manifest says 2 takes the third replica for drift, and assigns two nodes to new partitions.
+    let response = wire.call(0, &reassignment_request("requested", &[0], &[1, 2]));
+    let refusal = &response.responses[0].partitions[0];
+    assert_eq!(refusal.error_code, INVALID_REPLICATION_FACTOR);
+    assert!(
+        refusal
+            .error_message
+            .as_deref()
+            .unwrap()
+            .contains("factor to 3")
+    );
+    assert_eq!(replicas("requested"), 3);
+
+    let two = CreatePartitionsAssignment::default().with_broker_ids(vec![BrokerId(1), BrokerId(2)]);
+    let grown = CreatePartitionsTopic::default()
+        .with_name(topic_name("requested"))
+        .with_count(7)
+        .with_assignments(Some(vec![two]));
+    let response = wire.call(
+        3,
+        &CreatePartitionsRequest::default().with_topics(vec![grown]),
+    );
+    assert_eq!(response.results[0].error_code, INVALID_REPLICA_ASSIGNMENT);
+
     let auto = MetadataRequestTopic::default().with_name(Some(topic_name("auto")));
     let request = MetadataRequest::default().with_topics(Some(vec![auto]));
     wire.call(9, &request.with_allow_auto_topic_creation(true));
@@ -195,6 +238,9 @@ fn two_replicas_become_three_unless_they_are_assigned() {
         findings.contains("assigned/0: on nodes 1 and 2"),
         "{findings}"
     );
+
+    // A partition that has two replicas can still be reassigned.
+    reassign_of(&cluster, "assigned", 1, &[0], &[2, 1]);
     cluster.stop().unwrap();
 }
 

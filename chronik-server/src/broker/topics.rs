@@ -57,7 +57,7 @@ pub enum AddPartitionsError {
     #[error("a topic has at most {MAX_PARTITIONS} partitions, not {0}")]
     Partitions(u32),
     #[error(
-        "the assignment must list the same number of distinct, existing nodes for each new partition"
+        "the assignment must list as many distinct, existing nodes for each new partition as the topic has replicas"
     )]
     Assignment,
     #[error(transparent)]
@@ -242,6 +242,15 @@ impl Topics {
         ))
     }
 
+    /// Returns the replication factor that a topic gets if it asks for this one.
+    pub fn raise_factor(&self, view: &View, requested: u32) -> u32 {
+        if self.settings.raise_replication_factor {
+            placement::fault_tolerant_factor(&view.catalog, requested)
+        } else {
+            requested
+        }
+    }
+
     fn requested_factor(&self, spec: &TopicSpec) -> u32 {
         let factor = spec
             .replication_factor
@@ -321,11 +330,11 @@ impl Topics {
         let added = total as usize - present;
         let view = self.metadata.view();
         self.check_partition_cap(&view, &topic.name, topic.internal, added)?;
+        let factor = topic
+            .partitions
+            .first()
+            .map_or(1, |partition| partition.replicas.len());
         if assignments.is_empty() {
-            let factor = topic
-                .partitions
-                .first()
-                .map_or(1, |partition| partition.replicas.len());
             let zones = topic.config(LEADER_ZONES).map(str::to_owned);
             let placed = run_placement(added, move || {
                 let is_unreachable = is_avoided(&view);
@@ -336,8 +345,10 @@ impl Topics {
             return placed.await.ok_or(AddPartitionsError::Assignment);
         }
 
-        let placed = check_assignments(&view, assignments).filter(|placed| placed.len() == added);
-        placed.ok_or(AddPartitionsError::Assignment)
+        if assignments.len() != added || assignments[0].len() != factor {
+            return Err(AddPartitionsError::Assignment);
+        }
+        check_assignments(&view, assignments).ok_or(AddPartitionsError::Assignment)
     }
 
     /// Brings a topic to `total` partitions.
@@ -477,10 +488,7 @@ impl Topics {
         }
 
         let catalog = &view.catalog;
-        let mut factor = self.requested_factor(spec);
-        if self.settings.raise_replication_factor {
-            factor = placement::fault_tolerant_factor(catalog, factor);
-        }
+        let factor = self.raise_factor(view, self.requested_factor(spec));
 
         if catalog.nodes.is_empty() {
             // This node does not know its cluster yet.

@@ -146,7 +146,9 @@ fn a_reassignment_waits_while_its_target_has_no_live_majority() {
 fn a_learner_that_has_died_is_not_promoted() {
     // Raft takes a peer for active until its next quorum check, which this election timeout puts far away.
     let dir = test_dir();
-    let options = tolerant_options(&dir).with("raft.election_ticks", "100");
+    let options = tolerant_options(&dir)
+        .with("raft.election_ticks", "100")
+        .with("topic.raise_replication_factor", "false");
     let mut four = Three::of(options.cluster_with_joiners(1, 3).unwrap(), dir);
     await_voters(&four, "meta", &[1, 2, 3]);
     four.cluster.node_mut(4).start().unwrap();

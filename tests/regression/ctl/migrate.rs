@@ -29,10 +29,19 @@ fn check_and_verify_follow_a_migration_from_kafka() {
     let source = KafkaOptions::new(dir.path())
         .with("authorizer.class.name", authorizer)
         .with("super.users", "User:ANONYMOUS")
+        .with("ssl.client.auth", "required")
         .with("delegation.token.secret.key", "not a secret")
         .with("log.cleaner.delete.retention.ms", "1000")
         .start();
-    migrate(&source.unwrap(), &["DELEGATION_TOKENS", "DEFAULT_DIFFERS"]);
+    migrate(
+        &source.unwrap(),
+        &[
+            "CLIENT_CERTIFICATES",
+            "SUPER_USERS",
+            "DELEGATION_TOKENS",
+            "DEFAULT_DIFFERS",
+        ],
+    );
 }
 
 /// `also_found` are the codes that `check` must report for this source only.

@@ -92,6 +92,20 @@ pub(crate) fn reassign_of(
     partitions: &[i32],
     replicas: &[usize],
 ) {
+    let request = reassignment_request(topic, partitions, replicas);
+    let answer = Wire::connect_to(cluster.node(asked).kafka_address()).call(0, &request);
+    assert_eq!(answer.error_code, 0);
+
+    for row in &answer.responses[0].partitions {
+        assert_eq!(row.error_code, 0, "{:?}", row.error_message);
+    }
+}
+
+pub(crate) fn reassignment_request(
+    topic: &str,
+    partitions: &[i32],
+    replicas: &[usize],
+) -> AlterPartitionReassignmentsRequest {
     let replicas: Vec<BrokerId> = replicas
         .iter()
         .map(|id| BrokerId(i32::try_from(*id).unwrap()))
@@ -104,15 +118,9 @@ pub(crate) fn reassign_of(
     let topic = ReassignableTopic::default()
         .with_name(topic_name(topic))
         .with_partitions(partitions.collect());
-    let request = AlterPartitionReassignmentsRequest::default()
+    AlterPartitionReassignmentsRequest::default()
         .with_topics(vec![topic])
-        .with_timeout_ms(30_000);
-    let answer = Wire::connect_to(cluster.node(asked).kafka_address()).call(0, &request);
-    assert_eq!(answer.error_code, 0);
-
-    for row in &answer.responses[0].partitions {
-        assert_eq!(row.error_code, 0, "{:?}", row.error_message);
-    }
+        .with_timeout_ms(30_000)
 }
 
 pub(crate) fn await_settled(cluster: &Cluster, asked: usize) {

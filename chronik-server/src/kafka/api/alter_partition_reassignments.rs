@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use tracing::warn;
 
 use super::changes;
 use super::convert::{code_and_message, error_text, node_id, timeout};
@@ -16,6 +17,9 @@ use crate::audit::Event;
 use crate::broker::View;
 use crate::kafka::error_code::{ErrorCode, Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
+
+const TWO_REPLICAS: &str = "under Raft, 2 replicas tolerate no node failure; set the replication factor to 3 in the \
+    topic's definition (see topic.raise_replication_factor)";
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
@@ -28,7 +32,7 @@ pub(in crate::kafka) async fn handle(
     let mut checks = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
-            let wanted = wanted(&view, &topic.name, partition, may_change_factor);
+            let wanted = wanted(context, &view, &topic.name, partition, may_change_factor);
             checks.push(wanted.as_ref().err().cloned());
             events.extend(
                 wanted
@@ -37,6 +41,15 @@ pub(in crate::kafka) async fn handle(
             );
             moves.extend(wanted);
         }
+    }
+
+    // Sarama, which Terraform uses, shows only the error code.
+    if checks
+        .iter()
+        .flatten()
+        .any(|(_, message)| message == TWO_REPLICAS)
+    {
+        warn!(client = %context.client().address, "refused a reassignment: {TWO_REPLICAS}");
     }
 
     let change = match changes::begin(context, events).await {
@@ -112,6 +125,7 @@ fn event(context: &RequestContext, topic: &str, wanted: &Reassignment) -> Event 
 }
 
 fn wanted(
+    context: &RequestContext,
     view: &View,
     topic: &TopicName,
     requested: &ReassignablePartition,
@@ -130,6 +144,10 @@ fn wanted(
             );
             return Err((ErrorCode::InvalidReplicationFactor, message));
         }
+        // A tool that manages topics takes a raised replication factor for drift, and would undo it.
+        Some(nodes) if nodes.len() != factor && is_raised(context, view, nodes.len() as u32) => {
+            return Err((ErrorCode::InvalidReplicationFactor, TWO_REPLICAS.to_owned()));
+        }
         Some(nodes) => Destination::Nodes(nodes.iter().copied().map(node_id).collect()),
         None => Destination::Cancel,
     };
@@ -140,4 +158,8 @@ fn wanted(
         to,
         expected: Precondition::Anything,
     })
+}
+
+fn is_raised(context: &RequestContext, view: &View, factor: u32) -> bool {
+    context.broker().topics().raise_factor(view, factor) != factor
 }

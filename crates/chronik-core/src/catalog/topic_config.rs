@@ -186,7 +186,7 @@ pub const KEYS: &[ConfigKey] = &[
         name: "flush.messages",
         role: Role::Operator,
         kind: Kind::Long,
-        default: "1",
+        default: "9223372036854775807",
         allowed: Allowed::Range {
             min: 1,
             max: i64::MAX,
@@ -197,7 +197,7 @@ pub const KEYS: &[ConfigKey] = &[
         name: "flush.ms",
         role: Role::Operator,
         kind: Kind::Long,
-        default: "0",
+        default: "9223372036854775807",
         allowed: Allowed::Range {
             min: 0,
             max: i64::MAX,

@@ -49,6 +49,16 @@ const ALLOW_EVERYONE: Rule = Rule(
     "ALLOW_EVERYONE",
     "if it is true, allow User:* on the resources that have no ACL",
 );
+const CLIENT_CERTIFICATES: Rule = Rule(
+    Warning,
+    "CLIENT_CERTIFICATES",
+    "compare the clients' certificates with the table under Client certificates in docs/migrating.md",
+);
+const SUPER_USERS: Rule = Rule(
+    Info,
+    "SUPER_USERS",
+    "list them in security.super_users, with one that can log in for chronikctl",
+);
 const CONFIG_DIFFERS: Rule = Rule(
     Info,
     "BROKER_CONFIG_DIFFERS",
@@ -116,6 +126,15 @@ fn compare(old: &Configs, new: &Configs) -> Vec<(Rule, String, String)> {
             }
             ("delegation.token.secret.key" | "delegation.token.master.key", _) => {
                 (DELEGATION_TOKENS, "Chronik has no delegation tokens".into())
+            }
+            _ if key.ends_with("ssl.client.auth") && set != "none" => {
+                let message = "Chronik refuses P-521 keys, RSA keys below 2048 bits and SHA-1 signatures, and \
+                    accepts X.509 version 1 or CA:TRUE only if the issuer is in tls.ca";
+                (CLIENT_CERTIFICATES, message.into())
+            }
+            ("super.users", _) => {
+                let message = "as a super user, User:ANONYMOUS has no role on Chronik's admin port";
+                (SUPER_USERS, message.into())
             }
             // Kafka hides the value.
             ("allow.everyone.if.no.acl.found", _) => {

@@ -70,7 +70,7 @@ const RECORD_SIZE: Rule = Rule(
 const REPLICAS_RAISED: Rule = Rule(
     Warning,
     "REPLICATION_FACTOR",
-    "plan disk space for the additional replicas",
+    "plan disk space for the additional replicas, and ask for 3 in Terraform, topicctl or other manifests, which fail to apply 2",
 );
 const MAJORITY: Rule = Rule(
     Info,
