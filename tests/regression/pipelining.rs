@@ -23,8 +23,8 @@ const ERROR_OF_FETCH: usize = 4 + 4 + 2 + TOPIC.len() + 4 + 4;
 fn responses_are_sent_in_request_order() {
     let broker = started();
     let mut client = Client::connect(&broker);
-    // The fetch waits for a record at the end of the log; all later requests complete long before it.
-    client.send(FETCH, 4, 0, &fetch(0, 30_000));
+    // The fetch waits for a record at the end of the log; as in Kafka, the later requests wait for the fetch.
+    client.send(FETCH, 4, 0, &fetch(0, 300));
 
     for number in 1..=60 {
         match number % 3 {
@@ -36,8 +36,8 @@ fn responses_are_sent_in_request_order() {
     let (correlation_id, fetched) = client.receive();
     assert_eq!(correlation_id, 0);
     assert!(
-        fetched.ends_with(b"value\0"),
-        "the first record woke the fetch: {fetched:?}"
+        !fetched.ends_with(b"value\0"),
+        "a later request overtook the fetch: {fetched:?}"
     );
 
     let mut offsets = Vec::new();

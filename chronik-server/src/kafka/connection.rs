@@ -1,4 +1,4 @@
-//! One client connection: after its login, reads pipelined requests and responds in request order.
+//! One client connection: after its login, reads pipelined requests, and executes and answers them in order.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use super::login::Login;
 use super::outbox::Outbox;
 use super::quota::{Gate, QuotaExceeded};
 use super::request_context::{Client, RequestContext};
-use super::request_order::RequestOrder;
+use super::request_order::{RequestOrder, may_overlap};
 use super::unanswered::Unanswered;
 use super::{CHECKS_PER_TIMEOUT, KafkaContext, stopped};
 
@@ -99,7 +99,9 @@ impl ConnectionError {
             | ConnectionError::Reply(CloseReason::NoResponseMemory) => Closing::RequestCost,
             ConnectionError::Reply(CloseReason::FailedWithoutAck) => Closing::Unacknowledged,
             ConnectionError::Reply(CloseReason::StaleEndTxn) => Closing::StaleEndTxn,
-            ConnectionError::Reply(CloseReason::Isolated) => Closing::CutOff,
+            ConnectionError::Reply(CloseReason::Isolated | CloseReason::Starting) => {
+                Closing::CutOff
+            }
             ConnectionError::Reply(CloseReason::SessionExpired) => Closing::SessionExpired,
             ConnectionError::Reply(CloseReason::Unencodable(_) | CloseReason::NotAuthorized) => {
                 Closing::Network
@@ -233,7 +235,7 @@ async fn serve_requests(
                         state.kafka.auth().await_catalog(&state.client.identity).await?;
                         state.may_authorize = true;
                     }
-                    state.admission.submit(frame);
+                    state.submit_in_turn(frame);
                 }
                 None => timeout_check = state.no_more_requests(),
             },
@@ -291,6 +293,8 @@ struct ConnectionState {
     session_expires_at: Option<Instant>,
     /// The beginning of a re-authentication, which waits until all earlier requests are answered.
     handshake: Option<BytesMut>,
+    /// The request that starts when all earlier ones have completed. No other is read meanwhile.
+    waiting: Option<RequestFrame>,
     gate: Gate,
     admission: Admission,
     in_flight: InFlight<Reply>,
@@ -325,6 +329,7 @@ impl ConnectionState {
             may_authorize: false,
             session_expires_at,
             handshake: None,
+            waiting: None,
             in_flight: InFlight::new(),
             unanswered: Unanswered::default(),
             outbox: Outbox::new(),
@@ -345,6 +350,7 @@ impl ConnectionState {
     fn may_read(&self) -> bool {
         self.reading
             && self.handshake.is_none()
+            && self.waiting.is_none()
             && !self.admission.is_pending()
             && !self.order.is_reading_paused()
             && self.in_flight.len() < self.kafka.limits().connection.in_flight
@@ -368,6 +374,20 @@ impl ConnectionState {
         self.session_expires_at.is_some()
             && api_key(&frame.bytes) == Some(ApiKey::SaslHandshake as i16)
             && frame.bytes.len() <= HANDSHAKE_BYTES
+    }
+
+    /// A request waits for its turn before it is admitted, so that it holds no working memory behind a long poll.
+    fn submit_in_turn(&mut self, frame: RequestFrame) {
+        let api = api_key(&frame.bytes).and_then(|key| ApiKey::try_from(key).ok());
+        if let Some(api) = api
+            && let Some(running) = self.unanswered.running_api()
+            && !may_overlap(running, api)
+        {
+            self.unanswered.push(api, frame.bytes.len(), Instant::now());
+            self.waiting = Some(frame);
+        } else {
+            self.admission.submit(frame);
+        }
     }
 
     fn begin(&mut self, admitted: Admitted) -> Result<(), ConnectionError> {
@@ -416,6 +436,15 @@ impl ConnectionState {
             Outcome::Respond(response) => self.outbox.push(response),
             Outcome::Silent => {}
             Outcome::Close(reason) => return Err(reason.into()),
+        }
+
+        if self.in_flight.is_empty()
+            && let Some(frame) = self.waiting.take()
+        {
+            // It is counted again when it begins.
+            self.unanswered.pop();
+            self.active_at = Instant::now();
+            self.admission.submit(frame);
         }
         Ok(())
     }

@@ -2,11 +2,12 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::error;
 
 use super::api::{self, fetch::FetchRequest, produce::ProduceRequest};
@@ -22,6 +23,10 @@ use super::request_context::RequestContext;
 use super::request_order::RequestOrder;
 use super::versions::{self, Rule, SupportedApi};
 use crate::limits::{REQUEST_WORKING_BYTES, WORKING_MEMORY_WAIT};
+use crate::telemetry::metrics::Operation;
+
+/// How long a request waits for a starting node to catch up with the metadata log.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 
 /// A request that is not decoded yet. Every count in it is backed by bytes.
 pub(super) struct ValidatedRequest {
@@ -62,6 +67,10 @@ pub(super) enum CloseReason {
         "this node is isolated and its metadata may be stale; the client should ask another node"
     )]
     Isolated,
+    #[error(
+        "this node is starting and has not caught up with the metadata log; the client should ask another node"
+    )]
+    Starting,
     #[error("the request was not authorized")]
     NotAuthorized,
     #[error(
@@ -145,12 +154,15 @@ macro_rules! apis {
             if let Err(denied) = authorization::check_cluster_rule(&context) {
                 return Box::pin(async move { refuse(&context, &body, denied) });
             }
-            let commit = matches!(body, Body::OffsetCommit(_) | Body::TxnOffsetCommit(_)).then(|| order.commit());
-            let committed = matches!(body, Body::OffsetFetch(_)).then(|| order.committed());
             match body {
                 Body::Metadata(_) if api::metadata::is_refresh_on_isolated_node(&context) => {
                     context.span().fail("ISOLATED");
                     Box::pin(std::future::ready(Outcome::Close(CloseReason::Isolated)))
+                }
+                // A list of all topics has no place for an error, and an empty one would say that they were deleted.
+                Body::Metadata(request) if request.topics.is_none() && context.broker().view().catalog.nodes.is_empty() => {
+                    context.span().fail("STARTING");
+                    Box::pin(std::future::ready(Outcome::Close(CloseReason::Starting)))
                 }
                 Body::Produce(request) => api::produce::start(context, request, order),
                 Body::Fetch(request) => {
@@ -174,11 +186,11 @@ macro_rules! apis {
                     Box::pin(std::future::ready(respond(&context, response)))
                 }
                 $(Body::$api(request) => Box::pin(async move {
-                    if let Some(committed) = committed {
-                        committed.await;
+                    if !may_rely_on_catalog(&context).await {
+                        context.span().fail("STARTING");
+                        return Outcome::Close(CloseReason::Starting);
                     }
                     let response = api::$module::$handle(&context, *request).await;
-                    drop(commit);
                     if authorization::was_skipped(&context) {
                         error!(api = ?context.api(), "a handler skipped authorization, which is a bug; closing the connection");
                         return Outcome::Close(CloseReason::NotAuthorized);
@@ -281,6 +293,39 @@ fn has_error_for_cut_off(api: ApiKey) -> bool {
             | ApiKey::OffsetFetch
             | ApiKey::EndTxn
     )
+}
+
+/// Whether a starting node responds to this API before it has caught up with the metadata log.
+///
+/// Producers and consumers retry the errors that an empty or outdated catalog causes, and must be able to use partitions
+/// that have a leader while the metadata log has none. An admin client would take a missing topic or group for a fact.
+fn is_served_while_starting(api: ApiKey) -> bool {
+    has_error_for_cut_off(api)
+        || matches!(
+            api,
+            ApiKey::FindCoordinator
+                | ApiKey::OffsetCommit
+                | ApiKey::InitProducerId
+                | ApiKey::AddPartitionsToTxn
+                | ApiKey::AddOffsetsToTxn
+                | ApiKey::TxnOffsetCommit
+                | ApiKey::DescribeQuorum
+        )
+}
+
+/// Waits until the catalog is recent enough for the request. Returns false if that takes too long.
+async fn may_rely_on_catalog(context: &RequestContext) -> bool {
+    let broker = context.broker();
+    if is_served_while_starting(context.api()) || broker.view().is_caught_up {
+        return true;
+    }
+
+    let waited = timeout(CATCH_UP_WAIT, broker.await_caught_up()).await;
+    waited.unwrap_or_else(|_| {
+        let timeouts = &context.kafka().metrics().io.timeouts;
+        timeouts.at(Operation::CatalogCatchUp).increment();
+        false
+    })
 }
 
 /// Responds in place of the handler to a request that lacks its right on the cluster.

@@ -1,12 +1,20 @@
-//! Ordering between the requests of one connection. Only one fetch response is built at a time: a permit passes from
-//! fetch to fetch, together with the connection's fetch session and its record of where its client reads. An
-//! OffsetFetch sees the offsets that the same client committed before. No request is read while a produce request is
-//! being decompressed.
+//! The order in which the requests of one connection are executed.
+//!
+//! As in Kafka, a request starts when those before it have completed, so it sees what they did. The only exception is a
+//! run of requests of one API in [`PIPELINED`].
 
-use tokio::sync::{oneshot, watch};
+use kafka_protocol::messages::ApiKey;
+use tokio::sync::oneshot;
 
 use super::api::fetch::FetchSession;
 use crate::broker::ReadSession;
+
+/// The APIs whose requests overlap with others of the same API. Each keeps them in order by itself:
+///
+/// - Produce and OffsetCommit put their changes into a queue before the next request starts, and then share an fsync.
+///   One that needs another thread for that pauses the reading of requests.
+/// - A fetch waits for the [`FetchPermit`] of the previous one.
+const PIPELINED: [ApiKey; 3] = [ApiKey::Produce, ApiKey::OffsetCommit, ApiKey::Fetch];
 
 type Sessions = (ReadSession, Option<Box<FetchSession>>);
 
@@ -14,8 +22,6 @@ type Sessions = (ReadSession, Option<Box<FetchSession>>);
 #[derive(Debug)]
 pub(super) struct RequestOrder {
     last: oneshot::Receiver<Sessions>,
-    /// Each channel closes when its offset commit completes.
-    commits: Vec<watch::Receiver<()>>,
     /// Closes when the connection may read requests again.
     pause: Option<oneshot::Receiver<()>>,
 }
@@ -28,16 +34,16 @@ pub(super) struct FetchPermit {
     next: Option<oneshot::Sender<Sessions>>,
 }
 
+/// Whether a request may start while an earlier one of its connection is running.
+pub(super) fn may_overlap(running: ApiKey, next: ApiKey) -> bool {
+    running == next && PIPELINED.contains(&next)
+}
+
 impl RequestOrder {
     /// The first fetch does not wait.
     pub(super) fn new() -> Self {
         let (_, last) = oneshot::channel();
-        let commits = Vec::new();
-        Self {
-            last,
-            commits,
-            pause: None,
-        }
+        Self { last, pause: None }
     }
 
     /// The connection reads no further request until the result is dropped.
@@ -57,24 +63,6 @@ impl RequestOrder {
             _ = pause.await;
         }
         self.pause = None;
-    }
-
-    /// Registers an offset commit; drop the result when the commit completes.
-    pub(super) fn commit(&mut self) -> watch::Sender<()> {
-        self.commits.retain(|commit| commit.has_changed().is_ok());
-        let (running, commit) = watch::channel(());
-        self.commits.push(commit);
-        running
-    }
-
-    /// Resolves once all offset commits started so far have completed.
-    pub(super) fn committed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let commits = self.commits.clone();
-        async move {
-            for mut commit in commits {
-                while commit.changed().await.is_ok() {}
-            }
-        }
     }
 
     /// Joins the queue now and resolves when it is this fetch's turn. The caller must await it; otherwise the next
@@ -133,18 +121,5 @@ mod tests {
         assert!((&mut second).now_or_never().is_none());
         drop(first);
         assert!(second.now_or_never().is_some());
-    }
-
-    #[test]
-    fn an_offset_fetch_waits_for_earlier_commits() {
-        let mut order = RequestOrder::new();
-        let first = order.commit();
-        let second = order.commit();
-        let mut offsets = Box::pin(order.committed());
-        let _later = order.commit();
-        drop(first);
-        assert!((&mut offsets).now_or_never().is_none());
-        drop(second);
-        assert!(offsets.now_or_never().is_some());
     }
 }

@@ -42,10 +42,13 @@ impl Unanswered {
         self.bytes -= self.requests.pop_front().map_or(0, |request| request.bytes);
     }
 
+    /// The API of the oldest request. The others are of the same API, except for one that waits for its turn.
+    pub(super) fn running_api(&self) -> Option<ApiKey> {
+        self.requests.front().map(|request| request.api)
+    }
+
     pub(super) fn has_long_poll(&self) -> bool {
-        self.requests
-            .iter()
-            .any(|request| is_long_poll(request.api))
+        self.running_api().is_some_and(is_long_poll)
     }
 
     pub(super) fn needs_checking(&self) -> bool {
@@ -57,10 +60,9 @@ impl Unanswered {
     /// Also brings this connection's part of the node's count of stalled bytes up to date.
     pub(super) fn blocks_others(&mut self, budget: &RequestBudget, is_outbox_full: bool) -> bool {
         let now = Instant::now();
-        let is_stalled = |request: &Request| {
-            (is_long_poll(request.api) || is_outbox_full)
-                && now - request.arrived_at > STALL_TIMEOUT
-        };
+        let client_sets_pace = self.has_long_poll() || is_outbox_full;
+        let is_stalled =
+            |request: &Request| client_sets_pace && now - request.arrived_at > STALL_TIMEOUT;
         let stalled = self.requests.iter().filter(|request| is_stalled(request));
         let is_tolerated = stalled.map(|request| request.bytes).sum::<usize>() <= TOLERATED_BYTES;
 
@@ -97,11 +99,14 @@ mod tests {
         let mut produce = with(ApiKey::Produce, 1 << 20);
         let mut fetch = with(ApiKey::Fetch, 1 << 20);
         let mut small_fetch = with(ApiKey::Fetch, 200);
+        let mut behind_fetch = with(ApiKey::Fetch, 200);
+        behind_fetch.push(ApiKey::Produce, 1 << 20, Instant::now());
         let everything = budget.class_of(1).try_take(4 << 20).unwrap();
         assert!(!fetch.blocks_others(&budget, false));
 
         tokio::time::advance(2 * STALL_TIMEOUT).await;
         assert!(fetch.blocks_others(&budget, false));
+        assert!(behind_fetch.blocks_others(&budget, false));
         assert!(!small_fetch.blocks_others(&budget, false));
         assert!(!produce.blocks_others(&budget, false));
         assert!(produce.blocks_others(&budget, true));

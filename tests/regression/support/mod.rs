@@ -3,6 +3,7 @@
 //! Every helper that two test files need lives in this directory; a test file imports no other test file.
 
 pub(crate) mod admin_events;
+pub(crate) mod api_cases;
 pub(crate) mod attacks;
 pub(crate) mod batches;
 pub(crate) mod bench_load;

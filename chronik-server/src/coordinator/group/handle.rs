@@ -107,13 +107,7 @@ impl CoordinatorHandle {
         enlistment: Enlistment,
     ) -> Result<Vec<TopicOutcome>, GroupError> {
         let request = Request::CommitTransactionalOffsets(request, enlistment);
-        match self
-            .runtime
-            .send_during(leadership, request)
-            .await
-            .inspect(|reply| self.count_refusal(reply))
-            .map_err(group_error)?
-        {
+        match self.send_during(leadership, request).await? {
             Reply::CommitOffsets(response) => response,
             other => unreachable!("unexpected reply to CommitTransactionalOffsets: {other:?}"),
         }
@@ -148,12 +142,7 @@ impl CoordinatorHandle {
             .await
             .map_err(group_error)?;
         let request = Request::FetchOffsets(request);
-        match self
-            .runtime
-            .send_during(leadership, request)
-            .await
-            .map_err(group_error)?
-        {
+        match self.send_during(leadership, request).await? {
             Reply::FetchOffsets(response) => response,
             other => unreachable!("unexpected reply to FetchOffsets: {other:?}"),
         }
@@ -189,12 +178,24 @@ impl CoordinatorHandle {
     }
 
     async fn send(&self, group: String, request: Request) -> Result<Reply, GroupError> {
-        let reply = self
-            .runtime
-            .send(group, request)
-            .await
-            .map_err(group_error)?;
+        self.send_during(self.leadership(&group)?, request).await
+    }
+
+    async fn send_during(
+        &self,
+        leadership: Leadership,
+        request: Request,
+    ) -> Result<Reply, GroupError> {
+        let reply = self.runtime.send_during(leadership, request).await;
+        let reply = reply.map_err(group_error)?;
         self.count_refusal(&reply);
+
+        if is_final_refusal(&reply) {
+            self.runtime
+                .confirm(leadership)
+                .await
+                .map_err(group_error)?;
+        }
         Ok(reply)
     }
 
@@ -214,6 +215,33 @@ impl CoordinatorHandle {
             _ => return,
         };
         self.broker.metrics().pool.refusals.at(pool).increment();
+    }
+}
+
+/// Whether the reply has an error after which a client does not simply try again.
+fn is_final_refusal(reply: &Reply) -> bool {
+    match reply {
+        Reply::Join(Err(JoinError { error, .. }))
+        | Reply::Sync(Err(error))
+        | Reply::Heartbeat(Err(error))
+        | Reply::Leave(Err(error))
+        | Reply::ConsumerHeartbeat(Err(error))
+        | Reply::CommitOffsets(Err(error))
+        | Reply::FetchOffsets(Err(error))
+        | Reply::DeleteOffsets(Err(error))
+        | Reply::DeleteGroup(Err(error)) => !matches!(
+            error,
+            GroupError::NotCoordinator
+                | GroupError::CoordinatorLoadInProgress
+                | GroupError::CoordinatorNotAvailable
+                | GroupError::NoRoomForMembers
+                | GroupError::NoRoomForOffsets
+                | GroupError::RebalanceInProgress
+                | GroupError::MemberIdRequired
+        ),
+        Reply::Leave(Ok(members)) => members.iter().any(|member| member.error.is_some()),
+        Reply::Describe(description) => description.is_none(),
+        _ => false,
     }
 }
 

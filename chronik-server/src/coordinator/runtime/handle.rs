@@ -165,7 +165,14 @@ impl<M: StateMachine> RuntimeHandle<M> {
 
     /// Like [`Self::leadership`], once a majority has confirmed it: no other node has acknowledged a newer write.
     pub(crate) async fn confirm_leadership(&self, key: &str) -> Result<Leadership, RuntimeError> {
-        let leadership = self.leadership(key)?;
+        self.confirm(self.leadership(key)?).await
+    }
+
+    /// Has a majority confirm that this leadership still lasts.
+    ///
+    /// A refusal needs this, because it writes nothing. A coordinator that does not know yet that it was deposed would
+    /// otherwise refuse a member or an epoch that its successor has given out, and the client would not retry.
+    pub(crate) async fn confirm(&self, leadership: Leadership) -> Result<Leadership, RuntimeError> {
         let offsets = self.broker.offsets();
         match offsets
             .log_end(leadership.group, Some(leadership.epoch))

@@ -158,7 +158,15 @@ impl TransactionHandle {
 
     pub async fn describe(&self, id: String) -> Result<Description, TransactionError> {
         let request = Request::Describe { id: id.clone() };
-        expect_reply!(Described, self.send(id, request).await?)
+        let leadership = self.runtime.leadership(&id).map_err(transaction_error)?;
+        let reply = self.send(id, request).await;
+        if reply == Err(TransactionError::NotFound) {
+            self.runtime
+                .confirm(leadership)
+                .await
+                .map_err(transaction_error)?;
+        }
+        expect_reply!(Described, reply?)
     }
 
     /// The ids that this node coordinates, without their participants.

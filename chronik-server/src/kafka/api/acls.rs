@@ -44,7 +44,7 @@ fn matching_resources(
     context: &RequestContext,
     request: &DescribeAclsRequest,
 ) -> Result<Vec<DescribeAclsResource>, Rejection> {
-    let state = security::current_state(context)?;
+    let state = security::current_state(context);
     let filter = AclFilter::from_wire(
         request.resource_type_filter,
         request.resource_name_filter.as_deref(),

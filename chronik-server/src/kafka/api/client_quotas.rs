@@ -18,15 +18,16 @@ pub(in crate::kafka) async fn describe(
     context: &RequestContext,
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
-    let entries = security::current_state(context).and_then(|state| {
-        let components = request
-            .components
-            .iter()
-            .map(|part| (&*part.entity_type, part.match_type, part._match.as_deref()));
-        let filter = QuotaFilter::from_wire(components, request.strict).map_err(rejection)?;
+    let state = security::current_state(context);
+    let components = request
+        .components
+        .iter()
+        .map(|part| (&*part.entity_type, part.match_type, part._match.as_deref()));
+    let filter = QuotaFilter::from_wire(components, request.strict).map_err(rejection);
+    let entries = filter.map(|filter| {
         let quotas = state.quotas().iter();
         let matching = quotas.filter(|(entity, _)| filter.matches(entity));
-        Ok(matching.map(description).collect())
+        matching.map(description).collect()
     });
     describe_response(entries)
 }

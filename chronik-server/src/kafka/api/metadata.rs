@@ -315,6 +315,8 @@ impl ResponseBuilder<'_> {
             (Some(topic), _) => return self.known(topic),
             (None, Some(error)) => *error,
             (None, None) if name::check(name).is_err() => ErrorCode::InvalidTopic,
+            // The topic may be in the part of the metadata log that this node has yet to apply.
+            (None, None) if !self.view.is_caught_up => ErrorCode::LeaderNotAvailable,
             (None, None) => ErrorCode::UnknownTopicOrPartition,
         };
         self.unknown(Some(name), error)

@@ -28,10 +28,7 @@ pub(in crate::kafka) async fn describe(
     context: &RequestContext,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    let state = match security::current_state(context) {
-        Ok(state) => state,
-        Err(rejection) => return refuse_describe(&request, rejection),
-    };
+    let state = security::current_state(context);
     let requested = request.users.into_iter().flatten();
     let mut names: Vec<StrBytes> = requested.map(|user| user.name).collect();
     if names.is_empty() {

@@ -6,20 +6,15 @@ use chronik_core::security::{Security, SecurityError};
 
 use super::changes;
 use crate::audit::Change;
-use crate::broker::{ProposeError, SecurityChangeError, SecurityChanges};
+use crate::broker::{SecurityChangeError, SecurityChanges};
 use crate::kafka::error_code::{Rejection, rejection};
 use crate::kafka::request_context::RequestContext;
 
 /// These requests carry no timeout of their own.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Fails where an empty state would mislead: before the catalog has caught up.
-pub(super) fn current_state(context: &RequestContext) -> Result<Security, Rejection> {
-    let view = context.broker().view();
-    if !view.is_caught_up {
-        return Err(rejection(ProposeError::NotLeader(None)));
-    }
-    Ok(view.catalog.security.clone())
+pub(super) fn current_state(context: &RequestContext) -> Security {
+    context.broker().view().catalog.security.clone()
 }
 
 pub(super) fn changes(context: &RequestContext) -> SecurityChanges<'_> {

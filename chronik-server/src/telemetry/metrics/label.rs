@@ -124,7 +124,7 @@ labels! {
         Unacknowledged = "unacknowledged",
         /// An EndTxn came on a connection that the producer may have abandoned.
         StaleEndTxn = "stale_end_txn",
-        /// The node is isolated from its cluster, and the client refreshed its metadata.
+        /// The node is isolated from its cluster or still starting, and the request needs current metadata.
         CutOff = "isolated",
         /// The node stops.
         Stopping = "stopping",
@@ -318,6 +318,8 @@ labels! {
         Commit = "commit",
         /// The rest of a request that began to arrive.
         RequestRead = "request_read",
+        /// A starting node to catch up with the metadata log, for a Kafka request.
+        CatalogCatchUp = "catalog_catch_up",
         /// A client to read a response.
         ResponseWrite = "response_write",
         /// Work in progress to end at shutdown.

@@ -1,5 +1,7 @@
 //! One request for each Kafka API, and the rights that it needs.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use chronik_client::{Connection, text, topic_name};
 use kafka_protocol::messages::*;
@@ -9,15 +11,15 @@ use crate::support::batches::batch;
 use crate::support::security::TIMEOUT;
 
 /// Kafka's numbers for a resource type and an operation.
-pub(super) type Right = (i8, i8);
+pub(crate) type Right = (i8, i8);
 
-const TOPIC: i8 = 2;
-const GROUP: i8 = 3;
+pub(crate) const TOPIC: i8 = 2;
+pub(crate) const GROUP: i8 = 3;
 const CLUSTER: i8 = 4;
-const TRANSACTIONAL_ID: i8 = 5;
+pub(crate) const TRANSACTIONAL_ID: i8 = 5;
 
-pub(super) const ALL: i8 = 2;
-const READ: i8 = 3;
+pub(crate) const ALL: i8 = 2;
+pub(crate) const READ: i8 = 3;
 const WRITE: i8 = 4;
 const CREATE: i8 = 5;
 const DELETE: i8 = 6;
@@ -29,29 +31,29 @@ const IDEMPOTENT_WRITE: i8 = 12;
 
 /// The resources of one request: a topic, a group and a transactional id of the same name.
 #[derive(Clone, Debug)]
-pub(super) struct Target {
-    pub(super) name: String,
-    pub(super) topic_id: uuid::Uuid,
-    pub(super) version: i16,
+pub(crate) struct Target {
+    pub(crate) name: String,
+    pub(crate) topic_id: uuid::Uuid,
+    pub(crate) version: i16,
 }
 
 /// Returns the response as `Debug` prints it, or nothing if the broker closed the connection.
 type Call = Box<dyn Fn(&mut Connection, &Target) -> Option<String> + Sync>;
 
-pub(super) struct Case {
-    pub(super) api: ApiKey,
+pub(crate) struct Case {
+    pub(crate) api: ApiKey,
     /// Tells apart the cases of one API.
-    pub(super) variant: &'static str,
-    pub(super) rights: &'static [Right],
+    pub(crate) variant: &'static str,
+    pub(crate) rights: &'static [Right],
     /// The oldest version that can express the request.
-    pub(super) since: i16,
-    pub(super) call: Call,
+    pub(crate) since: i16,
+    pub(crate) call: Call,
 }
 
 /// The variant of a request that lists resources, and leaves out those that the client may not see.
-pub(super) const LISTING: &str = "listing";
+pub(crate) const LISTING: &str = "listing";
 /// The variant of a request whose topic must not exist yet.
-pub(super) const NEW_TOPIC: &str = "new topic";
+pub(crate) const NEW_TOPIC: &str = "new topic";
 
 impl Case {
     fn variant(self, variant: &'static str, since: i16) -> Case {
@@ -93,6 +95,17 @@ where
     }
 }
 
+/// Returns the error codes in all parts of a response that was printed with `{:#?}`.
+pub(crate) fn error_codes(response: &str) -> BTreeSet<i16> {
+    response
+        .lines()
+        .map(|line| line.trim().trim_start_matches("partition_"))
+        .filter_map(|line| line.strip_prefix("error_code: "))
+        .map(|code| code.trim_end_matches(',').parse::<i16>().unwrap())
+        .filter(|code| *code != 0)
+        .collect()
+}
+
 /// A message with these fields, and defaults for the others.
 macro_rules! message {
     ($type:ty $(, $field:ident: $value:expr)*) => {{
@@ -101,9 +114,9 @@ macro_rules! message {
         message
     }};
 }
-pub(super) use message;
+pub(crate) use message;
 
-pub(super) fn all() -> Vec<Case> {
+pub(crate) fn all() -> Vec<Case> {
     let areas = [
         records(),
         transactions(),
@@ -115,7 +128,7 @@ pub(super) fn all() -> Vec<Case> {
     areas.into_iter().flatten().collect()
 }
 
-pub(super) fn produce(target: &Target) -> ProduceRequest {
+pub(crate) fn produce(target: &Target) -> ProduceRequest {
     use produce_request::*;
     let partition = message!(PartitionProduceData, records: Some(batch(b"value").into()));
     let topic = message!(TopicProduceData, name: target.topic(), topic_id: target.topic_id, partition_data: vec![partition]);
@@ -175,7 +188,7 @@ fn records() -> Vec<Case> {
     ]
 }
 
-pub(super) fn init_transactional(target: &Target) -> InitProducerIdRequest {
+pub(crate) fn init_transactional(target: &Target) -> InitProducerIdRequest {
     let id = Some(TransactionalId(target.text()));
     message!(InitProducerIdRequest, transactional_id: id, transaction_timeout_ms: 30_000)
 }
@@ -219,7 +232,7 @@ fn transactions() -> Vec<Case> {
     ]
 }
 
-pub(super) fn commit(target: &Target, offset: i64) -> OffsetCommitRequest {
+pub(crate) fn commit(target: &Target, offset: i64) -> OffsetCommitRequest {
     use offset_commit_request::*;
     let partition = message!(OffsetCommitRequestPartition, committed_offset: offset);
     let topic =
@@ -319,12 +332,12 @@ fn groups() -> Vec<Case> {
     ]
 }
 
-pub(super) fn create_topic(target: &Target) -> CreateTopicsRequest {
+pub(crate) fn create_topic(target: &Target) -> CreateTopicsRequest {
     let topic = message!(create_topics_request::CreatableTopic, name: target.topic(), num_partitions: 1, replication_factor: 1);
     message!(CreateTopicsRequest, topics: vec![topic])
 }
 
-fn describe_configs(resource_type: i8, name: StrBytes) -> DescribeConfigsRequest {
+pub(crate) fn describe_configs(resource_type: i8, name: StrBytes) -> DescribeConfigsRequest {
     let resource = message!(describe_configs_request::DescribeConfigsResource,
         resource_type: resource_type, resource_name: name, configuration_keys: None);
     message!(DescribeConfigsRequest, resources: vec![resource])
@@ -451,7 +464,7 @@ fn cluster() -> Vec<Case> {
     ]
 }
 
-pub(super) fn acl(
+pub(crate) fn acl(
     user: &str,
     (resource_type, operation): Right,
     name: &str,
@@ -468,7 +481,7 @@ pub(super) fn acl(
         operation: operation, permission_type: if allows { 3 } else { 2 })
 }
 
-pub(super) fn scram_user(
+pub(crate) fn scram_user(
     name: &str,
     salt: &[u8],
     salted_password: &[u8],
@@ -477,7 +490,7 @@ pub(super) fn scram_user(
         iterations: 4096, salt: Bytes::copy_from_slice(salt), salted_password: Bytes::copy_from_slice(salted_password))
 }
 
-pub(super) fn all_acls() -> DescribeAclsRequest {
+pub(crate) fn all_acls() -> DescribeAclsRequest {
     const ANY: i8 = 1;
     message!(DescribeAclsRequest, resource_type_filter: ANY, resource_name_filter: None, pattern_type_filter: ANY,
         principal_filter: None, host_filter: None, operation: ANY, permission_type: ANY)

@@ -1,7 +1,5 @@
 //! Deny by default: every Kafka API that a node advertises, at its oldest and newest version, against each kind of caller.
 
-mod cases;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
@@ -10,7 +8,9 @@ use chronik_local::{KafkaOptions, Node, Security, SecurityLevel, wait};
 use chronik_security::scram::{Hash, SaltedPassword};
 use kafka_protocol::messages::*;
 
-use self::cases::{ALL, Case, LISTING, NEW_TOPIC, Right, Target, message};
+use crate::support::api_cases::{
+    self as cases, ALL, Case, LISTING, NEW_TOPIC, Right, Target, message,
+};
 use crate::support::security::{TIMEOUT, log_in, secured_broker};
 use crate::support::wire::Wire;
 use crate::support::{Broker, chaos_server, test_dir};
@@ -153,7 +153,7 @@ fn plan<'a>(broker: &Broker, cases: &'a [Case]) -> Vec<Cell<'a>> {
 
         assert!(
             of_api().count() > 0,
-            "add a case for API {} to cases.rs",
+            "add a case for API {} to support/api_cases.rs",
             api.api_key
         );
 
@@ -413,13 +413,8 @@ impl Cell<'_> {
             return Outcome::Closed;
         };
 
-        let codes = response
-            .lines()
-            .map(|line| line.trim().trim_start_matches("partition_"))
-            .filter_map(|line| line.strip_prefix("error_code: "));
-        let codes = codes.map(|code| code.trim_end_matches(',').parse().unwrap());
         Outcome::Response {
-            errors: codes.filter(|code| *code != 0).collect(),
+            errors: cases::error_codes(&response),
             is_listed: self.case.variant != LISTING || response.contains(&target.name),
         }
     }
