@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use chronik_security::Mechanism;
+use chronik_security::principal::Rules;
 
 use crate::commands::config::broker_settings;
 use crate::commands::migrate::findings::Severity::{Error, Info, Warning};
@@ -53,6 +54,11 @@ const CLIENT_CERTIFICATES: Rule = Rule(
     Warning,
     "CLIENT_CERTIFICATES",
     "compare the clients' certificates with the table under Client certificates in docs/migrating.md",
+);
+const MAPPING_RULES: Rule = Rule(
+    Error,
+    "MAPPING_RULES",
+    "rewrite the rules without look-around, backreferences and Unicode classes",
 );
 const SUPER_USERS: Rule = Rule(
     Info,
@@ -132,6 +138,13 @@ fn compare(old: &Configs, new: &Configs) -> Vec<(Rule, String, String)> {
                     accepts X.509 version 1 or CA:TRUE only if the issuer is in tls.ca";
                 (CLIENT_CERTIFICATES, message.into())
             }
+            _ if key.ends_with("ssl.principal.mapping.rules") => match set.parse::<Rules>() {
+                Ok(_) => (
+                    CONFIG_UNKNOWN,
+                    "it is security.principal_mapping_rules in the target".into(),
+                ),
+                Err(error) => (MAPPING_RULES, error.to_string()),
+            },
             ("super.users", _) => {
                 let message = "as a super user, User:ANONYMOUS has no role on Chronik's admin port";
                 (SUPER_USERS, message.into())
@@ -187,6 +200,23 @@ mod tests {
     use chronik_admin::v1::Setting;
 
     use super::*;
+
+    #[test]
+    fn tls_settings_that_may_lock_clients_out_are_reported() {
+        let configs = [
+            ("listener.name.a.ssl.client.auth", "required"),
+            ("ssl.principal.mapping.rules", "RULE:(?!x)(.*)/$1/"),
+        ];
+        let configs = configs.map(|(name, value)| Setting {
+            name: name.to_owned(),
+            value: value.to_owned(),
+            ..Setting::default()
+        });
+
+        let found = compare(&by_name(configs.to_vec()), &by_name(Vec::new()));
+        let rules: Vec<Rule> = found.iter().map(|(rule, ..)| *rule).collect();
+        assert_eq!(rules, [CLIENT_CERTIFICATES, MAPPING_RULES]);
+    }
 
     #[test]
     fn kerberos_counts_only_on_a_sasl_listener_that_offers_it() {
