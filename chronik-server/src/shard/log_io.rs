@@ -518,7 +518,7 @@ impl LogIo {
 /// Converts a partition's entries to WAL records, and caches those that hold record batches.
 ///
 /// The index needs an offset for every entry. One without batches, such as a membership change, takes up no offsets,
-/// and is given the offset of the next record.
+/// and is given the offset of the next record. Consecutive entries that the leader has erased share one record.
 fn push_partition_entries(
     partition: &mut PartitionReplica,
     entries: Vec<Entry>,
@@ -558,7 +558,10 @@ fn push_partition_entries(
             }
         }
 
-        records.push(record);
+        let has_joined_run = records.last_mut().is_some_and(|last| last.join_empty_entry(&record));
+        if !has_joined_run {
+            records.push(record);
+        }
     }
 }
 

@@ -139,3 +139,9 @@ const _: () = assert!(READ_MAX_BYTES > READ_GAP_BYTES);
 // The longest read fits a window, wherever in its blocks it starts and ends.
 const _: () = assert!(WINDOW_BYTES >= READ_MAX_BYTES as usize + 2 * BLOCK_BYTES);
 const _: () = assert!(MAINTENANCE_STEP_BYTES.is_multiple_of(BLOCK_BYTES));
+
+/// The most erased entries that one record stands for.
+pub(crate) const RUN_MAX_ENTRIES: u32 = 1 << 20;
+
+/// A segment whose runs stand for this many entries is full, because rows are numbered with 32 bits.
+pub(crate) const SEGMENT_MAX_ERASED_ENTRIES: u64 = 1 << 30;

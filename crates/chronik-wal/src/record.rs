@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::limits::RUN_MAX_ENTRIES;
+
 /// One incarnation of a group; never used twice in the lifetime of a node.
 pub type GroupUid = u64;
 
@@ -44,6 +46,9 @@ impl Kind {
 pub mod flags {
     /// The entry has no stored bytes any more: a [`crate::Replacement`] dropped them. Its row remains, so that the log has
     /// no gap.
+    ///
+    /// In a segment, one record with this flag stands for a *run* of such entries from its index on. They have no
+    /// timestamp, so that column holds their number. A read returns a row for each.
     pub const ERASED: u8 = 0x40;
 }
 
@@ -81,6 +86,33 @@ impl Record {
             head: Bytes::new(),
             body,
         }
+    }
+
+    /// Makes this record stand for `next` too, if they are consecutive entries without bytes that differ in nothing but
+    /// their index. Returns whether it did.
+    pub fn join_empty_entry(&mut self, next: &Record) -> bool {
+        let entries = run_entries(self.flags, self.max_ts);
+        let continues_run = self.is_empty_entry()
+            && next.is_empty_entry()
+            && next.flags == 0
+            && next.group == self.group
+            && next.term == self.term
+            && next.base_offset == self.base_offset
+            && next.index == self.index + u64::from(entries)
+            && entries < RUN_MAX_ENTRIES;
+
+        if continues_run {
+            self.flags = flags::ERASED;
+            self.max_ts = i64::from(entries + 1);
+        }
+        continues_run
+    }
+
+    fn is_empty_entry(&self) -> bool {
+        self.kind == Kind::Entry
+            && self.stored_len() == 0
+            && self.record_count == 0
+            && self.flags & !flags::ERASED == 0
     }
 
     /// Length of what is stored, without the record header.
@@ -124,6 +156,30 @@ impl Row {
         self.flags & flags::ERASED != 0
     }
 
+    /// How many entries the row stands for: one, unless it is that of a run.
+    pub(crate) fn entries(&self) -> u32 {
+        run_entries(self.flags, self.max_ts)
+    }
+
+    pub(crate) fn last_index(&self) -> u64 {
+        self.index.saturating_add(u64::from(self.entries() - 1))
+    }
+
+    /// Returns the row of a single one of its entries.
+    pub(crate) fn entry_at(self, index: u64) -> Self {
+        if !self.is_erased() {
+            return self;
+        }
+        Self { index, max_ts: i64::MIN, ..self }
+    }
+
+    /// Shortens a run so that it ends before `index`, which is above its first entry.
+    pub(crate) fn end_before(&mut self, index: u64) {
+        if self.last_index() >= index {
+            self.max_ts = (index - self.index).cast_signed();
+        }
+    }
+
     /// Returns the same row with no stored bytes.
     pub(crate) fn erased(self) -> Self {
         Self {
@@ -136,11 +192,19 @@ impl Row {
     }
 }
 
+/// Reads the number of entries from the columns of a record; see [`flags::ERASED`].
+fn run_entries(record_flags: u8, max_ts: i64) -> u32 {
+    if record_flags & flags::ERASED == 0 {
+        return 1;
+    }
+    u32::try_from(max_ts).map_or(1, |entries| entries.clamp(1, RUN_MAX_ENTRIES))
+}
+
 /// A task that is on disk.
 #[derive(Debug)]
 pub struct Durable<T> {
     pub token: T,
-    /// One row per entry of the task, in its order.
+    /// One row per entry or run of the task, in its order.
     pub rows: Vec<(GroupUid, Row)>,
 }
 

@@ -12,11 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use chronik_core::ids::GroupUid;
-use chronik_core::raft::RaftGroup;
+use chronik_core::raft::{RaftGroup, count_omitted};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_records::BatchHeader;
 
 use crate::shard::replica::batches_of;
+
+/// How many erased entries a shard accepts in one cycle. They take no space in a message, but memory until they are
+/// written.
+const ERASED_ENTRIES_PER_CYCLE: u64 = 1 << 18;
 
 /// Running totals over all shards.
 #[derive(Debug, Default)]
@@ -34,6 +38,8 @@ pub(crate) struct RecordBudget {
     limit: u64,
     /// Admitted by this shard, and not yet submitted.
     unsettled: u64,
+    /// The erased entries that leaders have sent in this cycle.
+    erased_entries: u64,
 }
 
 impl RecordBudget {
@@ -41,7 +47,7 @@ impl RecordBudget {
         RecordBudget {
             claims,
             limit: 0,
-            unsettled: 0,
+            unsettled: 0, erased_entries: 0,
         }
     }
 
@@ -51,6 +57,7 @@ impl RecordBudget {
     pub(super) fn renew(&mut self, writable: impl FnOnce() -> u64) {
         let settled = self.claims.settled.load(Ordering::Acquire);
         self.limit = settled.saturating_add(writable());
+self.erased_entries = 0;
     }
 
     /// Call this when the shard has submitted everything that it admitted. From then on the WAL accounts for those
@@ -81,6 +88,12 @@ impl RecordBudget {
         if group.uid() == GroupUid::META || message.get_msg_type() != MessageType::MsgAppend {
             return;
         }
+
+        let omitted = count_omitted(message);
+        if omitted > 0 && self.erased_entries >= ERASED_ENTRIES_PER_CYCLE {
+            message.entries.truncate(1);
+        }
+        self.erased_entries = self.erased_entries.saturating_add(omitted);
 
         let first_rejected = message
             .entries

@@ -189,7 +189,8 @@ impl<T> Replica<T> {
         });
     }
 
-    pub fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
+    pub fn step(&mut self, mut message: Message) -> Result<(), InvalidMessage> {
+        self.group.restore_omitted(&mut message)?;
         validate(&self.group, &self.log, &message)?;
         self.group.step(message)
     }

@@ -5,6 +5,7 @@
 //! sent. [`RaftGroup`] has its queries and events in this file, and turns readies into actions in `ready`.
 
 mod catch_up;
+mod erased_runs;
 mod hibernation;
 mod in_sync;
 mod initial_leader;
@@ -32,6 +33,7 @@ use crate::ids::GroupUid;
 use crate::wire::{Reader, WireError, Writer};
 use catch_up::CatchUp;
 pub use catch_up::payload_bytes;
+pub use erased_runs::count_omitted;
 pub use hibernation::PeerHealth;
 use in_sync::InSync;
 pub use in_sync::Lag;
@@ -169,6 +171,8 @@ pub struct RaftGroup {
     is_hibernating: bool,
     /// It was built from a stored log, and has known no leader since.
     is_cold: bool,
+    /// The end of the last run of erased entries that a leader has sent, until it is durable.
+    erased_through: Option<u64>,
 }
 
 struct Unpersisted {
@@ -238,6 +242,7 @@ impl RaftGroup {
             catch_up: CatchUp::default(),
             is_hibernating: false,
             is_cold,
+erased_through: None,
         }
     }
 
@@ -517,6 +522,14 @@ impl RaftGroup {
         self.node
             .propose_conf_change(Vec::new(), members::proposal(changes))
             .expect("a ready leader accepts changes of any size");
+        Ok(())
+    }
+
+    /// Puts back the erased entries that the leader of a data group has left out. It comes before [`RaftGroup::step`].
+    pub(crate) fn restore_omitted(&mut self, message: &mut Message) -> Result<(), InvalidMessage> {
+        if let Some(index) = erased_runs::restore_entries(message)? {
+            self.erased_through = Some(index);
+        }
         Ok(())
     }
 

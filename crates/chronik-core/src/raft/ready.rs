@@ -7,7 +7,7 @@ use raft::eraftpb::{self, Entry, Message};
 use super::reads::ConfirmedRound;
 use super::{
     HardState, Install, Leadership, Members, Persist, RaftAction, RaftGroup, Unpersisted,
-    changes_members, members,
+    changes_members, erased_runs, members,
 };
 
 impl RaftGroup {
@@ -21,6 +21,15 @@ impl RaftGroup {
         }
 
         self.node.on_persist_ready(number);
+
+        // The owner evicts entries by the size of their records, so erased ones would stay in memory.
+        if let Some(index) = self.erased_through {
+            self.evict(index);
+            if self.unpersisted.is_empty() && self.stored_last_index() == self.last_index() {
+                self.erased_through = None;
+                self.node.mut_store().shrink_tail();
+            }
+        }
 
         // A snapshot counts as applied only once it is durable.
         if self.installing.is_some_and(|ready| ready <= number) {
@@ -43,7 +52,9 @@ impl RaftGroup {
         }
 
         let unthrottled = self.catch_up.take_unthrottled(&self.node.raft);
-        self.send(unthrottled, out);
+        if !unthrottled.is_empty() {
+            out.push(RaftAction::Send(unthrottled));
+        }
 
         self.emit_commit(out);
         self.debug_assert_drained();
@@ -111,7 +122,11 @@ impl RaftGroup {
     }
 
     /// Emits a send action for the messages that are not throttled, and queues the rest.
-    fn send(&mut self, messages: Vec<Message>, out: &mut Vec<RaftAction>) {
+    fn send(&mut self, mut messages: Vec<Message>, out: &mut Vec<RaftAction>) {
+        if !self.applies_entries {
+            messages.iter_mut().for_each(erased_runs::omit_entries);
+        }
+
         let messages = self.catch_up.hold_back(&self.node.raft, messages);
         if !messages.is_empty() {
             out.push(RaftAction::Send(messages));
@@ -141,6 +156,7 @@ impl RaftGroup {
             self.reads.confirm(&read.request_ctx, read.index);
         }
 
+        let previous_hard_state = self.node.store().hard_state();
         self.node.mut_store().append(&entries);
         if let Some(hard_state) = hard_state {
             self.node.mut_store().set_hard_state(hard_state);
@@ -178,6 +194,10 @@ impl RaftGroup {
                 changes_term_or_vote || install.is_some() || entries.iter().any(changes_members);
             let hard_state = if needs_hard_state {
                 self.hard_state_to_write()
+            } else if self.erased_through.is_some() {
+                // After a restart, Raft loads all entries above the stored commit index at once. Erased entries take no
+                // space in the WAL, so they do not bring about the checkpoint that would store a later one.
+                Some(previous_hard_state)
             } else {
                 None
             };

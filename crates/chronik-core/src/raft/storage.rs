@@ -277,6 +277,10 @@ impl RaftStorage {
         {}
     }
 
+    pub(super) fn shrink_tail(&mut self) {
+        self.tail.shrink_to_fit();
+    }
+
     pub(super) fn trim_to(&mut self, trim: Trim) {
         if trim.index <= self.trim.index {
             return;

@@ -2,10 +2,14 @@
 //! of a group next to each other, by index.
 //!
 //! Header, 64 bytes: magic, version (u32), segment number (u32), salt (u32), row ranges (u32),
-//! first lsn, last lsn (u64), rows (u32), checksum of header and directory (u32), zeros.
+//! first lsn, last lsn (u64), rows (u32), checksum of header and directory (u32), runs (u32), zeros.
 //! Row range, 72 bytes. Row, 44 bytes:
 //! 40 of columns and their checksum, which includes the segment's salt and the row's number, so that a row of another
 //! file or position is not accepted.
+//!
+//! A run of erased entries has one stored row, but each of its entries has a row number. So after the first run, a row's
+//! *slot* in the file is below its number. The file ends with 12 bytes for each run: row number, slot, entries (u32). These
+//! need no checksum, because a wrong slot holds a row with another number.
 
 use std::fs::File;
 use std::io;
@@ -20,6 +24,7 @@ const HEADER_BYTES: usize = 64;
 pub(crate) const RANGE_BYTES: usize = 72;
 const ROW_COLUMNS_BYTES: usize = 40;
 pub(crate) const ROW_BYTES: usize = ROW_COLUMNS_BYTES + 4;
+const RUN_BYTES: usize = 12;
 
 /// Where a group's rows are in an index file, and their totals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +61,16 @@ pub(crate) enum SealEvent {
     Install,
 }
 
+impl SealEvent {
+    /// How many row numbers it takes without a slot.
+    pub(crate) fn omitted_entries(&self) -> u64 {
+        match self {
+            Self::Entry(row) => u64::from(row.entries() - 1),
+            Self::Install => 0,
+        }
+    }
+}
+
 /// The content of an index file before it is written.
 #[derive(Debug, Default)]
 pub(crate) struct SealedRows {
@@ -77,39 +92,39 @@ impl SealedRows {
                     SealEvent::Install => kept.clear(),
                     SealEvent::Entry(row) => {
                         kept.truncate(kept.partition_point(|kept| kept.index < row.index));
-                        kept.push(*row);
+if let Some(last) = kept.last_mut() { last.end_before(row.index); }
+kept.push(*row);
                     }
                 }
             }
 
             // Only a segment with a damaged frame has gaps.
-            for run in kept.chunk_by(|left, right| left.index + 1 == right.index) {
-                let first_row = sealed.rows.len();
+            for run in kept.chunk_by(|left, right| left.last_index() + 1 == right.index) {
                 sealed.rows.extend_from_slice(run);
-                sealed.close_range(of_group[0].0, last_lsn, first_row);
+                sealed.add_range(of_group[0].0, last_lsn, run);
             }
         }
 
         sealed
     }
 
-    /// Makes the rows from `first_row` on a row range, if there are any.
-    fn close_range(&mut self, group: GroupUid, last_lsn: u64, first_row: usize) {
-        let rows = &self.rows[first_row..];
+    /// Adds the row range of these rows, if there are any.
+    fn add_range(&mut self, group: GroupUid, last_lsn: u64, rows: &[Row]) {
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else {
             return;
         };
 
+let first_row = self.ranges.last().map_or(0, |range| range.first_row + range.rows);
         self.ranges.push(RowRange {
             group,
-            first_row: u32::try_from(first_row).expect("a segment has fewer than 2^26 rows"),
-            rows: u32::try_from(rows.len()).expect("a segment has fewer than 2^26 rows"),
+            first_row,
+            rows: rows.iter().map(Row::entries).sum(),
             first_index: first.index,
             first_offset: first.base_offset,
             next_offset: last.next_offset(),
             max_ts: rows
                 .iter()
-                .map(|row| row.max_ts)
+                .map(|row| row.entry_at(row.index).max_ts)
                 .max()
                 .expect("there is a first row"),
             last_term: last.term,
@@ -131,15 +146,28 @@ impl SealedRows {
         out[24..32].copy_from_slice(&first_lsn.to_le_bytes());
         out[32..40].copy_from_slice(&last_lsn.to_le_bytes());
         out[40..44].copy_from_slice(&count(self.rows.len()).to_le_bytes());
+        let runs = self.rows.iter().filter(|row| row.entries() > 1).count();
+        out[48..52].copy_from_slice(&count(runs).to_le_bytes());
         for range in &self.ranges {
             encode_range(range, &mut out);
         }
 
         let checksum = crc32c::crc32c(&out);
         out[44..48].copy_from_slice(&checksum.to_le_bytes());
-        for (number, row) in (0..).zip(&self.rows) {
-            encode_row(row, salt, number, &mut out);
+
+        let mut run_table = Vec::with_capacity(runs * RUN_BYTES);
+        let mut row_number: u32 = 0;
+        for (slot, row) in self.rows.iter().enumerate() {
+            encode_row(row, salt, row_number.into(), &mut out);
+            if row.entries() > 1 {
+                for field in [row_number, count(slot), row.entries()] {
+                    run_table.extend_from_slice(&field.to_le_bytes());
+                }
+            }
+            row_number += row.entries();
         }
+
+        out.append(&mut run_table);
         out
     }
 }
@@ -165,8 +193,8 @@ impl Directory {
 
         file.read_exact_at(&mut header, 0)?;
         let ranges = u32_at(&header, 20) as usize;
-        let rows = u32_at(&header, 40) as u64;
-        let expected = (HEADER_BYTES + ranges * RANGE_BYTES) as u64 + rows * ROW_BYTES as u64;
+let layout = Layout::of(&header);
+let expected = layout.position_of_run(layout.runs);
         if header[0..8] != MAGIC || u32_at(&header, 8) != FORMAT_VERSION || expected != file_bytes {
             return Ok(None);
         }
@@ -192,12 +220,69 @@ impl Directory {
     }
 }
 
-/// Where the rows of an index file begin. A damaged count of row ranges gives a position at which no row matches its
-/// checksum.
-pub(crate) fn read_rows_start(file: &File) -> io::Result<u64> {
-    let mut ranges = [0; 4];
-    file.read_exact_at(&mut ranges, 20)?;
-    Ok(HEADER_BYTES as u64 + u64::from(u32::from_le_bytes(ranges)) * RANGE_BYTES as u64)
+/// Where the rows and the runs of an index file are. It is not verified: damaged counts give positions at which no row
+/// matches its checksum.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Layout {
+    rows_start: u64,
+    pub(crate) slots: u64,
+    runs: u64,
+}
+
+/// Where a stored row is, and the row number of its first entry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RowPlace {
+    pub(crate) number: u64,
+    pub(crate) slot: u64,
+}
+
+impl Layout {
+    pub(crate) fn read(file: &File) -> io::Result<Self> {
+        let mut header = [0; HEADER_BYTES];
+        file.read_exact_at(&mut header, 0)?;
+        Ok(Self::of(&header))
+    }
+
+    pub(crate) fn position_of_slot(&self, slot: u64) -> u64 {
+        self.rows_start + slot * ROW_BYTES as u64
+    }
+
+    /// Finds the stored row that has a row number, by a binary search for the last run that begins at or before it.
+    pub(crate) fn find_row(&self, file: &File, number: u64) -> io::Result<RowPlace> {
+        let mut slot = number;
+        let mut low = 0;
+        let mut high = self.runs;
+        while low < high {
+            let middle = low.midpoint(high);
+            let mut bytes = [0; RUN_BYTES];
+            file.read_exact_at(&mut bytes, self.position_of_run(middle))?;
+            let run = RowPlace { number: u32_at(&bytes, 0).into(), slot: u32_at(&bytes, 4).into() };
+            let run_end = run.number + u64::from(u32_at(&bytes, 8));
+
+            if number < run.number {
+                high = middle;
+            } else if number < run_end {
+                return Ok(run);
+            } else {
+                slot = run.slot + 1 + (number - run_end);
+                low = middle + 1;
+            }
+        }
+
+        Ok(RowPlace { number, slot })
+    }
+
+    fn of(header: &[u8]) -> Self {
+        Self {
+            rows_start: HEADER_BYTES as u64 + u64::from(u32_at(header, 20)) * RANGE_BYTES as u64,
+            slots: u32_at(header, 40).into(),
+            runs: u32_at(header, 48).into(),
+        }
+    }
+
+    fn position_of_run(&self, run: u64) -> u64 {
+        self.position_of_slot(self.slots) + run * RUN_BYTES as u64
+    }
 }
 
 fn count(items: usize) -> u32 {

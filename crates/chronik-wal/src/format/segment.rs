@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
@@ -13,9 +13,9 @@ use crate::error::{Damage, FileId, OpenError, ReadError};
 use crate::format::frame::{
     FRAME_HEADER_BYTES, RecordHeader, read_record, record_bytes, u32_at, u64_at,
 };
-use crate::format::index_file::{Directory, ROW_BYTES, decode_row, read_rows_start};
+use crate::format::index_file::{Directory, Layout, ROW_BYTES, decode_row};
 use crate::io::{
-    blocks_up, drop_cache, is_out_of_descriptors, open_cached, open_read, read_exact, replace_file,
+    blocks_up, drop_cache, is_out_of_descriptors, open_cached, open_read, read_exact, replace_file, usize_of,
 };
 use crate::limits::BLOCK_BYTES;
 use crate::maintenance::Job;
@@ -34,7 +34,7 @@ pub struct Segment {
     path: PathBuf,
     files: Arc<OpenFiles>,
     /// Position of the first row in its index file; 0 until it is read.
-    rows_start: AtomicU64,
+    layout: Mutex<Option<Layout>>,
     /// Its first and last lsn, once its index file may be rebuilt.
     sealed_lsns: OnceLock<(u64, u64)>,
     is_rebuilding: AtomicBool,
@@ -61,7 +61,7 @@ impl Segment {
             salt,
             path,
             files,
-            rows_start: AtomicU64::new(0),
+            layout: Mutex::new(None),
             sealed_lsns: OnceLock::new(),
             is_rebuilding: AtomicBool::new(false),
             has_bad_frame: AtomicBool::new(false),
@@ -150,7 +150,7 @@ impl Segment {
         self.has_bad_frame
             .store(stored.is_none(), Ordering::Release);
         self.files.close_segment(self.number);
-        self.rows_start.store(0, Ordering::Release);
+        *self.cached_layout() = None;
         self.is_rebuilding.store(false, Ordering::Release);
 
         let is_healed = stored.transpose().map_err(failed)?.is_some();
@@ -225,27 +225,56 @@ impl Segment {
         let failed =
             |position, error| self.read_error(self.rows_path(), first_index, position, error);
         let file = self.rows_file().map_err(|error| failed(0, error))?;
-        let mut rows_start = self.rows_start.load(Ordering::Acquire);
-        if rows_start == 0 {
-            rows_start = read_rows_start(&file).map_err(|error| failed(0, error))?;
-            self.rows_start.store(rows_start, Ordering::Release);
+        let layout = self.read_layout(&file).map_err(|error| failed(0, error))?;
+        let start = layout.find_row(&file, first_row).map_err(|error| failed(0, error))?;
+
+        let slots = layout.slots.saturating_sub(start.slot).min(count as u64);
+        let position = layout.position_of_slot(start.slot);
+        let mut bytes = vec![0; usize_of(slots) * ROW_BYTES];
+        file.read_exact_at(&mut bytes, position).map_err(|error| failed(position, error))?;
+
+        let mut stored_rows = bytes.chunks_exact(ROW_BYTES);
+        let mut rows = Vec::with_capacity(count);
+        let mut place = start;
+        while rows.len() < count {
+            let number = first_row + rows.len() as u64;
+            let index = first_index + rows.len() as u64;
+            // A read may begin inside a run.
+            let skipped = number - place.number;
+            let stored = stored_rows.next()
+                .and_then(|bytes| decode_row(bytes, self.number, self.salt, place.number, index))
+                .filter(|row| u64::from(row.entries()) > skipped);
+
+            if let Some(row) = stored {
+                let indexes = index..index + u64::from(row.entries()) - skipped;
+                let wanted = count - rows.len();
+                rows.extend(indexes.take(wanted).map(|index| Ok(row.entry_at(index))));
+            } else {
+                let reason = "an index row does not match its checksum";
+                let position = layout.position_of_slot(place.slot);
+                rows.push(Err(self.damage(self.rows_path(), index, position, reason)));
+            }
+
+            place.number = first_row + rows.len() as u64;
+            place.slot += 1;
         }
 
-        let position_of = move |row: u64| rows_start + row * ROW_BYTES as u64;
-        let mut bytes = vec![0; count * ROW_BYTES];
-        file.read_exact_at(&mut bytes, position_of(first_row))
-            .map_err(|error| failed(position_of(first_row), error))?;
-        Ok((0..count)
-            .map(move |nth| {
-                let row = first_row + nth as u64;
-                let index = first_index + nth as u64;
-                let bytes = &bytes[nth * ROW_BYTES..][..ROW_BYTES];
-                decode_row(bytes, self.number, self.salt, row, index).ok_or_else(|| {
-                    let reason = "an index row does not match its checksum";
-                    self.damage(self.rows_path(), index, position_of(row), reason)
-                })
-            })
-            .collect())
+        Ok(rows)
+    }
+
+    fn read_layout(&self, file: &File) -> io::Result<Layout> {
+        let cached = *self.cached_layout();
+        if let Some(layout) = cached {
+            return Ok(layout);
+        }
+
+        let layout = Layout::read(file)?;
+        *self.cached_layout() = Some(layout);
+        Ok(layout)
+    }
+
+    fn cached_layout(&self) -> MutexGuard<'_, Option<Layout>> {
+        self.layout.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Checks that `record` is intact and is the entry that `row` describes.

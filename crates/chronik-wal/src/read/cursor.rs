@@ -18,6 +18,7 @@ pub(crate) struct RowCursor<'a> {
     done: u64,
     /// The last of those rows, already read by the search and not yet returned.
     buffered: Vec<Row>,
+    skips_runs: bool,
 }
 
 impl<'a> RowCursor<'a> {
@@ -26,7 +27,7 @@ impl<'a> RowCursor<'a> {
             part,
             chunk_rows: CHUNK_ROWS_MAX,
             done: 0,
-            buffered: Vec::new(),
+            buffered: Vec::new(), skips_runs: false,
         }
     }
 
@@ -38,6 +39,11 @@ impl<'a> RowCursor<'a> {
             cursor.chunk_rows = usual.saturating_add(CHUNK_ROWS_MIN).min(CHUNK_ROWS_MAX);
         }
         cursor
+    }
+
+    /// Lets it leave out entries without records, so that a long run of erased ones costs only a search for its end.
+    pub(crate) fn skipping_runs(self) -> Self {
+        Self { skips_runs: true, ..self }
     }
 
     /// Skips the rows before `from`, without a search if the wanted rows begin soon after `likely_index`.
@@ -65,8 +71,12 @@ impl<'a> RowCursor<'a> {
             }
         }
 
+        self.search(0, offset)
+    }
+
+    /// Goes to the first row that ends after `offset`, and is not among the first `before` rows.
+    fn search(&mut self, mut before: u64, offset: u64) -> Result<(), ReadError> {
         // Binary search, one row at a time, until the remainder fits in one read.
-        let mut before = 0;
         let mut after = self.len();
         while after - before > self.chunk_rows {
             let middle = before + (after - before) / 2;
@@ -144,6 +154,7 @@ impl<'a> RowCursor<'a> {
     fn len(&self) -> u64 {
         match self.part {
             Part::Rows { rows, .. } => rows.len() as u64,
+Part::Run { first, last_index, .. } => last_index - first.index + 1,
             Part::Sealed {
                 first_index,
                 last_index,
@@ -156,6 +167,10 @@ impl<'a> RowCursor<'a> {
     fn rows(&self, skipped: u64, count: usize) -> Result<Vec<Row>, ReadError> {
         match self.part {
             Part::Rows { rows, .. } => Ok(rows[usize_of(skipped)..][..count].to_vec()),
+Part::Run { first, .. } => {
+let indexes = (first.index + skipped..).take(count);
+Ok(indexes.map(|index| first.entry_at(index)).collect())
+}
             Part::Sealed {
                 segment,
                 first_row,
@@ -187,6 +202,16 @@ impl Iterator for RowCursor<'_> {
             return None;
         }
 
-        Some(self.read_chunk())
+        let chunk = self.read_chunk();
+        if self.skips_runs
+            && let Ok(rows) = &chunk
+            && rows.iter().all(Row::is_erased)
+            && let Some(last) = rows.last()
+            && self.search(self.done, last.next_offset()).is_err()
+        {
+            // The search has met a damaged row, which a read in order reports when it gets there.
+            self.skips_runs = false;
+        }
+        Some(chunk)
     }
 }

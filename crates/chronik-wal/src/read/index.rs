@@ -12,7 +12,7 @@ use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
 use crate::mover::held::HeldFile;
 use crate::read::plan::{Part, Pick, Plan};
-use crate::record::{GroupUid, Row, Trim};
+use crate::record::{GroupUid, Row, Trim, flags};
 use crate::write::manifest::share;
 
 /// See the module documentation.
@@ -167,8 +167,11 @@ impl Index {
     /// Returns the row of an entry in an unsealed segment.
     pub fn row(&self, group: GroupUid, index: u64) -> Option<Row> {
         let group = self.groups.get(&group)?;
-        let number = usize::try_from(index.checked_sub(group.rows_first)?).ok()?;
-        Some(group.rows.get(number)?.at(index))
+        let row = group.rows.get(group.count_rows_before(index))?;
+        if row.index > index {
+            return None;
+        }
+        Some(row.at(index))
     }
 
     /// Plans a read of about `max_bytes` of entries from `from` on; at least one entry if there is any.
@@ -244,20 +247,24 @@ impl Index {
             From::Offset(offset) => entries
                 .rows
                 .partition_point(|row| row.next_offset() <= offset),
-            From::Index(index) => {
-                usize::try_from(index.saturating_sub(entries.rows_first)).unwrap_or(usize::MAX)
-            }
+            From::Index(index) => entries.count_rows_before(index),
         };
-        let mut indexes = entries.rows_first + start as u64..;
 
         for row in entries.rows.iter().skip(start) {
+            if row.flags & flags::ERASED != 0 {
+                // Only a read by index sees erased entries.
+                if let From::Index(index) = from {
+                    plan.parts.extend(self.run_part(row, index));
+                }
+                continue;
+            }
+
             let len = u64::from(row.len);
             if len > budget && (!plan.parts.is_empty() || (budget == 0 && !plan.cold.is_empty())) {
                 return;
             }
             budget = budget.saturating_sub(len);
-            let index = indexes.next().expect("indexes do not end");
-            self.push_unsealed_row(row.at(index), plan);
+self.push_unsealed_row(row.at(row.index), plan);
         }
     }
 
@@ -272,6 +279,14 @@ impl Index {
                 rows: vec![row],
             });
         }
+    }
+
+    fn run_part(&self, run: &UnsealedRow, from_index: u64) -> Option<Part> {
+        Some(Part::Run {
+            segment: Arc::clone(self.segments.get(&run.segment)?),
+            first: run.at(run.index.max(from_index)),
+            last_index: run.last_index(),
+        })
     }
 
     fn sealed_part(&self, span: &Span) -> Option<Part> {
@@ -311,13 +326,13 @@ impl Index {
         plan.parts
             .extend(newer.filter_map(|span| self.sealed_part(span)));
 
-        if let Some(number) = entries
+        if let Some(row) = entries
             .rows
             .iter()
-            .position(|row| row.next_offset() > offset && row.max_ts >= ts)
+            .find(|row| row.next_offset() > offset && row.max_ts >= ts)
         {
             self.push_unsealed_row(
-                entries.rows[number].at(entries.rows_first + number as u64),
+                row.at(row.index),
                 &mut plan,
             );
         }
@@ -333,10 +348,7 @@ impl Index {
         let newest_row = entries
             .rows
             .iter()
-            .enumerate()
-            .rev()
-            .filter(|(_, row)| row.next_offset() > offset)
-            .max_by_key(|(_, row)| row.max_ts);
+.rev().filter(|row| row.next_offset() > offset).max_by_key(|row| row.max_ts);
 
         let spans = || {
             let spans = entries.spans.iter();
@@ -358,17 +370,17 @@ impl Index {
         let whole_files = files().filter(|held| entries.is_whole_after(held, offset));
         let floor = newest_whole
             .max(whole_files.map(|held| held.file.max_ts).max())
-            .max(newest_row.map(|(_, row)| row.max_ts));
+            .max(newest_row.map(|row| row.max_ts));
         let candidates = files().filter(|held| Some(held.file.max_ts) >= floor);
         plan.cold.extend(candidates.cloned());
 
         let candidates = spans().filter(|span| Some(span.max_ts) >= floor);
         plan.parts
             .extend(candidates.filter_map(|span| self.sealed_part(span)));
-        if let Some((number, row)) = newest_row
+        if let Some(row) = newest_row
             && Some(row.max_ts) >= floor
         {
-            self.push_unsealed_row(row.at(entries.rows_first + number as u64), &mut plan);
+            self.push_unsealed_row(row.at(row.index), &mut plan);
         }
 
         if plan.is_empty() { None } else { Some(plan) }
@@ -411,8 +423,7 @@ impl Index {
             return 0;
         };
 
-        let rows = usize::try_from((index + 1).saturating_sub(entries.rows_first));
-        let rows = entries.rows.iter().skip(rows.unwrap_or(usize::MAX));
+        let rows = entries.rows.iter().skip(entries.count_rows_before(index + 1));
         let spans = entries.spans.iter().rev();
         let spans = spans.map(|span| (span.first_index, span.last_index, span.bytes));
         let files = entries.cold.iter().rev().map(|held| entries.piece(held));
@@ -438,9 +449,7 @@ impl Index {
         });
 
         let spans = entries.spans.iter().map(Span::as_unit);
-        let rows = (entries.rows_first..)
-            .zip(&entries.rows)
-            .map(|(index, row)| row.as_unit(index));
+        let rows = entries.rows.iter().map(UnsealedRow::as_unit);
         for unit in files.chain(spans).chain(rows) {
             let too_many = retention
                 .bytes
@@ -586,9 +595,11 @@ impl Index {
     }
 }
 
-/// The 48-byte in-memory row of an entry in an unsealed segment; its index follows from its position.
+/// The in-memory row of an entry in an unsealed segment, or of a run of erased entries.
 #[derive(Debug, Clone, Copy)]
 struct UnsealedRow {
+index: u64,
+entries: u32,
     base_offset: u64,
     max_ts: i64,
     term: u64,
@@ -600,13 +611,12 @@ struct UnsealedRow {
     version: u8,
 }
 
-const _: () = assert!(size_of::<UnsealedRow>() == 48);
+const _: () = assert!(size_of::<UnsealedRow>() == 56);
 
 impl UnsealedRow {
     fn of(row: &Row) -> Self {
         Self {
-            base_offset: row.base_offset,
-            max_ts: row.max_ts,
+index: row.index, entries: row.entries(), base_offset: row.base_offset, max_ts: row.entry_at(row.index).max_ts,
             term: row.term,
             segment: short(row.segment),
             position: row.position,
@@ -636,12 +646,22 @@ impl UnsealedRow {
         self.base_offset + u64::from(self.record_count)
     }
 
-    fn as_unit(&self, index: u64) -> Unit {
+    fn last_index(&self) -> u64 {
+        self.index.saturating_add(u64::from(self.entries - 1))
+    }
+
+    /// Shortens a run to a part of itself.
+    fn cut_to(&mut self, first_index: u64, last_index: u64) {
+        self.index = first_index;
+        self.entries = u32::try_from(last_index + 1 - first_index).expect("it only became shorter");
+    }
+
+    fn as_unit(&self) -> Unit {
         Unit {
             bytes: u64::from(self.len),
             max_ts: self.max_ts,
             end: Trim {
-                index,
+                index: self.last_index(),
                 term: self.term,
                 offset: self.next_offset(),
             },
@@ -753,7 +773,12 @@ impl GroupIndex {
     }
 
     fn last_index(&self) -> u64 {
-        (self.rows_first + self.rows.len() as u64).saturating_sub(1)
+        self.rows.back().map_or(self.rows_first.saturating_sub(1), UnsealedRow::last_index)
+    }
+
+    /// How many rows end before the entry `index`.
+    fn count_rows_before(&self, index: u64) -> usize {
+        self.rows.partition_point(|row| row.last_index() < index)
     }
 
     fn extent(&self) -> Extent {
@@ -846,10 +871,11 @@ impl GroupIndex {
 
     /// Drops `index` and everything above; what is left ends at `next_offset`.
     fn truncate_from(&mut self, index: u64, next_offset: u64) {
-        while !self.rows.is_empty() && self.last_index() >= index {
-            self.bytes -= self.rows.pop_back().map_or(0, |row| u64::from(row.len));
+        while let Some(row) = self.rows.pop_back_if(|row| row.index >= index) {
+            self.bytes -= u64::from(row.len);
         }
-        if !self.rows.is_empty() {
+        if let Some(last) = self.rows.back_mut() {
+            last.cut_to(last.index, last.last_index().min(index - 1));
             return;
         }
 
@@ -889,9 +915,13 @@ impl GroupIndex {
             self.bytes -= span.cut_to(index + 1, span.last_index);
         }
 
-        while !self.rows.is_empty() && self.rows_first <= index {
-            self.bytes -= self.rows.pop_front().map_or(0, |row| u64::from(row.len));
-            self.rows_first += 1;
+        while let Some(row) = self.rows.pop_front_if(|row| row.last_index() <= index) {
+            self.bytes -= u64::from(row.len);
+            self.rows_first = row.last_index() + 1;
+        }
+        if let Some(first) = self.rows.front_mut() {
+            first.cut_to(first.index.max(index + 1), first.last_index());
+            self.rows_first = first.index;
         }
 
         if self.rows.is_empty() && self.spans.is_empty() {
@@ -916,10 +946,8 @@ impl GroupIndex {
             return;
         }
 
-        let first_index = self.rows_first;
         let mut span = Span {
-            first_index,
-            last_index: first_index + count as u64 - 1,
+first_index: self.rows_first, last_index: self.rows[count - 1].last_index(),
             max_ts: i64::MIN,
             bytes: 0,
             ..Span::of(segment, range)
@@ -932,7 +960,7 @@ impl GroupIndex {
             span.next_offset = row.next_offset();
         }
 
-        self.rows_first += count as u64;
+        self.rows_first = span.last_index + 1;
         self.spans.push(span);
         self.rows.shrink_to(self.rows.len().max(4));
     }

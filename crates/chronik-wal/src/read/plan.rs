@@ -35,6 +35,8 @@ pub(crate) enum Part {
         segment: Arc<Segment>,
         rows: Vec<Row>,
     },
+    /// Erased entries of an unsealed segment, from `first` on.
+    Run { segment: Arc<Segment>, first: Row, last_index: u64 },
     /// To be found in the index file, from row `first_row` on.
     Sealed {
         segment: Arc<Segment>,
@@ -213,6 +215,9 @@ impl Plan {
         let mut chosen = Vec::new();
         for part in &self.parts {
             let mut cursor = RowCursor::for_bytes(part, left_bytes);
+            if matches!(from, From::Offset(_)) {
+                cursor = cursor.skipping_runs();
+            }
             if chosen.is_empty()
                 && let Err(error) = cursor.seek(from, likely_index)
             {
@@ -282,7 +287,7 @@ impl Plan {
 
         let has_it = |row: &Row| has_records_after(row, offset) && row.max_ts >= ts;
         for part in &self.parts {
-            for chunk in RowCursor::for_all(part) {
+            for chunk in RowCursor::for_all(part).skipping_runs() {
                 if let Some(row) = chunk?.into_iter().find(has_it) {
                     return Ok(Some((part.segment(), row)));
                 }
@@ -313,7 +318,7 @@ impl Plan {
 
         let mut newest: Option<(&Arc<Segment>, Row)> = None;
         for part in &self.parts {
-            for chunk in RowCursor::for_all(part) {
+            for chunk in RowCursor::for_all(part).skipping_runs() {
                 for row in chunk? {
                     let is_newer = newest.is_none_or(|(_, best)| row.max_ts > best.max_ts);
                     if is_newer && has_records_after(&row, offset) {
@@ -338,7 +343,7 @@ impl Plan {
 impl Part {
     pub(crate) fn segment(&self) -> &Arc<Segment> {
         match self {
-            Part::Rows { segment, .. } | Part::Sealed { segment, .. } => segment,
+            Part::Rows { segment, .. } | Part::Run { segment, .. } | Part::Sealed { segment, .. } => segment,
         }
     }
 }

@@ -82,7 +82,8 @@ pub trait Visitor {
     }
 
     /// Called for each entry after the checkpoint, in write order; a later one of the same index replaces it and all
-    /// above it. A rejection becomes an error with the entry's position.
+    /// above it. A rejection becomes an error with the entry's position. Of a run of erased entries, only the first and
+    /// the last are reported.
     fn entry(&mut self, group: GroupUid, row: &Row, stored: &[u8]) -> Result<(), String>;
 }
 

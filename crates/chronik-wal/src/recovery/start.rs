@@ -214,7 +214,7 @@ impl Parts {
             position: BLOCK_BYTES as u64,
             segment_bytes: self.options.segment_bytes,
             first_lsn,
-            events: Vec::new(),
+events: Vec::new(), erased_entries: 0,
         })
     }
 }
@@ -269,9 +269,7 @@ fn reopen_as_active(newest: Unsealed, direct: bool) -> Result<Active, OpenError>
         file,
         position,
         segment_bytes,
-        first_lsn,
-        events,
-    })
+first_lsn, erased_entries: events.iter().map(|(_, event)| event.omitted_entries()).sum(), events })
 }
 
 fn spawn(

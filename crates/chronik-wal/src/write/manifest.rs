@@ -315,14 +315,15 @@ impl LogManifest {
             });
         }
 
-        state.last_index = header.index;
+let row = header.row(segment, 0);
+        state.last_index = row.last_index();
         state.last_term = header.term;
         state.next_offset = header.base_offset + u64::from(header.record_count);
-        self.add_entry(header.group, segment, &header.row(segment, 0));
+        self.add_entry(header.group, segment, &row);
         Ok(())
     }
 
-    /// Puts one live entry at the end of a group; it supersedes the same index and all
+    /// Puts one live entry or run at the end of a group; it supersedes the same index and all
     /// above. Entries of unknown groups are dead already.
     pub(crate) fn add_entry(&mut self, uid: GroupUid, segment: u32, row: &Row) {
         let index = row.index;
@@ -334,11 +335,11 @@ impl LogManifest {
 
         match group.spans.back_mut() {
             Some(last) if last.segment == segment && last.last_index + 1 == index => {
-                last.last_index = index;
+                last.last_index = row.last_index();
                 last.next_offset = row.next_offset();
                 last.bytes += bytes;
                 if let Some(used) = self.segments.get_mut(&segment) {
-                    used.live_entries += 1;
+                    used.live_entries += u64::from(row.entries());
                     used.live_bytes += bytes;
                 }
             }
@@ -349,7 +350,7 @@ impl LogManifest {
                     first_row: 0,
                     next_offset: row.next_offset(),
                     first_index: index,
-                    last_index: index,
+                    last_index: row.last_index(),
                     bytes,
                 },
             ),
@@ -360,14 +361,20 @@ impl LogManifest {
     /// come from another part of the file.
     pub(crate) fn add_range(&mut self, segment: u32, range: &RowRange) {
         self.truncate_from(range.group, range.first_index, range.first_offset);
+
+        // An upper bound is good enough here. It counts a header for each entry of a run, and so may exceed the file.
+        let mut bytes = range.file_bytes();
+        if let Some(used) = self.segments.get(&segment) && used.file_bytes > 0 {
+            bytes = bytes.min(used.file_bytes);
+        }
+
         let span = Span {
             segment,
             first_row: range.first_row,
             first_index: range.first_index,
             last_index: range.last_index(),
             next_offset: range.next_offset,
-            // An upper bound is good enough here.
-            bytes: range.file_bytes(),
+bytes,
         };
         self.push_span(range.group, span);
     }

@@ -6,6 +6,7 @@ mod bit_flips;
 mod cold;
 mod damage;
 mod density;
+mod erased_runs;
 mod full_disk;
 mod kill;
 mod model;

@@ -232,7 +232,7 @@ fn plans_respect_their_start_and_budget() {
     let rows_of = |plan: &Plan| -> Vec<u64> {
         let rows = plan.parts.iter().flat_map(|part| match part {
             Part::Rows { rows, .. } => rows.iter().map(|row| row.index).collect(),
-            Part::Sealed { .. } => Vec::new(),
+            Part::Run { .. } | Part::Sealed { .. } => Vec::new(),
         });
         rows.collect()
     };

@@ -95,7 +95,8 @@ impl Replay<'_> {
                 let next = NextEntry {
                     index: row.index,
                     base_offset: row.base_offset,
-                    max_ts: row.max_ts,
+                    // A run tells nothing about the age of lost entries before it, so retention must keep them.
+max_ts: if row.is_erased() { i64::MAX } else { row.max_ts },
                     term: row.term,
                 };
                 self.add_placeholders_before(group, next);
@@ -137,7 +138,8 @@ impl Replay<'_> {
         match view.header.kind {
             Kind::Entry => {
                 self.insert_row(group, row);
-                self.visitor.entry(group, row, view.stored)?;
+                self.visitor.entry(group, &row.entry_at(row.index), view.stored)?;
+if row.entries() > 1 { self.visitor.entry(group, &row.entry_at(row.last_index()), &[])?; }
             }
             Kind::GroupCreate if !did_group_exist => self.index.reset(group, trim),
             Kind::SnapshotInstall => {

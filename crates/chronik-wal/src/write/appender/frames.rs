@@ -9,6 +9,7 @@ use crate::error::WalError;
 use crate::format::frame::{FRAME_HEADER_BYTES, RecordHeader, record_bytes, write_record};
 use crate::format::index_file::SealEvent;
 use crate::io::{AlignedBuffer, blocks_up};
+use crate::limits::SEGMENT_MAX_ERASED_ENTRIES;
 use crate::record::{Durable, Kind, Record};
 use crate::write::manifest::{LogManifest, SequenceError};
 
@@ -52,6 +53,10 @@ impl FrameBuilder<'_> {
         };
 
         while let Some(Work::Task(pending)) = work.front_mut() {
+            if self.active.erased_entries >= SEGMENT_MAX_ERASED_ENTRIES {
+                break;
+            }
+
             let fits_whole = frame.filled + pending.bytes <= self.usual_limit();
             let fits_no_frame = FRAME_HEADER_BYTES + pending.bytes > self.frame_max;
             if fits_whole || (fits_no_frame && frame.records == 0) {
@@ -138,9 +143,10 @@ impl FrameBuilder<'_> {
             Kind::Entry => {
                 let row = header.row(number, position);
                 pending.rows.push((record.group, row));
-                self.active
-                    .events
-                    .push((record.group, SealEvent::Entry(row)));
+
+let event = SealEvent::Entry(row);
+self.active.erased_entries += event.omitted_entries();
+self.active.events.push((record.group, event));
             }
             Kind::SnapshotInstall | Kind::GroupCreate => {
                 self.active.events.push((record.group, SealEvent::Install))

@@ -64,6 +64,8 @@ pub(crate) struct Active {
     pub(crate) first_lsn: u64,
     /// What its index file will be made from.
     pub(crate) events: Vec<(GroupUid, SealEvent)>,
+    /// The entries of runs that have no record of their own.
+    pub(crate) erased_entries: u64,
 }
 
 impl Active {
@@ -481,7 +483,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             position: BLOCK_BYTES as u64,
             segment_bytes,
             first_lsn: self.next_lsn,
-            events: Vec::new(),
+events: Vec::new(), erased_entries: 0,
         };
         let full = std::mem::replace(&mut self.active, next);
         self.seal_segment(full);
