@@ -287,6 +287,8 @@ config_table! {
         max_timeout: Duration = "1h", range "1s" to "7d", change Restart;
         /// A transactional id without a transaction for this long is forgotten.
         id_expiration: Duration = "7d", range "1s" to "365d", change Restart;
+        /// How many aborted transactions a partition keeps in memory, at about six bytes each. Beyond that, a `read_committed` fetch of old records reads ahead in the log to find their markers.
+        max_listed_aborts: u32 = "500000", range "4" to "500000", change Restart;
         /// Number of partitions of the internal topic that stores transactional ids; fixed when that topic is created.
         state_partitions: u32 = "8", range "1" to "1000", change Immutable;
         /// Memory for the transactional ids of one such partition, at about 500 bytes each. When it is full, the tenant that holds the most loses its oldest ids without an unfinished transaction. The partitions of unfinished transactions get as much memory again.

@@ -161,6 +161,47 @@ fn compaction_stops_at_an_open_transaction_and_removes_aborted_records_and_marke
 }
 
 #[test]
+fn a_partition_takes_more_aborts_than_it_lists_and_hides_them_all() {
+    let dir = test_dir();
+    let options = small_window(&dir)
+        .with("transaction.max_listed_aborts", "4")
+        .with("compaction.check_interval", "100ms");
+    let mut broker = Broker::of(options.start().unwrap(), dir);
+    create_unreplicated_topic(&broker, TOPIC, 1);
+    let committed = exceed_listed_aborts(&broker);
+    assert_shows_only(&broker, &committed);
+
+    broker.stop().unwrap();
+    broker.start().unwrap();
+    assert_shows_only(&broker, &committed);
+
+    // All records have one key, and unlisted aborted ones follow the last committed one.
+    set_config(&broker, "cleanup.policy=compact");
+    set_config(&broker, "max.compaction.lag.ms=100");
+    wait::until("a compacted log", BOUND, || {
+        (!values(&fetch(&broker, 0, UNCOMMITTED)).contains(&committed[0])).then_some(())
+    })
+    .unwrap();
+    assert_shows_only(&broker, &committed[committed.len() - 1..]);
+    broker.finish();
+}
+
+#[test]
+fn unlisted_aborts_stay_hidden_in_the_bucket() {
+    let dir = test_dir();
+    let bucket = test_dir();
+    let url = format!("file://{}", bucket.path().display());
+    let options = tiering(&dir, &url).with("transaction.max_listed_aborts", "4");
+    let broker = Broker::of(options.start().unwrap(), dir);
+    create_tiered_topic(&broker);
+    let committed = exceed_listed_aborts(&broker);
+
+    await_local_start(&broker, list_offset(&broker, LATEST, UNCOMMITTED));
+    assert_shows_only(&broker, &committed);
+    broker.finish();
+}
+
+#[test]
 fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     let dir = test_dir();
     let bucket = test_dir();
@@ -345,4 +386,45 @@ fn tiering(dir: &TestDir, url: &str) -> ChronikOptions {
         .with("object_store.url", url)
         .with("tier.check_interval", "100ms")
         .with("tier.upload_after", "100ms")
+}
+
+/// Writes overlapping transactions, of which sixteen are aborted. Returns the committed values.
+fn exceed_listed_aborts(node: &Node) -> Vec<String> {
+    let [mut outer, mut inner] = ["a", "b"].map(|id| start_producer(&[node], id));
+    let mut committed = Vec::new();
+    for round in 0..10 {
+        let value = format!("round {round}");
+        outer.send(&value);
+        inner.send("aborted");
+        inner.abort();
+        if round < 4 {
+            outer.commit();
+            committed.push(value);
+        } else {
+            outer.abort();
+        }
+        std::mem::swap(&mut outer, &mut inner);
+    }
+
+    await_stable(node, 40);
+    assert!(counter(node, "chronik_partition_aborts_unlisted_total") >= 8);
+    committed
+}
+
+/// Also consumes with one batch in each response, so that every marker lies beyond the response.
+fn assert_shows_only(node: &Node, committed: &[String]) {
+    assert_eq!(consume(node), committed);
+    let single = kcat(
+        node,
+        &[
+            "-C",
+            "-e",
+            "-q",
+            "-t",
+            TOPIC,
+            "-X",
+            "max.partition.fetch.bytes=1",
+        ],
+    );
+    assert_eq!(Vec::from_iter(single.lines()), committed);
 }

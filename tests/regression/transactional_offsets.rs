@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use chronik_client::{requests, text, topic_name};
+use chronik_client::{requests, text};
 use chronik_local::wait;
-use kafka_protocol::messages::txn_offset_commit_request::{
-    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
-};
 use kafka_protocol::messages::*;
 
 use crate::support::Broker;
@@ -71,22 +68,7 @@ fn add_offsets(producer: &Producer) {
 
 /// Returns the error code.
 fn commit_offset(producer: &Producer, version: i16, generation: i32, offset: i64) -> i16 {
-    let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
-    let topic = TxnOffsetCommitRequestTopic::default()
-        .with_name(topic_name(TOPIC))
-        .with_partitions(vec![partition]);
-    let request = TxnOffsetCommitRequest::default()
-        .with_transactional_id(producer.name.clone())
-        .with_producer_id(ProducerId(producer.pair.0))
-        .with_producer_epoch(producer.pair.1)
-        .with_group_id(GroupId(text(GROUP)))
-        .with_generation_id(generation)
-        .with_topics(vec![topic]);
-
-    let response = producer.call(version, &request, |it| {
-        it.topics[0].partitions[0].error_code
-    });
-    response.err().unwrap_or(0)
+    producer.commit_offset(GROUP, TOPIC, version, generation, offset)
 }
 
 fn fetch(client: &Producer, require_stable: bool) -> Result<i64, i16> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::partition::{Aborted, AbortedList};
+use chronik_core::partition::{AbortScan, Aborted, AbortedList};
 use chronik_fault::injected;
 use chronik_records::{BatchHeader, batch};
 use chronik_wal::{Plan, StoredEntry};
@@ -23,6 +23,10 @@ use crate::telemetry::traces::Span;
 
 /// How long a response is delayed that has only errors of the bucket: clients retry those at once.
 const REMOTE_ERROR_DELAY: Duration = Duration::from_millis(500);
+
+/// How much is read at a time in the search for markers beyond a response, and for how long one request may search.
+const READ_AHEAD_BYTES: usize = 256 << 10;
+const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
@@ -144,7 +148,8 @@ impl Fetcher {
             if retries || hide_empty_batches(&mut fetched, partitions, limits) {
                 return None;
             }
-            return Some(add_aborted(fetched, aborted, partitions));
+            self.add_aborted(&mut fetched, aborted, partitions).await;
+            return Some(fetched);
         }
 
         let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
@@ -156,7 +161,8 @@ impl Fetcher {
                 return None;
             }
             self.observe_phase(FetchPhase::Serve, started_at);
-            return Some(add_aborted(fetched, aborted, partitions));
+            self.add_aborted(&mut fetched, aborted, partitions).await;
+            return Some(fetched);
         };
 
         // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
@@ -167,6 +173,109 @@ impl Fetcher {
         let _ = tokio::time::timeout_at(deadline, waiter.woken()).await;
         self.observe_phase(FetchPhase::Wait, waiting_since);
         None
+    }
+
+    /// Adds the aborted transactions that overlap each partition's batches, and drops the batches whose outcome cannot be
+    /// found now.
+    ///
+    /// A transaction whose marker is before the fetch offset must be left out: the client would wait for that marker, and
+    /// drop the producer's committed records meanwhile.
+    async fn add_aborted(
+        &self,
+        fetched: &mut [Result<Fetched, ReadError>],
+        aborted: Vec<(usize, AbortedList)>,
+        partitions: &[ReadPartition],
+    ) {
+        let deadline = Instant::now() + READ_AHEAD_TIMEOUT;
+        for (number, list) in aborted {
+            let partition = &partitions[number];
+            let Ok(found) = &mut fetched[number] else {
+                continue;
+            };
+            let Some(end_offset) = found.batches.last().and_then(|last| offset_after(last)) else {
+                continue;
+            };
+
+            found.aborted = list.overlapping(partition.offset, end_offset);
+            let Some(mut scan) = list.scan_unlisted(partition.offset, end_offset) else {
+                continue;
+            };
+
+            add_to_scan(&mut scan, &found.batches);
+            let search = Box::pin(self.find_markers(partition, &mut scan));
+            let searched = tokio::time::timeout_at(deadline, search).await;
+            if searched.is_err() {
+                self.metrics.io.timeouts.at(Operation::LogRead).increment();
+            }
+
+            let decided_below = scan.finish_fetch(&mut found.aborted);
+            found
+                .batches
+                .retain(|batches| offset_after(batches) <= Some(decided_below));
+            if found.batches.is_empty()
+                && let Ok(Err(error)) = searched
+            {
+                // Clients retry a storage error at once.
+                tokio::time::sleep_until(deadline.min(Instant::now() + REMOTE_ERROR_DELAY)).await;
+                fetched[number] = Err(error);
+            }
+        }
+    }
+
+    /// Reads on beyond a response, from the disk or the bucket, until the scan is complete or this replica has no more.
+    async fn find_markers(
+        &self,
+        partition: &ReadPartition,
+        scan: &mut AbortScan,
+    ) -> Result<(), ReadError> {
+        let limits = FetchLimits {
+            source: Source::Own,
+            read_committed: true,
+            min_bytes: 0,
+            max_bytes: READ_AHEAD_BYTES,
+            max_wait: Duration::ZERO,
+        };
+        let mut ahead = [ReadPartition {
+            max_bytes: READ_AHEAD_BYTES,
+            ..*partition
+        }];
+        let mut session = ReadSession::default();
+
+        while !scan.is_complete() {
+            let offset = ahead[0].offset.max(scan.position());
+            ahead[0].offset = offset;
+            let mut found = self.plan_reads(&ahead, limits, None, None).await;
+            let Some((_, list)) = take_aborted(&mut found).pop() else {
+                break;
+            };
+            if !scan.is_valid_for(&list) {
+                break;
+            }
+
+            let remote = take_remote(&mut found);
+            let (mut fetched, _) = self
+                .load(
+                    found,
+                    &mut ahead,
+                    limits,
+                    &mut session,
+                    std::convert::identity,
+                )
+                .await;
+            let attempt = self.add_remote(&mut fetched, &remote, &mut ahead, limits);
+            let batches = fetched.remove(0)?.batches;
+            add_to_scan(scan, &batches);
+
+            // A read at a gap returns nothing, but moves the offset.
+            if scan.position() <= offset && ahead[0].offset == offset {
+                if remote.is_empty() {
+                    break;
+                }
+                attempt.downloads.progress().await;
+            }
+        }
+
+        Ok(())
     }
 
     /// Adds what is downloaded to the results of the local log, and applies the response's limit to both, in the order of
@@ -453,24 +562,17 @@ fn take_aborted(found: &mut [Result<Found, ReadError>]) -> Vec<(usize, AbortedLi
         .collect()
 }
 
-/// A transaction whose marker is before the fetch offset must be left out: the client would wait for that marker, and
-/// drop the producer's committed records meanwhile.
-fn add_aborted(
-    mut fetched: Vec<Result<Fetched, ReadError>>,
-    aborted: Vec<(usize, AbortedList)>,
-    partitions: &[ReadPartition],
-) -> Vec<Result<Fetched, ReadError>> {
-    for (number, list) in aborted {
-        if let Ok(found) = &mut fetched[number]
-            && let Some((last, _)) = found
-                .batches
-                .last()
-                .and_then(|batches| batch::each(batches).flatten().last())
-        {
-            found.aborted = list.overlapping(partitions[number].offset, last.next_offset());
+fn offset_after(batches: &[u8]) -> Option<i64> {
+    let (last, _) = batch::each(batches).flatten().last()?;
+    Some(last.next_offset())
+}
+
+fn add_to_scan(scan: &mut AbortScan, entries: &[Bytes]) {
+    for entry in entries {
+        for (header, bytes) in batch::each(entry).flatten() {
+            scan.add_batch(&header, bytes);
         }
     }
-    fetched
 }
 
 /// Leaves out the batches without records, which compaction keeps for the state of their producers. Some clients cannot

@@ -1225,6 +1225,7 @@ async fn recover(
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
         producer_id_expiration: config.retention.producer_id_expiration,
+        max_listed_aborts: config.transaction.max_listed_aborts as usize,
         max_producers: config.limits.producers as usize,
         max_partitions: config.cluster.max_partitions,
         compaction: shard::CompactorOptions {

@@ -558,7 +558,9 @@ fn push_partition_entries(
             }
         }
 
-        let has_joined_run = records.last_mut().is_some_and(|last| last.join_empty_entry(&record));
+        let has_joined_run = records
+            .last_mut()
+            .is_some_and(|last| last.join_empty_entry(&record));
         if !has_joined_run {
             records.push(record);
         }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::producers::Producer;
 use chronik_core::raft::Peer;
@@ -342,7 +343,11 @@ fn read_partition(
     let aborted = || {
         let aborted = partition.log().transactions().aborted();
         if read_committed && !aborted.is_empty() {
-            Some(aborted.clone())
+            let mut aborted = aborted.clone();
+            if aborted.has_unlisted() && is_compacted(request.group, replicas) {
+                aborted.mark_compacted();
+            }
+            Some(aborted)
         } else {
             None
         }
@@ -384,6 +389,13 @@ fn read_partition(
         data,
         aborted: aborted(),
     })
+}
+
+fn is_compacted(group: GroupUid, replicas: &ReplicaTable) -> bool {
+    let topic = replicas
+        .get(group)
+        .and_then(|replica| replicas.topic_of(replica));
+    topic.is_some_and(|(topic, _)| LogConfig::of(topic).compaction.is_some())
 }
 
 /// Returns the entries of the manifest from `offset` up to the local log, if the offset is before that.

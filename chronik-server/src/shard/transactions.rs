@@ -31,15 +31,20 @@ pub(super) struct OpenTransactions {
     watched: FxHashSet<GroupUid>,
     /// When the next check is due.
     deadline: Instant,
+    max_listed_aborts: usize,
     unsent: Vec<Question>,
     questions: mpsc::Sender<Vec<Question>>,
 }
 
 impl OpenTransactions {
-    pub(super) fn new(questions: mpsc::Sender<Vec<Question>>) -> OpenTransactions {
+    pub(super) fn new(
+        questions: mpsc::Sender<Vec<Question>>,
+        max_listed_aborts: usize,
+    ) -> OpenTransactions {
         OpenTransactions {
             watched: FxHashSet::default(),
             deadline: Instant::now(),
+            max_listed_aborts,
             unsent: Vec::new(),
             questions,
         }
@@ -73,6 +78,17 @@ impl OpenTransactions {
             && replica.group().is_leader()
         {
             self.watched.insert(replica.uid());
+        }
+    }
+
+    /// Keeps a partition's list of aborted transactions within its limit, on leaders and followers.
+    pub(super) fn limit_aborted(&self, replica: &mut Replica, metrics: &Metrics) {
+        let Some(partition) = replica.partition_mut() else {
+            return;
+        };
+        let unlisted = partition.core_mut().limit_aborted(self.max_listed_aborts);
+        if unlisted > 0 {
+            metrics.partition_transaction.unlisted.add(unlisted as u64);
         }
     }
 
@@ -146,7 +162,7 @@ pub(super) fn report_if_full(replica: &Replica, outcome: Outcome, metrics: &Metr
                 partition = %replica.name(),
                 open = transactions.open().count(),
                 aborted = transactions.aborted().len(),
-                "the partition refuses new transactions until open ones end, or retention, compaction or `chronikctl topic trim` removes aborted ones"
+                "the partition refuses new transactions until open ones end; see `chronikctl txn list`"
             );
         }
     }

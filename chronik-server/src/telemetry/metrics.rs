@@ -201,6 +201,8 @@ metrics_table! {
         failed_calls: Counter = "chronik_partition_transaction_calls_failed_total";
         /// Batches that were refused because their partition has reached the limit of open or of aborted transactions. The log names the partition.
         refused: Counter = "chronik_partition_transactions_refused_total";
+        /// Aborted transactions that replicas have dropped from memory at `transaction.max_listed_aborts`. Fetches find them in the log instead.
+        unlisted: Counter = "chronik_partition_aborts_unlisted_total";
     }
 
     /// Topics and consumer groups.

@@ -170,7 +170,11 @@ impl Row {
         if !self.is_erased() {
             return self;
         }
-        Self { index, max_ts: i64::MIN, ..self }
+        Self {
+            index,
+            max_ts: i64::MIN,
+            ..self
+        }
     }
 
     /// Shortens a run so that it ends before `index`, which is above its first entry.

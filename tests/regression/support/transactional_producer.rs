@@ -138,6 +138,34 @@ impl Producer {
         Ok(response.responses[0].partition_responses[0].base_offset)
     }
 
+    /// Commits an offset of partition 0 in the transaction. Returns the error code.
+    pub(crate) fn commit_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        version: i16,
+        generation: i32,
+        offset: i64,
+    ) -> i16 {
+        let partition = txn_offset_commit_request::TxnOffsetCommitRequestPartition::default()
+            .with_committed_offset(offset);
+        let topic = txn_offset_commit_request::TxnOffsetCommitRequestTopic::default()
+            .with_name(topic_name(topic))
+            .with_partitions(vec![partition]);
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(self.name.clone())
+            .with_producer_id(ProducerId(self.pair.0))
+            .with_producer_epoch(self.pair.1)
+            .with_group_id(GroupId(text(group)))
+            .with_generation_id(generation)
+            .with_topics(vec![topic]);
+
+        let response = self.call(version, &request, |it| {
+            it.topics[0].partitions[0].error_code
+        });
+        response.err().unwrap_or(0)
+    }
+
     /// From version 5 on, returns the pair of the next transaction.
     pub(crate) fn end(&self, pair: Pair, commits: bool, version: i16) -> Result<Pair, i16> {
         let response = self.call(version, &self.end_request(pair, commits), |it| {

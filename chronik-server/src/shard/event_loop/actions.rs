@@ -122,6 +122,7 @@ impl Shard {
 
         replica.evict_if_unreplicated();
         self.transactions.watch_if_open(replica);
+        self.transactions.limit_aborted(replica, &self.metrics);
         let is_timed_out = replica.group().is_timed_out();
         if replica.poll_started_serving() {
             self.metadata.stop_waiting_for_leader(group);

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use chronik_core::ids::GroupUid;
-use chronik_core::raft::{RaftGroup, count_omitted};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
+use chronik_core::raft::{RaftGroup, count_omitted};
 use chronik_records::BatchHeader;
 
 use crate::shard::replica::batches_of;
@@ -47,7 +47,8 @@ impl RecordBudget {
         RecordBudget {
             claims,
             limit: 0,
-            unsettled: 0, erased_entries: 0,
+            unsettled: 0,
+            erased_entries: 0,
         }
     }
 
@@ -57,7 +58,7 @@ impl RecordBudget {
     pub(super) fn renew(&mut self, writable: impl FnOnce() -> u64) {
         let settled = self.claims.settled.load(Ordering::Acquire);
         self.limit = settled.saturating_add(writable());
-self.erased_entries = 0;
+        self.erased_entries = 0;
     }
 
     /// Call this when the shard has submitted everything that it admitted. From then on the WAL accounts for those

@@ -469,6 +469,11 @@ impl Compactor {
         let pieces: Vec<_> = index.cold_files(group.0).collect();
         let scan_from = chronik_wal::From::Index(pieces[skipped_files].first_index);
 
+        let unlisted_aborts = transactions.scan_unlisted().map(|scan| {
+            let from = chronik_wal::From::Offset(scan.position() as u64);
+            (scan, index.plan(group.0, from, usize::MAX))
+        });
+
         Some(Job {
             group,
             files: pieces,
@@ -481,6 +486,7 @@ impl Compactor {
             now_ms,
             tombstones_below: transactions.erasable_below(),
             transactions,
+            unlisted_aborts,
             may_remove_tombstones,
             producer_batches: producer_batches(replica),
             is_cancelled: Arc::default(),

@@ -1,12 +1,13 @@
 //! The aborted transactions of a partition, from the log start offset on, whether their records are local or in the bucket.
 //!
 //! All but the newest are kept in immutable chunks of about six bytes per transaction. Copies of the list share them,
-//! and a checkpoint copies their bytes without encoding them again.
+//! and a checkpoint copies their bytes without encoding them again. A list that grows too long leaves some to `unlisted`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::unlisted::{AbortScan, Unlisted};
 use crate::wire::{Reader, WireError, Writer};
 
 const CHUNK_LEN: usize = 512;
@@ -25,6 +26,7 @@ pub struct AbortedList {
     chunks: Arc<Vec<Chunk>>,
     /// Shorter than a chunk. It is shared too, because a fetch takes a copy for each partition that it names.
     newest: Arc<Vec<Aborted>>,
+    unlisted: Option<Arc<Unlisted>>,
 }
 
 #[derive(Clone, Debug)]
@@ -36,13 +38,19 @@ struct Chunk {
     last_marker_offset: i64,
 }
 
+impl Aborted {
+    fn length(self) -> i64 {
+        self.marker_offset.saturating_sub(self.first_offset)
+    }
+}
+
 impl AbortedList {
     pub fn len(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.len).sum::<usize>() + self.newest.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.chunks.is_empty() && self.newest.is_empty()
+        self.chunks.is_empty() && self.newest.is_empty() && self.unlisted.is_none()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Aborted> {
@@ -50,7 +58,8 @@ impl AbortedList {
         older.chain(self.newest.iter().copied())
     }
 
-    /// Returns the list for a fetch response that has the records from `fetch_offset` up to `end_offset`.
+    /// Returns the list for a fetch response that has the records from `fetch_offset` up to `end_offset`. It is complete
+    /// only together with [`Self::scan_unlisted`].
     pub fn overlapping(&self, fetch_offset: i64, end_offset: i64) -> Vec<Aborted> {
         let chunks = self.chunks[self.count_chunks_below(fetch_offset)..].iter();
         let chunks = chunks.filter(|chunk| chunk.lowest_first_offset < end_offset);
@@ -64,10 +73,78 @@ impl AbortedList {
             .collect()
     }
 
+    /// Returns the scan that a fetch of these offsets needs, if some of their aborted transactions may be unlisted.
+    pub fn scan_unlisted(&self, fetch_offset: i64, end_offset: i64) -> Option<AbortScan> {
+        AbortScan::new(self.unlisted()?, fetch_offset, end_offset)
+    }
+
+    pub fn has_unlisted(&self) -> bool {
+        self.unlisted.is_some()
+    }
+
+    /// Tells later scans that gaps in the log are no loss.
+    pub fn mark_compacted(&mut self) {
+        if let Some(unlisted) = &mut self.unlisted {
+            Arc::make_mut(unlisted).is_compacted = true;
+        }
+    }
+
+    pub(super) fn unlisted(&self) -> Option<&Unlisted> {
+        self.unlisted.as_deref()
+    }
+
+    /// Unlists the shorter half of the oldest three quarters, provided that these end below the last stable offset. The
+    /// newest stay, because most consumers read there. Returns how many have left the list.
+    pub(super) fn unlist_short(&mut self, stable_offset: i64, settled_below: i64) -> usize {
+        let old_count = self.len() * 3 / 4;
+        if old_count == 0 || self.count_below(stable_offset) < old_count {
+            return 0;
+        }
+
+        let mut lengths: Vec<i64> = self.iter().take(old_count).map(Aborted::length).collect();
+        let median = *lengths.select_nth_unstable(old_count / 2).1;
+
+        let before = std::mem::take(self);
+        let mut unlisted = before.unlisted().cloned().unwrap_or(Unlisted {
+            from: i64::MAX,
+            ..Unlisted::default()
+        });
+        for (position, aborted) in before.iter().enumerate() {
+            if position < old_count && aborted.length() <= median {
+                unlisted.from = unlisted.from.min(aborted.first_offset.max(settled_below));
+                unlisted.below = unlisted.below.max(aborted.marker_offset.saturating_add(1));
+            } else {
+                self.push(aborted);
+            }
+        }
+
+        unlisted.max_length = unlisted.max_length.max(median);
+        unlisted.is_compacted |= settled_below > 0;
+        self.unlisted = Some(Arc::new(unlisted));
+        before.len() - self.len()
+    }
+
+    /// Notes that the log has lost everything from `end_offset` on.
+    pub(super) fn cut_unlisted(&mut self, end_offset: i64) {
+        self.unlisted
+            .take_if(|unlisted| end_offset <= unlisted.from);
+        if let Some(unlisted) = &mut self.unlisted
+            && end_offset < unlisted.below
+        {
+            let unlisted = Arc::make_mut(unlisted);
+            unlisted.below = end_offset;
+            unlisted.cuts.retain(|cut| *cut < end_offset);
+            unlisted.cuts.push(end_offset);
+        }
+    }
+
     pub(crate) fn lowest_first_offset(&self) -> Option<i64> {
         let older = self.chunks.iter().map(|chunk| chunk.lowest_first_offset);
         let newest = self.newest.iter().map(|aborted| aborted.first_offset);
-        older.chain(newest).min()
+        let unlisted = self
+            .unlisted()
+            .map(|unlisted| unlisted.from.saturating_sub(unlisted.max_length));
+        older.chain(newest).chain(unlisted).min()
     }
 
     pub(super) fn push(&mut self, aborted: Aborted) {
@@ -88,6 +165,13 @@ impl AbortedList {
 
     /// Removes those whose marker is below `offset`.
     pub(super) fn remove_below(&mut self, offset: i64) {
+        self.unlisted.take_if(|unlisted| unlisted.below <= offset);
+        if let Some(unlisted) = &mut self.unlisted
+            && unlisted.from < offset
+        {
+            Arc::make_mut(unlisted).from = offset;
+        }
+
         let is_kept = |aborted: &Aborted| aborted.marker_offset >= offset;
         if self.newest.first().is_some_and(|first| !is_kept(first)) {
             Arc::make_mut(&mut self.newest).retain(is_kept);
@@ -117,6 +201,11 @@ impl AbortedList {
             out.blob(&chunk.bytes);
         }
         out.blob(&pack(&self.newest));
+
+        out.u8(self.unlisted.is_some().into());
+        if let Some(unlisted) = &self.unlisted {
+            unlisted.encode(out);
+        }
     }
 
     pub(super) fn decode(input: &mut Reader<'_>) -> Result<AbortedList, WireError> {
@@ -127,7 +216,22 @@ impl AbortedList {
         Ok(AbortedList {
             chunks: Arc::new(chunks),
             newest: Arc::new(unpack(input.blob()?)?),
+            unlisted: match input.u8()? {
+                0 => None,
+                _ => Some(Arc::new(Unlisted::decode(input)?)),
+            },
         })
+    }
+
+    /// How many markers are below `offset`.
+    fn count_below(&self, offset: i64) -> usize {
+        let (whole, later) = self.chunks.split_at(self.count_chunks_below(offset));
+        let partial = later
+            .first()
+            .map_or_else(|| self.newest.to_vec(), Chunk::unpack);
+
+        let in_whole: usize = whole.iter().map(|chunk| chunk.len).sum();
+        in_whole + partial.partition_point(|aborted| aborted.marker_offset < offset)
     }
 
     fn count_chunks_below(&self, offset: i64) -> usize {
@@ -139,7 +243,7 @@ impl AbortedList {
 /// Compares the transactions and not the chunks, whose boundaries depend on when each replica trimmed its list.
 impl PartialEq for AbortedList {
     fn eq(&self, other: &AbortedList) -> bool {
-        self.iter().eq(other.iter())
+        self.iter().eq(other.iter()) && self.unlisted == other.unlisted
     }
 }
 

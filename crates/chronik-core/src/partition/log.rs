@@ -157,7 +157,6 @@ impl Log {
         self.producers_as_of
     }
 
-    /// For injected faults.
     pub(super) fn transactions_mut(&mut self) -> &mut Transactions {
         &mut self.transactions
     }

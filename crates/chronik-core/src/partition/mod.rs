@@ -12,6 +12,7 @@ pub mod replica;
 pub mod restore;
 mod transaction_view;
 mod transactions;
+mod unlisted;
 mod validate;
 
 #[cfg(test)]
@@ -29,3 +30,4 @@ pub use restore::Restore;
 pub use transaction_view::TransactionView;
 pub(crate) use transactions::MAX_OPEN;
 pub use transactions::{OpenTransaction, TransactionScan, Transactions};
+pub use unlisted::AbortScan;

@@ -10,6 +10,7 @@ use chronik_fault::injected;
 use chronik_records::BatchHeader;
 
 use super::Transactions;
+use super::unlisted::{AbortScan, Unlisted};
 
 /// The transactions of a log at the start of a pass.
 #[derive(Clone, Debug)]
@@ -21,6 +22,9 @@ pub struct TransactionView {
     settled_below: i64,
     /// First offsets by producer id and marker offset.
     aborted: BTreeMap<(i64, i64), i64>,
+    unlisted: Option<Unlisted>,
+    /// `aborted` is complete for the batches below this offset.
+    decided_below: i64,
 }
 
 /// A log without transactions.
@@ -51,6 +55,28 @@ impl TransactionView {
                     )
                 })
                 .collect(),
+            unlisted: aborted.unlisted().cloned(),
+            decided_below: aborted
+                .unlisted()
+                .map_or(i64::MAX, |unlisted| unlisted.from),
+        }
+    }
+
+    /// Returns the scan of the log that has to precede the pass, if some aborted transactions are unlisted.
+    pub fn scan_unlisted(&self) -> Option<AbortScan> {
+        let mut unlisted = self.unlisted.clone()?;
+        unlisted.is_compacted = true;
+        AbortScan::new(&unlisted, 0, i64::MAX)
+    }
+
+    /// Adds what that scan has found. The pass ends where the scan has left a transaction undecided.
+    pub fn add_unlisted(&mut self, scan: &AbortScan) {
+        self.decided_below = scan.decided_below();
+        for found in scan.found() {
+            if !self.has_aborted_at(found.producer_id, found.first_offset) {
+                self.aborted
+                    .insert((found.producer_id, found.marker_offset), found.first_offset);
+            }
         }
     }
 
@@ -59,9 +85,9 @@ impl TransactionView {
         self.erasable_below
     }
 
-    /// Whether the scan for keys ends before this batch, because it is not below the last stable offset.
+    /// Whether the scan for keys ends before this batch, because its transaction may have an unknown outcome.
     pub fn is_unstable(&self, batch: &BatchHeader) -> bool {
-        batch.next_offset() > self.last_stable_offset
+        batch.next_offset() > self.last_stable_offset.min(self.decided_below)
     }
 
     /// Whether the scan skips this batch: an aborted record must not supersede a committed one.
@@ -70,12 +96,14 @@ impl TransactionView {
     }
 
     pub(crate) fn is_aborted(&self, batch: &BatchHeader) -> bool {
-        let id = batch.producer_id;
-        let offset = batch.base_offset;
-        let mut later = self.aborted.range((id, offset)..=(id, i64::MAX));
         batch.is_transactional()
             && !batch.is_control()
-            && later.next().is_some_and(|(_, first)| *first <= offset)
+            && self.has_aborted_at(batch.producer_id, batch.base_offset)
+    }
+
+    fn has_aborted_at(&self, id: i64, offset: i64) -> bool {
+        let mut later = self.aborted.range((id, offset)..=(id, i64::MAX));
+        later.next().is_some_and(|(_, first)| *first <= offset)
     }
 
     /// A restore finds an aborted transaction in the bucket by the entry that opened it.

@@ -13,7 +13,8 @@ use super::log::Log;
 use crate::transaction::{Inquiry, ProducerEpoch, Serial};
 use crate::wire::{Reader, WireError, Writer, read_all};
 
-/// At either limit a leader opens no further transaction. They bound the size of a checkpoint and of a snapshot.
+/// At either limit a leader opens no further transaction. They bound the size of a checkpoint and of a snapshot. The
+/// second is reached only while an open transaction keeps the aborted ones after it from being unlisted.
 pub(crate) const MAX_OPEN: usize = 4096;
 const MAX_ABORTED: usize = 1 << 20;
 
@@ -177,6 +178,13 @@ impl Transactions {
         self.retain_open(|transaction| transaction.index < index);
     }
 
+    pub(super) fn limit_aborted(&mut self, max_listed: usize, stable_offset: i64) -> usize {
+        if self.aborted.len() < max_listed {
+            return 0;
+        }
+        self.aborted.unlist_short(stable_offset, self.settled_below)
+    }
+
     /// Open transactions stay, also if their first records are deleted.
     pub(super) fn trim(&mut self, start_offset: i64) {
         self.aborted.remove_below(start_offset);
@@ -188,12 +196,14 @@ impl Transactions {
         self.retain_open(|transaction| transaction.open.first_offset >= below);
         self.settled_below = self.settled_below.max(below);
         self.aborted.remove_below(below);
+        self.aborted.mark_compacted();
     }
 
     /// Handles the loss of all records from `end_offset` on, in a restore or a forced recovery. A transaction that is
     /// open there may have lost records, so it is marked to be aborted.
     pub(super) fn abandon(&mut self, end_offset: i64) {
         self.retain_open(|transaction| transaction.open.first_offset < end_offset);
+        self.aborted.cut_unlisted(end_offset);
         // Without its marker, an aborted transaction would hide the producer's later records too.
         while let Some(aborted) = self.aborted.pop_from(end_offset) {
             if aborted.first_offset < end_offset {

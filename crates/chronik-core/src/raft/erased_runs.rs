@@ -38,8 +38,15 @@ pub fn count_omitted(message: &Message) -> u64 {
         return 0;
     }
 
-    message.entries.windows(2)
-        .map(|pair| pair[1].index.saturating_sub(pair[0].index).saturating_sub(1))
+    message
+        .entries
+        .windows(2)
+        .map(|pair| {
+            pair[1]
+                .index
+                .saturating_sub(pair[0].index)
+                .saturating_sub(1)
+        })
         .fold(0, u64::saturating_add)
 }
 
@@ -64,7 +71,11 @@ pub(super) fn restore_entries(message: &mut Message) -> Result<Option<u64>, Inva
             }
 
             let indexes = previous.index + 1..entry.index;
-            entries.extend(indexes.map(|index| Entry { index, term: entry.term, ..Entry::default() }));
+            entries.extend(indexes.map(|index| Entry {
+                index,
+                term: entry.term,
+                ..Entry::default()
+            }));
             last_restored = Some(entry.index - 1);
         }
         entries.push(entry);
@@ -95,7 +106,11 @@ mod tests {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);
         for index in indexes {
-            message.entries.push(Entry { index, term: 1, ..Entry::default() });
+            message.entries.push(Entry {
+                index,
+                term: 1,
+                ..Entry::default()
+            });
         }
         message
     }
@@ -107,11 +122,17 @@ mod tests {
         assert_eq!(message.entries.len(), 3);
         assert_eq!(restore_entries(&mut message), Ok(Some(MAX_OMITTED + 1)));
 
-        assert_eq!(restore_entries(&mut append([1, u64::MAX])), Err(InvalidMessage::Entries));
+        assert_eq!(
+            restore_entries(&mut append([1, u64::MAX])),
+            Err(InvalidMessage::Entries)
+        );
 
         let mut across_terms = append([1, 5]);
         across_terms.entries[1].term = 2;
-        assert_eq!(restore_entries(&mut across_terms), Err(InvalidMessage::Entries));
+        assert_eq!(
+            restore_entries(&mut across_terms),
+            Err(InvalidMessage::Entries)
+        );
     }
 
     proptest! {

@@ -242,7 +242,7 @@ impl RaftGroup {
             catch_up: CatchUp::default(),
             is_hibernating: false,
             is_cold,
-erased_through: None,
+            erased_through: None,
         }
     }
 

@@ -92,8 +92,10 @@ impl SealedRows {
                     SealEvent::Install => kept.clear(),
                     SealEvent::Entry(row) => {
                         kept.truncate(kept.partition_point(|kept| kept.index < row.index));
-if let Some(last) = kept.last_mut() { last.end_before(row.index); }
-kept.push(*row);
+                        if let Some(last) = kept.last_mut() {
+                            last.end_before(row.index);
+                        }
+                        kept.push(*row);
                     }
                 }
             }
@@ -114,7 +116,10 @@ kept.push(*row);
             return;
         };
 
-let first_row = self.ranges.last().map_or(0, |range| range.first_row + range.rows);
+        let first_row = self
+            .ranges
+            .last()
+            .map_or(0, |range| range.first_row + range.rows);
         self.ranges.push(RowRange {
             group,
             first_row,
@@ -193,8 +198,8 @@ impl Directory {
 
         file.read_exact_at(&mut header, 0)?;
         let ranges = u32_at(&header, 20) as usize;
-let layout = Layout::of(&header);
-let expected = layout.position_of_run(layout.runs);
+        let layout = Layout::of(&header);
+        let expected = layout.position_of_run(layout.runs);
         if header[0..8] != MAGIC || u32_at(&header, 8) != FORMAT_VERSION || expected != file_bytes {
             return Ok(None);
         }
@@ -250,13 +255,16 @@ impl Layout {
     /// Finds the stored row that has a row number, by a binary search for the last run that begins at or before it.
     pub(crate) fn find_row(&self, file: &File, number: u64) -> io::Result<RowPlace> {
         let mut slot = number;
-        let mut low = 0;
+        let mut low: u64 = 0;
         let mut high = self.runs;
         while low < high {
             let middle = low.midpoint(high);
             let mut bytes = [0; RUN_BYTES];
             file.read_exact_at(&mut bytes, self.position_of_run(middle))?;
-            let run = RowPlace { number: u32_at(&bytes, 0).into(), slot: u32_at(&bytes, 4).into() };
+            let run = RowPlace {
+                number: u32_at(&bytes, 0).into(),
+                slot: u32_at(&bytes, 4).into(),
+            };
             let run_end = run.number + u64::from(u32_at(&bytes, 8));
 
             if number < run.number {

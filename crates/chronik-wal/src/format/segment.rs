@@ -15,7 +15,8 @@ use crate::format::frame::{
 };
 use crate::format::index_file::{Directory, Layout, ROW_BYTES, decode_row};
 use crate::io::{
-    blocks_up, drop_cache, is_out_of_descriptors, open_cached, open_read, read_exact, replace_file, usize_of,
+    blocks_up, drop_cache, is_out_of_descriptors, open_cached, open_read, read_exact, replace_file,
+    usize_of,
 };
 use crate::limits::BLOCK_BYTES;
 use crate::maintenance::Job;
@@ -33,7 +34,7 @@ pub struct Segment {
     salt: u32,
     path: PathBuf,
     files: Arc<OpenFiles>,
-    /// Position of the first row in its index file; 0 until it is read.
+    /// Of its index file, once that has been read.
     layout: Mutex<Option<Layout>>,
     /// Its first and last lsn, once its index file may be rebuilt.
     sealed_lsns: OnceLock<(u64, u64)>,
@@ -226,12 +227,15 @@ impl Segment {
             |position, error| self.read_error(self.rows_path(), first_index, position, error);
         let file = self.rows_file().map_err(|error| failed(0, error))?;
         let layout = self.read_layout(&file).map_err(|error| failed(0, error))?;
-        let start = layout.find_row(&file, first_row).map_err(|error| failed(0, error))?;
+        let start = layout
+            .find_row(&file, first_row)
+            .map_err(|error| failed(0, error))?;
 
         let slots = layout.slots.saturating_sub(start.slot).min(count as u64);
         let position = layout.position_of_slot(start.slot);
         let mut bytes = vec![0; usize_of(slots) * ROW_BYTES];
-        file.read_exact_at(&mut bytes, position).map_err(|error| failed(position, error))?;
+        file.read_exact_at(&mut bytes, position)
+            .map_err(|error| failed(position, error))?;
 
         let mut stored_rows = bytes.chunks_exact(ROW_BYTES);
         let mut rows = Vec::with_capacity(count);
@@ -241,7 +245,8 @@ impl Segment {
             let index = first_index + rows.len() as u64;
             // A read may begin inside a run.
             let skipped = number - place.number;
-            let stored = stored_rows.next()
+            let stored = stored_rows
+                .next()
                 .and_then(|bytes| decode_row(bytes, self.number, self.salt, place.number, index))
                 .filter(|row| u64::from(row.entries()) > skipped);
 

@@ -27,7 +27,8 @@ impl<'a> RowCursor<'a> {
             part,
             chunk_rows: CHUNK_ROWS_MAX,
             done: 0,
-            buffered: Vec::new(), skips_runs: false,
+            buffered: Vec::new(),
+            skips_runs: false,
         }
     }
 
@@ -43,7 +44,10 @@ impl<'a> RowCursor<'a> {
 
     /// Lets it leave out entries without records, so that a long run of erased ones costs only a search for its end.
     pub(crate) fn skipping_runs(self) -> Self {
-        Self { skips_runs: true, ..self }
+        Self {
+            skips_runs: true,
+            ..self
+        }
     }
 
     /// Skips the rows before `from`, without a search if the wanted rows begin soon after `likely_index`.
@@ -154,7 +158,9 @@ impl<'a> RowCursor<'a> {
     fn len(&self) -> u64 {
         match self.part {
             Part::Rows { rows, .. } => rows.len() as u64,
-Part::Run { first, last_index, .. } => last_index - first.index + 1,
+            Part::Run {
+                first, last_index, ..
+            } => last_index - first.index + 1,
             Part::Sealed {
                 first_index,
                 last_index,
@@ -167,10 +173,10 @@ Part::Run { first, last_index, .. } => last_index - first.index + 1,
     fn rows(&self, skipped: u64, count: usize) -> Result<Vec<Row>, ReadError> {
         match self.part {
             Part::Rows { rows, .. } => Ok(rows[usize_of(skipped)..][..count].to_vec()),
-Part::Run { first, .. } => {
-let indexes = (first.index + skipped..).take(count);
-Ok(indexes.map(|index| first.entry_at(index)).collect())
-}
+            Part::Run { first, .. } => {
+                let indexes = (first.index + skipped..).take(count);
+                Ok(indexes.map(|index| first.entry_at(index)).collect())
+            }
             Part::Sealed {
                 segment,
                 first_row,

@@ -264,7 +264,7 @@ impl Index {
                 return;
             }
             budget = budget.saturating_sub(len);
-self.push_unsealed_row(row.at(row.index), plan);
+            self.push_unsealed_row(row.at(row.index), plan);
         }
     }
 
@@ -331,10 +331,7 @@ self.push_unsealed_row(row.at(row.index), plan);
             .iter()
             .find(|row| row.next_offset() > offset && row.max_ts >= ts)
         {
-            self.push_unsealed_row(
-                row.at(row.index),
-                &mut plan,
-            );
+            self.push_unsealed_row(row.at(row.index), &mut plan);
         }
 
         if plan.is_empty() { None } else { Some(plan) }
@@ -348,7 +345,9 @@ self.push_unsealed_row(row.at(row.index), plan);
         let newest_row = entries
             .rows
             .iter()
-.rev().filter(|row| row.next_offset() > offset).max_by_key(|row| row.max_ts);
+            .rev()
+            .filter(|row| row.next_offset() > offset)
+            .max_by_key(|row| row.max_ts);
 
         let spans = || {
             let spans = entries.spans.iter();
@@ -423,7 +422,10 @@ self.push_unsealed_row(row.at(row.index), plan);
             return 0;
         };
 
-        let rows = entries.rows.iter().skip(entries.count_rows_before(index + 1));
+        let rows = entries
+            .rows
+            .iter()
+            .skip(entries.count_rows_before(index + 1));
         let spans = entries.spans.iter().rev();
         let spans = spans.map(|span| (span.first_index, span.last_index, span.bytes));
         let files = entries.cold.iter().rev().map(|held| entries.piece(held));
@@ -598,8 +600,8 @@ self.push_unsealed_row(row.at(row.index), plan);
 /// The in-memory row of an entry in an unsealed segment, or of a run of erased entries.
 #[derive(Debug, Clone, Copy)]
 struct UnsealedRow {
-index: u64,
-entries: u32,
+    index: u64,
+    entries: u32,
     base_offset: u64,
     max_ts: i64,
     term: u64,
@@ -616,7 +618,10 @@ const _: () = assert!(size_of::<UnsealedRow>() == 56);
 impl UnsealedRow {
     fn of(row: &Row) -> Self {
         Self {
-index: row.index, entries: row.entries(), base_offset: row.base_offset, max_ts: row.entry_at(row.index).max_ts,
+            index: row.index,
+            entries: row.entries(),
+            base_offset: row.base_offset,
+            max_ts: row.entry_at(row.index).max_ts,
             term: row.term,
             segment: short(row.segment),
             position: row.position,
@@ -773,7 +778,9 @@ impl GroupIndex {
     }
 
     fn last_index(&self) -> u64 {
-        self.rows.back().map_or(self.rows_first.saturating_sub(1), UnsealedRow::last_index)
+        self.rows
+            .back()
+            .map_or(self.rows_first.saturating_sub(1), UnsealedRow::last_index)
     }
 
     /// How many rows end before the entry `index`.
@@ -947,7 +954,8 @@ impl GroupIndex {
         }
 
         let mut span = Span {
-first_index: self.rows_first, last_index: self.rows[count - 1].last_index(),
+            first_index: self.rows_first,
+            last_index: self.rows[count - 1].last_index(),
             max_ts: i64::MIN,
             bytes: 0,
             ..Span::of(segment, range)

@@ -36,7 +36,11 @@ pub(crate) enum Part {
         rows: Vec<Row>,
     },
     /// Erased entries of an unsealed segment, from `first` on.
-    Run { segment: Arc<Segment>, first: Row, last_index: u64 },
+    Run {
+        segment: Arc<Segment>,
+        first: Row,
+        last_index: u64,
+    },
     /// To be found in the index file, from row `first_row` on.
     Sealed {
         segment: Arc<Segment>,
@@ -343,7 +347,9 @@ impl Plan {
 impl Part {
     pub(crate) fn segment(&self) -> &Arc<Segment> {
         match self {
-            Part::Rows { segment, .. } | Part::Run { segment, .. } | Part::Sealed { segment, .. } => segment,
+            Part::Rows { segment, .. }
+            | Part::Run { segment, .. }
+            | Part::Sealed { segment, .. } => segment,
         }
     }
 }

@@ -214,7 +214,8 @@ impl Parts {
             position: BLOCK_BYTES as u64,
             segment_bytes: self.options.segment_bytes,
             first_lsn,
-events: Vec::new(), erased_entries: 0,
+            events: Vec::new(),
+            erased_entries: 0,
         })
     }
 }
@@ -269,7 +270,13 @@ fn reopen_as_active(newest: Unsealed, direct: bool) -> Result<Active, OpenError>
         file,
         position,
         segment_bytes,
-first_lsn, erased_entries: events.iter().map(|(_, event)| event.omitted_entries()).sum(), events })
+        first_lsn,
+        erased_entries: events
+            .iter()
+            .map(|(_, event)| event.omitted_entries())
+            .sum(),
+        events,
+    })
 }
 
 fn spawn(

@@ -315,7 +315,7 @@ impl LogManifest {
             });
         }
 
-let row = header.row(segment, 0);
+        let row = header.row(segment, 0);
         state.last_index = row.last_index();
         state.last_term = header.term;
         state.next_offset = header.base_offset + u64::from(header.record_count);
@@ -364,7 +364,9 @@ let row = header.row(segment, 0);
 
         // An upper bound is good enough here. It counts a header for each entry of a run, and so may exceed the file.
         let mut bytes = range.file_bytes();
-        if let Some(used) = self.segments.get(&segment) && used.file_bytes > 0 {
+        if let Some(used) = self.segments.get(&segment)
+            && used.file_bytes > 0
+        {
             bytes = bytes.min(used.file_bytes);
         }
 
@@ -374,7 +376,7 @@ let row = header.row(segment, 0);
             first_index: range.first_index,
             last_index: range.last_index(),
             next_offset: range.next_offset,
-bytes,
+            bytes,
         };
         self.push_span(range.group, span);
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use chronik_wal::{From, Record, Trim};
 use proptest::prelude::*;
 
-use crate::support::{Log, create, entry, options, trim};
+use crate::support::{Log, create, entry, tiny_options, trim};
 
 const GROUP: u64 = 1;
 /// Its rows follow the runs in each index file.
@@ -35,13 +35,22 @@ impl Model {
             }
 
             self.entries.push(record.clone());
-            if !records.last_mut().is_some_and(|last| last.join_empty_entry(&record)) {
+            if !records
+                .last_mut()
+                .is_some_and(|last| last.join_empty_entry(&record))
+            {
                 records.push(record);
             }
         }
         assert!(records.len() <= 2);
 
-        records.push(entry(NEIGHBOUR, self.neighbour_entries + 1, 1, self.neighbour_entries, vec![7; 9000]));
+        records.push(entry(
+            NEIGHBOUR,
+            self.neighbour_entries + 1,
+            1,
+            self.neighbour_entries,
+            vec![7; 9000],
+        ));
         self.neighbour_entries += 1;
         log.append(records);
     }
@@ -58,8 +67,14 @@ impl Model {
         }
 
         let read = log.read(GROUP, From::Offset(wanted[0].base_offset), usize::MAX);
-        let bodies = read.iter().map(|read| &read.bytes).filter(|body| !body.is_empty());
-        let wanted_bodies = wanted.iter().map(|wanted| &wanted.body).filter(|body| !body.is_empty());
+        let bodies = read
+            .iter()
+            .map(|read| &read.bytes)
+            .filter(|body| !body.is_empty());
+        let wanted_bodies = wanted
+            .iter()
+            .map(|wanted| &wanted.body)
+            .filter(|body| !body.is_empty());
         assert!(bodies.eq(wanted_bodies));
         assert_eq!(log.read_all(NEIGHBOUR).len() as u64, self.neighbour_entries);
     }
@@ -71,7 +86,7 @@ fn next_offset(record: &Record) -> u64 {
 
 fn run_steps(steps: Vec<(u8, usize)>) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let options = options(dir.path());
+    let options = tiny_options(dir.path());
     let mut log = Log::open(&options).expect("it opens");
     log.append(vec![create(GROUP), create(NEIGHBOUR)]);
     let mut model = Model::default();
@@ -88,7 +103,11 @@ fn run_steps(steps: Vec<(u8, usize)>) {
                 model.trimmed += number;
                 model.committed = model.committed.max(model.trimmed);
                 let last = &model.entries[model.trimmed - 1];
-                let point = Trim { index: last.index, term: last.term, offset: next_offset(last) };
+                let point = Trim {
+                    index: last.index,
+                    term: last.term,
+                    offset: next_offset(last),
+                };
                 log.append(vec![trim(GROUP, point)]);
             }
             3 if model.committed + number < model.entries.len() => {

@@ -17,7 +17,7 @@ use chronik_core::compaction::{
     Head, OffsetMap, OffsetMapFull, Pass, PassEnd, PassReport, index_keys,
 };
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::TransactionView;
+use chronik_core::partition::{AbortScan, TransactionView};
 use chronik_inbox::Sender;
 use chronik_records::{BatchHeader, decompress_records};
 use chronik_wal::{
@@ -54,6 +54,8 @@ pub(super) struct Job {
     /// Some tombstones may be old enough, so the files are worth rewriting even if the scan finds no new keys.
     pub(super) may_remove_tombstones: bool,
     pub(super) transactions: TransactionView,
+    /// The scan that completes `transactions`, and the entries that it reads.
+    pub(super) unlisted_aborts: Option<(AbortScan, Plan)>,
     /// The base offsets of the batches from which the state of producers is recovered.
     pub(super) producer_batches: HashSet<i64>,
     pub(super) is_cancelled: Arc<AtomicBool>,
@@ -139,6 +141,7 @@ impl Worker {
 
     fn run_pass(&self, mut job: Job) -> Result<PassReport, PassError> {
         let mut pacer = Pacer::new();
+        self.find_unlisted_aborts(&mut job, &mut pacer)?;
         let scan = self.scan_keys(&mut job, &mut pacer)?;
         let mut report = PassReport {
             end: scan.end,
@@ -203,6 +206,30 @@ impl Worker {
         report.clean_bytes = Some(cleaner.kept_bytes());
         report.tombstones_until_ms = cleaner.tombstones_until_ms();
         Ok(report)
+    }
+
+    fn find_unlisted_aborts(&self, job: &mut Job, pacer: &mut Pacer) -> Result<(), ReadError> {
+        let Some((mut scan, plan)) = job.unlisted_aborts.take() else {
+            return Ok(());
+        };
+
+        self.reader.each(&plan, &mut |entry| {
+            pacer.pace(entry.bytes.len());
+            match Content::of(&entry.row, &entry.bytes) {
+                Content::Batch(header) => scan.add_batch(&header, &entry.bytes),
+                // It may be a marker.
+                Content::CorruptBatch => return ControlFlow::Break(()),
+                Content::Empty | Content::Control | Content::Members => {}
+            }
+            if scan.is_complete() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+
+        job.transactions.add_unlisted(&scan);
+        Ok(())
     }
 
     /// The first phase: reads the dirty entries in the cold files, and maps each key to its latest offset.

@@ -145,6 +145,15 @@ impl<T> Replica<T> {
             .oldest_open_since_ms(self.log.transactions())
     }
 
+    /// Shortens the list of aborted transactions if it has reached `max_listed`, and returns by how many. Readers get the
+    /// same records either way, so replicas need not agree on when they do this.
+    pub fn limit_aborted(&mut self, max_listed: usize) -> usize {
+        let stable_offset = self.log.last_stable_offset();
+        self.log
+            .transactions_mut()
+            .limit_aborted(max_listed, stable_offset)
+    }
+
     /// Returns what a compaction pass that starts now must know.
     pub fn transaction_view(&self, tombstones_below: i64) -> TransactionView {
         let stable = self.last_stable_offset();

@@ -165,13 +165,18 @@ impl History {
 
     /// Reads as a consumer with `read_committed` does in one fetch. It must see exactly the committed records, less those
     /// that compaction may drop.
-    pub(super) fn check_fetch(&self, group: usize, host: &Host, from: i64, to: i64) {
-        let mut aborted = host
-            .replica
-            .log()
-            .transactions()
-            .aborted()
-            .overlapping(from, to);
+    pub(super) fn check_fetch(&self, group: usize, host: &Host, from: i64, mut to: i64) {
+        let mut list = host.replica.log().transactions().aborted().clone();
+        if group == COMPACTED {
+            list.mark_compacted();
+        }
+
+        let mut aborted = list.overlapping(from, to);
+        if let Some(mut scan) = list.scan_unlisted(from, to) {
+            host.run_scan(&mut scan);
+            to = to.min(scan.finish_fetch(&mut aborted)).max(from);
+        }
+
         let mut markers: BTreeSet<i64> = aborted.iter().map(|it| it.marker_offset).collect();
         let mut dropping = BTreeSet::new();
         let mut shown = BTreeSet::new();

@@ -6,9 +6,11 @@ use bytes::{Bytes, BytesMut};
 use chronik_core::compaction::{
     CleanProgress, OffsetMap, Pass, Retained, index_keys, without_records,
 };
-use chronik_core::partition::{Acks, Action, Admission, Control, Replica, Restore};
+use chronik_core::partition::{AbortScan, Acks, Action, Admission, Control, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, MessageType};
-use chronik_core::raft::{Lag, Persist, RaftAction, Settings, Trim, changes_members};
+use chronik_core::raft::{
+    Lag, Persist, RaftAction, Settings, Trim, changes_members, count_omitted,
+};
 use chronik_records::batch::{self, HEADER_LEN};
 use chronik_records::{BatchBuilder, BatchHeader, Marker};
 
@@ -78,6 +80,12 @@ impl Host {
             .take_while(move |(header, _)| header.base_offset < to)
     }
 
+    pub(super) fn run_scan(&self, scan: &mut AbortScan) {
+        for (header, row) in self.batches(0, self.replica.last_stable_offset()) {
+            scan.add_batch(header, &row.entry.data);
+        }
+    }
+
     pub(super) fn produce(
         &mut self,
         caller: Caller,
@@ -125,6 +133,9 @@ impl Host {
                 }
                 Action::Raft(RaftAction::Send(ref messages)) => {
                     for message in messages {
+                        if count_omitted(message) > 0 {
+                            seen.insert("erased run");
+                        }
                         if message.get_msg_type() == MessageType::MsgSnapshot {
                             self.replica.group_mut().snapshot_sent(message.to, true);
                         }
@@ -186,7 +197,12 @@ impl Host {
 
     /// Runs one pass over the stable entries. Returns whether it erased a marker.
     pub(super) fn compact(&mut self, now_ms: u64, tombstones_below: i64) -> bool {
-        let transactions = self.replica.transaction_view(tombstones_below);
+        let mut transactions = self.replica.transaction_view(tombstones_below);
+        if let Some(mut scan) = transactions.scan_unlisted() {
+            self.run_scan(&mut scan);
+            transactions.add_unlisted(&scan);
+        }
+
         let mut pass = Pass {
             keys: OffsetMap::new((1, 2), 64, 1 << 16),
             now_ms: now_ms as i64,

@@ -98,6 +98,7 @@ fn all_seeds_keep_the_invariants() {
     let expected = [
         "abort",
         "commit",
+        "erased run",
         "fence",
         "inquiry",
         "install",
@@ -108,6 +109,7 @@ fn all_seeds_keep_the_invariants() {
         "stale connection",
         "timeout",
         "truncation",
+        "unlisted",
     ];
     assert_eq!(Vec::from_iter(seen), expected);
 }

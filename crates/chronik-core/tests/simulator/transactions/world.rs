@@ -435,6 +435,10 @@ impl World {
     /// Does a shard's background work on a replica, and checks it.
     fn maintain(&mut self, at: Address) {
         self.history.check_open(at.0, &self.hosts[&at]);
+        if at.1.is_multiple_of(2) && self.host(at).replica.limit_aborted(4) > 0 {
+            self.seen.insert("unlisted");
+        }
+
         match self.rng.below(40) {
             0 => self.host(at).trim_locally(),
             1 if at.0 == COMPACTED => self.compact(at),

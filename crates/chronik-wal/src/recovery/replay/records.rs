@@ -96,7 +96,11 @@ impl Replay<'_> {
                     index: row.index,
                     base_offset: row.base_offset,
                     // A run tells nothing about the age of lost entries before it, so retention must keep them.
-max_ts: if row.is_erased() { i64::MAX } else { row.max_ts },
+                    max_ts: if row.is_erased() {
+                        i64::MAX
+                    } else {
+                        row.max_ts
+                    },
                     term: row.term,
                 };
                 self.add_placeholders_before(group, next);
@@ -138,8 +142,12 @@ max_ts: if row.is_erased() { i64::MAX } else { row.max_ts },
         match view.header.kind {
             Kind::Entry => {
                 self.insert_row(group, row);
-                self.visitor.entry(group, &row.entry_at(row.index), view.stored)?;
-if row.entries() > 1 { self.visitor.entry(group, &row.entry_at(row.last_index()), &[])?; }
+                self.visitor
+                    .entry(group, &row.entry_at(row.index), view.stored)?;
+                if row.entries() > 1 {
+                    self.visitor
+                        .entry(group, &row.entry_at(row.last_index()), &[])?;
+                }
             }
             Kind::GroupCreate if !did_group_exist => self.index.reset(group, trim),
             Kind::SnapshotInstall => {

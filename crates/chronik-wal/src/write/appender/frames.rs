@@ -144,9 +144,9 @@ impl FrameBuilder<'_> {
                 let row = header.row(number, position);
                 pending.rows.push((record.group, row));
 
-let event = SealEvent::Entry(row);
-self.active.erased_entries += event.omitted_entries();
-self.active.events.push((record.group, event));
+                let event = SealEvent::Entry(row);
+                self.active.erased_entries += event.omitted_entries();
+                self.active.events.push((record.group, event));
             }
             Kind::SnapshotInstall | Kind::GroupCreate => {
                 self.active.events.push((record.group, SealEvent::Install))

@@ -483,7 +483,8 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             position: BLOCK_BYTES as u64,
             segment_bytes,
             first_lsn: self.next_lsn,
-events: Vec::new(), erased_entries: 0,
+            events: Vec::new(),
+            erased_entries: 0,
         };
         let full = std::mem::replace(&mut self.active, next);
         self.seal_segment(full);
