@@ -1,5 +1,6 @@
-//! Disks that fill under replication: deleting a topic or shortening its retention frees them again.
+//! Disks that fill under replication: deleting a topic, shortening its retention or uploading it frees them again.
 
+use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
@@ -85,6 +86,28 @@ fn shorter_retention_frees_full_disks_after_a_restart() {
     nodes.finish();
 }
 
+/// The entry of the first upload comes after records that only the leader has space for, so it cannot commit.
+#[test]
+fn uploads_free_a_full_majority_when_the_bucket_is_back() {
+    let nodes = Nodes::with_small_disks(&[2, 3]);
+    let acknowledged = nodes.fill_during_bucket_outage(16 * MIB);
+    nodes.await_recovery();
+    nodes.produce("filler", 10);
+    assert!(nodes.count("filler") >= acknowledged + 10);
+    nodes.finish();
+}
+
+/// The uploads commit without the follower, which lags too little for the leader to trim what it lacks.
+#[test]
+#[ignore = "full: slow"]
+fn uploads_free_a_full_follower_when_the_bucket_is_back() {
+    let nodes = Nodes::with_small_disks(&[3]);
+    let acknowledged = nodes.fill_during_bucket_outage(MIB);
+    nodes.await_recovery();
+    assert!(nodes.count("filler") >= acknowledged);
+    nodes.finish();
+}
+
 /// Three nodes with the topics `kept`, `filler` and `probe`, each with one partition and three replicas.
 struct Nodes {
     cluster: Cluster,
@@ -95,7 +118,11 @@ struct Nodes {
 impl Nodes {
     fn with_small_disks(small: &[usize]) -> Nodes {
         let dir = test_dir();
+        let bucket = format!("file://{}/bucket", dir.path().display());
         let options = tolerant_options(&dir)
+.with("object_store.url", &bucket)
+.with("tier.check_interval", "200ms")
+.with("tier.upload_after", "200ms")
             .with("wal.segment_size", "8MiB")
             .with("wal.preallocated_segments", "1")
             .with("replica.lag_max_time", "2s");
@@ -129,6 +156,20 @@ impl Nodes {
         });
         filled.unwrap();
         acknowledged
+    }
+
+    /// Fills all small disks with a tiered topic, and then ends the outage. Returns the acknowledged records.
+    fn fill_during_bucket_outage(&self, portion: usize) -> usize {
+        // No object can be created below a file.
+        let obstacle = self.dir.path().join("bucket");
+        fs::write(&obstacle, "").unwrap();
+        let local = "local.retention.bytes=6000000";
+        self.ctl(&["config", "set", "--topic=filler", "remote.storage.enable=true", local, "--yes"]);
+
+        let acknowledged = self.fill(self.disks.len(), &[("filler", portion)]);
+        let last = self.try_produce("filler", MIB, REJECTION_MS).unwrap_or(0);
+        fs::remove_file(&obstacle).unwrap();
+        acknowledged[0] + last
     }
 
     fn full_nodes(&self) -> usize {

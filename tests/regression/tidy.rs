@@ -139,7 +139,7 @@ const SHARD_LAYERS: Layers = Layers {
             "scrubber",
         ],
         &["health", "inspect", "maintenance", "repairs", "stopped_log"],
-        &["leader_updates", "router", "tiering"],
+        &["full_peers", "leader_updates", "router", "tiering"],
         &["event_loop", "tests"],
     ],
     same_layer_imports: &[],

@@ -167,7 +167,7 @@ fn list_offset(node: &Node, timestamp: i64) -> i64 {
     try_list_offset(node, timestamp).unwrap()
 }
 
-/// The files below a directory, except snapshots and markers.
+/// The files below a directory, except snapshots, markers and generations.
 fn list_objects(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
@@ -178,6 +178,6 @@ fn list_objects(directory: &Path) -> Vec<PathBuf> {
             vec![path]
         }
     };
-    let paths = paths.filter(|path| !path.ends_with("snapshots") && !path.ends_with("markers"));
+    let paths = paths.filter(|path| !path.ends_with("snapshots") && !path.ends_with("markers") && !path.ends_with("generations"));
     paths.flat_map(list).collect()
 }

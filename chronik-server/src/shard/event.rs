@@ -105,7 +105,7 @@ pub(crate) enum NodeUpdate {
     /// The clean offsets of the sender's compacted logs.
     CleanOffsets(Vec<CleanLog>),
     /// Whether the sender is ineligible to lead: its disk is full, or it is shutting down.
-    LeaderIneligible(bool),
+    LeaderIneligible { is_ineligible: bool, is_disk_full: bool },
     /// All groups whose replica on the sender is damaged.
     Damaged(Vec<GroupUid>),
     /// A hash of the partitions that the sender believes the receiver to lead. If the receiver disagrees, it repeats
@@ -339,7 +339,7 @@ impl Event {
                     EventKind::LeaderAndIsr
                 }
                 NodeUpdate::CleanOffsets(_) => EventKind::Clean,
-                NodeUpdate::LeaderIneligible(_) | NodeUpdate::Damaged(_) => EventKind::Liveness,
+                NodeUpdate::LeaderIneligible { .. } | NodeUpdate::Damaged(_) => EventKind::Liveness,
             },
             Event::Log(LogEvent::Wal(_)) => EventKind::Log,
             Event::Log(LogEvent::EntriesRead { .. } | LogEvent::ChunkCopied(_)) => {

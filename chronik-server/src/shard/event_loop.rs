@@ -42,6 +42,7 @@ use super::event::{
     CatalogUpdate, ControlEvent, DataEvent, Event, Inspection, LogEvent, NodeUpdate, PeerEvent,
     Query, RepairEvent, Transfer, TransferError, Transferring,
 };
+use super::full_peers::FullPeers;
 use super::health::{self, HealthMonitor};
 use super::inspect::{self};
 use super::leader_updates::UpdateBroadcaster;
@@ -101,6 +102,7 @@ struct Shard {
     retention: Retention,
     producer_accounts: ProducerAccounts,
     compactor: Compactor,
+    full_peers: FullPeers,
     tiering: Tiering,
     transactions: OpenTransactions,
     scrubber: Scrubber,
@@ -327,7 +329,8 @@ impl Shard {
                     self.compactor
                         .on_clean_offsets(from, reports, &self.replicas)
                 }
-                NodeUpdate::LeaderIneligible(is_ineligible) => {
+                NodeUpdate::LeaderIneligible { is_ineligible, is_disk_full } => {
+self.full_peers.on_announcement(from, is_disk_full);
                     self.step_elections(election::Event::NodeEligibility {
                         node: from,
                         is_eligible: !is_ineligible,
@@ -580,7 +583,9 @@ impl Shard {
             return;
         }
 
-        if !self.log.record_budget().admit_batch(bytes) {
+        let liveness = self.elections.liveness();
+        let cannot_commit = bytes > 0 && self.full_peers.blocks_commits(append.group, &self.replicas, liveness);
+        if cannot_commit || !self.log.record_budget().admit_batch(bytes) {
             let result = if injected!(FullDiskAcked) {
                 Ok(Appended {
                     base_offset: -1,
@@ -806,6 +811,7 @@ impl Shard {
                 .check_next_logs(now, &mut self.replicas, &self.log, &self.damaged);
         }
 
+self.full_peers.tick(now, &mut self.replicas, self.elections.liveness());
         self.tiering
             .tick(now, &mut self.replicas, &mut self.log, &self.damaged);
     }
@@ -966,13 +972,14 @@ impl Shard {
 
     /// Announces to the other nodes whether they may transfer leadership to this node.
     fn announce_eligibility(&self) {
-        let is_ineligible = self.log.is_disk_full()
+        let is_disk_full = self.log.is_disk_full();
+let is_ineligible = is_disk_full
             || self.elections.is_shutting_down()
             || self.replicas.is_cut_off();
         let shard = self.replicas.shard();
         if shard.is_first() {
             self.broadcaster
-                .send(NodeUpdate::LeaderIneligible(is_ineligible));
+                .send(NodeUpdate::LeaderIneligible { is_ineligible, is_disk_full });
         }
         self.broadcaster
             .announce_damage(shard, self.damaged.local_groups());

@@ -35,6 +35,7 @@ mod damage;
 mod discards;
 mod elections;
 mod event_loop;
+mod full_peers;
 mod health;
 mod inboxes;
 mod inspect;

@@ -122,7 +122,7 @@ pub enum AppendError {
     TooManyProducers,
     #[error("the node is overloaded; retry later")]
     Overloaded,
-    #[error("the disk is full")]
+    #[error("the disk is full, on the leader or on too many followers")]
     DiskFull,
     #[error("the leader changed; the batch may or may not have been appended")]
     Unknown,

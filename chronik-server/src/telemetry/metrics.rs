@@ -595,6 +595,10 @@ metrics_table! {
         reuploads: Counter = "chronik_tier_reuploads_total";
         /// Missing or damaged objects whose entries this node no longer has.
         lost_objects: ShardSum = "chronik_tier_lost_objects";
+        /// 1 while this node's probes cannot read the bucket.
+        unreadable: Gauge = "chronik_tier_bucket_unreadable";
+        /// 1 while nothing is deleted in the bucket until `chronikctl backup allow-deletions`.
+        on_hold: Gauge = "chronik_tier_deletions_on_hold";
         /// Objects that the manifests name.
         objects: ShardSum = "chronik_tier_objects";
         /// Size of those objects.

@@ -2,7 +2,7 @@
 //! restored from there.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use chronik_local::wait;
 use serde_json::Value;
@@ -41,6 +41,13 @@ fn names_in(dir: &Path) -> Vec<String> {
     names
 }
 
+/// The directory `CLUSTERID/HISTORYID` in the bucket.
+fn prefix_of(three: &Three) -> PathBuf {
+    let status = three.data(&["backup", "status", "-o", "json"]);
+    let address = status["address"].as_str().unwrap();
+    PathBuf::from(address.strip_prefix("file://").unwrap())
+}
+
 /// Returns the failed steps of each node.
 fn check(three: &Three, code: i32) -> Vec<String> {
     let checked = three.run(&["storage", "check", "-o", "json"]);
@@ -61,8 +68,7 @@ fn a_check_finds_a_bucket_that_is_not_shared_or_not_usable() {
     let mut three = start();
     let root = three.dir.path().to_owned();
     assert_eq!(check(&three, 0), ["", "", ""]);
-    let cluster_id = names_in(&root.join("bucket")).remove(0);
-    assert!(names_in(&root.join("bucket").join(cluster_id).join("checks")).is_empty());
+    assert!(names_in(&prefix_of(&three).join("checks")).is_empty());
 
     restart_with(&mut three, 3, &root.join("elsewhere"));
     assert_eq!(check(&three, 10), ["shared", "shared", "shared"]);
@@ -97,11 +103,7 @@ fn snapshots_are_stored_and_pruned_and_a_node_starts_from_one() {
     three.create_topic("orders");
     let health = three.data(&["health", "--wait=1m", "-o", "json"]);
     assert!(health["bucket_snapshot_age_ms"].is_null(), "{health}");
-    let cluster_id = health["cluster_id"].as_str().unwrap();
-    let snapshots = three
-        .dir
-        .path()
-        .join(format!("bucket/{cluster_id}/snapshots"));
+    let snapshots = prefix_of(&three).join("snapshots");
     let mut expected = Vec::new();
     for _ in 0..3 {
         let created = three.snapshots(&["snapshot", "create", "--node", "2", "--yes"]);
@@ -140,5 +142,47 @@ fn snapshots_are_stored_and_pruned_and_a_node_starts_from_one() {
     three.data(&["health", "--wait=1m", "-o", "json"]);
     let log = fs::read_to_string(three.cluster.node(3).log()).unwrap();
     assert!(log.contains("restoring this node from a snapshot"));
+    three.finish();
+}
+
+#[test]
+fn snapshots_in_the_bucket_are_listed_downloaded_and_deleted_without_their_node() {
+    let mut three = start();
+    let snapshots = prefix_of(&three).join("snapshots");
+    let [of_live_node, of_dead_node] = ["2", "3"].map(|node| {
+        let created = three.snapshots(&["snapshot", "create", "--node", node, "--yes"]);
+        format!("{node}/{}", created[0].1["snapshot_id"])
+    });
+    let stored = wait::until("both uploads", CHANGE_BOUND, || {
+        let series = "chronik_snapshot_stored_timestamp_seconds";
+        let are_stored = [2, 3].iter().all(|id| counter(three.cluster.node(*id), series) > 0);
+        are_stored.then_some(())
+    });
+    stored.unwrap();
+    three.cluster.node_mut(3).stop().unwrap();
+
+    let object = snapshots.join(format!("{of_dead_node}.snap"));
+    let listed = three.data(&["snapshot", "list", "--node", "3", "-o", "json"]);
+    assert_eq!(listed["in_bucket"][0]["address"], url_of(&object));
+
+    let file = three.dir.path().join("copy.snap");
+    let download = ["snapshot", "download", &of_dead_node, "--to", file.to_str().unwrap()];
+    let downloaded = three.run(&download);
+    assert_eq!(downloaded.code, 0, "{downloaded:?}");
+    let mut bytes = fs::read(&object).unwrap();
+    assert_eq!(fs::read(&file).unwrap(), bytes);
+
+    fs::remove_file(&file).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&object, bytes).unwrap();
+    let refused = three.run(&download);
+    assert!(refused.stderr.contains("DAMAGED") && !file.exists(), "{refused:?}");
+
+    for name in [of_live_node.as_str(), of_dead_node.as_str()] {
+        three.data(&["snapshot", "delete", name, "--yes", "-o", "json"]);
+        assert!(!snapshots.join(format!("{name}.snap")).exists());
+        assert!(!three.run(&["snapshot", "list"]).stdout.contains(name));
+    }
     three.finish();
 }

@@ -3,6 +3,7 @@
 mod admin_threads;
 mod backup;
 mod bucket;
+mod bucket_owner;
 mod contract;
 mod dashboard;
 mod disk;

@@ -348,6 +348,17 @@ impl Log {
         )
     }
 
+    /// Whether an uncommitted entry after `index` has records.
+    pub(crate) fn has_records_after(&self, index: u64) -> bool {
+        let (end_offset, _) = self.end_before(index + 1);
+        end_offset < self.end_offset
+    }
+
+    /// Whether an uncommitted entry will change or trim the manifest.
+    pub(crate) fn has_uncommitted_manifest_change(&self) -> bool {
+        self.uncommitted.iter().any(|entry| matches!(entry.control, Some(Control::Manifest { .. } | Control::Trim { .. })))
+    }
+
     /// Returns whether an entry conflicts with, and so replaces, an existing one.
     pub fn replaces(&self, index: u64, epoch: i32) -> bool {
         let at = self

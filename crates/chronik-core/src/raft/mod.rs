@@ -45,6 +45,7 @@ use reads::Reads;
 use storage::RaftStorage;
 pub use storage::{TermStart, Trim};
 pub use stored::{HardState, Stored, changes_members};
+use transfer::Abdication;
 pub use transfer::TransferRejected;
 pub use validate::InvalidMessage;
 pub(crate) use validate::{MAX_POSITION, MAX_TERM};
@@ -167,6 +168,7 @@ pub struct RaftGroup {
     defers_campaigns: bool,
     in_sync: InSync,
     catch_up: CatchUp,
+    abdication: Option<Abdication>,
     /// It is ticked by the slow clock.
     is_hibernating: bool,
     /// It was built from a stored log, and has known no leader since.
@@ -240,6 +242,7 @@ impl RaftGroup {
             defers_campaigns: false,
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
+abdication: None,
             is_hibernating: false,
             is_cold,
             erased_through: None,
@@ -574,6 +577,11 @@ impl RaftGroup {
             self.announce_leadership();
         }
 
+        if self.abdication.is_some_and(|abdication| abdication.allows_vote(&self.node.raft, &message)) {
+            // raft-rs votes only for a log that is as long as this one.
+            message.index = self.last_index();
+        }
+
         let was_pre_candidate = self.node.raft.state == StateRole::PreCandidate;
         // An error means that the sender is not a member, or that there is no leader to forward to.
         let _ = self.node.step(message);
@@ -622,6 +630,11 @@ impl RaftGroup {
     /// Returns whether this is a vote request from a candidate whose log is behind this one, which is therefore
     /// rejected.
     pub fn is_stale_candidate(&self, message: &Message) -> bool {
+        // This replica has asked for that campaign, and must not answer it with one of its own.
+        if self.abdication.is_some_and(|abdication| abdication.is_its_vote_request(message)) {
+            return false;
+        }
+
         let log = &self.node.raft.raft_log;
         is_vote_request(message.get_msg_type())
             && !log.is_up_to_date(message.index, message.log_term)
@@ -767,6 +780,24 @@ impl RaftGroup {
         Ok(())
     }
 
+    /// Hands the leadership to a voter that cannot catch up. The uncommitted entries that it lacks are lost if it wins.
+    pub fn abdicate(&mut self, successor: u64) {
+        if self.is_leader() {
+            self.abdication = Some(Abdication::begin(&mut self.node.raft, successor));
+        }
+    }
+
+    /// Sends a peer a snapshot, although the log still has the entries that it lacks.
+    pub fn send_snapshot(&mut self, peer: u64) {
+        if self.is_leader()
+            && let Some(progress) = self.node.raft.mut_prs().get_mut(peer)
+            && progress.state != ProgressState::Snapshot
+        {
+            progress.pending_request_snapshot = progress.matched + 1;
+            self.node.raft.send_append(peer);
+        }
+    }
+
     /// Returns whether a transfer to this replica would be started now.
     pub fn check_transfer(&self, to: u64) -> Result<(), TransferRejected> {
         transfer::check_transfer(&self.node.raft, to)
@@ -885,6 +916,11 @@ impl RaftGroup {
             SnapshotStatus::Failure
         };
         self.node.report_snapshot(peer, status);
+
+        // raft-rs keeps the request of `send_snapshot` if the peer's response has overtaken this report.
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(peer) {
+            progress.pending_request_snapshot = raft::INVALID_INDEX;
+        }
         self.clamp_progress(peer);
     }
 
@@ -924,7 +960,7 @@ impl RaftGroup {
         let trim_index = self.trim().index;
         for peer in self.peers() {
             let progress = self.node.raft.prs().get(peer.replica);
-            let needs_snapshot = progress.is_some_and(|progress| progress.next_idx <= trim_index);
+            let needs_snapshot = progress.is_some_and(|progress| progress.next_idx <= trim_index || progress.pending_request_snapshot != raft::INVALID_INDEX);
             if peer.replica != self.replica() && needs_snapshot {
                 self.node.raft.send_append(peer.replica);
             }

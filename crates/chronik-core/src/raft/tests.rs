@@ -606,3 +606,54 @@ fn only_an_election_after_a_cold_start_skips_terms() {
         .unwrap();
     assert_eq!(term_of_election(follower), 3);
 }
+
+/// Persists everything at once, and returns the messages to send.
+fn flush_messages(group: &mut RaftGroup) -> Vec<Message> {
+    let mut sent = Vec::new();
+    let mut actions = Vec::new();
+    group.drain(&mut actions);
+    while !actions.is_empty() {
+        for action in std::mem::take(&mut actions) {
+            match action {
+                RaftAction::Persist(persist) => group.persisted(persist.number, &mut actions),
+                RaftAction::Send(messages) => sent.extend(messages),
+                _ => {}
+            }
+        }
+        group.drain(&mut actions);
+    }
+    sent
+}
+
+#[test]
+fn an_abdicating_leader_votes_only_for_a_successor_with_every_committed_entry() {
+    let is_granted = |candidate: u64, later_terms: u64, last_index: u64| {
+        let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
+        group.assume_initial_leadership();
+        flush_messages(&mut group);
+
+        // Entries 2 and 3 are committed, and entry 4 is only here.
+        let term = group.term();
+        for index in [2, 3] {
+            let mut response = message(MessageType::MsgAppendResponse, 2, term);
+            response.index = index;
+            group.step(response).unwrap();
+            group.propose([payload("record")]).unwrap();
+            flush_messages(&mut group);
+        }
+        assert_eq!((group.committed(), group.last_index()), (3, 4));
+
+        group.abdicate(2);
+        let mut request = message(MessageType::MsgRequestVote, candidate, term + later_terms);
+        request.context = Bytes::from_static(raft::CAMPAIGN_TRANSFER);
+        request.log_term = term;
+        request.index = last_index;
+        group.step(request).unwrap();
+        group.voted_for_other()
+    };
+
+    assert!(is_granted(2, 1, 3));
+    assert!(!is_granted(2, 1, 2), "it lacks a committed entry");
+    assert!(!is_granted(2, 2, 3), "a leader in between may have committed more");
+    assert!(!is_granted(3, 1, 3), "it is not the successor");
+}

@@ -1,6 +1,7 @@
 //! Leadership transfer. Proposals wait meanwhile, for at most one election timeout; then raft-rs aborts the transfer.
 
 use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
 
 use super::Raft;
 
@@ -33,4 +34,43 @@ pub(super) fn check_transfer(raft: &Raft, to: u64) -> Result<(), TransferRejecte
     }
 
     Ok(())
+}
+
+/// A transfer that does not wait for its target to catch up. The leader's uncommitted entries are given up.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Abdication {
+    term: u64,
+    successor: u64,
+}
+
+impl Abdication {
+    /// Tells the successor to campaign at once.
+    pub(super) fn begin(raft: &mut Raft, successor: u64) -> Abdication {
+        raft.send_timeout_now(successor);
+        Abdication {
+            term: raft.term,
+            successor,
+        }
+    }
+
+    pub(super) fn is_its_vote_request(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgRequestVote
+            && message.from == self.successor
+            && message.term == self.term + 1
+    }
+
+    /// Whether the leader may vote for the successor although its own log is longer. With two live voters, the successor
+    /// could not win otherwise.
+    ///
+    /// Raft refuses such a vote, because a voter cannot know which of its entries are committed. A leader that has
+    /// committed in its own term does know: nothing beyond its commit index was committed in this term or an earlier one,
+    /// and the vote ends this term. So a leader of the very next term needs only the entries up to there.
+    pub(super) fn allows_vote(&self, raft: &Raft, message: &Message) -> bool {
+        self.is_its_vote_request(message)
+            && raft.state == StateRole::Leader
+            && raft.term == self.term
+            && raft.commit_to_current_term()
+            && message.log_term == raft.term
+            && message.index >= raft.raft_log.committed
+    }
 }

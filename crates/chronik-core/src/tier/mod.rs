@@ -14,10 +14,12 @@
 //! | `uploader`, `job` | the leader's decisions, and the work that it gives to the owner of the I/O |
 //! | `upkeep` | which manifest entries are merged, rewritten, put into a page or taken out of one |
 //! | `delay` | the wait before a deletion |
+//! | `full_disks` | how the entry of an upload reaches followers that have no space for the records before it |
 
 pub mod backup;
 mod config;
 mod delay;
+pub mod full_disks;
 mod job;
 mod retention;
 mod upkeep;

@@ -258,6 +258,14 @@ impl World {
                 .group_mut()
                 .transfer_leadership(rng.within(1, 3));
         }
+
+        // The remedies for full disks must be safe at any time.
+        let other = (at as u64 + rng.within(1, 2)) % 3 + 1;
+        if rng.per_mille(5) {
+            node.replica.group_mut().abdicate(other);
+        } else if rng.per_mille(5) {
+            node.replica.group_mut().send_snapshot(other);
+        }
     }
 
     /// A job, the report of its result and the next decision are in different rounds, so anything can come between.
