@@ -82,7 +82,10 @@ pub(crate) enum Request {
     /// The compaction progress of the logs that the sender hosts.
     CleanOffsets(Vec<CleanLog>),
     /// Whether the sender is ineligible to lead: its disk is full, or it is shutting down.
-    LeaderIneligible { is_ineligible: bool, is_disk_full: bool },
+    LeaderIneligible {
+        is_ineligible: bool,
+        is_disk_full: bool,
+    },
     /// All groups whose replica on the sender is damaged.
     Damaged(Vec<GroupUid>),
     /// Of the partitions that the sender believes the receiver to lead.

@@ -464,6 +464,21 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
 
+  # The outage of b1 ends in time.
+  - name: ChronikBucketUnreadable
+    interval: 15s
+    input_series:
+      - { series: 'chronik_tier_bucket_unreadable{cluster="a", instance="a1"}', values: 1+0x30 }
+      - { series: 'chronik_tier_bucket_unreadable{cluster="b", instance="b1"}', values: 1+0x15 0+0x15 }
+    promql_expr_test:
+      - expr: &BucketUnreadable sum without (alertname, alertstate) (ALERTS{alertname="ChronikBucketUnreadable", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *BucketUnreadable
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+
   # b1 only waits for `tier.upload_after`.
   - name: ChronikUploadBacklog
     interval: 15s

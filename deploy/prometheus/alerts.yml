@@ -359,6 +359,18 @@ groups:
             until a disk is full, and `chronikctl storage check` for the cause.
           runbook: docs/runbooks/bucket-outage.md
 
+      - alert: ChronikBucketUnreadable
+        expr: max by (cluster, instance) (chronik_tier_bucket_unreadable) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node cannot read the bucket
+          description: >-
+            Consumers on {{ $labels.instance }} wait for the records that are only in the bucket. Run
+            `chronikctl storage check` for the cause.
+          runbook: docs/runbooks/bucket-outage.md
+
       - alert: ChronikUploadBacklog
         # Three times the default `tier.upload_after`.
         expr: max by (cluster, instance) (chronik_tier_backlog_age_seconds) > 3 * 3600

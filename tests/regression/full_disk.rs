@@ -120,9 +120,9 @@ impl Nodes {
         let dir = test_dir();
         let bucket = format!("file://{}/bucket", dir.path().display());
         let options = tolerant_options(&dir)
-.with("object_store.url", &bucket)
-.with("tier.check_interval", "200ms")
-.with("tier.upload_after", "200ms")
+            .with("object_store.url", &bucket)
+            .with("tier.check_interval", "200ms")
+            .with("tier.upload_after", "200ms")
             .with("wal.segment_size", "8MiB")
             .with("wal.preallocated_segments", "1")
             .with("replica.lag_max_time", "2s");
@@ -164,7 +164,14 @@ impl Nodes {
         let obstacle = self.dir.path().join("bucket");
         fs::write(&obstacle, "").unwrap();
         let local = "local.retention.bytes=6000000";
-        self.ctl(&["config", "set", "--topic=filler", "remote.storage.enable=true", local, "--yes"]);
+        self.ctl(&[
+            "config",
+            "set",
+            "--topic=filler",
+            "remote.storage.enable=true",
+            local,
+            "--yes",
+        ]);
 
         let acknowledged = self.fill(self.disks.len(), &[("filler", portion)]);
         let last = self.try_produce("filler", MIB, REJECTION_MS).unwrap_or(0);

@@ -178,6 +178,8 @@ fn list_objects(directory: &Path) -> Vec<PathBuf> {
             vec![path]
         }
     };
-    let paths = paths.filter(|path| !path.ends_with("snapshots") && !path.ends_with("markers") && !path.ends_with("generations"));
+    let paths = paths.filter(|path| {
+        !path.ends_with("snapshots") && !path.ends_with("markers") && !path.ends_with("generations")
+    });
     paths.flat_map(list).collect()
 }

@@ -158,7 +158,13 @@ impl Registration {
         let update = match update {
             NodeUpdate::LeaderAndIsr(leaders) => Request::LeaderAndIsr(leaders),
             NodeUpdate::CleanOffsets(logs) => Request::CleanOffsets(logs),
-            NodeUpdate::LeaderIneligible { is_ineligible, is_disk_full } => Request::LeaderIneligible { is_ineligible, is_disk_full },
+            NodeUpdate::LeaderIneligible {
+                is_ineligible,
+                is_disk_full,
+            } => Request::LeaderIneligible {
+                is_ineligible,
+                is_disk_full,
+            },
             NodeUpdate::Damaged(groups) => Request::Damaged(groups),
             NodeUpdate::Digest(digest) => Request::Digest(digest),
             NodeUpdate::Starting => Request::Starting,

@@ -193,8 +193,17 @@ impl Inbox for PeerRequestHandler {
                     shard.deliver_update(from, NodeUpdate::CleanOffsets(logs));
                     Reply::Accepted
                 }
-                Request::LeaderIneligible { is_ineligible, is_disk_full } => {
-                    shard.deliver_update(from, NodeUpdate::LeaderIneligible { is_ineligible, is_disk_full });
+                Request::LeaderIneligible {
+                    is_ineligible,
+                    is_disk_full,
+                } => {
+                    shard.deliver_update(
+                        from,
+                        NodeUpdate::LeaderIneligible {
+                            is_ineligible,
+                            is_disk_full,
+                        },
+                    );
                     Reply::Accepted
                 }
                 Request::Digest(digest) => {

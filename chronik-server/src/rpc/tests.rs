@@ -132,7 +132,10 @@ fn requests() -> Vec<Request> {
             group: GroupUid(1030),
             first_index: 4,
         },
-        Request::LeaderIneligible { is_ineligible: true, is_disk_full: true },
+        Request::LeaderIneligible {
+            is_ineligible: true,
+            is_disk_full: true,
+        },
         Request::Digest(Digest::default()),
         Request::Starting,
         Request::Damaged(vec![GroupUid(1030)]),
@@ -302,7 +305,14 @@ fn a_node_registers_only_itself_and_a_stranger_may_only_join() {
         (propose(Command::Admit { node, directory }), false, true),
         (propose(Command::RemoveNode(other)), false, true),
         (Request::Admin(Bytes::new()), false, true),
-        (Request::LeaderIneligible { is_ineligible: true, is_disk_full: true }, false, true),
+        (
+            Request::LeaderIneligible {
+                is_ineligible: true,
+                is_disk_full: true,
+            },
+            false,
+            true,
+        ),
         (
             Request::Entries {
                 group: GroupUid(1030),

@@ -105,7 +105,10 @@ pub(crate) enum NodeUpdate {
     /// The clean offsets of the sender's compacted logs.
     CleanOffsets(Vec<CleanLog>),
     /// Whether the sender is ineligible to lead: its disk is full, or it is shutting down.
-    LeaderIneligible { is_ineligible: bool, is_disk_full: bool },
+    LeaderIneligible {
+        is_ineligible: bool,
+        is_disk_full: bool,
+    },
     /// All groups whose replica on the sender is damaged.
     Damaged(Vec<GroupUid>),
     /// A hash of the partitions that the sender believes the receiver to lead. If the receiver disagrees, it repeats

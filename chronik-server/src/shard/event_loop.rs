@@ -329,8 +329,11 @@ impl Shard {
                     self.compactor
                         .on_clean_offsets(from, reports, &self.replicas)
                 }
-                NodeUpdate::LeaderIneligible { is_ineligible, is_disk_full } => {
-self.full_peers.on_announcement(from, is_disk_full);
+                NodeUpdate::LeaderIneligible {
+                    is_ineligible,
+                    is_disk_full,
+                } => {
+                    self.full_peers.on_announcement(from, is_disk_full);
                     self.step_elections(election::Event::NodeEligibility {
                         node: from,
                         is_eligible: !is_ineligible,
@@ -584,7 +587,10 @@ self.full_peers.on_announcement(from, is_disk_full);
         }
 
         let liveness = self.elections.liveness();
-        let cannot_commit = bytes > 0 && self.full_peers.blocks_commits(append.group, &self.replicas, liveness);
+        let cannot_commit = bytes > 0
+            && self
+                .full_peers
+                .blocks_commits(append.group, &self.replicas, liveness);
         if cannot_commit || !self.log.record_budget().admit_batch(bytes) {
             let result = if injected!(FullDiskAcked) {
                 Ok(Appended {
@@ -811,7 +817,8 @@ self.full_peers.on_announcement(from, is_disk_full);
                 .check_next_logs(now, &mut self.replicas, &self.log, &self.damaged);
         }
 
-self.full_peers.tick(now, &mut self.replicas, self.elections.liveness());
+        self.full_peers
+            .tick(now, &mut self.replicas, self.elections.liveness());
         self.tiering
             .tick(now, &mut self.replicas, &mut self.log, &self.damaged);
     }
@@ -973,13 +980,14 @@ self.full_peers.tick(now, &mut self.replicas, self.elections.liveness());
     /// Announces to the other nodes whether they may transfer leadership to this node.
     fn announce_eligibility(&self) {
         let is_disk_full = self.log.is_disk_full();
-let is_ineligible = is_disk_full
-            || self.elections.is_shutting_down()
-            || self.replicas.is_cut_off();
+        let is_ineligible =
+            is_disk_full || self.elections.is_shutting_down() || self.replicas.is_cut_off();
         let shard = self.replicas.shard();
         if shard.is_first() {
-            self.broadcaster
-                .send(NodeUpdate::LeaderIneligible { is_ineligible, is_disk_full });
+            self.broadcaster.send(NodeUpdate::LeaderIneligible {
+                is_ineligible,
+                is_disk_full,
+            });
         }
         self.broadcaster
             .announce_damage(shard, self.damaged.local_groups());

@@ -38,7 +38,12 @@ impl FullPeers {
     }
 
     /// Whether a partition that is led here must refuse records, because too few of its voters could store them.
-    pub(crate) fn blocks_commits(&self, group: GroupUid, replicas: &ReplicaTable, liveness: &Liveness<Instant>) -> bool {
+    pub(crate) fn blocks_commits(
+        &self,
+        group: GroupUid,
+        replicas: &ReplicaTable,
+        liveness: &Liveness<Instant>,
+    ) -> bool {
         if self.nodes.is_empty() {
             return false;
         }
@@ -49,7 +54,12 @@ impl FullPeers {
     }
 
     /// Begins or continues a pass over the partitions whose replicas may drop what the bucket has.
-    pub(crate) fn tick(&mut self, now: Instant, replicas: &mut ReplicaTable, liveness: &Liveness<Instant>) {
+    pub(crate) fn tick(
+        &mut self,
+        now: Instant,
+        replicas: &mut ReplicaTable,
+        liveness: &Liveness<Instant>,
+    ) {
         let has_full_peer = self.nodes.iter().any(|node| liveness.is_alive(*node));
         if !has_full_peer || !replicas.is_catalog_current() {
             return;
@@ -75,7 +85,12 @@ impl FullPeers {
         }
     }
 
-    fn unblock_partition(&mut self, group: GroupUid, replicas: &mut ReplicaTable, liveness: &Liveness<Instant>) {
+    fn unblock_partition(
+        &mut self,
+        group: GroupUid,
+        replicas: &mut ReplicaTable,
+        liveness: &Liveness<Instant>,
+    ) {
         let previous_stall = self.stalls.remove(&group);
         let Some(replica) = replicas.visit(group, Visit::Maintenance) else {
             return;
@@ -86,7 +101,8 @@ impl FullPeers {
 
         let disk_of = |peer: u64| self.disk_of(peer, liveness);
         let stall = full_disks::find_stall(replica.group(), partition.log(), disk_of);
-        let behind = full_disks::find_followers_behind_bucket(replica.group(), partition.log(), disk_of);
+        let behind =
+            full_disks::find_followers_behind_bucket(replica.group(), partition.log(), disk_of);
 
         for peer in behind {
             if let Some(replica) = replicas.touch(group) {

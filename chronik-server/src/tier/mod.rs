@@ -93,14 +93,16 @@ impl TierService {
 
     /// Probes the bucket, so that an outage or a newer state is noticed even if nothing is uploaded or deleted.
     async fn watch_bucket(&self) {
-let metrics = &self.broker.metrics().tier;
+        let metrics = &self.broker.metrics().tier;
         let mut pause = self.options.check_interval;
         let mut has_failed = false;
         loop {
             tokio::time::sleep(pause).await;
             pause = self.options.check_interval;
             let view = self.broker.view();
-metrics.on_hold.set(view.catalog.bucket.hold().is_some().into());
+            metrics
+                .on_hold
+                .set(view.catalog.bucket.hold().is_some().into());
             if self.options.is_private || !view.is_caught_up || !view.catalog.bucket.is_used() {
                 continue;
             }
@@ -112,7 +114,7 @@ metrics.on_hold.set(view.catalog.bucket.hold().is_some().into());
             if is_first_failure {
                 continue;
             }
-metrics.unreadable.set(has_failed.into());
+            metrics.unreadable.set(has_failed.into());
 
             let is_outdated = self.broker.view().catalog.bucket.hold() == Some(Hold::Outdated);
             let condition = match result {

@@ -155,7 +155,9 @@ fn snapshots_in_the_bucket_are_listed_downloaded_and_deleted_without_their_node(
     });
     let stored = wait::until("both uploads", CHANGE_BOUND, || {
         let series = "chronik_snapshot_stored_timestamp_seconds";
-        let are_stored = [2, 3].iter().all(|id| counter(three.cluster.node(*id), series) > 0);
+        let are_stored = [2, 3]
+            .iter()
+            .all(|id| counter(three.cluster.node(*id), series) > 0);
         are_stored.then_some(())
     });
     stored.unwrap();
@@ -166,7 +168,13 @@ fn snapshots_in_the_bucket_are_listed_downloaded_and_deleted_without_their_node(
     assert_eq!(listed["in_bucket"][0]["address"], url_of(&object));
 
     let file = three.dir.path().join("copy.snap");
-    let download = ["snapshot", "download", &of_dead_node, "--to", file.to_str().unwrap()];
+    let download = [
+        "snapshot",
+        "download",
+        &of_dead_node,
+        "--to",
+        file.to_str().unwrap(),
+    ];
     let downloaded = three.run(&download);
     assert_eq!(downloaded.code, 0, "{downloaded:?}");
     let mut bytes = fs::read(&object).unwrap();
@@ -177,7 +185,10 @@ fn snapshots_in_the_bucket_are_listed_downloaded_and_deleted_without_their_node(
     bytes[middle] ^= 1;
     fs::write(&object, bytes).unwrap();
     let refused = three.run(&download);
-    assert!(refused.stderr.contains("DAMAGED") && !file.exists(), "{refused:?}");
+    assert!(
+        refused.stderr.contains("DAMAGED") && !file.exists(),
+        "{refused:?}"
+    );
 
     for name in [of_live_node.as_str(), of_dead_node.as_str()] {
         three.data(&["snapshot", "delete", name, "--yes", "-o", "json"]);

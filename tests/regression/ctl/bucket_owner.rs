@@ -88,7 +88,9 @@ fn no_command_on_a_second_cluster_harms_the_records_or_backups_of_the_first() {
             let refused = second.run(&line);
             assert_ne!(refused.code, 0, "{refused:?}");
         }
-        second.run(&format!("backup verify {address} -o json")).data();
+        second
+            .run(&format!("backup verify {address} -o json"))
+            .data();
         second.run("storage check -o json").data();
         let own = second.change("backup create");
         second.change(&format!("backup delete {}", own["backup_id"]));
@@ -109,7 +111,11 @@ fn a_cold_copy_that_is_put_back_deletes_nothing_until_an_operator_allows_it() {
     let mut site = Site::with_records(bucket.path(), 1);
     let copy = site.dir.path().join("cold-copy");
     site.node.stop().unwrap();
-    let copied = Command::new("cp").arg("-a").arg(site.node.data_dir()).arg(&copy).status();
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(site.node.data_dir())
+        .arg(&copy)
+        .status();
     assert!(copied.unwrap().success());
 
     site.node.start().unwrap();
@@ -227,7 +233,9 @@ impl Site {
         for _ in 0..count {
             site.upload_record();
         }
-        await_that("the local trim", || site.list_offset(EARLIEST_LOCAL) == count);
+        await_that("the local trim", || {
+            site.list_offset(EARLIEST_LOCAL) == count
+        });
         site
     }
 
@@ -244,7 +252,9 @@ impl Site {
 
     fn create_topic(&self) {
         self.change(&format!("topic create {TOPIC} -p 1"));
-        self.change(&format!("config set --topic {TOPIC} remote.storage.enable=true local.retention.ms=1"));
+        self.change(&format!(
+            "config set --topic {TOPIC} remote.storage.enable=true local.retention.ms=1"
+        ));
     }
 
     fn upload_record(&self) {
@@ -254,20 +264,29 @@ impl Site {
     }
 
     fn list_offset(&self, timestamp: i64) -> i64 {
-        let offset = wait::until("a leader", RUN_BOUND, || try_list_offset(&self.node, timestamp).ok());
+        let offset = wait::until("a leader", RUN_BOUND, || {
+            try_list_offset(&self.node, timestamp).ok()
+        });
         offset.unwrap()
     }
 
     fn count_records(&self) -> usize {
-        kcat_consume(&self.node.bootstrap(), TOPIC).matches("value").count()
+        kcat_consume(&self.node.bootstrap(), TOPIC)
+            .matches("value")
+            .count()
     }
 
     /// Returns the snapshot's file in the bucket.
     fn store_snapshot(&self) -> PathBuf {
         let created = self.change("snapshot create");
-        let name = format!("{}.snap", created["nodes"][0]["snapshots"][0]["snapshot_id"]);
+        let name = format!(
+            "{}.snap",
+            created["nodes"][0]["snapshots"][0]["snapshot_id"]
+        );
         let stored = wait::until("the upload of a snapshot", RUN_BOUND, || {
-            list_files(&self.bucket).into_iter().find(|file| file.ends_with(&name))
+            list_files(&self.bucket)
+                .into_iter()
+                .find(|file| file.ends_with(&name))
         });
         stored.unwrap()
     }
@@ -285,14 +304,25 @@ impl Site {
             let health = self.run("health -o json").json();
             let reasons = health["data"]["reasons"].as_array()?;
             let warnings = health["data"]["warnings"].as_array()?;
-            reasons.iter().chain(warnings).find(|finding| finding["code"] == code).cloned()
+            reasons
+                .iter()
+                .chain(warnings)
+                .find(|finding| finding["code"] == code)
+                .cloned()
         });
-        finding.unwrap()["hint"].as_str().unwrap().replace("chronikctl ", "")
+        finding.unwrap()["hint"]
+            .as_str()
+            .unwrap()
+            .replace("chronikctl ", "")
     }
 
     /// Makes this cluster delete in every way: by sweeps, trimming, the deletion of a topic, and the pruning of snapshots.
     fn delete_everything(&self, foreign: &BTreeMap<PathBuf, Vec<u8>>) {
-        let has_no_own_object = || list_objects(&self.bucket).iter().all(|object| foreign.contains_key(object));
+        let has_no_own_object = || {
+            list_objects(&self.bucket)
+                .iter()
+                .all(|object| foreign.contains_key(object))
+        };
 
         self.change("backup allow-deletions");
         self.upload_record();
@@ -337,7 +367,9 @@ fn list_objects(bucket: &Path) -> BTreeSet<PathBuf> {
 
 fn read_files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let files = list_files(directory).into_iter();
-    files.map(|file| (file.clone(), fs::read(file).unwrap())).collect()
+    files
+        .map(|file| (file.clone(), fs::read(file).unwrap()))
+        .collect()
 }
 
 #[track_caller]

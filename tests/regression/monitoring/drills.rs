@@ -33,7 +33,7 @@ macro_rules! drills {
 }
 
 drills! {
-    bucket_outage: Nothing, [ChronikUploadsFailing], [];
+    bucket_outage: Nothing, [ChronikUploadsFailing, ChronikBucketUnreadable], [];
     certificates: Nothing, [ChronikCertificateExpiring, ChronikTlsReloadRefused], [];
     clock_skew: FailPoints, [ChronikClockSkew], [];
     cluster_down: Nothing, [ChronikNodeDown, ChronikNoMetadataLeader], [ChronikOfflinePartitions];

@@ -83,14 +83,17 @@ impl Minio {
         fs::write(self.dir.path().join("credentials"), text).unwrap();
     }
 
-    /// Returns the key and the size of each object, except snapshots and markers.
+    /// Returns the key and the size of each object, except snapshots, markers and generations.
     pub(crate) fn list(&self) -> Vec<(String, u64)> {
         let listing = self.request("GET");
         assert_eq!(element(&listing, "IsTruncated"), "false");
         let objects = listing.split("<Contents>").skip(1);
         let objects = objects.map(|it| (element(it, "Key"), element(it, "Size").parse().unwrap()));
-        let objects =
-            objects.filter(|(key, _)| !key.contains("/snapshots/") && !key.contains("/markers/"));
+        let objects = objects.filter(|(key, _)| {
+            !key.contains("/snapshots/")
+                && !key.contains("/markers/")
+                && !key.contains("/generations/")
+        });
         objects.collect()
     }
 

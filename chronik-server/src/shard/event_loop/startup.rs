@@ -303,7 +303,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
                 sender.clone(),
                 metrics.clone(),
             )?,
-full_peers: Default::default(),
+            full_peers: Default::default(),
             tiering: Tiering::new(tier, tier_jobs.clone(), metrics.clone()),
             transactions: OpenTransactions::new(questions.clone(), start.max_listed_aborts),
             scrubber: scrubber.clone(),

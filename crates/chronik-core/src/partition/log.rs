@@ -356,7 +356,12 @@ impl Log {
 
     /// Whether an uncommitted entry will change or trim the manifest.
     pub(crate) fn has_uncommitted_manifest_change(&self) -> bool {
-        self.uncommitted.iter().any(|entry| matches!(entry.control, Some(Control::Manifest { .. } | Control::Trim { .. })))
+        self.uncommitted.iter().any(|entry| {
+            matches!(
+                entry.control,
+                Some(Control::Manifest { .. } | Control::Trim { .. })
+            )
+        })
     }
 
     /// Returns whether an entry conflicts with, and so replaces, an existing one.

@@ -242,7 +242,7 @@ impl RaftGroup {
             defers_campaigns: false,
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
-abdication: None,
+            abdication: None,
             is_hibernating: false,
             is_cold,
             erased_through: None,
@@ -577,7 +577,10 @@ abdication: None,
             self.announce_leadership();
         }
 
-        if self.abdication.is_some_and(|abdication| abdication.allows_vote(&self.node.raft, &message)) {
+        if self
+            .abdication
+            .is_some_and(|abdication| abdication.allows_vote(&self.node.raft, &message))
+        {
             // raft-rs votes only for a log that is as long as this one.
             message.index = self.last_index();
         }
@@ -631,7 +634,10 @@ abdication: None,
     /// rejected.
     pub fn is_stale_candidate(&self, message: &Message) -> bool {
         // This replica has asked for that campaign, and must not answer it with one of its own.
-        if self.abdication.is_some_and(|abdication| abdication.is_its_vote_request(message)) {
+        if self
+            .abdication
+            .is_some_and(|abdication| abdication.is_its_vote_request(message))
+        {
             return false;
         }
 
@@ -960,7 +966,10 @@ abdication: None,
         let trim_index = self.trim().index;
         for peer in self.peers() {
             let progress = self.node.raft.prs().get(peer.replica);
-            let needs_snapshot = progress.is_some_and(|progress| progress.next_idx <= trim_index || progress.pending_request_snapshot != raft::INVALID_INDEX);
+            let needs_snapshot = progress.is_some_and(|progress| {
+                progress.next_idx <= trim_index
+                    || progress.pending_request_snapshot != raft::INVALID_INDEX
+            });
             if peer.replica != self.replica() && needs_snapshot {
                 self.node.raft.send_append(peer.replica);
             }

@@ -654,6 +654,9 @@ fn an_abdicating_leader_votes_only_for_a_successor_with_every_committed_entry() 
 
     assert!(is_granted(2, 1, 3));
     assert!(!is_granted(2, 1, 2), "it lacks a committed entry");
-    assert!(!is_granted(2, 2, 3), "a leader in between may have committed more");
+    assert!(
+        !is_granted(2, 2, 3),
+        "a leader in between may have committed more"
+    );
     assert!(!is_granted(3, 1, 3), "it is not the successor");
 }

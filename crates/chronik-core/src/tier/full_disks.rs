@@ -51,7 +51,11 @@ pub fn lacks_space_to_commit(group: &RaftGroup, disk_of: impl Fn(u64) -> PeerDis
 }
 
 /// Returns the stall if uploads wait behind records for which a majority has no space.
-pub fn find_stall(group: &RaftGroup, log: &Log, disk_of: impl Fn(u64) -> PeerDisk) -> Option<Stall> {
+pub fn find_stall(
+    group: &RaftGroup,
+    log: &Log,
+    disk_of: impl Fn(u64) -> PeerDisk,
+) -> Option<Stall> {
     let members = group.members();
     if members.is_joint() || !lacks_space_to_commit(group, &disk_of) {
         return None;
@@ -69,7 +73,8 @@ pub fn find_stall(group: &RaftGroup, log: &Log, disk_of: impl Fn(u64) -> PeerDis
     }
 
     let successor = group.peers().into_iter().find(|peer| {
-        let is_other_voter = peer.replica != group.replica() && members.voters.contains(&peer.replica);
+        let is_other_voter =
+            peer.replica != group.replica() && members.voters.contains(&peer.replica);
         is_other_voter && peer.matched == index && disk_of(peer.replica) == PeerDisk::Full
     })?;
     Some(Stall {
@@ -80,7 +85,11 @@ pub fn find_stall(group: &RaftGroup, log: &Log, disk_of: impl Fn(u64) -> PeerDis
 }
 
 /// Returns the full followers that lack entries which the bucket has.
-pub fn find_followers_behind_bucket(group: &RaftGroup, log: &Log, disk_of: impl Fn(u64) -> PeerDisk) -> Vec<u64> {
+pub fn find_followers_behind_bucket(
+    group: &RaftGroup,
+    log: &Log,
+    disk_of: impl Fn(u64) -> PeerDisk,
+) -> Vec<u64> {
     // A match index of 0 only says that the follower has not answered this leader yet.
     let behind = 1..log.manifest().end().index;
     group
