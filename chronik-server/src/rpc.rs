@@ -14,6 +14,8 @@ use chronik_core::catalog::{Command, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::hibernation::Digest;
 use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
+use chronik_core::partition::LocalStart;
+use chronik_core::partition::manifest::Object;
 use chronik_core::repair::Offer;
 use chronik_core::wire::{Reader, WireError, Writer, at_most};
 use serde::de::DeserializeOwned;
@@ -126,6 +128,14 @@ pub(crate) enum Request {
         #[serde(deserialize_with = "at_most::<MAX_TRANSACTION_REQUESTS, _, _>")]
         Vec<TransactionRequest>,
     ),
+    /// Asks where the receiver's disk begins for a partition.
+    LocalStart { group: GroupUid },
+    /// For a leader: the sender found these objects missing or damaged.
+    DamagedObjects {
+        group: GroupUid,
+        #[serde(deserialize_with = "at_most::<MAX_REPORTED_OBJECTS, _, _>")]
+        objects: Vec<Object>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,7 +169,11 @@ pub(crate) enum Reply {
         #[serde(deserialize_with = "at_most::<MAX_TRANSACTION_REQUESTS, _, _>")]
         Vec<TransactionReply>,
     ),
+    /// `None` if the node has no log of the partition.
+    LocalStart(Option<LocalStart>),
 }
+
+pub(crate) const MAX_REPORTED_OBJECTS: usize = 64;
 
 /// The first byte of an encoded request or reply.
 const VERSION: u8 = 3;

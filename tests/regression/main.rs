@@ -15,6 +15,7 @@ mod support;
 mod tidy;
 
 mod applications;
+mod backfill;
 mod bench;
 mod chaos;
 mod clients;

@@ -1,7 +1,7 @@
 //! Records that only the bucket holds are read, searched and deleted, and a new replica does not copy them.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use chronik_local::{ChronikOptions, Node, wait};
@@ -16,7 +16,7 @@ use crate::support::fetch_session::{Session, with_records};
 use crate::support::kcat::kcat;
 use crate::support::partitions::delete_records;
 use crate::support::reassignment::{await_settled, reassign_of};
-use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC, try_list_offset};
+use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC, list_objects, try_list_offset};
 use crate::support::topics::delete_topic;
 use crate::support::wire::Wire;
 use crate::support::{Broker, TestDir, counter, test_dir};
@@ -165,21 +165,4 @@ fn set_config(setting: &str) -> [&str; 5] {
 
 fn list_offset(node: &Node, timestamp: i64) -> i64 {
     try_list_offset(node, timestamp).unwrap()
-}
-
-/// The files below a directory, except snapshots, markers and generations.
-fn list_objects(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let paths = entries.map(|entry| entry.path());
-    let list = |path: PathBuf| {
-        if path.is_dir() {
-            list_objects(&path)
-        } else {
-            vec![path]
-        }
-    };
-    let paths = paths.filter(|path| {
-        !path.ends_with("snapshots") && !path.ends_with("markers") && !path.ends_with("generations")
-    });
-    paths.flat_map(list).collect()
 }

@@ -325,6 +325,8 @@ pub(super) fn tiering_to_proto(status: &event::TierStatus) -> Option<Tiering> {
         remote_bytes: status.remote_bytes,
         objects: status.objects,
         backlog_bytes: status.backlog_bytes,
+        backfill_bytes: status.backfill_bytes,
+        backfill_error: status.backfill_error.clone(),
         error: failure.map(|failure| failure.reason.clone()),
         failing_ms: failure.map_or(0, |failure| failure.duration.as_millis() as u64),
         growth_bytes_per_second: status.growth_bytes_per_second,

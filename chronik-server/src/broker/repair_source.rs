@@ -1,4 +1,4 @@
-//! Serves the repair of a damaged replica on another node: entries of the local log, or a check that all can be read.
+//! Serves the repair of a damaged replica or a lost object: entries of the local log, or a check that all can be read.
 
 use std::ops::ControlFlow;
 
@@ -64,6 +64,14 @@ impl RepairSource {
         });
         let entries = entries.collect();
         Reply::Offer(Offer::Entries { committed, entries })
+    }
+
+    pub(crate) async fn local_start(&self, group: GroupUid) -> Reply {
+        match self.shard.stored_log(group, 0, 0).await {
+            Some(Some(log)) if log.last_index > 0 => Reply::LocalStart(Some(log.local_start)),
+            Some(_) => Reply::LocalStart(None),
+            None => overloaded(),
+        }
     }
 
     /// On the leader, reads the next part of the log.

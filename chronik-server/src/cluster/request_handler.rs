@@ -16,7 +16,8 @@ use crate::peer::{GroupMessage, Inbox, Liveness, Origin, Refusals};
 use crate::rpc::{
     self, BootstrapState, NodeDescription, Reply, Request, TransactionReply, TransactionRequest,
 };
-use crate::shard::{NodeUpdate, ShardRouter};
+use crate::shard::event::ControlEvent;
+use crate::shard::{NodeUpdate, ShardRouter, TierEvent};
 use crate::telemetry::metrics::{Metrics, PeerRefusal};
 use crate::telemetry::traces::VariantName;
 
@@ -266,6 +267,16 @@ impl Inbox for PeerRequestHandler {
                 } => {
                     let source = broker.repair_source();
                     source.offer(group, first_index, last_index).await
+                }
+                Request::LocalStart { group } => broker.repair_source().local_start(group).await,
+                Request::DamagedObjects { group, objects } => {
+                    for object in objects.into_iter().map(Box::new) {
+                        shard.send(ControlEvent::Tier(TierEvent::DamagedObject {
+                            group,
+                            object,
+                        }));
+                    }
+                    Reply::Accepted
                 }
                 Request::VerifyLog { group, first_index } => {
                     broker.repair_source().verify(group, first_index).await

@@ -466,12 +466,12 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
         _ = if partition.recovery.keeps_log {
             writeln!(
                 text,
-                "{name}: continues from node {node}; any records from offset {end} on are lost"
+                "{name}: continues from node {node}; any records from offset {end} on are lost, unless the bucket has them"
             )
         } else {
             writeln!(
                 text,
-                "{name}: NO SURVIVING REPLICA; all records are lost, and it begins empty on node {node}"
+                "{name}: NO SURVIVING REPLICA; all records are lost, unless the bucket has them; it continues on node {node}"
             )
         };
 

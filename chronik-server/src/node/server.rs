@@ -414,7 +414,7 @@ async fn start_services(
     let peers = peer_context.peers.clone();
     crate::repair::start(
         started.repair_jobs,
-        started.cold_store,
+        started.cold_store.clone(),
         shard.clone(),
         broker.clone(),
         peers,
@@ -445,12 +445,14 @@ async fn start_services(
     let (snapshots, snapshot_task) = backup::new(&config, sources);
     let tier = TierService {
         options: tier_options(&config),
+        store: started.cold_store,
+        peers: peer_context.peers.clone(),
         bucket: bucket.clone(),
         reader: started.reader,
         shard: shard.clone(),
         broker: broker.clone(),
     };
-    let tier = tier.run(started.tier_jobs, stopping.clone());
+    let tier = tier.run(started.tier_jobs, started.replica_jobs, stopping.clone());
 
     let admin_executor = admin.executor();
     let admin = admin.start_services(admin::Components {

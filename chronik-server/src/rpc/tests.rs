@@ -136,6 +136,11 @@ fn requests() -> Vec<Request> {
             is_ineligible: true,
             is_disk_full: true,
         },
+        Request::LocalStart { group: GROUP },
+        Request::DamagedObjects {
+            group: GROUP,
+            objects: vec![Object::default()],
+        },
         Request::Digest(Digest::default()),
         Request::Starting,
         Request::Damaged(vec![GroupUid(1030)]),
@@ -181,6 +186,10 @@ fn replies() -> Vec<Reply> {
         Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
         Reply::Rollback(RollbackVerdict::Rejoin),
         Reply::HeldIndex(7),
+        Reply::LocalStart(Some(LocalStart {
+            index: 4,
+            offset: 70,
+        })),
         Reply::Offer(entries),
         Reply::Offer(lacks),
         Reply::Verified { next_index: 7 },

@@ -46,6 +46,7 @@ pub use tier::{Backup, UploadState};
 pub(crate) use tier::{
     BucketCondition, Location, RemoteLog, TierEvent, TierJob, TierOptions, describe_object,
 };
+pub(crate) use tier::{ReplicaJob, ReplicaOutcome, ReplicaWork};
 pub(crate) use transaction::{Enlisted, Question, Questions};
 
 /// The closed list of events that a shard handles.
@@ -279,7 +280,9 @@ impl Event {
                 | ControlEvent::Repair(
                     RepairEvent::Finished(group, _) | RepairEvent::Skip { group, .. },
                 )
-                | ControlEvent::Tier(TierEvent::DamagedObject { group, .. }),
+                | ControlEvent::Tier(
+                    TierEvent::DamagedObject { group, .. } | TierEvent::ReuploadEnded { group, .. },
+                ),
             )
             | Event::Query(
                 Query::StoredLog { group, .. }
@@ -289,9 +292,9 @@ impl Event {
             Event::Log(LogEvent::Wal(chronik_wal::WalEvent::Damaged { group, .. })) => {
                 Some(GroupUid(*group))
             }
-            Event::Control(ControlEvent::Tier(TierEvent::Finished { replica, .. })) => {
-                Some(replica.group)
-            }
+            Event::Control(ControlEvent::Tier(
+                TierEvent::Finished { replica, .. } | TierEvent::ReplicaJobFinished { replica, .. },
+            )) => Some(replica.group),
             Event::Control(ControlEvent::Enlisted(answers)) => Some(answers.first()?.replica.group),
             Event::Query(Query::Capture { groups, .. }) => groups.first().copied(),
             // The router's own methods choose the inboxes of these.

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::eraftpb::Entry;
-use chronik_core::raft::{Fetch, HardState, Members, Persist, Trim};
+use chronik_core::raft::{Fetch, HardState, Install, Members, Persist, Trim};
 use chronik_core::shard::{Round, ShardId};
 use chronik_fault::injected;
 use chronik_inbox::Inbox;
@@ -198,10 +198,11 @@ impl LogIo {
 
     /// Queues the records of a replica that has made itself the only voter, as one atomic task. They follow a record of
     /// the metadata commit that caused this: after a recovery with an older catalog, the new leader would add the
-    /// discarded replicas again.
+    /// discarded replicas again. `install` is set if the replica continues from the bucket instead of its own log.
     pub(crate) fn write_forced_leader(
         &mut self,
         group: GroupUid,
+        install: Option<Install>,
         hard_state: HardState,
         entry: Entry,
         replicas: &ReplicaTable,
@@ -218,10 +219,15 @@ impl LogIo {
 
         let term = Record::new(Kind::HardState, group.0, hard_state.encode());
         let commit = metadata_commit_record(replicas);
-        self.queue_task(
-            commit.into_iter().chain([term, entry, members]).collect(),
-            Token::Unawaited(group),
-        );
+        let mut records: Vec<Record> = commit.into_iter().collect();
+        if let Some(install) = &install {
+            let (record, start) = install_record(group, install, Some(partition.log()));
+            records.push(record);
+            self.index.reset(group.0, start);
+        }
+
+        records.extend([term, entry, members]);
+        self.queue_task(records, Token::Unawaited(group));
     }
 
     /// Queues what Raft has asked to persist as one task: a snapshot, the hard state and entries, each if present. The
@@ -443,10 +449,29 @@ impl LogIo {
         self.index.apply(change);
     }
 
-    pub(crate) fn on_cold_changes(&mut self, changes: Vec<ColdChange>) {
+    /// Returns the groups whose log has been extended at the front, by a backfill.
+    pub(crate) fn on_cold_changes(
+        &mut self,
+        changes: Vec<ColdChange>,
+        replicas: &mut ReplicaTable,
+    ) -> Vec<GroupUid> {
+        let mut backfilled = Vec::new();
         for change in changes {
+            let group = GroupUid(change.group);
+            let before = self.index.trimmed(group.0).unwrap_or_default();
             self.index.apply_cold(change);
+            let after = self.index.trimmed(group.0).unwrap_or_default();
+
+            // The replica may have accepted a snapshot that has yet to reach the index.
+            if after.index < before.index
+                && let Some(partition) = replicas.partition_mut(group)
+                && partition.core().local_start().index == before.index + 1
+            {
+                partition.extend_back_to(after);
+                backfilled.push(group);
+            }
         }
+        backfilled
     }
 
     /// Starts to read from disk the entries that a lagging follower needs. They arrive as [`LogEvent::EntriesRead`].

@@ -125,7 +125,7 @@ impl OfflineLog {
 
         // These are the index and the offset that the next entry has if nothing is missing. `cause` is the first read
         // error since the last intact entry.
-        let mut next_index = group.trim().index + 1;
+        let mut next_index = replica.first_index();
         let mut next_offset = start;
         let mut cause = None;
         for entry in self.wal.entries(group.uid().0) {
@@ -196,10 +196,19 @@ impl OfflineReplica {
         self.state.group()
     }
 
+    fn first_index(&self) -> u64 {
+        match &self.state {
+            State::Partition(partition) => partition.core().local_start().index,
+            State::Metadata(_) => self.group().trim().index + 1,
+        }
+    }
+
     /// Whether a stored row is part of the replica's current log. One of another term was overwritten by a later
     /// leader, or stands in for an entry that is lost.
     fn has_entry(&self, row: &Row) -> bool {
-        self.group().term_of(row.index) == Some(row.term)
+        // Raft does not know the terms of backfilled entries, all of which are committed.
+        let backfilled = self.first_index()..=self.group().trim().index;
+        backfilled.contains(&row.index) || self.group().term_of(row.index) == Some(row.term)
     }
 
     /// Verifies the batches of an entry, and passes their records to `visit`. Transaction markers and records below the

@@ -98,7 +98,11 @@ impl Replay {
         if let Replayed::Metadata { stored, .. } = &replayed {
             MetadataReplica::check_entries(&stored.tail)?;
         }
-        let state = replayed.into_state(&settings(creation.replica));
+        let mut state = replayed.into_state(&settings(creation.replica));
+        if let State::Partition(partition) = &mut state {
+            partition.extend_back_to(recovered.trim);
+        }
+
         Ok(Rebuilt {
             state,
             nodes: creation.nodes(),

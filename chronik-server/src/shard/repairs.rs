@@ -238,8 +238,10 @@ pub(crate) fn plan_stored_log(
     index: &Index,
 ) -> StoredLog {
     let raft = replica.group();
-    let first_index = first_index.max(raft.trim().index + 1);
+    let local_start = replica.local_start();
+    let first_index = first_index.max(local_start.index);
     StoredLog {
+        local_start,
         first_index,
         last_index: raft.persisted_index(),
         committed: known_committed(replica, index),
@@ -262,10 +264,11 @@ fn trim_through(replica: &Replica, index: u64, offset: i64, log: &mut LogIo) {
     let high_watermark = replica
         .partition()
         .map(|partition| partition.log().high_watermark());
-    if (raft.trim().index + 1..=raft.trimmable()).contains(&index)
+    if (replica.local_start().index..=raft.trimmable()).contains(&index)
         && offset <= high_watermark.unwrap_or(0)
-        && let Some(term) = raft.term_of(index)
     {
+        // The term of a backfilled entry is unknown, and Raft never asks for it.
+        let term = raft.term_of(index).unwrap_or(0);
         log.write_trim(replica, Trim { index, term }, offset);
     }
 }

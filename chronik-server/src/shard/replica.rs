@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::partition::Action;
+use chronik_core::partition::{Action, LocalStart};
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{InvalidMessage, Peer, RaftGroup, Trim};
 
@@ -348,10 +348,21 @@ impl Replica {
         }
     }
 
+    /// The first entry on this node's disk. It is before Raft's trim point if the replica has backfilled entries.
+    pub(crate) fn local_start(&self) -> LocalStart {
+        match self.partition() {
+            Some(partition) => partition.core().local_start(),
+            None => LocalStart {
+                index: self.group().trim().index + 1,
+                offset: 0,
+            },
+        }
+    }
+
     /// Applies a trim that has become durable. Returns false if it is obsolete, because a snapshot with a later start
     /// was installed meanwhile.
     pub(crate) fn on_trimmed(&mut self, trim: Trim, offset: i64) -> bool {
-        if trim.index <= self.group().trim().index {
+        if trim.index < self.local_start().index {
             return false;
         }
         self.mark_dirty();

@@ -18,12 +18,15 @@
 //!
 //! Two things are called a trim. The uploader's is Kafka's retention: the leader proposes a new log start offset, and
 //! the records below it are gone. A *local* trim, which a check makes, only frees this replica's disk of records that
-//! consumers can still fetch from the bucket.
+//! consumers can still fetch from the bucket. [`replica_jobs`] does the opposite for a replica that holds too little.
 //!
 //! A *backup* is a request to upload all that a partition has committed, at once and even if its topic does not upload.
 
+mod replica_jobs;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{Catalog, Topic};
@@ -32,7 +35,7 @@ use chronik_core::partition::Log;
 use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::raft::Trim;
 use chronik_core::tier::{
-    Done, Proposal, Step, TierConfig, UploadContext, Uploader, Work, local_retention,
+    Done, Proposal, RecoveredLog, Step, TierConfig, UploadContext, Uploader, Work, local_retention,
 };
 use chronik_wal::{Index, Retention};
 use rustc_hash::FxHashMap;
@@ -41,14 +44,16 @@ use tracing::{error, warn};
 
 use super::damage::DamagedReplicas;
 use super::event::{
-    Backup, BucketCondition, Location, TierEvent, TierFailure, TierJob, TierOptions, TierStatus,
-    UploadState,
+    Backup, BucketCondition, Location, ReplicaJob, TierEvent, TierFailure, TierJob, TierOptions,
+    TierStatus, UploadState,
 };
 use super::log_io::LogIo;
 use super::maintenance::TopicPass;
 use super::replica::{Replica, ReplicaKey, ReplicaTable};
 use super::request::Ticket;
 use crate::telemetry::metrics::{Metrics, Visit};
+use replica_jobs::ReplicaJobs;
+pub(crate) use replica_jobs::recovers_from_bucket;
 
 pub(crate) struct Tiering {
     options: TierOptions,
@@ -61,6 +66,7 @@ pub(crate) struct Tiering {
     queue: VecDeque<GroupUid>,
     job_sender: mpsc::Sender<TierJob>,
     running_jobs: usize,
+    replica_jobs: ReplicaJobs,
     /// A probe has shown that the bucket is not newer than the cluster. Until then the manifests are no proof that the
     /// bucket has any records, so nothing is trimmed locally.
     are_manifests_trusted: bool,
@@ -89,8 +95,6 @@ struct TieredPartition {
     job_class: JobClass,
     /// The latest failure of each class of jobs, until that class succeeds.
     failures: BTreeMap<JobClass, JobFailure>,
-    /// Missing or damaged objects that can be uploaded again.
-    damaged_objects: Vec<ObjectName>,
 }
 
 /// Jobs whose failures are reported separately. A bucket may accept deletions and listings while it refuses uploads, and
@@ -117,7 +121,7 @@ struct Outage {
     backlog_bytes: u64,
 }
 
-/// A missing or damaged object whose records are no longer on this node.
+/// A missing or damaged object whose records no reachable replica has.
 struct LostObject {
     description: String,
     next_offset: i64,
@@ -146,11 +150,14 @@ struct Totals {
 /// A failure or a lost object that is not seen again within this time is forgotten.
 const REPORT_LIFETIME: Duration = Duration::from_mins(3);
 const MAX_LOST_OBJECTS: usize = 64;
+/// A lost object is looked for on the replicas at most this often, however many reads miss it.
+const LOST_RETRY: Duration = Duration::from_secs(5);
 
 impl Tiering {
     pub(crate) fn new(
         options: TierOptions,
         job_sender: mpsc::Sender<TierJob>,
+        replica_job_sender: mpsc::Sender<ReplicaJob>,
         metrics: Arc<Metrics>,
     ) -> Tiering {
         Tiering {
@@ -161,6 +168,7 @@ impl Tiering {
             queue: VecDeque::new(),
             job_sender,
             running_jobs: 0,
+            replica_jobs: ReplicaJobs::new(replica_job_sender, options.threads),
             are_manifests_trusted: options.is_private,
             read_error: None,
             pending_backups: BTreeSet::new(),
@@ -175,6 +183,22 @@ impl Tiering {
     /// Returns the status as of the last check.
     pub(crate) fn status(&self) -> TierStatus {
         self.status.clone()
+    }
+
+    /// Returns what a replica has yet to download, to hold what `local.retention.*` says.
+    pub(crate) fn backfill_bytes(
+        &self,
+        replica: &Replica,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> u64 {
+        let backfill = self.replica_jobs.plan_backfill(replica, replicas, index);
+        backfill.map_or(0, |backfill| backfill.missing_bytes)
+    }
+
+    /// Searches the bucket for the replica that a recovery has chosen. The result is `None` if it keeps its own log.
+    pub(crate) fn poll_search(&mut self, replica: &Replica) -> Poll<Option<RecoveredLog>> {
+        self.replica_jobs.poll_search(replica)
     }
 
     /// Begins or continues a check, and starts the steps of queued partitions.
@@ -201,6 +225,7 @@ impl Tiering {
             }
         }
 
+        self.replica_jobs.measure_room(wal);
         self.start_steps(replicas, wal.index());
     }
 
@@ -214,6 +239,20 @@ impl Tiering {
             TierEvent::Finished { replica, result } => {
                 self.running_jobs -= 1;
                 self.on_job_finished(replica, *result, replicas, index);
+            }
+            TierEvent::ReplicaJobFinished { replica, result } => {
+                self.replica_jobs.on_finished(replica, *result, replicas);
+            }
+            TierEvent::ReuploadEnded {
+                group,
+                object,
+                is_lost,
+            } => {
+                if !is_lost {
+                    self.lost_objects.remove(&(group, object.name));
+                } else if let Some(replica) = replicas.get(group) {
+                    self.report_lost_object(replica, &object);
+                }
             }
             TierEvent::DamagedObject { group, object } => {
                 if let Some(replica) = replicas.get(group) {
@@ -284,6 +323,7 @@ impl Tiering {
 
     pub(crate) fn remove_group(&mut self, group: GroupUid) {
         self.partitions.remove(&group);
+        self.replica_jobs.remove_group(group);
         self.pending_backups.remove(&group);
     }
 
@@ -321,6 +361,7 @@ impl Tiering {
             };
             let config = TierConfig::of(topic);
             let trims_locally = config.trims_locally() && self.can_all_nodes_read_bucket(catalog);
+            self.replica_jobs.check(replica, replicas, wal.index());
 
             // If replicas may drop what the bucket has, a new replica need not copy it either. The Raft snapshot that this
             // replica would send as the leader then lets the new log begin at the manifest's end.
@@ -348,6 +389,13 @@ impl Tiering {
             let as_of_ms = permit.confirmed_at_ms;
             if let Some(local) = plan_local_trim(replica, &config, wal.index(), damaged, as_of_ms) {
                 wal.write_trim(replica, local.trim, local.next_offset);
+                if local.is_for_retention {
+                    self.replica_jobs.mark_complete(
+                        group,
+                        config.local_retention,
+                        local.trim.index + 1,
+                    );
+                }
             }
         }
     }
@@ -356,7 +404,7 @@ impl Tiering {
     fn must_upload_again(&self, replica: &Replica) -> bool {
         let tiered = self.partitions.get(&replica.uid());
         replica.group().is_leader()
-            && tiered.is_some_and(|tiered| !tiered.damaged_objects.is_empty())
+            && tiered.is_some_and(|tiered| tiered.uploader.has_damaged_objects())
     }
 
     /// A private bucket is a directory of this node. Records that are only there would be lost to the other replicas.
@@ -377,6 +425,8 @@ impl Tiering {
 
     /// Lets queued partitions take their next step while a tier thread is free.
     fn start_steps(&mut self, replicas: &mut ReplicaTable, index: &Index) {
+        self.replica_jobs.start_jobs(replicas, index);
+
         while self.running_jobs < self.options.threads
             && !self.queue.is_empty()
             && replicas.is_catalog_current()
@@ -412,7 +462,7 @@ impl Tiering {
         let location = Location::of(replica, replicas)?;
         let inputs = UploadInputs::of(replica, replicas, self.options)?;
         let context = inputs.context(index);
-        let step = tiered.next_step(&context);
+        let step = tiered.uploader.next_step(&context);
 
         if tiered.uploader.is_backed_up(context.log) {
             self.pending_backups.remove(&group);
@@ -494,43 +544,49 @@ impl Tiering {
         }
     }
 
-    /// Has a missing or damaged object uploaded again if its records are still here, and otherwise reports it as lost.
+    /// Has the partition's leader upload a missing or damaged object again.
     fn on_damaged_object(&mut self, replica: &Replica, object: &Object) {
         let Some(log) = log_of(replica) else {
             return;
         };
 
         // The fetch or job that reports the object may have used an older manifest, and the object may have been merged
-        // or expired since. If a page covers its offsets, the object is assumed to be in that page.
-        let entry = log.manifest().entries_from(object.first_offset()).first();
-        let is_in_manifest =
-            entry.is_some_and(|entry| entry.name == object.name || entry.is_page());
+        // or expired since.
         let has_expired = object.next_offset <= log.start_offset();
-        if !is_in_manifest || has_expired {
+        if has_expired || log.manifest().find_entry(object.name).is_none() {
             return;
         }
 
-        let first_offset = object.first_offset().max(log.start_offset());
-        let local_start = log.first_entry_offset();
-        if first_offset >= local_start {
-            self.schedule_reupload(replica, object.name);
-        } else {
-            self.report_lost_object(replica, object, first_offset);
+        let group = replica.uid();
+        if !replica.group().is_leader() {
+            self.replica_jobs.report_to_leader(group, *object);
+            return;
         }
-    }
 
-    fn schedule_reupload(&mut self, replica: &Replica, name: ObjectName) {
-        if let Some(tiered) = self.partitions.get_mut(&replica.uid())
-            && !tiered.damaged_objects.contains(&name)
-        {
-            warn!(partition = %replica.name(), object = %name, "an object is missing or damaged; this node still has its records");
-            tiered.damaged_objects.push(name);
+        let lost = self.lost_objects.get(&(group, object.name));
+        if lost.is_some_and(|lost| lost.reported_at.elapsed() < LOST_RETRY) {
+            return;
         }
-        self.enqueue(replica.uid());
+
+        let uploader = &mut self.partitions.entry(group).or_default().uploader;
+        let is_first = lost.is_none() && !uploader.has_damaged_objects();
+        if uploader.on_damaged_object(object.name) && is_first {
+            warn!(partition = %replica.name(), object = %object.name, "an object is missing or damaged; it is uploaded again if a replica has its records");
+        }
+        self.enqueue(group);
     }
 
     /// Keeps a lost object for the health report. Only its first report is logged.
-    fn report_lost_object(&mut self, replica: &Replica, object: &Object, first_offset: i64) {
+    fn report_lost_object(&mut self, replica: &Replica, object: &Object) {
+        let Some(log) = log_of(replica) else {
+            return;
+        };
+
+        // Retention may have removed the records from the disks during the job.
+        if object.next_offset <= log.start_offset() {
+            return;
+        }
+
         let key = (replica.uid(), object.name);
         if self.lost_objects.len() >= MAX_LOST_OBJECTS && !self.lost_objects.contains_key(&key) {
             return;
@@ -538,6 +594,7 @@ impl Tiering {
 
         let partition = replica.name();
         let name = object.name;
+        let first_offset = object.first_offset().max(log.start_offset());
         let last_offset = object.next_offset - 1;
         let lost = LostObject {
             description: format!("{partition} offsets {first_offset} to {last_offset} ({name})"),
@@ -545,7 +602,7 @@ impl Tiering {
             reported_at: Instant::now(),
         };
         if self.lost_objects.insert(key, lost).is_none() {
-            error!(%partition, object = %name, first_offset, last_offset, "an object is missing or damaged, and this node no longer has its records; restore it in the bucket");
+            error!(%partition, object = %name, first_offset, last_offset, "an object is missing or damaged, and no reachable replica has its records; restore it in the bucket");
         }
     }
 
@@ -604,6 +661,8 @@ impl Tiering {
             remote_bytes: totals.remote_bytes,
             objects: totals.objects,
             backlog_bytes: totals.backlog_bytes,
+            backfill_bytes: self.replica_jobs.missing_bytes(),
+            backfill_error: self.replica_jobs.error(),
             lost_objects: lost_objects.map(|lost| lost.description.clone()).collect(),
             held_partitions: totals.held_partitions,
             ..TierStatus::default()
@@ -632,6 +691,7 @@ impl Tiering {
         metrics.objects.set_unsigned(status.objects);
         metrics.obsolete_objects.set_len(totals.pending_deletions);
         metrics.backlog.set_unsigned(status.backlog_bytes);
+        metrics.backfill.set_unsigned(status.backfill_bytes);
         metrics.backlog_age.set(totals.longest_wait_ms / 1000);
         metrics.failing.set(status.failure.is_some().into());
         metrics.lost_objects.set_len(status.lost_objects.len());
@@ -688,40 +748,19 @@ impl Tiering {
         totals
     }
 
-    /// Forgets the lost objects whose records have expired, and those that nothing has reported for a while.
+    /// Forgets the lost objects that have expired or were replaced, and those that nothing has reported for a while.
     fn forget_outdated_lost_objects(&mut self, replicas: &ReplicaTable) {
-        self.lost_objects.retain(|(group, _), lost| {
+        self.lost_objects.retain(|(group, name), lost| {
             let log = replicas.get(*group).and_then(log_of);
-            let has_live_records = log.is_some_and(|log| log.start_offset() < lost.next_offset);
+            let has_live_records = log.is_some_and(|log| {
+                log.start_offset() < lost.next_offset && log.manifest().find_entry(*name).is_some()
+            });
             has_live_records && lost.reported_at.elapsed() < REPORT_LIFETIME
         });
     }
 }
 
 impl TieredPartition {
-    /// Tells the uploader about a damaged object, of which it takes one at a time, and returns its next step.
-    fn next_step(&mut self, context: &UploadContext<'_>) -> Option<Step> {
-        // Local trimming pauses while this list is not empty. So drop the objects that have been replaced, and those that
-        // the uploader cannot write again: pages, objects inside pages, and objects whose records have left the disk.
-        let log = context.log;
-        let entries = log.manifest().entries();
-        let local_start = log.first_entry_offset();
-        self.damaged_objects.retain(|name| {
-            let is_local = local_start <= name.first_offset.max(log.start_offset());
-            let is_entry = entries.iter().any(|entry| entry.name == *name);
-            is_local && is_entry && !name.is_page
-        });
-
-        let newest = self
-            .damaged_objects
-            .iter()
-            .max_by_key(|name| name.first_offset);
-        if let Some(name) = newest {
-            self.uploader.on_damaged_object(*name);
-        }
-        self.uploader.next_step(context)
-    }
-
     /// A request from an earlier leadership does not count, because other leaders may have appended records since.
     fn backup_state(&self, term: u64, log: &Log) -> Backup {
         if self.backup_term != Some(term) {
@@ -834,6 +873,8 @@ struct LocalTrim {
     trim: Trim,
     /// The offset after that entry.
     next_offset: i64,
+    /// Otherwise the trim removes damage, and the replica backfills what it should still hold.
+    is_for_retention: bool,
 }
 
 /// Returns how much of a replica's log may leave this disk because the bucket has it.
@@ -855,7 +896,7 @@ fn plan_local_trim(
         .files(replica.uid())
         .any(|file| file.damage.index <= uploaded.index);
     let can_trim_all_uploaded =
-        raft.trim().index < uploaded.index && uploaded.index <= raft.trimmable();
+        replica.local_start().index <= uploaded.index && uploaded.index <= raft.trimmable();
     if has_uploaded_damage && can_trim_all_uploaded {
         return Some(LocalTrim {
             trim: Trim {
@@ -863,6 +904,7 @@ fn plan_local_trim(
                 term: uploaded.term,
             },
             next_offset: uploaded.offset,
+            is_for_retention: false,
         });
     }
 
@@ -882,6 +924,7 @@ fn plan_local_trim(
             term: trim_point.term,
         },
         next_offset: trim_point.offset as i64,
+        is_for_retention: true,
     })
 }
 

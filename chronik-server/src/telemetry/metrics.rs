@@ -583,6 +583,10 @@ metrics_table! {
         merges: Counter = "chronik_tier_merges_total";
         /// Size of those objects.
         merged: Counter = "chronik_tier_merged_bytes_total";
+        /// What all replicas on this node have yet to download, to hold what `local.retention.*` says.
+        backfill: ShardSum = "chronik_tier_backfill_bytes";
+        /// Size of the objects that they have downloaded for that.
+        backfilled: Counter = "chronik_tier_backfilled_bytes_total";
         /// Obsolete objects that were deleted.
         deleted: Counter = "chronik_tier_deleted_objects_total";
         /// Listings of a partition's objects.
@@ -591,9 +595,9 @@ metrics_table! {
         failures: Counter = "chronik_tier_failures_total";
         /// 1 while they fail.
         failing: ShardMax = "chronik_tier_failing";
-        /// Times that objects were replaced from the local log, after a compaction pass or because one was missing or damaged.
+        /// Times that objects were replaced from a replica's log, after a compaction pass or because one was missing or damaged.
         reuploads: Counter = "chronik_tier_reuploads_total";
-        /// Missing or damaged objects whose entries this node no longer has.
+        /// Missing or damaged objects whose entries no reachable replica has.
         lost_objects: ShardSum = "chronik_tier_lost_objects";
         /// 1 while this node's probes cannot read the bucket.
         unreadable: Gauge = "chronik_tier_bucket_unreadable";

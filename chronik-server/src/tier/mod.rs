@@ -1,11 +1,15 @@
 //! The I/O of tiered storage. The shard schedules the jobs of partitions, and `chronik_core::tier` decides them.
 //!
-//! One task runs three loops until the node stops:
+//! One task runs these loops until the node stops:
 //!
 //! - It starts a thread for each job. The shards divide `tier.threads` among them, which bounds the number of threads.
 //! - It probes the bucket, and tells the shards whether it can be read and whether it shows a newer state.
 //! - On the metadata leader, it deletes the objects of deleted topics, whose partitions no longer have a leader to do it.
 
+mod objects;
+mod replica_logs;
+mod replica_worker;
+mod reupload;
 mod worker;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,9 +25,11 @@ use tracing::{debug, info};
 
 use crate::broker::Broker;
 use crate::bucket::{Bucket, BucketError, random};
-use crate::shard::event::{BucketCondition, ControlEvent};
+use crate::peer::Peers;
+use crate::shard::event::{BucketCondition, ControlEvent, ReplicaJob};
 use crate::shard::{ShardRouter, TierEvent, TierJob, TierOptions};
-use worker::Worker;
+use replica_worker::ReplicaWorker;
+use worker::{JobError, Worker};
 
 /// What the work on the bucket needs of the node.
 #[derive(Clone)]
@@ -31,6 +37,8 @@ pub(crate) struct TierService {
     pub(crate) options: TierOptions,
     pub(crate) bucket: Bucket,
     pub(crate) reader: chronik_wal::Reader,
+    pub(crate) store: chronik_wal::ColdStore,
+    pub(crate) peers: Peers,
     pub(crate) shard: ShardRouter,
     pub(crate) broker: Broker,
 }
@@ -45,43 +53,62 @@ impl TierService {
     pub(crate) async fn run(
         self,
         jobs: mpsc::Receiver<TierJob>,
+        replica_jobs: mpsc::Receiver<ReplicaJob>,
         mut stopping: watch::Receiver<bool>,
     ) {
         tokio::select! {
             () = self.run_jobs(jobs) => {}
+            () = self.run_replica_jobs(replica_jobs) => {}
             () = self.watch_bucket() => {}
             () = self.empty_deleted_topics() => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }
 
-    /// Runs each job on a thread of its own. Every job is answered, or it would keep its place among `tier.threads`.
     async fn run_jobs(&self, mut jobs: mpsc::Receiver<TierJob>) {
         while let Some(job) = jobs.recv().await {
-            let service = self.clone();
-            let runtime = Handle::current();
             let replica = job.replica;
-            let thread = std::thread::Builder::new().name("tier".to_owned());
-            let spawned = thread.spawn(move || service.run_job_blocking(&runtime, job));
-
-            if let Err(error) = spawned {
-                let result = Box::new(Err(format!("cannot start a thread: {error}")));
-                let finished = TierEvent::Finished { replica, result };
-                self.shard.send_reliably(ControlEvent::Tier(finished)).await;
-            }
+            self.spawn_job(
+                move |service, runtime| Worker::run(service, runtime, job),
+                move |result| TierEvent::Finished { replica, result },
+            )
+            .await;
         }
     }
 
-    fn run_job_blocking(&self, runtime: &Handle, job: TierJob) {
-        let replica = job.replica;
-        let result = match catch_unwind(AssertUnwindSafe(|| Worker::run(self, runtime, job))) {
-            Ok(result) => result.map_err(|error| error.to_string()),
-            Err(_) => Err("a job ended unexpectedly; see the log".to_owned()),
-        };
+    async fn run_replica_jobs(&self, mut jobs: mpsc::Receiver<ReplicaJob>) {
+        while let Some(job) = jobs.recv().await {
+            let replica = job.replica;
+            self.spawn_job(
+                move |service, runtime| ReplicaWorker::run(service, runtime, &job),
+                move |result| TierEvent::ReplicaJobFinished { replica, result },
+            )
+            .await;
+        }
+    }
 
-        let result = Box::new(result);
-        let finished = TierEvent::Finished { replica, result };
-        self.shard.send_blocking(ControlEvent::Tier(finished));
+    /// Runs a job on a thread of its own. Every job is answered, or it would keep its place among `tier.threads`.
+    async fn spawn_job<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&TierService, &Handle) -> Result<T, JobError> + Send + 'static,
+        to_event: impl Fn(Box<Result<T, String>>) -> TierEvent + Copy + Send + 'static,
+    ) {
+        let service = self.clone();
+        let runtime = Handle::current();
+        let thread = std::thread::Builder::new().name("tier".to_owned());
+        let spawned = thread.spawn(move || {
+            let result = match catch_unwind(AssertUnwindSafe(|| work(&service, &runtime))) {
+                Ok(result) => result.map_err(|error| error.to_string()),
+                Err(_) => Err("a job ended unexpectedly; see the log".to_owned()),
+            };
+            let finished = to_event(Box::new(result));
+            service.shard.send_blocking(ControlEvent::Tier(finished));
+        });
+
+        if let Err(error) = spawned {
+            let finished = to_event(Box::new(Err(format!("cannot start a thread: {error}"))));
+            self.shard.send_reliably(ControlEvent::Tier(finished)).await;
+        }
     }
 
     /// Fails unless this node's bucket is the one with the cluster's objects.

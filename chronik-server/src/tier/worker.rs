@@ -6,21 +6,23 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use chronik_core::ids::GroupUid;
+use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::manifest::{DamagedPage, Object, ObjectName, PendingDeletion};
 use chronik_core::tier::{Done, Job, PageEdit, Span, Sweep, Work};
 use chronik_fault::injected;
 use chronik_records::BatchHeader;
 use chronik_records::batch::Compression;
-use chronik_wal::{Footer, ObjectBuilder, ObjectError, Row};
+use chronik_wal::{ObjectBuilder, ObjectError, ReplaceError, Row};
 use tokio::runtime::Handle;
 use tracing::debug;
 
+use super::objects::PartitionObjects;
+use super::replica_logs::ReplicaLogs;
+use super::reupload::Reuploader;
 use super::{CONCURRENT_DELETIONS, TierService, random};
 use crate::bucket::BucketError;
-use crate::remote::{RemoteError, download_object};
-use crate::shard::event::ControlEvent;
-use crate::shard::{Location, TierEvent, TierJob, describe_object};
+use crate::remote::RemoteError;
+use crate::shard::{Location, TierJob, describe_object};
 
 /// The shard describes where entries are on disk in a *read plan*, which keeps those files from being deleted. To hold
 /// few files at a time, an object is read in plans of this size.
@@ -33,6 +35,7 @@ pub(super) struct Worker<'a> {
     runtime: &'a Handle,
     group: GroupUid,
     location: &'a Location,
+    objects: PartitionObjects<'a>,
     job: &'a Job,
 }
 
@@ -48,6 +51,18 @@ pub(super) enum JobError {
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Page(#[from] DamagedPage),
+    #[error(transparent)]
+    Replace(#[from] ReplaceError),
+    #[error(
+        "the disk has no room for older records; add disk space, or lower the topic's retention"
+    )]
+    DiskShort,
+    #[error("node {0} cannot supply the records")]
+    ReplicaLacks(NodeId),
+    #[error(
+        "switching tiering off waits for node {0}, which may have older records than the others"
+    )]
+    SwitchOffWaits(NodeId),
     #[error("the node is overloaded or shutting down")]
     ShardUnavailable,
     #[error("this node no longer leads the partition")]
@@ -76,6 +91,7 @@ impl Worker<'_> {
             runtime,
             group: request.replica.group,
             location: &request.location,
+            objects: PartitionObjects::new(service, request.replica.group, &request.location),
             job: &request.job,
         };
 
@@ -104,6 +120,26 @@ impl Worker<'_> {
                 metrics.uploads.add(objects.len() as u64);
                 metrics.uploaded.add(total_len(&objects));
                 Ok(Done::Written(objects))
+            }
+            Work::Reupload(reupload) => {
+                let replicas = ReplicaLogs::new(self.service, self.runtime, self.group);
+                let reuploader = Reuploader {
+                    worker: self,
+                    objects: &self.objects,
+                    replicas: &replicas,
+                    nodes: replicas.list_nodes(self.location.topic)?,
+                    reupload,
+                };
+                let entries = reuploader.run()?;
+                if !entries.is_empty() {
+                    metrics.reuploads.increment();
+                }
+                Ok(Done::Written(entries))
+            }
+            Work::FindOldestLocal { start_offset } => {
+                let replicas = ReplicaLogs::new(self.service, self.runtime, self.group);
+                let offset = replicas.find_oldest_local(self.location.topic, *start_offset)?;
+                Ok(Done::OldestLocal(offset))
             }
             Work::Merge(sources) => {
                 let objects = self.merge_objects(sources)?;
@@ -182,8 +218,9 @@ impl Worker<'_> {
         let mut merged = Vec::new();
         for source in sources {
             let (footer, bytes) = self
+                .objects
                 .download_verified(source)
-                .inspect_err(|error| self.report_if_damaged(source, error))?;
+                .inspect_err(|error| self.objects.report_if_damaged(source, error))?;
             builder.add_object(&footer, &bytes)?;
 
             // The builder stops when it is full. The next one skips the entries of the source that are written already.
@@ -199,22 +236,10 @@ impl Worker<'_> {
         Ok(merged)
     }
 
-    fn download_verified(&self, object: &Object) -> Result<(Footer, Bytes), RemoteError> {
-        let key = self.location.key(object.name);
-        let (footer, bytes) = download_object(&self.service.bucket, &key, object.len)?;
-        if footer.summary().footer_checksum != object.checksum {
-            return Err(RemoteError::Damaged {
-                key: key.into(),
-                reason: "it is not the object that the manifest names",
-            });
-        }
-        Ok((footer, bytes))
-    }
-
     /// Stores the new page, and returns the entries that replace the old ones in the manifest.
     fn edit_page(&self, edit: &PageEdit) -> Result<Vec<Object>, JobError> {
         let old_page = match edit.source() {
-            Some(page) => self.get_page(page)?,
+            Some(page) => self.objects.get_page(page)?,
             None => Bytes::new(),
         };
 
@@ -244,7 +269,7 @@ impl Worker<'_> {
     /// Deletes the objects that a page lists. If the page is missing, truncated or damaged, their names are unknown. They
     /// become orphans then, which the next sweep finds.
     fn delete_objects_of_page(&self, page: &Object) -> Result<(), JobError> {
-        let bytes = match self.get_page(page) {
+        let bytes = match self.objects.get_page(page) {
             Ok(bytes) => bytes,
             Err(BucketError::NotFound(_) | BucketError::OutOfRange(_)) => return Ok(()),
             Err(error) => return Err(error.into()),
@@ -281,13 +306,14 @@ impl Worker<'_> {
         // and every retry renews its report.
         for page in sweep.pages() {
             let bytes = self
+                .objects
                 .get_verified_page(&page)
-                .inspect_err(|error| self.report_if_damaged(&page, error))?;
+                .inspect_err(|error| self.objects.report_if_damaged(&page, error))?;
             sweep.add_page(&page, &bytes)?;
             manifest_objects.extend(page.read_page(&bytes)?);
         }
 
-        let listed = self.list_objects()?;
+        let listed = self.objects.list()?;
         for name in listed.keys() {
             sweep.add_listed(*name);
         }
@@ -304,30 +330,17 @@ impl Worker<'_> {
                 continue;
             }
 
-            match self.get_verified_page(entry) {
+            match self.objects.get_verified_page(entry) {
                 Ok(bytes) => expected.extend(entry.read_page(&bytes)?),
                 Err(error) if error.is_damage() => {
-                    self.report_if_damaged(entry, &error);
+                    self.objects.report_if_damaged(entry, &error);
                     return Ok(Some(*entry));
                 }
                 Err(error) => return Err(error.into()),
             }
         }
 
-        self.probe_unlisted(&expected, &self.list_objects()?)
-    }
-
-    /// Returns the partition's objects in the bucket, with their sizes.
-    fn list_objects(&self) -> Result<HashMap<ObjectName, u64>, BucketError> {
-        let prefix = self.location.prefix();
-        let mut sizes = HashMap::new();
-        for listed in self.service.bucket.list(prefix).wait()? {
-            let name = listed.key.strip_prefix(prefix).unwrap_or_default();
-            if let Some(name) = ObjectName::parse(name.trim_start_matches('/')) {
-                sizes.insert(name, listed.size);
-            }
-        }
-        Ok(sizes)
+        self.probe_unlisted(&expected, &self.objects.list()?)
     }
 
     /// Reports the expected objects that are missing or truncated, and returns the newest of them. A listing alone is no
@@ -353,7 +366,7 @@ impl Worker<'_> {
                 return Err(error.into());
             }
 
-            self.report_if_damaged(object, &error);
+            self.objects.report_if_damaged(object, &error);
             missing.push(*object);
             if missing.len() == MAX_MISSING {
                 break;
@@ -362,22 +375,30 @@ impl Worker<'_> {
         Ok(missing.into_iter().max_by_key(|object| object.next_offset))
     }
 
-    fn begin_object(&self, first_index: u64, first_offset: i64) -> std::io::Result<ObjectBuilder> {
+    pub(super) fn begin_object(
+        &self,
+        first_index: u64,
+        first_offset: i64,
+    ) -> std::io::Result<ObjectBuilder> {
         let group = self.group.0;
         let max_bytes = self.service.options.settings.object_bytes;
         let first_offset = first_offset as u64;
         ObjectBuilder::new(group, first_index, first_offset, max_bytes, is_uncompressed)
     }
 
+    pub(super) fn draw_name(&self, first_offset: i64) -> ObjectName {
+        self.job.name(first_offset, random())
+    }
+
     /// Finishes an object and stores it under a new name. Fails if it has no entry.
-    fn put_object(&self, builder: ObjectBuilder) -> Result<Object, JobError> {
+    pub(super) fn put_object(&self, builder: ObjectBuilder) -> Result<Object, JobError> {
         let (bytes, summary) = builder.finish().ok_or(JobError::NoEntries)?;
-        let name = self.job.name(summary.first_offset as i64, random());
+        let name = self.draw_name(summary.first_offset as i64);
         self.put_bytes(name, bytes)?;
         Ok(describe_object(name, &summary))
     }
 
-    fn put_bytes(&self, name: ObjectName, bytes: Bytes) -> Result<(), JobError> {
+    pub(super) fn put_bytes(&self, name: ObjectName, bytes: Bytes) -> Result<(), JobError> {
         let TierService { bucket, broker, .. } = self.service;
         let key = self.location.key(name);
         let put_result = bucket.put(&key, bytes).wait();
@@ -398,33 +419,6 @@ impl Worker<'_> {
             Ok(())
         } else {
             Ok(put_result?)
-        }
-    }
-
-    fn get_page(&self, page: &Object) -> Result<Bytes, BucketError> {
-        let key = self.location.key(page.name);
-        self.service.bucket.get(&key, 0..page.len).wait()
-    }
-
-    fn get_verified_page(&self, page: &Object) -> Result<Bytes, RemoteError> {
-        let bytes = self.get_page(page)?;
-        if page.read_page(&bytes).is_err() {
-            return Err(RemoteError::Damaged {
-                key: self.location.key(page.name).into(),
-                reason: "it is not the page that the manifest names",
-            });
-        }
-        Ok(bytes)
-    }
-
-    fn report_if_damaged(&self, object: &Object, error: &RemoteError) {
-        if error.is_damage() {
-            let group = self.group;
-            let object = Box::new(*object);
-            let damaged = TierEvent::DamagedObject { group, object };
-            self.service
-                .shard
-                .send_blocking(ControlEvent::Tier(damaged));
         }
     }
 }

@@ -119,6 +119,7 @@ finding_codes! {
     IoTimeouts = "IO_TIMEOUTS", Warning, "check its disk; see docs/runbooks/high-latency.md";
     Damaged = "DAMAGED", Critical;
     DataLost = "DATA_LOST", Critical;
+    ReplicasIncomplete = "REPLICAS_INCOMPLETE", Warning;
     ReplicasDiscarded = "REPLICAS_DISCARDED", Warning;
     ObjectsLost = "OBJECTS_LOST", Critical;
     UploadsFailing = "UPLOADS_FAILING", Warning;

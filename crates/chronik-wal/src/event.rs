@@ -7,6 +7,7 @@ use crate::error::{Damage, WalError};
 use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
 use crate::mover::held::HeldFile;
+use crate::mover::prepend::Prepend;
 use crate::record::{Durable, GroupUid};
 
 /// An event of the log. The sink is called on the WAL thread and must not block.
@@ -55,4 +56,6 @@ pub struct ColdChange {
     /// All its files.
     pub(crate) files: Arc<[HeldFile]>,
     pub(crate) clean_offset: u64,
+    /// Set if this change has put files in front of the log.
+    pub(crate) prepend: Option<Prepend>,
 }

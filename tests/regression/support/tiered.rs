@@ -1,4 +1,7 @@
-//! The offsets of a tiered topic.
+//! The offsets and the objects of a tiered topic.
+
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use chronik_client::requests;
 use chronik_local::Node;
@@ -18,4 +21,21 @@ pub(crate) fn try_list_offset(node: &Node, timestamp: i64) -> Result<i64, i16> {
         0 => Ok(found.offset),
         error => Err(error),
     }
+}
+
+/// The files below a directory, except snapshots, markers and generations.
+pub(crate) fn list_objects(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let paths = entries.map(|entry| entry.path());
+    let list = |path: PathBuf| {
+        if path.is_dir() {
+            list_objects(&path)
+        } else {
+            vec![path]
+        }
+    };
+    let paths = paths.filter(|path| {
+        !path.ends_with("snapshots") && !path.ends_with("markers") && !path.ends_with("generations")
+    });
+    paths.flat_map(list).collect()
 }

@@ -23,7 +23,7 @@ pub(in crate::admin) fn check_tiering(nodes: &[NodeRow], health: &mut Health) {
             code: FindingCode::ObjectsLost.name().to_owned(),
             count: count as u64,
             message: format!(
-                "consumers cannot read {}: missing or damaged in the bucket, and no longer on the leader's disk",
+                "consumers cannot read {}: missing or damaged in the bucket, and on the disk of no reachable replica",
                 plural(count, "object")
             ),
             hint: "chronikctl storage status".to_owned(),
@@ -37,6 +37,12 @@ pub(in crate::admin) fn check_tiering(nodes: &[NodeRow], health: &mut Health) {
         health.reasons.push(reason);
     }
     health.warnings.extend(describe_held_partitions(&all));
+
+    let incomplete: Vec<_> = tiered
+        .clone()
+        .filter(|(_, tiering)| tiering.backfill_bytes > 0 || tiering.backfill_error.is_some())
+        .collect();
+    health.warnings.extend(describe_backfills(&incomplete));
 
     let failing: Vec<_> = tiered
         .filter(|(_, tiering)| tiering.error.is_some())
@@ -87,6 +93,34 @@ fn describe_held_partitions(nodes: &[(&NodeStatus, &Tiering)]) -> Option<Reason>
             .iter()
             .take(EXAMPLES)
             .map(|partition| partition.group.clone())
+            .collect(),
+    })
+}
+
+fn describe_backfills(incomplete: &[(&NodeStatus, &Tiering)]) -> Option<Reason> {
+    if incomplete.is_empty() {
+        return None;
+    }
+
+    let nodes = node_list(incomplete.iter().map(|(status, _)| status.node_id));
+    let sizes = incomplete.iter().map(|(_, tiering)| tiering.backfill_bytes);
+    let missing = ByteSize(sizes.fold(0, u64::saturating_add));
+    let error = incomplete
+        .iter()
+        .find_map(|(_, tiering)| tiering.backfill_error.as_ref());
+    let message = match error {
+        Some(error) => format!("replicas on {nodes} cannot get records from the bucket: {error}"),
+        None => format!("replicas on {nodes} are downloading {missing} of older records"),
+    };
+    let examples = incomplete.iter().take(EXAMPLES);
+
+    Some(Reason {
+        code: FindingCode::ReplicasIncomplete.name().to_owned(),
+        count: incomplete.len() as u64,
+        message,
+        hint: "chronikctl storage status".to_owned(),
+        items: examples
+            .map(|(status, _)| status.node_id.to_string())
             .collect(),
     })
 }

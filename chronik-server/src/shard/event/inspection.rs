@@ -34,6 +34,8 @@ impl Inspection {
         let more = other.tier;
         tier.remote_bytes += more.remote_bytes;
         tier.objects += more.objects;
+        tier.backfill_bytes += more.backfill_bytes;
+        tier.backfill_error = tier.backfill_error.take().or(more.backfill_error);
         tier.backlog_bytes += more.backlog_bytes;
         tier.growth_bytes_per_second += more.growth_bytes_per_second;
         tier.lost_objects.extend(more.lost_objects);
@@ -52,6 +54,9 @@ pub(crate) struct TierStatus {
     pub(crate) remote_bytes: u64,
     pub(crate) objects: u64,
     pub(crate) backlog_bytes: u64,
+    /// What all local replicas have yet to download, and why one of them cannot.
+    pub(crate) backfill_bytes: u64,
+    pub(crate) backfill_error: Option<String>,
     pub(crate) failure: Option<TierFailure>,
     /// The growth of the backlog of all local replicas since the failure began.
     pub(crate) growth_bytes_per_second: u64,

@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use chronik_core::ids::{GroupUid, TopicId};
+use chronik_core::ids::{GroupUid, NodeId, TopicId};
 use chronik_core::partition::manifest::{Object, ObjectName};
-use chronik_core::tier::{self, Done, Job};
+use chronik_core::tier::{self, Backfill, ChosenReplica, Done, Job, Limits, RecoveredLog};
 use chronik_wal::ObjectSummary;
 use tokio::sync::oneshot;
 
@@ -32,11 +32,60 @@ pub(crate) struct TierJob {
     pub(crate) job: Job,
 }
 
+/// Work that any replica may have. Each is answered with [`TierEvent::ReplicaJobFinished`].
+#[derive(Debug)]
+pub(crate) struct ReplicaJob {
+    pub(crate) replica: ReplicaKey,
+    pub(crate) name: GroupName,
+    pub(crate) location: Location,
+    pub(crate) work: ReplicaWork,
+}
+
+#[derive(Debug)]
+pub(crate) enum ReplicaWork {
+    /// Put one object in front of the local log, unless it takes more than `room_bytes`.
+    Backfill {
+        backfill: Box<Backfill>,
+        limits: Limits,
+        room_bytes: u64,
+    },
+    ReportDamage {
+        leader: NodeId,
+        objects: Vec<Object>,
+    },
+    /// Look for records that the replica of a recovery lacks.
+    Search(Box<ChosenReplica>),
+}
+
+#[derive(Debug)]
+pub(crate) enum ReplicaOutcome {
+    Backfilled,
+    /// The records before this entry are beyond these limits.
+    Complete {
+        limits: Limits,
+        first_index: u64,
+    },
+    /// The start of the local log changed during the download.
+    Interrupted,
+    Reported,
+    Searched(Option<RecoveredLog>),
+}
+
 #[derive(Debug)]
 pub(crate) enum TierEvent {
     Finished {
         replica: ReplicaKey,
         result: Box<Result<Done, String>>,
+    },
+    ReplicaJobFinished {
+        replica: ReplicaKey,
+        result: Box<Result<ReplicaOutcome, String>>,
+    },
+    /// A missing or damaged object was uploaded again, or is lost because no reachable replica has its records.
+    ReuploadEnded {
+        group: GroupUid,
+        object: Box<Object>,
+        is_lost: bool,
     },
     /// A download found that an object or a manifest page is missing or damaged.
     DamagedObject {

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Instant;
 
 use chronik_core::catalog::{Catalog, Outcome, Topic, TopicOutcome};
@@ -18,6 +19,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Leadership, RaftAction};
+use chronik_core::tier::RecoveredLog;
 use chronik_wal::WalEvent;
 use tracing::{info, warn};
 
@@ -30,6 +32,7 @@ use crate::shard::event::{
 };
 use crate::shard::replica::{Applied, MetadataState, Replica, ReplicaCreation, RestoredState};
 use crate::shard::request::Ticket;
+use crate::shard::tiering::recovers_from_bucket;
 use crate::shard::transactions::report_if_full;
 use crate::telemetry::metrics::ProducePhase;
 
@@ -207,7 +210,10 @@ impl Shard {
                     .iter()
                     .map(|change| GroupUid(change.group))
                     .collect();
-                self.log.on_cold_changes(changes);
+                for group in self.log.on_cold_changes(changes, &mut self.replicas) {
+                    // Like a repair, a backfill may bring records back that were compacted away.
+                    self.compactor.on_damage(group);
+                }
                 for group in &groups {
                     self.replicas.mark_changed(*group);
                 }
@@ -703,7 +709,7 @@ impl Shard {
         }
 
         if !self.replicas.contains(group) {
-            match ReplicaCreation::of_partition(me, topic, number, self.restored.contains(group)) {
+            match self.plan_creation(me, topic, number) {
                 Some(creation) => self.create_replica(group, &creation, partition.replicas.clone()),
                 None => _ = self.metadata.register_group(group),
             }
@@ -716,27 +722,71 @@ impl Shard {
         self.force_leadership_if_chosen(group);
     }
 
+    /// Returns the replica of a partition that this node should create, if any.
+    fn plan_creation(
+        &self,
+        me: ReplicaId,
+        topic: &Topic,
+        number: usize,
+    ) -> Option<ReplicaCreation> {
+        let group = topic.partitions[number].group;
+        let is_restored = self.restored.contains(group);
+        let mut creation = ReplicaCreation::of_partition(me, topic, number, is_restored)?;
+
+        // The successor of a partition that has lost all replicas must not elect itself before it has searched the bucket.
+        if let Some(catalog) = self.replicas.catalog()
+            && let Some(chosen) = catalog.recoveries.forced_leader(group)
+            && creation.voters == [chosen.replica]
+            && recovers_from_bucket(topic, catalog)
+            && !is_restored
+        {
+            creation.voters.clear();
+        }
+        Some(creation)
+    }
+
     /// Carries out a recovery from a lost majority, in which an operator has chosen one surviving replica of a
     /// partition. If that is the local replica, it makes itself the only voter in a new term.
     ///
-    /// A replica with pending writes is skipped for now. The next reconciliation tries again.
+    /// A replica that has pending writes, or is still searching the bucket for later records, is skipped for now. The next
+    /// reconciliation tries again.
     pub(super) fn force_leadership_if_chosen(&mut self, group: GroupUid) {
-        let catalog = self.replicas.catalog();
-        let Some(chosen) = catalog.and_then(|catalog| catalog.recoveries.forced_leader(group))
-        else {
+        let Some(catalog) = self.replicas.catalog() else {
             return;
         };
-
-        let Some(replica) = self.replicas.get_mut(group) else {
+        let Some(chosen) = catalog.recoveries.forced_leader(group) else {
+            return;
+        };
+        let Some(replica) = self.replicas.get(group) else {
+            return;
+        };
+        let Some((topic, number)) = self.replicas.topic_of(replica) else {
             return;
         };
 
         let raft = replica.group();
         let is_chosen = raft.replica() == chosen.replica.0;
         let is_done = raft.term() >= chosen.term;
-        if !is_chosen || is_done || raft.last_index() == 0 || raft.has_pending_writes() {
+        let is_empty = raft.last_index() == 0;
+        let may_be_empty = topic.partitions[number].initial_voters == [chosen.replica];
+        if !is_chosen || is_done || (is_empty && !may_be_empty) || raft.has_pending_writes() {
             return;
         }
+
+        let mut recovered = None;
+        if recovers_from_bucket(topic, catalog) {
+            let Poll::Ready(found) = self.tiering.poll_search(replica) else {
+                return;
+            };
+            recovered = found;
+        }
+        if is_empty && recovered.is_none() {
+            recovered = Some(RecoveredLog::empty());
+        }
+
+        let Some(replica) = self.replicas.get_mut(group) else {
+            return;
+        };
 
         let name = replica.name();
         replica.mark_dirty();
@@ -745,13 +795,21 @@ impl Shard {
         };
 
         let settings = self.settings.group_settings(group, chosen.replica);
+        let mut install = None;
+        if let Some(RecoveredLog { end, state }) = recovered {
+            partition.cache_mut().clear();
+            install = Some(partition.core_mut().replace_log(&settings, end, state));
+        }
+
+        // The bucket may know later terms than any surviving node.
         let core = partition.core_mut();
-        let (hard_state, entry) = core.force_leadership(&settings, chosen.term, &mut self.actions);
+        let term = chosen.term.max(core.group().term() + 1);
+        let (hard_state, entry) = core.force_leadership(&settings, term, &mut self.actions);
         let end_offset = core.log().end_offset();
         warn!(partition = %name, end_offset, "recovering from a lost majority: this replica is now the only voter, and any later records are lost");
 
         self.log
-            .write_forced_leader(group, hard_state, entry, &self.replicas);
+            .write_forced_leader(group, install, hard_state, entry, &self.replicas);
         self.read_index.remove_group(group);
         self.commit_notifier.remove_group(group);
         self.catch_up.remove_group(group);

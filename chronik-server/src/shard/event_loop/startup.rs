@@ -27,7 +27,9 @@ use crate::shard::commit_notifier::CommitNotifier;
 use crate::shard::damage::DamagedReplicas;
 use crate::shard::discards::Discards;
 use crate::shard::elections::Elections;
-use crate::shard::event::{NodeUpdate, Questions, RepairJob, TierJob, TierOptions, Token};
+use crate::shard::event::{
+    NodeUpdate, Questions, RepairJob, ReplicaJob, TierJob, TierOptions, Token,
+};
 use crate::shard::health::{Health, HealthMonitor, NodeHealth};
 use crate::shard::inboxes::Inboxes;
 use crate::shard::leader_updates::{self, UpdateBroadcaster};
@@ -102,6 +104,7 @@ pub(crate) struct Started {
     pub(crate) repair_jobs: mpsc::Receiver<RepairJob>,
     pub(crate) cold_store: chronik_wal::ColdStore,
     pub(crate) tier_jobs: mpsc::Receiver<TierJob>,
+    pub(crate) replica_jobs: mpsc::Receiver<ReplicaJob>,
     /// What partition leaders ask of transaction coordinators.
     pub(crate) questions: Questions,
     /// The first shard's thread, which ends only after all the others.
@@ -221,6 +224,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let (repair_jobs, repair_receiver) = mpsc::channel(1);
     let repair_permit = Arc::new(Semaphore::new(1));
     let (tier_jobs, tier_receiver) = mpsc::channel(tier.threads * count);
+    let (replica_jobs, replica_job_receiver) = mpsc::channel(tier.threads * count);
     let (questions, question_receiver) = mpsc::channel(QUEUED_CYCLES * count);
     let (health, health_receiver) = NodeHealth::new(count);
     let timing = Timing::new(start.tick, settings.stall_timeout);
@@ -304,8 +308,13 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
                 metrics.clone(),
             )?,
             full_peers: Default::default(),
-            tiering: Tiering::new(tier, tier_jobs.clone(), metrics.clone()),
             transactions: OpenTransactions::new(questions.clone(), start.max_listed_aborts),
+            tiering: Tiering::new(
+                tier,
+                tier_jobs.clone(),
+                replica_jobs.clone(),
+                metrics.clone(),
+            ),
             scrubber: scrubber.clone(),
             creations: Default::default(),
             reassignment_ages: Default::default(),
@@ -339,6 +348,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         repair_jobs: repair_receiver,
         cold_store,
         tier_jobs: tier_receiver,
+        replica_jobs: replica_job_receiver,
         questions: question_receiver,
         health: health_receiver,
         state_log,

@@ -216,7 +216,7 @@ impl Compactor {
 
         let is_busy = compacted.is_queued || self.running.contains_key(&group);
         let mut is_due = false;
-        if !is_busy && damaged.local(group).is_none() {
+        if !is_busy && damaged.local(group).is_none() && !awaits_backfill(replica) {
             let files = cold_files(group, index);
             let state = self.log_state(replica, &files, index);
             // A log has one move at a time. A move covers the entries up to Raft's applied index, which are committed.
@@ -448,7 +448,7 @@ impl Compactor {
         let config = compaction_config(replicas.catalog()?.topics.get(topic)?)?;
         let schedule = &self.logs.get(&group)?.schedule;
         let files = cold_files(group, index);
-        if files.is_empty() {
+        if files.is_empty() || awaits_backfill(replica) {
             return None;
         }
 
@@ -631,13 +631,24 @@ fn cold_files(group: GroupUid, index: &Index) -> Vec<ColdFile> {
         .collect()
 }
 
+/// Such a replica is not clean at all, because the records that it downloads may hold any superseded value.
+fn awaits_backfill(replica: &Replica) -> bool {
+    replica
+        .partition()
+        .is_some_and(|partition| partition.log().starts_in_bucket())
+}
+
 /// Returns this replica's report of its clean offset.
 fn clean_log(replica: &Replica, index: &Index) -> CleanLog {
     CleanLog {
         group: replica.uid(),
         replica: replica.group().replica(),
         members_as_of: replica.group().members_as_of(),
-        offset: index.clean_offset(replica.uid().0) as i64,
+        offset: if awaits_backfill(replica) {
+            0
+        } else {
+            index.clean_offset(replica.uid().0) as i64
+        },
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use chronik_core::fetch_session::ReadNumber;
-use chronik_core::partition::{self, Control, Log};
+use chronik_core::partition::{self, Control, LocalStart, Log};
 use chronik_core::raft::changes_members;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_fault::injected;
@@ -61,6 +61,14 @@ impl PartitionReplica {
 
     pub(crate) fn cache_mut(&mut self) -> &mut CachedBatches {
         &mut self.cache
+    }
+
+    /// The WAL has all entries after `trim`, some of which may have been backfilled from the bucket.
+    pub(crate) fn extend_back_to(&mut self, trim: chronik_wal::Trim) {
+        self.core.backfilled(LocalStart {
+            index: trim.index + 1,
+            offset: trim.offset as i64,
+        });
     }
 
     /// The offset bounds as readers see them.

@@ -94,6 +94,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         FindingCode::PoolNearlyFull,
         FindingCode::ObjectsLost,
         FindingCode::ReplicasDiscarded,
+        FindingCode::ReplicasIncomplete,
         FindingCode::ZoneLossNotTolerated,
         FindingCode::VotersInObserverZone,
         FindingCode::ObserversMissing,

@@ -134,10 +134,12 @@ fn describe(partition: &RecoveredPartition) -> String {
     let node = partition.node_id;
     let loss = match partition.end_offset {
         Some(end) => {
-            format!("continues from node {node}; any records from offset {end} on are lost")
+            format!(
+                "continues from node {node}; any records from offset {end} on are lost, unless the bucket has them"
+            )
         }
         None => format!(
-            "NO REACHABLE REPLICA; all records are lost, and it begins empty on node {node}"
+            "NO REACHABLE REPLICA; all records are lost, unless the bucket has them; it continues on node {node}"
         ),
     };
 

@@ -204,6 +204,13 @@ fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
             let time = duration_ms(tiering.failing_ms);
             format!("uploads have failed for {time}: {error}; see chronikctl storage check")
         }));
+        if tiering.backfill_bytes > 0 {
+            let missing = bytes(tiering.backfill_bytes);
+            notes.push(format!(
+                "its replicas have yet to download {missing} of older records"
+            ));
+        }
+        notes.extend(tiering.backfill_error.clone());
         let lost = tiering.lost_objects.iter();
         notes.extend(lost.map(|object| format!("missing or damaged in the bucket: {object}")));
     }

@@ -13,6 +13,7 @@ use super::manifest::{Change, Manifest, Object};
 use super::producers::{BatchMetadata, LastMarker, Producers, SequenceError, Undo, Verdict};
 use super::replica::TransactionError;
 use super::transactions::{TransactionScan, Transactions};
+use crate::raft::Trim;
 use crate::wire::{Reader, WireError, Writer};
 
 /// The state that a leader needs for the next append, and every replica for its own reads.
@@ -21,9 +22,11 @@ use crate::wire::{Reader, WireError, Writer};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     start_offset: i64,
-    /// The local start: the offset at which the first entry on this replica's disk begins. It is below the log start
-    /// offset if the first records of that entry are deleted, and above it if earlier records are in the bucket.
+    /// The offset at which the first entry after Raft's trim point begins. It is below the log start offset if the first
+    /// records of that entry are deleted, and above it if earlier records are in the bucket or backfilled.
     first_entry_offset: i64,
+    /// Where this replica's disk begins, if that is before Raft's trim point. It is not encoded, because storage knows it.
+    backfilled: Option<LocalStart>,
     end_offset: i64,
     high_watermark: i64,
     epochs: Vec<EpochStart>,
@@ -65,6 +68,13 @@ struct Recorded {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochStart {
     pub epoch: i32,
+    pub offset: i64,
+}
+
+/// The first entry on a replica's disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct LocalStart {
+    pub index: u64,
     pub offset: i64,
 }
 
@@ -182,11 +192,17 @@ impl Log {
     /// Returns the entries of the manifest that serve a read from `offset` up to the local start; none if the local log
     /// serves it.
     pub fn remote_entries(&self, offset: i64) -> &[Object] {
-        if offset >= self.first_entry_offset {
+        let local_start = self.first_entry_offset();
+        if offset >= local_start {
             return &[];
         }
         let entries = self.manifest.entries_from(offset);
-        &entries[..entries.partition_point(|entry| entry.first_offset() < self.first_entry_offset)]
+        &entries[..entries.partition_point(|entry| entry.first_offset() < local_start)]
+    }
+
+    /// Whether this replica has to read its oldest records from the bucket.
+    pub fn starts_in_bucket(&self) -> bool {
+        !self.remote_entries(self.start_offset).is_empty()
     }
 
     /// The stable offsets that are not in the bucket.
@@ -491,6 +507,7 @@ impl Log {
 
     /// Drops the local entries that end before `offset`. Their records are deleted unless the bucket has them.
     pub fn trim_entries(&mut self, offset: i64) {
+        self.backfilled = None;
         self.first_entry_offset = self.first_entry_offset.max(offset);
         // An upload that is not committed yet counts too. During recovery, the trim is replayed before the replica
         // knows that the upload which allowed it is committed.
@@ -503,7 +520,20 @@ impl Log {
 
     /// The local start: where the first entry on this replica's disk begins.
     pub fn first_entry_offset(&self) -> i64 {
-        self.first_entry_offset
+        self.backfilled
+            .map_or(self.first_entry_offset, |start| start.offset)
+    }
+
+    /// The same with the index of that entry. `trim` is the trim point of the replica's Raft group.
+    pub fn local_start(&self, trim: Trim) -> LocalStart {
+        self.backfilled.unwrap_or(LocalStart {
+            index: trim.index + 1,
+            offset: self.first_entry_offset,
+        })
+    }
+
+    pub(super) fn set_backfilled(&mut self, start: LocalStart) {
+        self.backfilled = Some(start);
     }
 
     /// The largest epoch at or below `epoch`, and where it ends: OffsetForLeaderEpoch.

@@ -23,7 +23,7 @@ mod tests;
 pub use aborted::{Aborted, AbortedList};
 pub use control::{Control, Open};
 pub use enlistments::{Overdue, Question};
-pub use log::{Appended, EpochStart, Log, Rejected};
+pub use log::{Appended, EpochStart, LocalStart, Log, Rejected};
 pub use producer_pool::{NewProducer, ProducerPool};
 pub use replica::{Acks, Action, Admission, Outcome, Replica, TransactionError};
 pub use restore::Restore;

@@ -15,7 +15,7 @@ use raft::eraftpb::{Entry, Message};
 
 use super::control::Control;
 use super::enlistments::{Enlistments, Question};
-use super::log::{Appended, Log, Rejected};
+use super::log::{Appended, LocalStart, Log, Rejected};
 use super::validate::validate;
 use crate::raft::{
     HardState, Install, InvalidMessage, Leadership, Members, Persist, ProposeRejected, RaftAction,
@@ -236,8 +236,44 @@ impl<T> Replica<T> {
 
     /// Entries up to `trim` are trimmed in storage; the next one begins at `offset`.
     pub fn trimmed(&mut self, trim: Trim, offset: i64) {
+        let index = trim.index + 1;
+        if self.local_start().index < index && index <= self.group.trim().index {
+            // Some of the backfilled entries remain.
+            self.log.set_backfilled(LocalStart { index, offset });
+            return;
+        }
+
         self.group.trimmed(trim);
         self.log.trim_entries(offset);
+    }
+
+    /// Storage now begins before Raft's trim point, which stays where it is: see `tier::backfill`.
+    pub fn backfilled(&mut self, start: LocalStart) {
+        if start.index < self.local_start().index {
+            self.log.set_backfilled(start);
+        }
+    }
+
+    pub fn local_start(&self) -> LocalStart {
+        self.log.local_start(self.group.trim())
+    }
+
+    /// Replaces the log with one that ends at `end`, just before [`Replica::force_leadership`]. `state` comes from
+    /// [`Log::snapshot`]. The owner writes the returned snapshot atomically with the records of that call.
+    pub fn replace_log(&mut self, settings: &Settings, end: Trim, state: Bytes) -> Install {
+        self.log = Log::installed(&state).expect("this process wrote the snapshot");
+        let install = Install {
+            trim: end,
+            members: Members::of_voters(vec![settings.replica]),
+            members_as_of: end.index,
+            state,
+        };
+
+        let mut stored = self.group.stored();
+        stored.install(&install);
+        stored.hard_state.term = stored.hard_state.term.max(end.term);
+        self.group = RaftGroup::new(settings, stored);
+        install
     }
 
     pub fn persisted(&mut self, number: u64, out: &mut Vec<Action<T>>) {

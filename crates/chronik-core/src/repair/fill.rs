@@ -264,7 +264,16 @@ impl<'a> Fill<'a> {
             _ => return Verdict::Unknown,
         };
 
-        if entry.term != self.term_of(entry.index) && !injected!(RepairTakesOtherTerm) {
+        // Raft does not know the terms of backfilled entries. It is enough that the peer has committed them.
+        let is_backfilled = self
+            .log
+            .terms
+            .first()
+            .is_some_and(|first| entry.index < first.index);
+        if entry.term != self.term_of(entry.index)
+            && !is_backfilled
+            && !injected!(RepairTakesOtherTerm)
+        {
             return Verdict::Lacks { through };
         }
         if entry.index > committed && !injected!(RepairTakesUncommitted) {

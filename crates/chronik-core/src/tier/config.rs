@@ -13,7 +13,7 @@ pub struct TierConfig {
     pub uploads: bool,
     /// Also set for internal topics. Such a topic stays whole on the local disks.
     pub is_compacted: bool,
-    /// Tiering was switched off, and the records that only the bucket holds are given up.
+    /// Tiering was switched off, and the records that no replica has on its disk are given up.
     pub drops_remote: bool,
     pub retention: Limits,
     pub local_retention: Limits,

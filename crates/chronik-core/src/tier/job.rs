@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::reupload::Reupload;
 use crate::partition::manifest::{DamagedPage, Manifest, Object, ObjectName, PendingDeletion};
 
 /// One piece of work on the bucket for one partition.
@@ -20,6 +21,10 @@ pub enum Work {
     Upload(Span),
     /// Write the whole span from the local log, as many objects as it takes.
     Rewrite(Span),
+    /// Write missing or damaged objects again, from any replica. The result is empty if none has their records.
+    Reupload(Reupload),
+    /// Ask all replicas for the first offset on their disks. It may stop at one that has this log start offset.
+    FindOldestLocal { start_offset: i64 },
     /// Download these objects and write their entries again, together.
     Merge(Vec<Object>),
     /// Write a page of the manifest anew.
@@ -51,6 +56,8 @@ pub enum Done {
     /// Nothing was deleted, because the bucket lacks objects of the manifest. This is the newest of them.
     Incomplete(Object),
     Swept(Sweep),
+    /// No replica has a record below this offset on its disk.
+    OldestLocal(i64),
     Failed,
 }
 

@@ -12,26 +12,37 @@
 //! | `config` | the settings of a topic and of the node |
 //! | `retention` | what leaves the local disk, and what leaves the bucket |
 //! | `uploader`, `job` | the leader's decisions, and the work that it gives to the owner of the I/O |
+//! | `backfill` | what a replica downloads, so that it holds what `local.retention.*` says |
+//! | `reupload` | the missing or damaged objects, which are written again from any replica |
+//! | `recovery` | the objects from which a partition continues that has lost its majority |
 //! | `upkeep` | which manifest entries are merged, rewritten, put into a page or taken out of one |
 //! | `delay` | the wait before a deletion |
 //! | `full_disks` | how the entry of an upload reaches followers that have no space for the records before it |
 
+mod backfill;
 pub mod backup;
 mod config;
 mod delay;
 pub mod full_disks;
 mod job;
+mod recovery;
 mod retention;
+mod reupload;
 mod upkeep;
 mod uploader;
 
+#[cfg(test)]
+mod replica_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod transaction_tests;
 
+pub use backfill::Backfill;
 pub use config::{Limits, Settings, TierConfig};
 pub use delay::DeletionDelay;
 pub use job::{Done, Job, PageEdit, Paged, Span, Sweep, Work};
+pub use recovery::{ChosenReplica, RecoveredLog, RunReader, UnusableRun, find_newest_run};
 pub use retention::{LocalRetention, local_retention};
+pub use reupload::Reupload;
 pub use uploader::{Proposal, Step, UploadContext, Uploader};

@@ -35,7 +35,7 @@ pub fn local_retention(
     } else {
         group.trimmable().min(log.manifest().end().index)
     };
-    if !config.trims_locally() || limit_index <= group.trim().index {
+    if !config.trims_locally() || limit_index < log.local_start(group.trim()).index {
         return None;
     }
 
@@ -59,8 +59,6 @@ pub(super) fn plan_trim_offset(context: &UploadContext<'_>) -> Option<i64> {
 
     let expired_below = if local_start <= log_start {
         log_start
-    } else if context.config.drops_remote {
-        local_start
     } else {
         find_end_of_expired_objects(context, as_of_ms)
     };

@@ -13,7 +13,7 @@ use crate::raft::{self, Lag, RaftAction, Stored, Trim};
 use crate::wire::{Reader, Writer};
 
 /// An object with one entry for each offset.
-fn object(first_offset: i64, next_offset: i64) -> Object {
+pub(super) fn object(first_offset: i64, next_offset: i64) -> Object {
     Object {
         name: ObjectName {
             first_offset,
@@ -47,7 +47,7 @@ fn entry(start_offset: i64, change: Change) -> Control {
 }
 
 /// A log of the offsets below `end`, all local, with these objects.
-fn log_with(entries: &[Object], end: i64) -> Log {
+pub(super) fn log_with(entries: &[Object], end: i64) -> Log {
     let manifest = Manifest::restored(entries.to_vec(), end_of(entries[entries.len() - 1]));
     let epochs = vec![EpochStart {
         epoch: 1,
@@ -62,7 +62,7 @@ fn log_with(entries: &[Object], end: i64) -> Log {
     Log::decode(&mut Reader::new(&state)).unwrap()
 }
 
-fn offsets(entries: &[Object]) -> Vec<(i64, i64)> {
+pub(super) fn offsets(entries: &[Object]) -> Vec<(i64, i64)> {
     entries
         .iter()
         .map(|entry| (entry.first_offset(), entry.next_offset))

@@ -27,6 +27,7 @@ use super::config::{Settings, TierConfig};
 use super::delay::DeletionDelay;
 use super::job::{Done, Job, MAX_ORPHANS, PageEdit, Span, Sweep, Work};
 use super::retention::plan_trim_offset;
+use super::reupload::DamagedObjects;
 use super::upkeep::{
     MAX_INLINE_OBJECTS, count_inline_objects, fill_page, find_mergeable_run, find_stale_run,
     has_stale_object, open_page,
@@ -85,9 +86,7 @@ pub struct Uploader {
     /// The earliest time for the next refresh.
     next_refresh_ms: i64,
     pending_rewrite: Option<Box<PendingRewrite>>,
-    /// A missing or damaged object, which is to be uploaded again. This is never cleared: the new object has another
-    /// name, so the old one then matches no manifest entry.
-    damaged: Option<ObjectName>,
+    damaged: DamagedObjects,
     deletion_delay: DeletionDelay,
     /// The object whose absence from the bucket has stopped the last deletion.
     missing: Option<Box<Object>>,
@@ -114,14 +113,18 @@ enum JobKind {
     Sweep,
     /// Uploads the records after the manifest's end.
     Upload,
-    /// Writes stale or damaged objects again from the local log.
+    /// Writes stale objects again from the local log.
     Rewrite,
     /// Joins small neighboring objects.
     Merge,
+    /// Writes missing or damaged objects again, from any replica.
+    Reupload,
+    /// Finds out which records remain when tiering is switched off.
+    SwitchOff,
 }
 
 /// In the order of their declaration, so that a kind's number is its position.
-const JOB_KINDS: [JobKind; 7] = [
+const JOB_KINDS: [JobKind; 9] = [
     JobKind::FillPage,
     JobKind::OpenPage,
     JobKind::Delete,
@@ -129,6 +132,8 @@ const JOB_KINDS: [JobKind; 7] = [
     JobKind::Upload,
     JobKind::Rewrite,
     JobKind::Merge,
+    JobKind::Reupload,
+    JobKind::SwitchOff,
 ];
 
 /// A job that is about to start.
@@ -185,6 +190,11 @@ impl Uploader {
     /// wait anew when it becomes the leader.
     pub fn next_step(&mut self, context: &UploadContext<'_>) -> Option<Step> {
         self.update_timers(context);
+        if context.group.is_leader() {
+            self.damaged.forget_outdated(context.log);
+        } else {
+            self.damaged = DamagedObjects::default();
+        }
         self.review_missing_object(context);
         if self.running.is_some() || self.is_proposing {
             return None;
@@ -203,6 +213,9 @@ impl Uploader {
         // Retention comes first. It moves the log start offset, which queues the objects below that for deletion.
         if let Some(offset) = plan_trim_offset(context) {
             let proposal = self.begin_proposal(Control::Trim { offset }, context);
+            return Some(Step::Propose(proposal));
+        }
+        if let Some(proposal) = self.propose_tiered(context) {
             return Some(Step::Propose(proposal));
         }
         if let Some(proposal) = self.propose_pending_rewrite(context) {
@@ -233,6 +246,10 @@ impl Uploader {
         // `None` means that the job has failed, or that its result cannot be used.
         let change = match (job.kind, done) {
             (_, Done::Failed) => None,
+            (_, Done::OldestLocal(offset)) => return self.finish_switch_off(offset, context),
+            (JobKind::Reupload, Done::Written(new)) => {
+                return self.finish_reupload(&job, new, context);
+            }
             (_, Done::Incomplete(object)) => {
                 self.missing = Some(Box::new(object));
                 None
@@ -292,9 +309,13 @@ impl Uploader {
         first_missing_offset >= self.backup_target
     }
 
-    /// An object is missing or damaged. It is written again if no page lists it and its records are still local.
-    pub fn on_damaged_object(&mut self, name: ObjectName) {
-        self.damaged = Some(name);
+    /// Has a missing or damaged object or page written again. Returns whether the report is new.
+    pub fn on_damaged_object(&mut self, name: ObjectName) -> bool {
+        self.damaged.insert(name)
+    }
+
+    pub fn has_damaged_objects(&self) -> bool {
+        !self.damaged.is_empty()
     }
 
     /// Returns the object for whose absence from the bucket none of the partition's objects are deleted.
@@ -394,8 +415,7 @@ impl Uploader {
     /// Ends the running refresh when no object is stale, and begins the next one when the local log has become cleaner.
     fn schedule_refresh(&mut self, context: &UploadContext<'_>) {
         // Objects can be rewritten only from a replica that has all records on its disk.
-        let local_start = context.log.first_entry_offset();
-        let has_whole_log = local_start <= context.log.start_offset();
+        let has_whole_log = !context.log.starts_in_bucket();
         let local_clean_offset = if context.config.is_compacted && has_whole_log {
             context.clean_offset
         } else {
@@ -449,6 +469,8 @@ impl Uploader {
             JobKind::Upload => self.plan_upload(context)?,
             JobKind::Rewrite => self.plan_rewrite(context)?,
             JobKind::Merge => self.plan_merge(context)?,
+            JobKind::Reupload => self.plan_reupload(context)?,
+            JobKind::SwitchOff => plan_switch_off(context)?,
         };
 
         // A merge copies objects, so its result is as clean as the least clean of them. Other jobs copy the local log.
@@ -591,7 +613,7 @@ impl Uploader {
         Some(PlannedJob::new(Work::Upload(span), Vec::new()))
     }
 
-    /// Plans to write the damaged object again or, if there is none, the next stale ones.
+    /// Plans to write the next stale objects again.
     fn plan_rewrite(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
         if self.pending_rewrite.is_some() {
             return None;
@@ -599,24 +621,96 @@ impl Uploader {
 
         let log = context.log;
         let entries = log.manifest().entries();
-        let local_start = log.first_entry_offset();
-        let damaged = entries.iter().find(|entry| {
-            let is_local = local_start <= entry.first_offset().max(log.start_offset());
-            Some(entry.name) == self.damaged && !entry.is_page() && is_local
-        });
-        let replaced = match damaged {
-            Some(entry) => std::slice::from_ref(entry),
-            None => find_stale_run(entries, self.refresh_target, context.settings.object_bytes)?,
-        };
+        let local_start = log.local_start(context.group.trim());
+        let replaced = find_stale_run(entries, self.refresh_target, context.settings.object_bytes)?;
 
         // The first object may begin with records that retention has deleted since.
         let first = replaced.first()?;
         let span = Span {
-            first_index: first.first_index.max(context.group.trim().index + 1),
+            first_index: first.first_index.max(local_start.index),
             last_index: replaced.last()?.last_index,
-            first_offset: first.first_offset().max(local_start),
+            first_offset: first.first_offset().max(local_start.offset),
         };
         Some(PlannedJob::new(Work::Rewrite(span), replaced.to_vec()))
+    }
+
+    fn plan_reupload(&mut self, context: &UploadContext<'_>) -> Option<PlannedJob> {
+        if self.pending_rewrite.is_some() {
+            return None;
+        }
+
+        let reupload = self.damaged.begin_repair(context.log)?;
+        let replaced = vec![reupload.entry];
+        Some(PlannedJob::new(Work::Reupload(reupload), replaced))
+    }
+
+    fn finish_reupload(
+        &mut self,
+        job: &RunningJob,
+        new: Vec<Object>,
+        context: &UploadContext<'_>,
+    ) -> Option<Proposal> {
+        // If nothing was written, the objects are lost, which the job has reported. That must not delay the repair of others.
+        self.damaged.end_repair();
+        self.backoffs[JobKind::Reupload as usize] = Backoff::default();
+        let is_page = new.first()?.is_page();
+
+        // A sweep finds what is left of the damaged objects in a page.
+        let old = job.replaced.iter().map(|object| object.name).collect();
+        let change = if is_page {
+            Change::Paged { old, new }
+        } else {
+            Change::Replaced { old, new }
+        };
+
+        // The replica that supplied the records may have dropped some in favor of any stable later one. The change waits
+        // for the upload of those, as a rewrite does.
+        if context.config.is_compacted {
+            self.backup_target = self.backup_target.max(context.log.last_stable_offset());
+            if !self.is_backed_up(context.log) {
+                let term = job.term;
+                self.pending_rewrite = Some(Box::new(PendingRewrite { change, term }));
+                return None;
+            }
+        }
+        self.propose_change(JobKind::Reupload, change, context)
+    }
+
+    /// Records in the manifest that replicas may drop what the bucket has.
+    fn propose_tiered(&mut self, context: &UploadContext<'_>) -> Option<Proposal> {
+        let config = context.config;
+        let manifest = context.log.manifest();
+        let keeps_less_locally =
+            config.trims_locally() && config.local_retention != config.retention;
+        if !keeps_less_locally || manifest.is_tiered() || manifest.entries().is_empty() {
+            return None;
+        }
+        self.propose_change(JobKind::SwitchOff, Change::Tiered(true), context)
+    }
+
+    /// Gives up the records that no replica has. The replicas that lack some of the others then backfill them.
+    fn finish_switch_off(
+        &mut self,
+        oldest_local: i64,
+        context: &UploadContext<'_>,
+    ) -> Option<Proposal> {
+        // Tiering may have been switched on again during the job.
+        plan_switch_off(context)?;
+        self.backoffs[JobKind::SwitchOff as usize] = Backoff::default();
+
+        let log = context.log;
+        let start_offset = oldest_local
+            .min(log.first_entry_offset())
+            .max(log.start_offset())
+            .min(log.high_watermark());
+        let change = Box::new(Change::Tiered(false));
+        Some(self.begin_proposal(
+            Control::Manifest {
+                start_offset,
+                change,
+            },
+            context,
+        ))
     }
 
     fn plan_merge(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
@@ -752,6 +846,19 @@ impl Uploader {
         let epoch = i32::try_from(context.group.term()).expect("a term fits the epochs of Kafka");
         Proposal { control, epoch }
     }
+}
+
+fn plan_switch_off(context: &UploadContext<'_>) -> Option<PlannedJob> {
+    let is_switched_off = context.config.drops_remote && context.log.manifest().is_tiered();
+    if !is_switched_off || context.expire_as_of_ms.is_none() {
+        return None;
+    }
+
+    let start_offset = context.log.start_offset();
+    Some(PlannedJob::new(
+        Work::FindOldestLocal { start_offset },
+        Vec::new(),
+    ))
 }
 
 impl PlannedJob {

@@ -351,6 +351,9 @@ impl World {
                 }
                 ("delete", Some(Done::Deleted))
             }
+            Work::Reupload(_) | Work::FindOldestLocal { .. } => {
+                unreachable!("no damage is reported, and tiering stays on")
+            }
             Work::Sweep(sweep) => {
                 let mut sweep = sweep.clone();
                 let is_read = sweep.pages().iter().all(|page| {

@@ -13,7 +13,7 @@ use crate::io::{random_salt, usize_of};
 use crate::limits::{COLD_BLOCK_BYTES, COLD_FOOTER_MAX_BYTES, OBJECT_MAX_BYTES, ZSTD_PAUSE_BLOCKS};
 use crate::read::index::From;
 use crate::read::plan::Plan;
-use crate::read::reader::Reader;
+use crate::read::reader::{Reader, StoredEntry};
 use crate::record::{GroupUid, Row, Trim};
 
 /// Takes the memory of the object and of one block. After an error it still has the entries before it.
@@ -114,6 +114,11 @@ impl ObjectBuilder {
             }
         }
         Ok(())
+    }
+
+    /// Adds the next entry if it fits. The caller has verified it.
+    pub fn add_entry(&mut self, entry: StoredEntry) -> Result<(), ObjectError> {
+        self.add_item(Item::Entry(entry), u64::MAX)
     }
 
     /// Returns the object, unless it has no entry.
@@ -240,7 +245,6 @@ impl ObjectBuilder {
 mod tests {
     use super::*;
     use crate::golden_tests::{ENTRY, SALT, add_sectors, new_golden, sample_row};
-    use crate::read::reader::StoredEntry;
 
     #[test]
     fn an_object_has_its_golden_bytes() {

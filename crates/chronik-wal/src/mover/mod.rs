@@ -7,6 +7,7 @@
 pub(crate) mod held;
 pub(crate) mod live;
 pub(crate) mod output;
+pub(crate) mod prepend;
 pub(crate) mod replacement;
 pub(crate) mod scrub;
 pub(crate) mod store;

@@ -11,6 +11,7 @@ use crate::error::{Damage, ReadError, ReplaceError};
 use crate::maintenance::failed;
 use crate::mover::held::HeldFile;
 use crate::mover::output::{Output, sync_root};
+use crate::mover::prepend::Prepend;
 use crate::mover::store::{ColdStore, Request};
 use crate::options::Stage;
 use crate::read::index::From;
@@ -42,6 +43,8 @@ pub(crate) struct Lease {
     pub(crate) files: Vec<HeldFile>,
     /// Instead of files: the group's oldest entries in the WAL.
     pub(crate) damage: Option<Damage>,
+    /// Set if the new files begin before the log.
+    pub(crate) prepend: Option<Prepend>,
     /// Whether no cold file follows, so that the mover can append to the new last one.
     pub(crate) is_last: bool,
     /// The last index that is replaced. The manifest has a weak reference, so dropping the lease ends it.
@@ -177,7 +180,7 @@ impl Replacement {
         })
     }
 
-    fn put_gap(&mut self, gap: Gap) -> Result<(), ReplaceError> {
+    pub(super) fn put_gap(&mut self, gap: Gap) -> Result<(), ReplaceError> {
         let last_index = gap.first_index + gap.entries - 1;
         let offsets = (gap.base_offset, gap.record_count);
         let mut output = self.advance(gap.first_index, last_index, offsets)?;

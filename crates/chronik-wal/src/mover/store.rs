@@ -10,6 +10,7 @@ use crate::error::{FileId, ReplaceError};
 use crate::limits::LEASE_WAIT;
 use crate::maintenance::Report;
 use crate::mover::held::{ColdContext, HeldFile};
+use crate::mover::prepend::Prepend;
 use crate::mover::replacement::{Lease, Replacement};
 use crate::mover::scrub::{Scrub, Scrubbed};
 use crate::record::GroupUid;
@@ -45,6 +46,8 @@ pub(crate) enum Wanted {
     Files(RangeInclusive<u64>),
     /// The cold file with this entry, or the damage that keeps it from being moved to one.
     Repair(u64),
+    /// Entries before the log, and the first cold file if it is partly trimmed.
+    Prepend(Prepend),
 }
 
 /// Sends reports to the WAL thread and wakes it.
@@ -93,7 +96,11 @@ impl ColdStore {
         self.begin(group, Wanted::Repair(index))
     }
 
-    fn begin(&self, group: GroupUid, wanted: Wanted) -> Result<Replacement, ReplaceError> {
+    pub(super) fn begin(
+        &self,
+        group: GroupUid,
+        wanted: Wanted,
+    ) -> Result<Replacement, ReplaceError> {
         let (reply, response) = sync_channel(1);
         let request = LeaseRequest {
             group,

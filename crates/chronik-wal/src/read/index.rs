@@ -123,6 +123,13 @@ impl Index {
 
     /// Applies a change to a group's cold files.
     pub fn apply_cold(&mut self, change: ColdChange) {
+        if let Some(prepend) = change.prepend
+            && let Some(group) = self.groups.get_mut(&change.group)
+            && group.trim.index == prepend.old_trim_index
+        {
+            group.trim = prepend.new_trim;
+        }
+
         // A group is removed and reset before those records are durable, so the files may be of an earlier log of its uid.
         // The new log has no entries yet, so they either reach beyond it or count as trimmed.
         if let Some(group) = self.groups.get_mut(&change.group)

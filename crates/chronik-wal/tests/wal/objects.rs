@@ -251,3 +251,45 @@ fn a_compacted_log_is_imported_with_its_gaps_and_terms_and_goes_on() {
     assert_eq!(log.read_all(GROUP).len(), 51);
     assert_filled(&log, 2, 1..=3);
 }
+
+#[test]
+fn objects_extend_a_trimmed_log_at_its_front() {
+    // The log begins inside a cold file, or inside a segment.
+    for trimmed in [15, 30] {
+        let (dir, mut log) = filled_log(40);
+        let older = build(&log, builder(1, u64::MAX, true), 10);
+        let newer = build(&log, builder(11, u64::MAX, true), 35);
+        let point = Trim {
+            index: trimmed,
+            term: 1,
+            offset: trimmed,
+        };
+        log.append(vec![trim(GROUP, point)]);
+
+        let store = log.writer.cold_store();
+        let prepend = |first_index, first_offset, object: &Object| {
+            store.prepend(
+                GROUP,
+                first_index,
+                first_offset,
+                &footer_of(object),
+                &object.0,
+            )
+        };
+        assert!(prepend(11, 10, &older).is_err(), "the log begins elsewhere");
+        assert!(
+            prepend(trimmed + 1, trimmed + 1, &newer).is_err(),
+            "a record would be missing"
+        );
+        prepend(trimmed + 1, trimmed, &newer).expect("it overlaps the log");
+        prepend(11, 10, &older).expect("it adjoins the log");
+
+        log.checkpoint(Vec::new());
+        log.move_to_cold(GROUP, 40);
+        assert_filled(&log, GROUP, 1..=40);
+        log.close();
+
+        let log = Log::open(&tiny_options(dir.path())).expect("nothing is damaged");
+        assert_filled(&log, GROUP, 1..=40);
+    }
+}

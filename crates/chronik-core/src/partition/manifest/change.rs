@@ -28,6 +28,8 @@ pub enum Change {
     Orphaned(Vec<ObjectName>),
     /// The first `below` objects that ever entered the deletion queue are now deleted from the bucket.
     Forgotten { below: u64 },
+    /// Sets [`super::Manifest::is_tiered`].
+    Tiered(bool),
 }
 
 impl Change {
@@ -36,7 +38,7 @@ impl Change {
         match self {
             Change::Uploaded(object) => std::slice::from_ref(object),
             Change::Replaced { new, .. } | Change::Paged { new, .. } => new,
-            Change::Orphaned(_) | Change::Forgotten { .. } => &[],
+            Change::Orphaned(_) | Change::Forgotten { .. } | Change::Tiered(_) => &[],
         }
     }
 
@@ -56,7 +58,7 @@ impl Change {
                 !old.is_empty() && !new.is_empty() && !has_page && is_contiguous
             }
             Change::Paged { old, new } => !old.is_empty() && !new.is_empty(),
-            Change::Orphaned(_) | Change::Forgotten { .. } => true,
+            Change::Orphaned(_) | Change::Forgotten { .. } | Change::Tiered(_) => true,
         }
     }
 

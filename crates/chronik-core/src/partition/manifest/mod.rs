@@ -37,6 +37,7 @@ pub struct Manifest {
     pending_deletion: Vec<PendingDeletion>,
     /// The number of objects that have left the front of `pending_deletion` since the partition was created.
     forgotten: u64,
+    is_tiered: bool,
 }
 
 /// A point of the log: a Raft entry, and the offset after it.
@@ -84,6 +85,24 @@ impl Manifest {
     /// The entries that end after `offset`.
     pub fn entries_from(&self, offset: i64) -> &[Object] {
         &self.entries[self.count_entries_below(offset)..]
+    }
+
+    /// Returns the entry with this name, or the page that covers its offsets and is therefore assumed to list it.
+    pub fn find_entry(&self, name: ObjectName) -> Option<&Object> {
+        let entry = self.entries_from(name.first_offset).first()?;
+        let may_list =
+            entry.is_page() && !name.is_page && entry.first_offset() <= name.first_offset;
+        if entry.name == name || may_list {
+            Some(entry)
+        } else {
+            None
+        }
+    }
+
+    /// Whether local retention may have left records only in the bucket. Switching tiering off deletes those once, and
+    /// clears this. A replica that lacks records after that, because it is new or restored, causes no deletion.
+    pub fn is_tiered(&self) -> bool {
+        self.is_tiered
     }
 
     /// Where the next upload continues. Up to here the bucket has every record from the log start offset on.
@@ -178,6 +197,10 @@ impl Manifest {
                 for name in names {
                     self.queue_deletion_by_name(*name);
                 }
+                true
+            }
+            Change::Tiered(is_tiered) => {
+                self.is_tiered = *is_tiered;
                 true
             }
             Change::Forgotten { below } => {

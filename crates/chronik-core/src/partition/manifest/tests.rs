@@ -61,6 +61,7 @@ fn the_formats_match_their_golden_bytes() {
         ("paged", paged),
         ("orphaned", Change::Orphaned(vec![object(20, 30).name])),
         ("forgotten", Change::Forgotten { below: 1 }),
+        ("tiered", Change::Tiered(true)),
     ] {
         assert!(manifest.apply(0, &change), "{name}");
         let bytes = encode_change(&change);

@@ -258,6 +258,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 let accepted = self.manifest.accept_replaced(&lease, files, clean_offset);
                 let group = lease.group;
                 let install_lsn = lease.install_lsn;
+                let prepend = lease.prepend;
                 drop(lease);
                 if let Some(clean_offset) = accepted {
                     self.state
@@ -267,6 +268,12 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                             install_lsn,
                             clean_offset,
                         });
+                    if prepend.is_some()
+                        && let Some(mut change) = self.manifest.cold_change(group)
+                    {
+                        change.prepend = prepend;
+                        (self.sink)(WalEvent::Cold(vec![change]));
+                    }
                     self.on_accepted(vec![group]);
                     // The group may have been waiting for this repair.
                     self.start_round();

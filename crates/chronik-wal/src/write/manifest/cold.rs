@@ -9,6 +9,7 @@ use crate::format::checkpoint::ColdList;
 use crate::mover::held::{ColdContext, HeldFile};
 use crate::mover::live::Source;
 use crate::mover::output::Written;
+use crate::mover::prepend::Prepend;
 use crate::mover::replacement::Lease;
 use crate::mover::scrub::{LiveFile, Scrubbed};
 use crate::mover::store::Wanted;
@@ -56,6 +57,32 @@ impl LogState {
         Some(last)
     }
 
+    /// Grants a replacement the entries before the log. Files must be consecutive, so a first file that still has trimmed
+    /// entries is written again without them.
+    fn lease_front(&mut self, uid: GroupUid, prepend: Prepend) -> Result<Lease, ReplaceError> {
+        let trim_index = self.state.trim.index;
+        if trim_index != prepend.old_trim_index {
+            return Err(ReplaceError::Gone);
+        }
+
+        let first = self.cold.files.first();
+        let partly_trimmed = first.filter(|held| held.file.first_index <= trim_index);
+        let last_index = partly_trimmed.map_or(trim_index, |held| held.file.last_index);
+        let lease = Lease {
+            group: uid,
+            install_lsn: self.state.install_lsn,
+            policy: self.cold.policy,
+            after: prepend.new_trim,
+            files: partly_trimmed.into_iter().cloned().collect(),
+            damage: None,
+            prepend: Some(prepend),
+            is_last: false,
+            last_index: Arc::new(last_index),
+        };
+        self.cold.lease = Arc::downgrade(&lease.last_index);
+        Ok(lease)
+    }
+
     fn is_leased(&self, last: &HeldFile) -> bool {
         let lease = self.cold.lease.upgrade();
         lease.is_some_and(|last_index| *last_index >= last.file.first_index)
@@ -95,6 +122,7 @@ impl LogManifest {
             group: uid,
             files: Arc::clone(&group.cold.files),
             clean_offset: group.cold.recorded_clean_offset,
+            prepend: None,
         })
     }
 
@@ -230,13 +258,39 @@ impl LogManifest {
         clean_offset: Option<u64>,
     ) -> Option<u64> {
         self.same_log(lease.group, lease.install_lsn)?;
-        if !self.splice(lease.group, &lease.files, files) {
+        if let Some(prepend) = lease.prepend {
+            self.splice_in_front(lease, prepend, files)?;
+        } else if !self.splice(lease.group, &lease.files, files) {
             return None;
         }
 
         let cold = &mut self.groups.get_mut(&lease.group)?.cold;
         cold.clean_offset = clean_offset.unwrap_or(cold.clean_offset);
         Some(cold.clean_offset)
+    }
+
+    /// Moves the trim point back to the start of `files`, unless the front of the log has changed since the lease.
+    fn splice_in_front(
+        &mut self,
+        lease: &Lease,
+        prepend: Prepend,
+        mut files: Vec<HeldFile>,
+    ) -> Option<()> {
+        let group = self.groups.get_mut(&lease.group)?;
+        let all = &group.cold.files;
+        let count = all.partition_point(|held| held.file.first_index <= *lease.last_index);
+        let overlapped = all[..count].iter().map(|held| held.file);
+        let is_unchanged = overlapped.eq(lease.files.iter().map(|held| held.file));
+        if !is_unchanged || group.state.trim.index != prepend.old_trim_index {
+            return None;
+        }
+
+        files.extend_from_slice(&all[count..]);
+        group.state.trim = prepend.new_trim;
+        // The new entries are not compacted. A lower clean offset need not wait for a checkpoint.
+        group.cold.recorded_clean_offset = 0;
+        self.set_files(lease.group, files);
+        Some(())
     }
 
     /// A checkpoint with this clean offset is on disk.
@@ -298,6 +352,7 @@ impl LogManifest {
         let (first_index, last_index) = match wanted {
             Wanted::Files(indexes) => (*indexes.start(), *indexes.end()),
             Wanted::Repair(index) => (*index, *index),
+            Wanted::Prepend(prepend) => return group.lease_front(uid, *prepend).map(Some),
         };
         let from = all.partition_point(|held| held.file.last_index < first_index);
         let to = all.partition_point(|held| held.file.first_index <= last_index);
@@ -327,6 +382,7 @@ impl LogManifest {
             after,
             files: files.to_vec(),
             damage,
+            prepend: None,
             is_last: to == all.len(),
             last_index: Arc::new(last_index),
         };

@@ -1,0 +1,315 @@
+//! A replica holds what `local.retention.*` says, and no record is given up that a replica or the bucket still has.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use chronik_local::wait;
+
+use crate::support::cluster::finish;
+use crate::support::ctl::{Three, await_finding, create_on};
+use crate::support::kcat::{kcat, kcat_produce};
+use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::recovery::{assert_continues, await_output, produce, read};
+use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC, list_objects, try_list_offset};
+use crate::support::transactional_producer::Producer;
+use crate::support::{counter, test_dir, tolerant_options};
+
+const BOUND: Duration = Duration::from_secs(90);
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+/// Each record fills an object, so this many give the manifest a page.
+const PAGED_RECORDS: usize = 40;
+const SWITCH_OFF: &str = "remote.storage.enable=false remote.log.delete.on.disable=true";
+const RECOVER: &str = "partition recover orders/0 --accept-data-loss --yes";
+
+#[test]
+fn a_replaced_disk_gets_its_older_records_and_keeps_them_without_the_bucket() {
+    let mut three = start_tiered(&[1, 2, 3]);
+    let records = write_and_upload(&three, PAGED_RECORDS);
+
+    three.cluster.node_mut(1).kill().unwrap();
+    three.cluster.node_mut(1).wipe().unwrap();
+    three.cluster.node_mut(1).start().unwrap();
+    await_local_start_on_node_1(&three, 0);
+    assert!(counter(three.cluster.node(1), "chronik_tier_backfilled_bytes_total") > 0);
+
+    three.cluster.node_mut(1).stop().unwrap();
+    fs::rename(bucket_of(&three), three.dir.path().join("unmounted")).unwrap();
+    three.cluster.node_mut(1).start().unwrap();
+    await_local_start_on_node_1(&three, 0);
+    assert_continues(&three, TOPIC, 0, &records);
+}
+
+#[test]
+fn a_longer_local_retention_brings_back_only_what_it_covers() {
+    let mut three = start_tiered(&[1]);
+    let records = write_and_upload(&three, 10);
+    let end = records.len() as i64;
+    set_config(&three, "local.retention.ms=1");
+    await_offset(&three, EARLIEST_LOCAL, end);
+
+    // A record has 40,000 bytes.
+    set_config(&three, "local.retention.ms=-2 local.retention.bytes=180000");
+    await_offset(&three, EARLIEST_LOCAL, end - 5);
+    set_config(&three, "local.retention.bytes=60000");
+    await_offset(&three, EARLIEST_LOCAL, end - 2);
+
+    three.cluster.node_mut(1).kill().unwrap();
+    three.cluster.node_mut(1).start().unwrap();
+    await_offset(&three, EARLIEST_LOCAL, end - 2);
+    assert_continues(&three, TOPIC, 0, &records);
+    three.finish();
+}
+
+#[test]
+fn switching_tiering_off_keeps_the_records_that_only_a_follower_has() {
+    let mut three = start_tiered(&[1, 2, 3]);
+    let records = write_and_upload(&three, 5);
+    leave_records_only_on_stopped_node_3(&mut three);
+
+    set_config(&three, SWITCH_OFF);
+    await_output(&three, &["health"], "waits for node 3");
+    three.cluster.node_mut(3).start().unwrap();
+    await_local_start_on_node_1(&three, 0);
+    assert_continues(&three, TOPIC, 0, &records);
+    three.finish();
+}
+
+#[test]
+fn switching_tiering_off_deletes_what_no_replica_has_and_only_once() {
+    let three = start_tiered(&[1]);
+    let end = write_and_upload(&three, 6).len() as i64;
+    set_config(&three, "local.retention.ms=1");
+    await_offset(&three, EARLIEST_LOCAL, end);
+    set_config(&three, "local.retention.ms=-2 local.retention.bytes=100000");
+    await_offset(&three, EARLIEST_LOCAL, end - 3);
+    set_config(&three, SWITCH_OFF);
+    await_offset(&three, EARLIEST, end - 3);
+
+    // Backfilled records are not replicated, so the new replica lacks them at first.
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[2]);
+    await_settled(&three.cluster, 1);
+    await_offset(&three, EARLIEST_LOCAL, end - 3);
+    await_offset(&three, EARLIEST, end - 3);
+    three.finish();
+}
+
+#[test]
+fn missing_objects_are_uploaded_again_from_a_follower() {
+    assert_objects_come_back(|path| {
+        if path.extension().is_none() {
+            _ = fs::remove_file(path);
+        }
+    });
+}
+
+#[test]
+fn damaged_objects_and_pages_are_uploaded_again_from_a_follower() {
+    assert_objects_come_back(|path| {
+        if let Ok(mut bytes) = fs::read(&path) {
+            bytes[20] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    });
+}
+
+#[test]
+fn backfilled_records_are_compacted() {
+    let three = start_tiered(&[1]);
+    kcat_produce(&three.cluster.bootstrap(), TOPIC, "none", "a:old\nb:kept\n");
+    await_offset(&three, LATEST_TIERED, 1);
+    set_config(&three, "local.retention.ms=1");
+    await_offset(&three, EARLIEST_LOCAL, 2);
+    set_config(&three, "local.retention.ms=-2");
+    await_offset(&three, EARLIEST_LOCAL, 0);
+
+    set_config(&three, SWITCH_OFF);
+    set_config(&three, "cleanup.policy=compact max.compaction.lag.ms=100");
+    kcat_produce(&three.cluster.bootstrap(), TOPIC, "none", "a:new\n");
+    wait::until("the compaction", BOUND, || {
+        (read_committed(&three) == "kept\nnew\n").then_some(())
+    })
+    .unwrap();
+    three.finish();
+}
+
+#[test]
+fn a_partition_without_any_replica_is_recovered_from_the_bucket() {
+    let mut three = start_tiered(&[3]);
+    let nodes = [1, 2, 3].map(|id| three.cluster.node(id));
+    let mut producer = Producer::start(&nodes, "payments", TOPIC);
+    producer.send("aborted");
+    producer.abort();
+    let last = producer.send("committed");
+    producer.commit();
+    await_offset(&three, LATEST_TIERED, last + 1);
+
+    three.cluster.node_mut(3).kill().unwrap();
+    run_until_accepted(&three, RECOVER);
+    assert_eq!(read_committed(&three), "committed\n");
+    assert!(produce(&three, TOPIC, 0, "next") as i64 > last + 1);
+    await_offset(&three, EARLIEST_LOCAL, 0);
+}
+
+#[test]
+fn a_stale_survivor_continues_after_the_records_in_the_bucket() {
+    let mut three = start_tiered(&[1, 2, 3]);
+    three.cluster.spawn(&[4, 5]).unwrap();
+    three.cluster.await_ready(&[4, 5]).unwrap();
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[1, 4, 5]);
+    await_settled(&three.cluster, 1);
+    write_and_upload(&three, 3);
+
+    three.cluster.node_mut(1).stop().unwrap();
+    let records = write_and_upload(&three, 3);
+    for id in [4, 5] {
+        three.cluster.node_mut(id).kill().unwrap();
+    }
+    three.cluster.node_mut(1).spawn().unwrap();
+    three.cluster.node_mut(1).await_listening().unwrap();
+    await_output(
+        &three,
+        &["partition", "recover", "orders/0", "--dry-run"],
+        "continues from node 1",
+    );
+    run_until_accepted(&three, RECOVER);
+    assert_eq!(read(&three, TOPIC, 0).len(), records.len());
+
+    three.cluster.node_mut(1).kill().unwrap();
+    three.cluster.node_mut(1).start().unwrap();
+    await_offset(&three, EARLIEST_LOCAL, 0);
+    assert!(read(&three, TOPIC, 0) == records);
+}
+
+fn assert_objects_come_back(damage: impl Fn(PathBuf)) {
+    let mut three = start_tiered(&[1, 2, 3]);
+    let records = write_and_upload(&three, PAGED_RECORDS);
+    leave_records_only_on_stopped_node_3(&mut three);
+
+    let objects = list_objects(&bucket_of(&three));
+    assert!(objects.iter().any(|path| path.extension().is_some()));
+    objects.into_iter().for_each(damage);
+    set_config(&three, "local.retention.ms=-2");
+    await_finding(&three, &[1, 2], "REPLICAS_INCOMPLETE");
+
+    three.cluster.node_mut(3).start().unwrap();
+    await_local_start_on_node_1(&three, 0);
+    assert_continues(&three, TOPIC, 0, &records);
+    finish(three.cluster, &["no reachable replica has its records"]);
+}
+
+fn start_tiered(replicas: &[usize]) -> Three {
+    let dir = test_dir();
+    let url = format!("file://{}", dir.path().join("bucket").display());
+    let cluster = tolerant_options(&dir)
+        .with("object_store.url", &url)
+        .with("topic.raise_replication_factor", "false")
+        .with("compaction.check_interval", "200ms")
+        .with("tier.object_size", "64KiB")
+        .with("tier.check_interval", "100ms")
+        .with("tier.upload_after", "100ms")
+        .cluster_with_joiners(3, 2);
+    let three = Three::of(cluster.unwrap(), dir);
+    create_on(&three, TOPIC, replicas);
+    set_config(&three, "remote.storage.enable=true");
+    three
+}
+
+fn bucket_of(three: &Three) -> PathBuf {
+    three.dir.path().join("bucket")
+}
+
+/// Returns all records of the partition.
+fn write_and_upload(three: &Three, count: usize) -> Vec<String> {
+    for number in 0..count {
+        produce(three, TOPIC, 0, &format!("{number:<40000}"));
+    }
+
+    let records = read(three, TOPIC, 0);
+    await_offset(three, LATEST_TIERED, records.len() as i64 - 1);
+    records
+}
+
+fn leave_records_only_on_stopped_node_3(three: &mut Three) {
+    // A leader has all records.
+    let end = wait::until("node 3 to lead", BOUND, || {
+        list_offset_as_leader(three, 3, LATEST)
+    })
+    .unwrap();
+    three.cluster.node_mut(3).stop().unwrap();
+
+    set_config(three, "local.retention.ms=1");
+    for id in [2, 1] {
+        let is_trimmed =
+            || (list_offset_as_leader(three, id, EARLIEST_LOCAL)? == end).then_some(());
+        wait::until("the local trim", BOUND, is_trimmed).unwrap();
+    }
+}
+
+fn await_local_start_on_node_1(three: &Three, expected: i64) {
+    wait::until("the older records on node 1", BOUND, || {
+        (list_offset_as_leader(three, 1, EARLIEST_LOCAL)? == expected).then_some(())
+    })
+    .unwrap();
+}
+
+/// Only a leader responds, so this asks for the leadership if the node lacks it.
+fn list_offset_as_leader(three: &Three, id: usize, timestamp: i64) -> Option<i64> {
+    let offset = try_list_offset(three.cluster.node(id), timestamp).ok();
+    if offset.is_none() {
+        let transfer = format!("raft transfer -g orders/0 --to {id} --yes --checks warn");
+        three.run(&Vec::from_iter(transfer.split(' ')));
+    }
+    offset
+}
+
+/// Waits until the leader, on whichever node, responds with this offset.
+fn await_offset(three: &Three, timestamp: i64, expected: i64) {
+    let mut last = None;
+    let reached = wait::until("an offset", BOUND, || {
+        let nodes = three
+            .cluster
+            .ids()
+            .into_iter()
+            .map(|id| three.cluster.node(id));
+        last = nodes
+            .filter(|node| node.pid().is_some())
+            .find_map(|node| try_list_offset(node, timestamp).ok());
+        (last == Some(expected)).then_some(())
+    });
+    assert!(
+        reached.is_ok(),
+        "ListOffsets({timestamp}) is {last:?}, not {expected}"
+    );
+}
+
+fn read_committed(three: &Three) -> String {
+    let consume = [
+        "-C",
+        "-e",
+        "-q",
+        "-t",
+        TOPIC,
+        "-X",
+        "isolation.level=read_committed",
+    ];
+    kcat(three.cluster.node(1), &consume)
+}
+
+fn set_config(three: &Three, settings: &str) {
+    run_until_accepted(
+        three,
+        &format!("config set --topic=orders {settings} --yes --checks warn"),
+    );
+}
+
+/// A command is refused until the cluster has noticed the nodes that the test has just stopped.
+fn run_until_accepted(three: &Three, command: &str) {
+    let arguments: Vec<&str> = command.split(' ').collect();
+    let mut last = None;
+    let accepted = wait::until("a command to succeed", BOUND, || {
+        (last.insert(three.run(&arguments)).code == 0).then_some(())
+    });
+    assert!(accepted.is_ok(), "{last:?}");
+}
