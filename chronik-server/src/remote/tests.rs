@@ -4,10 +4,7 @@ use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use chronik_wal::{
-    Footer, From, Import, MovePolicy, ObjectBuilder, ObjectSummary, Options, Row, Trim, Visitor,
-    WalEvent,
-};
+use chronik_wal::{Footer, ObjectBuilder, ObjectSummary, Row};
 
 use super::cache::{Content, Key};
 use super::download::repeat_blocking;
@@ -21,60 +18,38 @@ const ENTRY_BYTES: u64 = 16 << 10;
 /// 12 MiB of entries with one record each, whose offsets are their timestamps, in objects of 3 MiB.
 static OBJECTS: LazyLock<Vec<(Bytes, ObjectSummary)>> = LazyLock::new(build_objects);
 
-struct NoVisitor;
-
-impl Visitor for NoVisitor {
-    fn entry(&mut self, _: GroupUid, _: &Row, _: &[u8]) -> Result<(), String> {
-        Ok(())
-    }
-}
-
 fn build_objects() -> Vec<(Bytes, ObjectSummary)> {
-    let dir = tempfile::tempdir().unwrap();
-    let options = Options {
-        segment_bytes: 64 << 10,
-        frame_max: 16 << 10,
-        ..Options::new(dir.path(), [1; 16])
-    };
-    let mut import = Import::begin(options.clone()).unwrap();
-    let mut log = import.group(1, Trim::default(), MovePolicy::default());
-    for offset in 0..ENTRIES {
-        let row = Row {
-            index: offset + 1,
-            base_offset: offset,
-            max_ts: offset as i64,
-            term: 1,
-            segment: 0,
-            position: 0,
-            len: 0,
-            record_count: 1,
-            flags: 0,
-            version: 0,
-        };
-        log.put(&row, &[offset as u8; ENTRY_BYTES as usize])
-            .unwrap();
-    }
-
-    import
-        .add(log, Bytes::new(), Bytes::new(), Bytes::new())
-        .unwrap();
-    import.commit().unwrap();
-
-    let recovered = chronik_wal::open(options, &mut NoVisitor).unwrap();
-    let (writer, reader, index) = recovered.start(|_: WalEvent<()>| {}).unwrap();
     let mut objects = Vec::new();
     let mut offset = 0;
     while offset < ENTRIES {
         let mut builder = ObjectBuilder::new(1, offset + 1, offset, 3 * MIB, |_, _| false).unwrap();
-        let plan = index.plan(1, From::Offset(offset), usize::MAX);
-        builder.add_plan(&reader, &plan, ENTRIES).unwrap();
+        while !builder.is_full() && builder.next_index() <= ENTRIES {
+            let entry = entry_at(builder.next_index() - 1);
+            builder.add_entry(entry).unwrap();
+        }
+
         let object = builder.finish().unwrap();
         offset = object.1.next_offset;
         objects.push(object);
     }
-
-    writer.close();
     objects
+}
+
+fn entry_at(offset: u64) -> StoredEntry {
+    let row = Row {
+        index: offset + 1,
+        base_offset: offset,
+        max_ts: offset as i64,
+        term: 1,
+        segment: 0,
+        position: 0,
+        len: ENTRY_BYTES as u32,
+        record_count: 1,
+        flags: 0,
+        version: 0,
+    };
+    let bytes = Bytes::from(vec![offset as u8; ENTRY_BYTES as usize]);
+    StoredEntry { row, bytes }
 }
 
 /// Every partition has the same objects under keys of its own.

@@ -186,19 +186,6 @@ pub enum ObjectError {
     NotConsecutive { expected: u64, found: u64 },
 }
 
-/// Why objects could not be imported into a log.
-#[derive(Debug, thiserror::Error)]
-pub enum ImportError {
-    #[error(transparent)]
-    Object(#[from] ObjectError),
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    #[error(transparent)]
-    Io(#[from] WalError),
-    #[error("{0}")]
-    Invalid(&'static str),
-}
-
 /// Why tasks were rejected; they are returned unchanged.
 #[derive(thiserror::Error)]
 #[error("the WAL rejected the tasks: {reason}")]

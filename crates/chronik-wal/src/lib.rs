@@ -20,7 +20,7 @@
 //! cold files for compaction and repair, and a [`Scrub`] verifies a file; both run on the caller's thread.
 //!
 //! An [`ObjectBuilder`] makes a self-describing cold file in memory, for a bucket; a [`Footer`] decodes what is downloaded
-//! of it, and an [`Import`] begins a log with the entries of such objects.
+//! of it.
 //!
 //! On restart, [`open`] loads the groups from the checkpoint and entry locations from the index files, scans newer
 //! segments frame by frame, and passes every entry after the checkpoint to the owner's [`Visitor`].
@@ -88,8 +88,8 @@ pub use cold::{
     Footer, ObjectBlock, ObjectBuilder, ObjectSummary, Search, SearchTarget, TermStart,
 };
 pub use error::{
-    Damage, FileId, ImportError, ObjectError, OpenError, ReadError, RejectReason, Rejected,
-    ReplaceError, WalError,
+    Damage, FileId, ObjectError, OpenError, ReadError, RejectReason, Rejected, ReplaceError,
+    WalError,
 };
 pub use event::{ColdChange, SegmentChange, WalEvent};
 pub use format::index_file::RowRange;
@@ -107,8 +107,7 @@ pub use read::reader::{Reader, StoredEntry};
 pub use read::session::ReadSession;
 pub use record::{Durable, GroupUid, Kind, MovePolicy, Record, Row, Task, Trim, flags};
 pub use recovery::{
-    GroupImport, Import, LostEntries, ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open,
-    open_read_only,
+    LostEntries, ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open, open_read_only,
 };
 #[doc(hidden)]
 pub use recovery::{fuzz_script, fuzz_segment};

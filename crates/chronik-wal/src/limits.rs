@@ -126,9 +126,6 @@ pub(crate) const ZSTD_BODY_MAX_BYTES: usize = 16 << 20;
 /// After a block that did not shrink, this many are stored without trying.
 pub(crate) const ZSTD_PAUSE_BLOCKS: u32 = 15;
 
-/// How long an import waits for its checkpoint, which waits for as long as the disk is full.
-pub(crate) const IMPORT_CHECKPOINT_WAIT: Duration = Duration::from_secs(60);
-
 /// Memory for the block indexes of cold files: those of a thousand full ones.
 pub(crate) const COLD_INDEX_CACHE_BYTES: usize = 16 << 20;
 

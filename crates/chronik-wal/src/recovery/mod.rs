@@ -17,12 +17,10 @@
 //! | `salvage`, `read_only` | a replay that changes nothing and goes on after damage, for the offline tools |
 //! | `start` | starts the threads |
 //! | `rebuild` | rebuilds an index file that is found to be damaged while the log runs |
-//! | `import` | begins a new log with the entries of a backup |
 
 mod files;
 mod fuzz;
 mod header;
-mod import;
 mod lost;
 mod read_only;
 mod rebuild;
@@ -52,7 +50,6 @@ use self::replay::Replay;
 use self::start::Parts;
 
 pub use self::fuzz::{fuzz_script, fuzz_segment};
-pub use self::import::{GroupImport, Import};
 pub use self::lost::LostEntries;
 pub use self::read_only::{ReadOnlyLog, open_read_only};
 pub(crate) use self::rebuild::rebuild_index_file;

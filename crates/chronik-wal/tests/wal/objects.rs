@@ -1,9 +1,9 @@
-//! Tests objects: building, merging, reading, damage, and the import into a new log.
+//! Tests objects: building, merging, reading, damage, and their return to a log.
 
 use bytes::Bytes;
 use chronik_wal::{
-    Footer, From, Import, MovePolicy, ObjectBuilder, ObjectError, ObjectSummary, Record, Rewritten,
-    SearchTarget, StoredEntry, TermStart, Trim,
+    Footer, From, ObjectBuilder, ObjectError, ObjectSummary, Record, Rewritten, SearchTarget,
+    StoredEntry, TermStart, Trim,
 };
 use tempfile::TempDir;
 
@@ -176,7 +176,7 @@ fn every_flipped_bit_and_every_cut_is_noticed() {
 }
 
 #[test]
-fn a_compacted_log_is_imported_with_its_gaps_and_terms_and_goes_on() {
+fn the_objects_of_a_compacted_log_keep_its_gaps_and_terms() {
     let (_source, mut log) = filled_log(40);
     let mut replacement = log
         .writer
@@ -206,50 +206,9 @@ fn a_compacted_log_is_imported_with_its_gaps_and_terms_and_goes_on() {
     let terms = [start(1, 11, 10), start(3, 41, 40)];
     assert_eq!(footer_of(&second).terms(), terms);
 
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let options = tiny_options(dir.path());
-    let mut import = Import::begin(options.clone()).expect("it is empty");
-    let mut group = import.group(GROUP, Trim::default(), MovePolicy::default());
-    let mut add = |object: &Object| {
-        group.add_object(
-            &footer_of(object),
-            &object.0,
-            &mut |row, _| match row.index {
-                30 => Rewritten::Erased,
-                _ => Rewritten::Unchanged,
-            },
-        )
-    };
-    assert!(add(&second).is_err(), "entries before it are missing");
-    for object in [&first, &first, &second] {
-        add(object).expect("they are consecutive");
-    }
-    group.erase_through(50, 3).expect("the disk works");
-    let empty = import.group(2, Trim::default(), MovePolicy::default());
-    for group in [group, empty] {
-        let added = import.add(group, "create".into(), "vote".into(), "state".into());
-        added.expect("the disk works");
-    }
-    import.commit().expect("the disk works");
-    assert!(Import::begin(options.clone()).is_err());
-
-    let mut log = Log::open(&options).expect("it was imported");
-    let found = &log.groups[&GROUP];
-    let end = (found.last_index, found.last_term, found.next_offset);
-    assert_eq!(
-        (end, found.state.clone()),
-        ((50, 3, 41), Some("state".into()))
-    );
-    let kept = Vec::from_iter((1..=4).chain(16..=29).chain(31..=41));
-    let entries = log.read(GROUP, From::Offset(0), usize::MAX);
-    assert_eq!(indexes_of(&entries), kept);
-    log.append(vec![entry(GROUP, 51, 4, 41, "new")]);
-    fill(&mut log, &[2], 3);
-    log.close();
-
-    let log = Log::open(&options).expect("nothing is damaged");
-    assert_eq!(log.read_all(GROUP).len(), 51);
-    assert_filled(&log, 2, 1..=3);
+    let mut entries = read(&first, From::Offset(0));
+    entries.extend(read(&second, From::Offset(0)));
+    assert_eq!(indexes_of(&entries), Vec::from_iter((1..=4).chain(16..=41)));
 }
 
 #[test]
