@@ -423,7 +423,7 @@ config_table! {
         sweep_interval: Duration = "1d", range "1s" to "365d", change Restart;
         /// Time between two checks for partitions that have something to upload, trim or delete.
         check_interval: Duration = "5s", range "100ms" to "1h", change Restart;
-        /// Number of partitions that upload, merge or delete at once. Each needs up to twice `tier.object_size` of memory.
+        /// Number of partitions that upload, merge or delete at once, and of replicas that download older records. Each needs up to twice `tier.object_size` of memory.
         threads: u32 = "4", range "1" to "64", change Restart;
     }
 

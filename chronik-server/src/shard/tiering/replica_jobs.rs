@@ -246,7 +246,7 @@ impl ReplicaJobs {
                 if state.search.is_some() {
                     self.search_failed_at = Some(Instant::now());
                     state.record_failure(format!(
-                        "the recovery of {partition} cannot read the bucket ({reason}); a tiered topic waits for it, unless you set remote.log.copy.disable=true"
+                        "the recovery of {partition} cannot read the bucket ({reason}); a tiered topic waits for it, unless you set remote.log.copy.disable=true (docs/recovery.md)"
                     ));
                 } else {
                     state.record_failure(format!("{partition}: {reason}"));

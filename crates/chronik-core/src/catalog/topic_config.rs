@@ -384,7 +384,7 @@ pub const KEYS: &[ConfigKey] = &[
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        description: "Must be true to switch remote.storage.enable off, which deletes the records that are only in the bucket.",
+        description: "Must be true to switch remote.storage.enable off, which deletes the records that no replica has on its disk.",
     },
     ConfigKey {
         name: "remote.storage.enable",
