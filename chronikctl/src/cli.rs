@@ -370,7 +370,10 @@ pub(crate) fn is_read(command: &Command) -> bool {
             node::Node::List(_) | node::Node::Describe(_) | node::Node::RestartCheck(_)
         ),
         Command::Snapshot(snapshot) => snapshot::is_read(snapshot),
-        Command::Backup(backup) => matches!(backup, backup::Backup::Status(_)),
+        Command::Backup(backup) => matches!(
+            backup,
+            backup::Backup::Status(_) | backup::Backup::RestoreStatus
+        ),
         Command::Storage(storage) => matches!(storage, storage::Storage::Status(_)),
         Command::Topic(topic) => matches!(topic, topic::Topic::List(_) | topic::Topic::Describe(_)),
         Command::Group(group) => matches!(

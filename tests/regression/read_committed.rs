@@ -1,8 +1,6 @@
 //! `read_committed` consumers see exactly the committed records: on leaders and followers, and after a restart, a
 //! failover, a reassignment, compaction, tiering and a restore.
 
-use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use chronik_client::{requests, topic_name};
@@ -12,14 +10,14 @@ use kafka_protocol::records::{Record, RecordBatchDecoder};
 
 use crate::support::cluster::finish;
 use crate::support::cold_files::{create_unreplicated_topic, small_window};
-use crate::support::ctl::{self, run_ctl};
+use crate::support::ctl::{run_ctl, run_json};
 use crate::support::kcat::kcat;
 use crate::support::partitions::delete_records;
 use crate::support::reassignment::{await_settled, reassign_of};
 use crate::support::topics::delete_topic;
 use crate::support::transactional_producer::{Producer, call_any};
 use crate::support::wire::Wire;
-use crate::support::{Broker, TestDir, chaos_server, counter, server, test_dir, tolerant_options};
+use crate::support::{Broker, TestDir, chaos_server, counter, test_dir, tolerant_options};
 
 const TOPIC: &str = "orders";
 const ALL: [usize; 3] = [1, 2, 3];
@@ -209,14 +207,13 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     let mut broker = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
     create_tiered_topic(&broker);
     let [mut a, mut b] = ["a", "b"].map(|id| start_producer(&[&broker], id));
-    a.send("aborted before the snapshot");
+    a.send("aborted");
     a.abort();
     a.send("first");
     a.commit();
     await_stable(&broker, 4);
-    run_ctl(&broker, &["backup", "now", "--yes"]);
 
-    a.send("aborted after the snapshot");
+    a.send("aborted too");
     a.abort();
     // Uploads stop at the open transaction, so the bucket lacks the marker of the one before it.
     assert_eq!([a.send("without its marker"), b.send("open")], [6, 7]);
@@ -224,17 +221,15 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     await_local_start(&broker, 7);
     assert_eq!(list_offset(&broker, LATEST_TIERED, UNCOMMITTED), 6);
     assert_eq!(consume(&broker), ["first"]);
+
+    b.abort();
+    let backup = run_json(&broker, &["backup", "create", "--yes"]).data();
     broker.kill().unwrap();
 
     let dir = test_dir();
-    let prefix = fs::read_dir(bucket.path()).unwrap().next();
-    let address = format!("file://{}", prefix.unwrap().unwrap().path().display());
-    let mut restore = Command::new(server());
-    restore.args(["--object-store-url", &url, "--node-id", "1"]);
-    restore.arg("--node-data-dir").arg(dir.path().join("data"));
-    let ended = ctl::run(restore.args(["restore", "--new-cluster", &address]), &dir);
-    assert_eq!(ended.code, 0, "{ended:?}");
     let restored = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
+    let address = backup["address"].as_str().unwrap();
+    run_ctl(&restored, &["backup", "restore", address, "--yes"]);
     let mut again = start_producer(&[&restored], "a");
     assert!(again.pair.0 != a.pair.0 && again.pair.1 == 0);
     let offset = again.send("second");

@@ -12,6 +12,7 @@ use chronik_core::security::SecurityError;
 
 use crate::audit::AuditFull;
 use crate::broker::ProposeError;
+use crate::remote::backups::BackupError;
 
 /// Timeout for committing a command to the metadata log.
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -61,6 +62,21 @@ pub(super) fn unknown_node(node: NodeId) -> AdminError {
 pub(super) fn stale_plan(difference: impl Display) -> AdminError {
     let message = format!("the assignment has changed: {difference}");
     AdminError::new(Code::Stale, message).hint("chronikctl rebalance plan")
+}
+
+/// A backup cannot be read.
+pub(super) fn backup_error(error: BackupError) -> AdminError {
+    match error {
+        BackupError::NotFound(message) => {
+            AdminError::new(Code::NotFound, message).hint("chronikctl backup list ADDRESS")
+        }
+        BackupError::Damaged { .. } => {
+            blocked("BACKUP_DAMAGED", error).hint("chronikctl backup list ADDRESS")
+        }
+        BackupError::Bucket(error) => {
+            blocked("BUCKET_UNAVAILABLE", error).hint("chronikctl storage check")
+        }
+    }
 }
 
 /// A feature was used before the cluster reached its level.

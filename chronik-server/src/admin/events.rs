@@ -547,6 +547,7 @@ mod tests {
             partitions: Vec::new(),
             defaults: Default::default(),
             owners: Default::default(),
+            restore: None,
             configs: configs
                 .iter()
                 .map(|(name, value)| (Arc::from(*name), Arc::from(*value)))

@@ -10,6 +10,7 @@ mod min_insync;
 mod only_copy;
 mod pools;
 mod replication;
+mod restores;
 mod tiering;
 mod zones;
 
@@ -33,6 +34,7 @@ pub(super) use min_insync::{apply_min_insync_replicas, check_min_insync_replicas
 pub(super) use only_copy::{find_only_copy, find_other_cluster};
 pub(super) use pools::{check_pools, list_full_pools};
 pub(super) use replication::check_replication;
+pub(super) use restores::check_restores;
 pub(super) use tiering::check_tiering;
 pub(super) use zones::check_zones;
 

@@ -51,6 +51,7 @@ pub(crate) use repair_source::{RepairSource, VERIFY_BYTES};
 pub use security::{SecurityChangeError, SecurityChanges, new_salt_key};
 pub use tier::Tier;
 pub use topics::{AddPartitionsError, CreateTopicError, TopicSpec, Topics};
+pub(crate) use topics::{is_avoided, new_topic_id};
 pub use transactions::TransactionCalls;
 pub(crate) use transactions::{TransactionCall, TransactionQueue};
 

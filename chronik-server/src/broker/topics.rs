@@ -146,9 +146,7 @@ impl Topics {
             return Err(CatalogError::TopicExists(topic.name.clone()).into());
         }
 
-        // A name that differs only in '.' and '_' would block the internal topic too.
-        let reserved = [name::CONSUMER_OFFSETS, name::TRANSACTION_STATE];
-        if !spec.internal && reserved.contains(&spec.name.replace('.', "_").as_str()) {
+        if !spec.internal && name::is_reserved(&spec.name) {
             return Err(InvalidTopicName::Reserved.into());
         }
         if let Some(other) = view.catalog.collision(&spec.name) {
@@ -508,7 +506,7 @@ impl Topics {
 }
 
 /// Returns whether a node gets a new replica only if no other node can take it.
-fn is_avoided(view: &View) -> impl Fn(&NodeId) -> bool {
+pub(crate) fn is_avoided(view: &View) -> impl Fn(&NodeId) -> bool {
     let missing = view.nodes_missing_their_volume();
     move |node| view.unreachable.contains_key(node) || missing.contains(node)
 }
@@ -560,6 +558,6 @@ fn check_assignments(view: &View, assignments: &[Vec<NodeId>]) -> Option<Vec<Vec
     Some(assignments.to_vec())
 }
 
-fn new_topic_id() -> TopicId {
+pub(crate) fn new_topic_id() -> TopicId {
     TopicId(*uuid::Uuid::new_v4().as_bytes())
 }

@@ -466,6 +466,7 @@ async fn start_services(
         bucket: bucket.clone(),
         metric_limits: config.metrics.clone(),
     });
+    let restores = admin.clone().run_restores(stopping.clone());
     let watch = admin.clone().monitor_cluster(stopping.clone());
     let consumer_lag = admin.clone().monitor_consumer_lag(stopping.clone());
     let rebalancer = Rebalancer::new(
@@ -539,6 +540,7 @@ async fn start_services(
         &coordinator_threads,
     );
     tasks.spawn(named("events", admin_executor.clone().run(watch)));
+    tasks.spawn(named("restores", admin_executor.clone().run(restores)));
     tasks.spawn(named(
         "consumer-lag",
         admin_executor.clone().run(consumer_lag),

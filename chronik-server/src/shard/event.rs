@@ -44,7 +44,8 @@ pub use read::{Description, KeptState, OffsetQuery, ProducerState, ReadError, So
 pub(crate) use repair::{DamagedFile, RepairEvent, RepairJob, RepairReport, StoredLog};
 pub use tier::{Backup, UploadState};
 pub(crate) use tier::{
-    BucketCondition, Location, RemoteLog, TierEvent, TierJob, TierOptions, describe_object,
+    BucketCondition, Location, RemoteLog, ReplicaRestore, TierEvent, TierJob, TierOptions,
+    describe_object,
 };
 pub(crate) use tier::{ReplicaJob, ReplicaOutcome, ReplicaWork};
 pub(crate) use transaction::{Enlisted, Question, Questions};
@@ -295,6 +296,7 @@ impl Event {
             Event::Control(ControlEvent::Tier(
                 TierEvent::Finished { replica, .. } | TierEvent::ReplicaJobFinished { replica, .. },
             )) => Some(replica.group),
+            Event::Control(ControlEvent::Tier(TierEvent::Restored { group, .. })) => Some(*group),
             Event::Control(ControlEvent::Enlisted(answers)) => Some(answers.first()?.replica.group),
             Event::Query(Query::Capture { groups, .. }) => groups.first().copied(),
             // The router's own methods choose the inboxes of these.

@@ -304,7 +304,8 @@ pub(crate) fn find_partition(
 ) -> Result<&PartitionReplica, GroupError> {
     let replica = replicas.get(group).ok_or(GroupError::Unknown)?;
     let partition = replica.partition().ok_or(GroupError::Unknown)?;
-    if source == Source::Leader && !is_confirmed_leader(replica) {
+    let is_serving = is_confirmed_leader(replica) && !partition.log().awaits_restore();
+    if source == Source::Leader && !is_serving {
         return Err(GroupError::NotLeader(replica.leader_hint()));
     }
     Ok(partition)
@@ -447,6 +448,10 @@ fn check_readable(
         return Err(ReadError::NotLeader(replica.leader_hint()));
     }
     if group.awaits_confirmation() || (source == Source::Leader && !group.is_serving()) {
+        return Err(ReadError::NotReady);
+    }
+
+    if partition.log().awaits_restore() {
         return Err(ReadError::NotReady);
     }
 

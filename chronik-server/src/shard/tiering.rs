@@ -31,8 +31,8 @@ use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::Log;
 use chronik_core::partition::manifest::{Object, ObjectName};
+use chronik_core::partition::{Control, Log};
 use chronik_core::raft::Trim;
 use chronik_core::tier::{
     Done, Proposal, RecoveredLog, Step, TierConfig, UploadContext, Uploader, Work, local_retention,
@@ -44,8 +44,8 @@ use tracing::{error, warn};
 
 use super::damage::DamagedReplicas;
 use super::event::{
-    Backup, BucketCondition, Location, ReplicaJob, TierEvent, TierFailure, TierJob, TierOptions,
-    TierStatus, UploadState,
+    Backup, BucketCondition, Location, ReplicaJob, ReplicaRestore, TierEvent, TierFailure, TierJob,
+    TierOptions, TierStatus, UploadState,
 };
 use super::log_io::LogIo;
 use super::maintenance::TopicPass;
@@ -185,15 +185,21 @@ impl Tiering {
         self.status.clone()
     }
 
-    /// Returns what a replica has yet to download, to hold what `local.retention.*` says.
-    pub(crate) fn backfill_bytes(
+    fn describe_restore(
         &self,
-        replica: &Replica,
+        group: GroupUid,
         replicas: &ReplicaTable,
         index: &Index,
-    ) -> u64 {
+    ) -> Option<ReplicaRestore> {
+        let replica = replicas.get(group)?;
         let backfill = self.replica_jobs.plan_backfill(replica, replicas, index);
-        backfill.map_or(0, |backfill| backfill.missing_bytes)
+        Some(ReplicaRestore {
+            group,
+            is_leader: replica.group().is_serving(),
+            awaits_restore: log_of(replica)?.awaits_restore(),
+            backfill_bytes: backfill.map_or(0, |backfill| backfill.missing_bytes),
+            backfill_error: self.replica_jobs.error_of(group),
+        })
     }
 
     /// Searches the bucket for the replica that a recovery has chosen. The result is `None` if it keeps its own log.
@@ -236,6 +242,13 @@ impl Tiering {
         index: &Index,
     ) {
         match event {
+            TierEvent::DescribeRestores { groups, reply } => {
+                let described = groups
+                    .iter()
+                    .filter_map(|group| self.describe_restore(*group, replicas, index));
+                _ = reply.send(described.collect());
+            }
+            TierEvent::Restored { group, control } => propose_restored(group, *control, replicas),
             TierEvent::Finished { replica, result } => {
                 self.running_jobs -= 1;
                 self.on_job_finished(replica, *result, replicas, index);
@@ -859,6 +872,14 @@ fn backlog_bytes(group: GroupUid, log: &Log, index: &Index) -> u64 {
         0
     } else {
         index.bytes_after(group.0, log.manifest().end().index)
+    }
+}
+
+/// Proposes the entry that names the objects which a restore has copied, unless the log has one.
+fn propose_restored(group: GroupUid, control: Control, replicas: &mut ReplicaTable) {
+    let log = replicas.get(group).and_then(log_of);
+    if log.is_some_and(Log::lacks_restored_entry) {
+        replicas.propose_control(group, Ticket::Unawaited, control, None);
     }
 }
 

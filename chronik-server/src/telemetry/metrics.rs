@@ -603,6 +603,10 @@ metrics_table! {
         unreadable: Gauge = "chronik_tier_bucket_unreadable";
         /// 1 while nothing is deleted in the bucket until `chronikctl backup allow-deletions`.
         on_hold: Gauge = "chronik_tier_deletions_on_hold";
+        /// Bytes that restores have copied from backups.
+        restored: Counter = "chronik_tier_restored_bytes_total";
+        /// Topics that are being restored, or whose retention is still paused after a restore.
+        retention_paused: Gauge = "chronik_tier_retention_paused_topics";
         /// Objects that the manifests name.
         objects: ShardSum = "chronik_tier_objects";
         /// Size of those objects.

@@ -32,6 +32,7 @@ use crate::v1::groups_client::GroupsClient;
 use crate::v1::node_client::NodeClient;
 use crate::v1::placement_client::PlacementClient;
 use crate::v1::raft_client::RaftClient;
+use crate::v1::restores_client::RestoresClient;
 use crate::v1::security_client::SecurityClient;
 use crate::v1::snapshots_client::SnapshotsClient;
 use crate::v1::storage_client::StorageClient;
@@ -102,6 +103,7 @@ services! {
     snapshots: SnapshotsClient,
     storage: StorageClient,
     backup: BackupClient,
+    restores: RestoresClient,
     upgrade: UpgradeClient,
     security: SecurityClient,
 }

@@ -121,6 +121,8 @@ finding_codes! {
     DataLost = "DATA_LOST", Critical;
     ReplicasIncomplete = "REPLICAS_INCOMPLETE", Warning;
     ReplicasDiscarded = "REPLICAS_DISCARDED", Warning;
+    Restoring = "RESTORING", Warning;
+    RetentionPaused = "RETENTION_PAUSED", Warning;
     ObjectsLost = "OBJECTS_LOST", Critical;
     UploadsFailing = "UPLOADS_FAILING", Warning;
     SnapshotUploadFailed = "SNAPSHOT_UPLOAD_FAILED", Warning;

@@ -1,197 +1,303 @@
-//! Backups to a local directory or an S3 server: a lost cluster is restored from one, and so is a drill beside the living cluster.
+//! Restores from a local directory or an S3 server: of a lost cluster into a new one, and of topics beside living ones.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::time::Duration;
 
-use chronik_local::wait;
-use serde_json::{Value, json};
+use chronik_local::{Node, wait};
+use serde_json::Value;
 
-use super::{ALL, CHANGE_BOUND, Three, run};
+use super::{ALL, CHANGE_BOUND, Three};
+use crate::support::ctl::{run_ctl, run_json};
+use crate::support::disks::SmallDisk;
+use crate::support::kcat::{kcat, kcat_consume, kcat_produce, load_into};
 use crate::support::minio::Minio;
-use crate::support::{drive, python, server, test_dir, tolerant_options};
+use crate::support::random::Random;
+use crate::support::tiered::{EARLIEST_LOCAL, TOPIC, try_list_offset};
+use crate::support::{
+    Broker, TestDir, chronikctl, counter, drive, python, test_dir, tolerant_options,
+};
+
+const EARLIEST: i64 = -2;
+const RESTORED_BYTES: &str = "chronik_tier_restored_bytes_total";
 
 #[test]
 fn a_lost_cluster_is_restored_from_its_bucket() {
-    lose_and_restore(start_with_records(), &[]);
+    let mut lost = start_with_records();
+    create_user(&lost, "carol");
+    lost.data(&words(
+        "acl create --allow carol --producer --topic plain --yes -o json",
+    ));
+    let acls = lost.run(&words("acl list -o tsv")).stdout;
+    assert!(acls.contains("carol"), "{acls}");
+    let address = back_up(lost.cluster.node(1));
+    lost.cluster.stop().unwrap();
+
+    let mut three = start_three(test_dir(), &bucket_of(&lost.dir));
+    create_user(&three, "root");
+    let planned = three.run(&["backup", "restore", &address, "--dry-run"]);
+    assert!(planned.stdout.contains("restore 3 topics"), "{planned:?}");
+
+    // Node 3 creates its replicas only after the restore is over.
+    three.cluster.node_mut(3).kill().unwrap();
+    three.cluster.await_ready(&[1, 2]).unwrap();
+    three.data(&["backup", "restore", &address, "--yes", "-o", "json"]);
+
+    // The new cluster needs nothing below the old address any more.
+    fs::remove_dir_all(directory_of(&address)).unwrap();
+    three.cluster.node_mut(3).start().unwrap();
+    three.await_caught_up();
+    let bootstrap = three.cluster.bootstrap();
+    client(&["verify", &bootstrap, "500", "499"]);
+    compacted(&lost, "verify", &bootstrap, &[]);
+    assert_eq!(three.run(&words("acl list -o tsv")).stdout, acls);
+    let users = three.run(&words("user list")).stdout;
+    assert!(users.contains("carol") && users.contains("root"), "{users}");
+
+    // It takes records, and has backups of its own.
+    client(&["write", &bootstrap, "500", "600"]);
+    assert_ne!(back_up(three.cluster.node(1)), address);
+    client(&["verify", &bootstrap, "600", "599"]);
+    three.finish();
+}
+
+#[test]
+fn a_deleted_topic_is_restored_beside_the_living_ones() {
+    let bucket = test_dir();
+    let mut broker = start_one(&bucket);
+    let bootstrap = broker.bootstrap();
+    run_ctl(&broker, &words("topic create orders -p 1 --yes"));
+    kcat_produce(&bootstrap, TOPIC, "none", "a:1\nb:2\n");
+    let consume_as_group = words("-G billing -X auto.offset.reset=earliest -e -q orders");
+    assert_eq!(kcat(&broker, &consume_as_group), "1\n2\n");
+    kcat_produce(&bootstrap, TOPIC, "none", "c:3\n");
+    let address = back_up(&broker);
+    kcat_produce(&bootstrap, TOPIC, "none", "d:4\n");
+
+    // A restore replaces nothing.
+    let whole = run_json(&broker, &["backup", "restore", &address, "--yes"]);
+    assert!(whole.stdout.contains("CLUSTER_NOT_EMPTY"), "{whole:?}");
+    let restore = ["backup", "restore", &address, "--topic", TOPIC, "--yes"];
+    assert_eq!(run_json(&broker, &restore).error_code().1, "ALREADY_EXISTS");
+    run_ctl(&broker, &[&restore[..], &["--as", "older"]].concat());
+    assert_eq!(kcat_consume(&bootstrap, "older"), "a:1\nb:2\nc:3\n");
+
+    run_ctl(&broker, &words("topic delete orders --yes"));
+    run_ctl(&broker, &restore);
+    assert_eq!(try_list_offset(&broker, EARLIEST_LOCAL), Ok(0));
+    kcat_produce(&bootstrap, TOPIC, "none", "e:5\n");
+    assert_eq!(kcat(&broker, &consume_as_group), "3\n5\n");
+
+    broker.kill_and_restart();
+    assert_eq!(kcat_consume(&bootstrap, TOPIC), "a:1\nb:2\nc:3\ne:5\n");
+    broker.finish();
+}
+
+#[test]
+fn the_retention_of_a_restored_topic_waits_for_the_operator() {
+    let bucket = test_dir();
+    let broker = start_one(&bucket);
+    run_ctl(&broker, &words("topic create orders -p 1 --yes"));
+    kcat_produce(&broker.bootstrap(), TOPIC, "none", "a:1\n");
+    let address = back_up(&broker);
+    run_ctl(
+        &broker,
+        &[
+            "backup", "restore", &address, "--topic", TOPIC, "--as", "older", "--yes",
+        ],
+    );
+
+    // The original shows that retention has run.
+    run_ctl(
+        &broker,
+        &words("config set --topic older retention.ms=1 --yes"),
+    );
+    run_ctl(
+        &broker,
+        &words("config set --topic orders retention.ms=1 --yes"),
+    );
+    let has_expired = || (try_list_offset(&broker, EARLIEST) == Ok(1)).then_some(());
+    wait::until("the original expires", CHANGE_BOUND, has_expired).unwrap();
+    assert_eq!(kcat_consume(&broker.bootstrap(), "older"), "a:1\n");
+    assert!(
+        run_json(&broker, &["health"])
+            .stdout
+            .contains("RETENTION_PAUSED")
+    );
+
+    run_ctl(
+        &broker,
+        &words("backup resume-retention --topic older --yes"),
+    );
+    let is_empty = || {
+        kcat_consume(&broker.bootstrap(), "older")
+            .is_empty()
+            .then_some(())
+    };
+    wait::until("the copy expires", CHANGE_BOUND, is_empty).unwrap();
+    assert!(
+        !run_json(&broker, &["health"])
+            .stdout
+            .contains("RETENTION_PAUSED")
+    );
+    broker.finish();
+}
+
+#[test]
+fn a_damaged_object_holds_up_only_its_own_topic_until_it_is_given_up() {
+    let bucket = test_dir();
+    let lost = start_one(&bucket);
+    run_ctl(&lost, &words("topic create orders -p 1 --yes"));
+    run_ctl(&lost, &words("topic create intact -p 2 --yes"));
+    kcat_produce(&lost.bootstrap(), "intact", "none", "z:9\n");
+    let mut address = String::new();
+    for record in ["a:1\n", "b:2\n", "c:3\n"] {
+        kcat_produce(&lost.bootstrap(), TOPIC, "none", record);
+        address = back_up(&lost);
+    }
+    lost.finish();
+
+    let second = files_below(&directory_of(&address))
+        .into_iter()
+        .find(|file| file.to_string_lossy().contains("/0/00000000000000000001-"))
+        .expect("the object with offset 1");
+    let mut bytes = fs::read(&second).unwrap();
+    bytes[100] ^= 1;
+    fs::write(&second, bytes).unwrap();
+
+    let mut broker = start_one(&bucket);
+    let bootstrap = broker.bootstrap();
+    let stuck = run_json(&broker, &["backup", "restore", &address, "--yes"]);
+    assert_eq!(stuck.code, 10, "{stuck:?}");
+    assert!(stuck.stdout.contains("offsets 1 to 1"), "{stuck:?}");
+    assert_eq!(kcat_consume(&bootstrap, "intact"), "z:9\n");
+    assert!(try_list_offset(&broker, EARLIEST).is_err());
+    assert!(load_into(&bootstrap, bucket.path(), TOPIC, 1, 1000).is_err());
+
+    // The objects that were copied before the restart are not copied again.
+    broker.kill_and_restart();
+    run_ctl(
+        &broker,
+        &["backup", "restore", &address, "--skip-damaged", "--yes"],
+    );
+    assert_eq!(counter(&broker, RESTORED_BYTES), 0);
+    assert_eq!(kcat_consume(&bootstrap, TOPIC), "a:1\nc:3\n");
+    broker.finish();
+}
+
+#[test]
+fn an_exactly_once_pipeline_skips_no_input_after_a_restore() {
+    let bucket = test_dir();
+    let mut lost = start_one(&bucket);
+    let admin = lost.admin_address().unwrap().to_string();
+    let mut pipeline = python("restored_pipeline.py");
+    pipeline.env("HOME", bucket.path());
+    pipeline.args(["run", &lost.bootstrap()]).arg(chronikctl());
+    drive(
+        "run",
+        pipeline.args(["--admin", &admin, "backup", "create", "--yes"]),
+    );
+    let backups = run_json(&lost, &["backup", "list"]).data();
+    lost.kill().unwrap();
+
+    let broker = start_one(&bucket);
+    let address = backups["address"].as_str().unwrap();
+    run_ctl(&broker, &["backup", "restore", address, "--yes"]);
+    drive(
+        "finish",
+        python("restored_pipeline.py").args(["finish", &broker.bootstrap()]),
+    );
+    broker.finish();
 }
 
 #[test]
 #[ignore = "full: needs MinIO"]
-fn a_lost_cluster_is_restored_from_s3() {
+fn a_cluster_larger_than_any_disk_is_restored_through_an_outage_and_a_killed_node() {
+    const DISK_MIB: u64 = 128;
+    const TOPICS: u64 = 6;
+    const TOPIC_MIB: u64 = 24;
+    const { assert!(TOPICS * TOPIC_MIB > DISK_MIB) };
+
     let minio = Minio::start();
-    let settings = minio.settings();
-    lose_and_restore(start_with_settings(&settings), &settings);
-}
-
-/// `bucket` has the settings that a restore needs beside the backup's address.
-fn lose_and_restore(mut three: Three, bucket: &[(&str, String)]) {
-    let password = three.dir.path().join("password");
-    fs::write(&password, "correct horse battery").unwrap();
-    let password = password.display().to_string();
-    for line in [
-        &["user", "create", "carol", "--password-file", &password][..],
-        &[
-            "acl",
-            "create",
-            "--allow",
-            "carol",
-            "--producer",
-            "--topic",
-            "plain",
-        ],
-    ] {
-        three.data(&[line, &["--yes", "-o", "json"]].concat());
-    }
-    let security = |three: &Three| {
-        let list = |noun: &str| three.run(&[noun, "list", "-o", "tsv"]).stdout;
-        [list("user"), list("acl")]
+    let options_in = |dir: &TestDir| {
+        let mut options = tolerant_options(dir)
+            .with("wal.segment_size", "8MiB")
+            .with("wal.preallocated_segments", "1")
+            .with("tier.object_size", "2MiB")
+            .with("tier.check_interval", "100ms");
+        for (key, value) in minio.settings() {
+            options = options.with(key, &value);
+        }
+        options
     };
-    let before = security(&three);
-    assert!(
-        before.iter().all(|list| list.contains("carol")),
-        "{before:?}"
-    );
-    assert_eq!(three.run(&["backup", "status"]).code, 10, "there is none");
-    assert!(missing_offsets(&three) > 0);
-    let address = back_up(&three);
-    assert_eq!(missing_offsets(&three), 0);
-
-    let peers = three.peers();
-    ALL.into_iter().for_each(|id| three.wipe(id));
-    let data_dir = three.cluster.node(1).data_dir().to_owned();
-    let own_peer = peers.split(',').find_map(|peer| peer.strip_prefix("1@"));
-    let mut flags = vec![
-        "--cluster-peers",
-        &peers,
-        "--peer-advertised",
-        own_peer.unwrap(),
-    ];
-    let bucket = bucket.iter().filter(|(key, _)| *key != "object_store.url");
-    let bucket: Vec<String> = bucket
-        .map(|(key, value)| format!("--{}={value}", key.replace(['.', '_'], "-")))
-        .collect();
-    flags.extend(bucket.iter().map(String::as_str));
-    let planned = restore(&three, &address, &data_dir, &flags, &["--dry-run"]);
-    assert_eq!(planned["offsets"].as_array().map(Vec::len), Some(5));
-    assert_eq!(end_of(&planned, "tiered/1"), 500);
-    let restored = restore(&three, &address, &data_dir, &flags, &[]);
-    assert_eq!(restored["offsets"], planned["offsets"]);
-
-    three.cluster.spawn(&[1]).unwrap();
-    three.cluster.await_listening(&[1]).unwrap();
-    let is_registered = || {
-        let status = three.run_on(&[1], &["status", "-o", "json"]);
-        let status = (status.code == 0).then(|| status.data())?;
-        (status["nodes"][0]["status"]["incarnation"] == 1).then_some(())
-    };
-    wait::until(
-        "the first node is in its cluster",
-        CHANGE_BOUND,
-        is_registered,
-    )
-    .unwrap();
-    three.cluster.spawn(&[2, 3]).unwrap();
-    three.cluster.await_ready(&ALL).unwrap();
-    three.await_caught_up();
-    let bootstrap = three.cluster.bootstrap();
-    client(&["verify", &bootstrap, "500", "499"]);
-    compacted(&three, "verify", &bootstrap, &[]);
-    assert_eq!(security(&three), before);
-
-    // The restored cluster takes records, and has a backup of its own.
-    client(&["write", &bootstrap, "500", "600"]);
-    assert_ne!(back_up(&three), address);
-    client(&["verify", &bootstrap, "600", "599"]);
-    let hold = |three: &Three| backup_status(three)["deletion_hold"].clone();
-    assert_eq!(hold(&three), "restored");
-    three.data(&["backup", "allow-deletions", "--yes", "-o", "json"]);
-    assert_eq!(hold(&three), Value::Null);
-    three.finish();
-}
-
-#[test]
-#[ignore = "full: two backups and two clusters"]
-fn a_drill_falls_back_to_older_snapshots_and_leaves_the_living_cluster_alone() {
-    let mut three = start_with_records();
-    let address = back_up(&three);
-    client(&["write", &three.cluster.bootstrap(), "500", "800"]);
-    // The second backup begins while partitions have no leader.
-    three.cluster.node_mut(3).kill().unwrap();
-    let partial = three.run(&["backup", "now", "--yes", "-o", "json"]);
-    let result = &partial.json()["data"];
-    assert_eq!(partial.code, 10, "{partial:?}");
-    assert_eq!(result["missing_records"], json!([]));
-    assert!(result["snapshots"][2]["error"].is_string(), "{partial:?}");
-    three.cluster.node_mut(3).start().unwrap();
-
-    let prefix = PathBuf::from(address.strip_prefix("file://").unwrap());
-    for node in ["1", "2"] {
-        let newest = files_below(&prefix.join("snapshots").join(node)).pop_last();
-        fs::write(newest.unwrap(), "damaged").unwrap();
-    }
-    // The living cluster may still add objects; a name with `#` is an unfinished one.
-    let mut before = files_below(&prefix);
-    before.retain(|file| !file.to_string_lossy().contains('#'));
-    let dir = test_dir();
-    let restored = restore(&three, &address, &dir.path().join("data"), &[], &[]);
-    assert!(restored["changes"].to_string().contains("is damaged"));
-    assert_eq!(end_of(&restored, "plain/0"), 800);
-    let options = tolerant_options(&dir).with("object_store.url", &bucket_of(&three));
-    let options = options.with("tier.check_interval", "100ms");
-    let mut drill = options.with("tier.delete_after", "100ms").start().unwrap();
-    // The records come from objects that no snapshot names, the offsets from the older snapshots.
-    client(&["verify", &drill.bootstrap(), "800", "499"]);
-    compacted(&three, "verify", &drill.bootstrap(), &[]);
-
-    let admin = drill.admin_address().unwrap().to_string();
-    for line in [
-        &["topic", "trim", "tiered", "--before", "700"][..],
-        &["topic", "delete", "plain"],
-        &["backup", "now"],
-        &["topic", "delete", "tiered"],
-        &["backup", "now"],
-    ] {
-        let mut command = three.command();
-        command.args(["--admin", &admin, "--server", &drill.bootstrap()]);
-        let ended = run(command.args(line).arg("--yes"), &three.dir);
-        assert_eq!(ended.code, 0, "{ended:?}");
-    }
-    drill.stop().unwrap();
-    assert!(before.is_subset(&files_below(&prefix)));
-    client(&["verify", &three.cluster.bootstrap(), "800", "799"]);
-    three.finish();
-}
-
-#[test]
-#[ignore = "full: two clusters"]
-fn consumers_get_past_offsets_that_are_known_but_not_in_the_bucket() {
-    let three = start_with_records();
-    let address = back_up(&three);
-    client(&["write", &three.cluster.bootstrap(), "500", "600"]);
-    let created = three.snapshots(&["snapshot", "create", "--yes"]);
-    let are_stored = || {
-        let status = backup_status(&three);
-        let mut nodes = status["nodes"].as_array()?.iter().zip(&created);
-        let are_stored = nodes.all(|(node, (_, file))| node["snapshot_id"] == file["snapshot_id"]);
-        are_stored.then_some(())
-    };
-    wait::until("the snapshots are stored", CHANGE_BOUND, are_stored).unwrap();
 
     let dir = test_dir();
-    let restored = restore(&three, &address, &dir.path().join("data"), &[], &[]);
-    let offsets = restored["offsets"].as_array().unwrap().iter();
-    for partition in offsets.filter(|it| it["group"] != "compacted/0") {
-        assert_eq!(
-            [&partition["end_offset"], &partition["next_offset"]],
-            [500, 600]
+    let lost = Broker::of(options_in(&dir).start().unwrap(), dir);
+    for number in 0..TOPICS {
+        let topic = format!("large-{number}");
+        run_ctl(&lost, &["topic", "create", &topic, "-p", "1", "--yes"]);
+        kcat_produce(
+            &lost.bootstrap(),
+            &topic,
+            "none",
+            &random_records(number, TOPIC_MIB),
         );
     }
-    let options = tolerant_options(&dir).with("object_store.url", &bucket_of(&three));
-    let mut drill = options.start().unwrap();
-    client(&["verify", &drill.bootstrap(), "500", "599"]);
-    drill.stop().unwrap();
+    let address = back_up(&lost);
+    lost.finish();
+
+    let dir = test_dir();
+    let cluster = options_in(&dir).cluster(ALL.len()).unwrap();
+    let _disks = ALL.map(|id| SmallDisk::mount(cluster.node(id).data_dir(), DISK_MIB));
+    let mut three = Three::of(cluster, dir);
+
+    // Slow requests leave time for the faults.
+    let backup_bytes = std::mem::take(&mut minio.proxy.state().uploaded_bytes);
+    minio.proxy.state().delay = Duration::from_millis(300);
+    three.data(&[
+        "backup",
+        "restore",
+        &address,
+        "--no-wait",
+        "--yes",
+        "-o",
+        "json",
+    ]);
+    let is_half_done = || (minio.proxy.state().uploaded_bytes > backup_bytes / 2).then_some(());
+    wait::until("half of the objects are copied", CHANGE_BOUND, is_half_done).unwrap();
+
+    minio.proxy.state().is_down = true;
+    let is_reported = || {
+        let status = three.data(&["backup", "restore-status", "-o", "json"]);
+        let mut topics = status["topics"].as_array()?.iter();
+        topics
+            .any(|topic| topic["problems"][0].is_string())
+            .then_some(())
+    };
+    wait::until("the outage is reported", CHANGE_BOUND * 2, is_reported).unwrap();
+    three.cluster.node_mut(1).kill().unwrap();
+    minio.proxy.state().is_down = false;
+    minio.proxy.state().delay = Duration::ZERO;
+    three.cluster.node_mut(1).start().unwrap();
+
+    three.data(&["backup", "restore", &address, "--yes", "-o", "json"]);
+    let copied_bytes = minio.proxy.state().uploaded_bytes;
+    assert!(
+        copied_bytes < backup_bytes * 5 / 4,
+        "copied {copied_bytes} bytes for {backup_bytes}"
+    );
+
+    // The records are on the disks.
+    minio.proxy.state().is_down = true;
+    for number in 0..TOPICS {
+        let consumed = kcat_consume(&three.cluster.bootstrap(), &format!("large-{number}"));
+        assert!(
+            consumed == random_records(number, TOPIC_MIB),
+            "topic {number} differs"
+        );
+    }
+    minio.proxy.state().is_down = false;
     three.finish();
 }
 
@@ -203,7 +309,7 @@ fn a_relocated_cluster_holds_deletions_until_an_operator_confirms() {
     assert_eq!(hold(&three), Value::Null);
     three.cluster.stop().unwrap();
 
-    let options = tolerant_options(&three.dir).with("object_store.url", &bucket_of(&three));
+    let options = tolerant_options(&three.dir).with("object_store.url", &bucket_of(&three.dir));
     let moved = options.cluster(ALL.len()).unwrap();
     let three = Three::of(moved, three.dir);
     let is_held = || (hold(&three) == "relocated").then_some(());
@@ -216,21 +322,9 @@ fn a_relocated_cluster_holds_deletions_until_an_operator_confirms() {
 
 /// Starts a cluster with 500 records in each partition of `plain` and `tiered`, and with the topic `compacted`.
 fn start_with_records() -> Three {
-    start_with_settings(&[])
-}
-
-fn start_with_settings(settings: &[(&str, String)]) -> Three {
     let dir = test_dir();
-    let bucket = format!("file://{}/bucket", dir.path().display());
-    let mut options = tolerant_options(&dir)
-        .with("object_store.url", &bucket)
-        .with("compaction.check_interval", "100ms");
-    for (key, value) in settings {
-        options = options.with(key, value);
-    }
-
-    let cluster = options.cluster(ALL.len());
-    let three = Three::of(cluster.expect("three nodes"), dir);
+    let bucket = bucket_of(&dir);
+    let three = start_three(dir, &bucket);
     let bootstrap = three.cluster.bootstrap();
     let create = ["create", &bootstrap, "compacted"];
     drive("create", python("compacted_confluent.py").args(create));
@@ -240,8 +334,64 @@ fn start_with_settings(settings: &[(&str, String)]) -> Three {
     three
 }
 
-fn bucket_of(three: &Three) -> String {
-    format!("file://{}/bucket", three.dir.path().display())
+fn start_three(dir: TestDir, bucket: &str) -> Three {
+    let options = tolerant_options(&dir)
+        .with("object_store.url", bucket)
+        .with("tier.check_interval", "100ms")
+        .with("compaction.check_interval", "100ms");
+    Three::of(options.cluster(ALL.len()).expect("three nodes"), dir)
+}
+
+fn start_one(bucket: &TestDir) -> Broker {
+    let dir = test_dir();
+    let options = tolerant_options(&dir)
+        .with("object_store.url", &bucket_of(bucket))
+        .with("group.initial_rebalance_delay", "0ms")
+        .with("retention.check_interval", "100ms")
+        .with("tier.check_interval", "100ms");
+    Broker::of(options.start().unwrap(), dir)
+}
+
+fn bucket_of(dir: &TestDir) -> String {
+    format!("file://{}/bucket", dir.path().display())
+}
+
+fn directory_of(address: &str) -> PathBuf {
+    PathBuf::from(address.strip_prefix("file://").expect("a directory"))
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn create_user(three: &Three, name: &str) {
+    let password = three.dir.path().join("password");
+    fs::write(&password, "correct horse battery").unwrap();
+    let password = password.display().to_string();
+    three.data(&[
+        "user",
+        "create",
+        name,
+        "--password-file",
+        &password,
+        "--yes",
+        "-o",
+        "json",
+    ]);
+}
+
+/// Returns lines of about 1 KiB, each with a key.
+fn random_records(seed: u64, mib: u64) -> String {
+    let mut random = Random(seed);
+    let mut lines = String::new();
+    for number in 0..mib * 1024 {
+        lines.push_str(&format!("{number}:"));
+        for _ in 0..64 {
+            lines.push_str(&format!("{:016x}", random.draw()));
+        }
+        lines.push('\n');
+    }
+    lines
 }
 
 fn client(arguments: &[&str]) {
@@ -255,43 +405,13 @@ fn compacted(three: &Three, verb: &str, bootstrap: &str, more: &[&str]) {
 }
 
 /// Returns the backup's address.
-fn back_up(three: &Three) -> String {
-    let result = three.data(&["backup", "now", "--yes", "-o", "json"]);
+fn back_up(node: &Node) -> String {
+    let result = run_json(node, &["backup", "create", "--yes"]).data();
     result["address"].as_str().expect("an address").to_owned()
 }
 
 fn backup_status(three: &Three) -> Value {
     three.run(&["backup", "status", "-o", "json"]).json()["data"].clone()
-}
-
-fn missing_offsets(three: &Three) -> i64 {
-    let status = backup_status(three);
-    let partitions = status["partitions"].as_array().expect("partitions").iter();
-    let offset = |partition: &Value, name: &str| partition[name].as_i64().expect("an offset");
-    let missing = partitions.map(|it| offset(it, "end_offset") - offset(it, "uploaded_offset"));
-    missing.sum()
-}
-
-/// Restores node 1 of a new cluster.
-fn restore(three: &Three, address: &str, to: &Path, settings: &[&str], flags: &[&str]) -> Value {
-    let mut command = Command::new(server());
-    let (url, _cluster_id) = address.rsplit_once('/').expect("an address");
-    command.args(["--object-store-url", url, "--node-id", "1"]);
-    command.arg("--node-data-dir").arg(to).args(settings);
-    command
-        .args(["restore", "--new-cluster", address])
-        .args(flags);
-
-    let ended = run(&mut command, &three.dir);
-    assert_eq!(ended.code, 0, "{ended:?}");
-    assert!(ended.stderr.contains("plain/0"), "{ended:?}");
-    ended.json()
-}
-
-fn end_of(restoration: &Value, partition: &str) -> Value {
-    let mut offsets = restoration["offsets"].as_array().expect("offsets").iter();
-    let found = offsets.find(|it| it["group"] == partition);
-    found.expect("the partition")["end_offset"].clone()
 }
 
 fn files_below(dir: &Path) -> BTreeSet<PathBuf> {

@@ -103,7 +103,7 @@ fn the_examples_of_the_guide_work() {
 }
 
 /// Mutating requests that even a healthy cluster may legitimately reject.
-const MAY_BE_REJECTED: [&str; 13] = [
+const MAY_BE_REJECTED: &[&str] = &[
     "/v1/backup/upload",
     "/v1/placement/apply",
     "/v1/placement/cancel",
@@ -114,6 +114,7 @@ const MAY_BE_REJECTED: [&str; 13] = [
     "/v1/raft/change-member",
     "/v1/raft/recover",
     "/v1/raft/transfer",
+    "/v1/restores/start",
     "/v1/storage/skip",
     "/v1/transactions/abort",
     "/v1/transactions/describe",
@@ -148,6 +149,8 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
         "/v1/placement/balance-leaders" => ("", r#"{"dry_run":true}"#),
         "/v1/upgrade/finalize" => ("", r#"{"level":1,"dry_run":true}"#),
         "/v1/topics/create" => ("", r#"{"name":"fresh","configs":{"retention.ms":"1"}}"#),
+        "/v1/restores/start" => ("", r#"{"address":"file:///nowhere","dry_run":true}"#),
+        "/v1/restores/resume-retention" => ("", r#"{"all":true,"dry_run":true}"#),
         "/v1/topics/add-partitions" => ("", r#"{"name":"orders","total":2}"#),
         "/v1/topics/delete" => ("", r#"{"name":"orders","dry_run":true}"#),
         "/v1/configs/alter" => ("", r#"{"topic":"orders","set":{"retention.ms":"1000000"}}"#),

@@ -220,12 +220,20 @@ pub(crate) fn await_finding(three: &Three, nodes: &[usize], code: &str) -> Vec<V
 }
 
 pub(crate) fn run_ctl(node: &Node, arguments: &[&str]) {
+    let ended = run_on_node(node, arguments);
+    assert_eq!(ended.code, 0, "{ended:?}");
+}
+
+pub(crate) fn run_json(node: &Node, arguments: &[&str]) -> Ended {
+    run_on_node(node, &[arguments, &["-o", "json"]].concat())
+}
+
+fn run_on_node(node: &Node, arguments: &[&str]) -> Ended {
     let home = test_dir();
     let admin = node.admin_address().unwrap().to_string();
     let mut command = command(&home);
     command.args(["--admin", &admin, "--server", &node.bootstrap()]);
-    let ended = run(command.args(arguments), &home);
-    assert_eq!(ended.code, 0, "{ended:?}");
+    run(command.args(arguments), &home)
 }
 
 /// Runs a verb of `chronikctl upgrade` against a node, with JSON output.

@@ -61,6 +61,8 @@ peer_calls! {
     AbortTransaction(TransactionAbortRequest) -> TransactionAborted(TransactionAborted);
     Storage(StorageStatusRequest) -> Storage(NodeStorage);
     Scrub(ScrubRequest) -> Storage(NodeStorage);
+    Restores(RestoreStatusRequest) -> Restores(NodeRestores);
+    RestoreOffsets(RestoreOffsetsRequest) -> OffsetsRestored(OffsetsRestored);
     BucketProbe(BucketProbeRequest) -> BucketCheck(NodeBucketCheck);
     ListSnapshots(SnapshotListRequest) -> Snapshots(SnapshotNode);
     InspectSnapshot(SnapshotInspectRequest) -> SnapshotContent(SnapshotContent);

@@ -138,6 +138,7 @@ impl ClusterService {
         health::check_tiering(&nodes, &mut health);
         health.warnings.extend(health::check_deletions(&nodes));
         health.warnings.extend(health::check_pools(&nodes));
+        health.warnings.extend(health::check_restores(catalog));
         health::check_advertised(&nodes, &mut health);
         health
             .warnings

@@ -13,6 +13,7 @@ mod node;
 mod placement;
 mod raft;
 mod rebalancer;
+mod restores;
 mod sampler;
 mod security;
 mod snapshots;
@@ -56,6 +57,7 @@ use groups::GroupService;
 use node::NodeService;
 use placement::PlacementService;
 use raft::RaftService;
+use restores::RestoreService;
 use sampler::MetricSampler;
 use security::SecurityService;
 use snapshots::SnapshotService;
@@ -130,6 +132,7 @@ pub(crate) struct AdminServices {
     node: NodeService,
     cluster: ClusterService,
     upgrade: UpgradeService,
+    restores: RestoreService,
     raft: RaftService,
     placement: PlacementService,
     topics: TopicService,
@@ -179,6 +182,13 @@ impl AdminServices {
         let fanout = Arc::new(fanout);
 
         AdminServices {
+            restores: RestoreService::new(
+                fanout.clone(),
+                broker.clone(),
+                shard.clone(),
+                coordinator.clone(),
+                bucket.clone(),
+            ),
             node: NodeService::new(fanout.clone(), broker.clone(), local.clone()),
             cluster: ClusterService::new(fanout.clone(), broker.clone(), peers, events),
             upgrade: UpgradeService::new(fanout.clone(), broker.clone()),
@@ -219,6 +229,7 @@ impl AdminServices {
         node: NodeService,
         cluster: ClusterService,
         upgrade: UpgradeService,
+        restores: RestoreService,
         raft: RaftService,
         placement: PlacementService,
         topics: TopicService,
@@ -239,6 +250,14 @@ impl AdminServices {
     /// Records cluster events and the other nodes' admin addresses until the node stops.
     pub(crate) async fn monitor_cluster(self: Arc<Self>, stopping: watch::Receiver<bool>) {
         self.cluster.monitor(stopping).await;
+    }
+
+    /// Does this node's share of the restores in the catalog until the node stops.
+    pub(crate) async fn run_restores(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        tokio::select! {
+            () = self.restores.run() => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
     }
 
     /// Keeps the metrics of consumer lag current until the node stops.
@@ -325,6 +344,10 @@ impl AdminServices {
             ),
             Request::AbortTransaction(request) => {
                 Response::TransactionAborted(transactions.abort_local(&request).await?)
+            }
+            Request::Restores(_) => Response::Restores(self.restores.status_local().await?),
+            Request::RestoreOffsets(request) => {
+                Response::OffsetsRestored(self.restores.restore_offsets_local(request).await?)
             }
             Request::Storage(_) => Response::Storage(self.storage.status_local().await?),
             Request::Scrub(request) => Response::Storage(self.storage.scrub_local(&request).await?),

@@ -7,6 +7,7 @@ use chronik_admin::v1::groups_server::{Groups, GroupsServer};
 use chronik_admin::v1::node_server::{Node, NodeServer};
 use chronik_admin::v1::placement_server::{Placement, PlacementServer};
 use chronik_admin::v1::raft_server::{Raft, RaftServer};
+use chronik_admin::v1::restores_server::{Restores, RestoresServer};
 use chronik_admin::v1::security_server::{Security, SecurityServer};
 use chronik_admin::v1::snapshots_server::{Snapshots, SnapshotsServer};
 use chronik_admin::v1::storage_server::{Storage, StorageServer};
@@ -61,6 +62,7 @@ pub(super) async fn serve(
         "chronik.admin.v1.Snapshots" => serve!(SnapshotsServer, max_bytes),
         "chronik.admin.v1.Storage" => serve!(StorageServer, max_bytes),
         "chronik.admin.v1.Backup" => serve!(BackupServer, max_bytes),
+        "chronik.admin.v1.Restores" => serve!(RestoresServer, max_bytes),
         "chronik.admin.v1.Security" => serve!(SecurityServer, max_bytes),
         _ => Ok(Status::unimplemented("unknown service").into_http()),
     };

@@ -94,6 +94,17 @@ impl CoordinatorHandle {
         send!(self, request.group.clone(), CommitOffsets(request))
     }
 
+    pub(crate) async fn restore_offsets(
+        &self,
+        request: CommitRequest,
+    ) -> Result<Vec<TopicOutcome>, GroupError> {
+        let group = request.group.clone();
+        match self.send(group, Request::RestoreOffsets(request)).await? {
+            Reply::CommitOffsets(response) => response,
+            other => unreachable!("unexpected reply to RestoreOffsets: {other:?}"),
+        }
+    }
+
     /// This node's leadership of the group's partition, which a transaction enlists before it commits offsets.
     pub(crate) fn leadership(&self, group: &str) -> Result<Leadership, GroupError> {
         self.runtime.leadership(group).map_err(group_error)

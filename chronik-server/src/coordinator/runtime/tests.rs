@@ -89,6 +89,7 @@ fn committing() -> (
         configs: Default::default(),
         defaults: Default::default(),
         owners: Default::default(),
+        restore: None,
     };
 
     let loaded = Loaded {

@@ -242,6 +242,10 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
                 let message = "clients cannot produce to an internal topic".to_owned();
                 reject(data.index, ErrorCode::InvalidTopic, Some(message))
             }
+            Some((topic, _)) if topic.is_restoring() => {
+                let message = "the topic is being restored from a backup".to_owned();
+                reject(data.index, ErrorCode::KafkaStorageError, Some(message))
+            }
             Some((topic, config)) => parameters.check_partition(topic, config, data),
             None => reject(data.index, ErrorCode::UnknownTopicOrPartition, None),
         }));

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId, TopicId};
+use chronik_core::partition::Control;
 use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::tier::{self, Backfill, ChosenReplica, Done, Job, Limits, RecoveredLog};
 use chronik_wal::ObjectSummary;
@@ -73,6 +74,16 @@ pub(crate) enum ReplicaOutcome {
 
 #[derive(Debug)]
 pub(crate) enum TierEvent {
+    /// Describes the local replicas of these partitions, which come from a backup.
+    DescribeRestores {
+        groups: Vec<GroupUid>,
+        reply: oneshot::Sender<Vec<ReplicaRestore>>,
+    },
+    /// A restore has copied the objects that this entry names.
+    Restored {
+        group: GroupUid,
+        control: Box<Control>,
+    },
     Finished {
         replica: ReplicaKey,
         result: Box<Result<Done, String>>,
@@ -146,6 +157,17 @@ pub enum Backup {
 pub(crate) struct Location {
     pub(crate) topic: TopicId,
     prefix: String,
+}
+
+/// How far a local replica of a restored partition is.
+#[derive(Clone, Debug)]
+pub(crate) struct ReplicaRestore {
+    pub(crate) group: GroupUid,
+    pub(crate) is_leader: bool,
+    pub(crate) awaits_restore: bool,
+    /// What it has yet to download to its disk.
+    pub(crate) backfill_bytes: u64,
+    pub(crate) backfill_error: Option<String>,
 }
 
 /// Entries of a manifest whose records are no longer on this node.

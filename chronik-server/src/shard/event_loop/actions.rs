@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
 
-use chronik_core::catalog::{Catalog, Outcome, Topic, TopicOutcome};
+use chronik_core::catalog::{Catalog, Outcome, RestoredLog, Topic, TopicOutcome};
 use chronik_core::election::{self, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
@@ -284,6 +284,7 @@ impl Shard {
                 GroupUid::META,
                 &ReplicaCreation::of_metadata(me, &voters),
                 voters,
+                None,
             );
         }
 
@@ -585,8 +586,9 @@ impl Shard {
             };
             self.host_partition(&new.topic, new.number);
             let partition = &new.topic.partitions[new.number];
-            let is_initial_leader =
-                partition.initial_voters.first().copied() == self.metadata.identity();
+            let is_initial_leader = partition.initial_voters.first().copied()
+                == self.metadata.identity()
+                && new.topic.restored_log(new.number).is_none();
             if !self.replicas.contains(partition.group) {
                 self.metadata.stop_waiting_for_leader(partition.group);
             } else if is_initial_leader && new.is_first_time {
@@ -710,7 +712,12 @@ impl Shard {
 
         if !self.replicas.contains(group) {
             match self.plan_creation(me, topic, number) {
-                Some(creation) => self.create_replica(group, &creation, partition.replicas.clone()),
+                Some(creation) => self.create_replica(
+                    group,
+                    &creation,
+                    partition.replicas.clone(),
+                    topic.restored_log(number),
+                ),
                 None => _ = self.metadata.register_group(group),
             }
         }
@@ -819,12 +826,21 @@ impl Shard {
 
     /// Creates a local replica and queues its creation record. On a restored node it starts with the state from the
     /// snapshot. `nodes` is the order in which the nodes are preferred as leader.
-    fn create_replica(&mut self, group: GroupUid, creation: &ReplicaCreation, nodes: Vec<NodeId>) {
+    fn create_replica(
+        &mut self,
+        group: GroupUid,
+        creation: &ReplicaCreation,
+        nodes: Vec<NodeId>,
+        backup: Option<RestoredLog>,
+    ) {
         let settings = self.settings.group_settings(group, creation.replica);
         let initial = self
             .restored
             .take(&settings)
-            .unwrap_or_else(|| creation.initial_state(&settings));
+            .unwrap_or_else(|| match backup {
+                Some(log) => creation.state_after_backup(log, &settings),
+                None => creation.initial_state(&settings),
+            });
         self.log
             .write_creation(group, creation, initial.start, initial.records);
 

@@ -5,13 +5,14 @@
 //! gets the members and the log from the leader.
 
 use bytes::Bytes;
-use chronik_core::catalog::{Catalog, Topic};
+use chronik_core::catalog::{Catalog, RestoredLog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
-use chronik_core::partition::Restore;
-use chronik_core::raft::{RaftGroup, Settings as GroupSettings, Stored};
+use chronik_core::partition::{Log, Restore};
+use chronik_core::raft::{self, Install, Members, RaftGroup, Settings as GroupSettings, Stored};
 use chronik_core::wire::{Reader, WireError, Writer};
 use chronik_wal::{Record, Trim};
 
+use super::restored_state::state_from_snapshot;
 use super::{MetadataReplica, PartitionReplica, State};
 
 /// The contents of a group's `GroupCreate` record, from which the group can be built before the catalog is known.
@@ -126,6 +127,29 @@ impl ReplicaCreation {
             start,
             records: Vec::new(),
         }
+    }
+
+    /// Creates a replica of a partition that continues a backup. All initial voters start from the same Raft snapshot.
+    pub(crate) fn state_after_backup(
+        &self,
+        restored: RestoredLog,
+        settings: &GroupSettings,
+    ) -> InitialState {
+        if self.voters.is_empty() {
+            return self.initial_state(settings);
+        }
+
+        let log = Log::awaiting_restore(restored.start_offset, restored.end_offset);
+        let install = Install {
+            trim: raft::Trim {
+                index: restored.last_index,
+                term: restored.last_term,
+            },
+            members: Members::of_voters(self.voters.iter().map(|voter| voter.0).collect()),
+            members_as_of: restored.last_index,
+            state: log.snapshot(restored.last_index),
+        };
+        state_from_snapshot(&install, restored.term, settings)
     }
 
     pub(crate) fn encode(&self) -> Bytes {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::{Log, Restore};
-use chronik_core::raft::{HardState, RaftGroup, Settings as GroupSettings, Stored};
+use chronik_core::raft::{HardState, Install, RaftGroup, Settings as GroupSettings, Stored};
 use chronik_core::shard::ShardId;
 use chronik_core::wire::WireError;
 use chronik_wal::{Kind, Record};
@@ -70,7 +70,7 @@ impl RestoredState {
     /// Removes the part of a group, if there is one, and builds its replica.
     pub(crate) fn take(&mut self, settings: &GroupSettings) -> Option<InitialState> {
         let part = self.parts.remove(&settings.uid)?;
-        Some(initial_state(&part, settings))
+        Some(state_from_snapshot(&part.install, part.term, settings))
     }
 
     pub(crate) fn catalog(&self) -> Option<Catalog> {
@@ -79,12 +79,16 @@ impl RestoredState {
     }
 }
 
-fn initial_state(part: &Part, settings: &GroupSettings) -> InitialState {
-    let group = part.group;
-    let install = &part.install;
+/// Builds a replica that starts with a valid Raft snapshot, and has seen the elections up to `term`.
+pub(super) fn state_from_snapshot(
+    install: &Install,
+    term: u64,
+    settings: &GroupSettings,
+) -> InitialState {
+    let group = settings.uid;
     // This replica has not voted in any term.
     let hard_state = HardState {
-        term: part.term.max(install.trim.term),
+        term: term.max(install.trim.term),
         vote: 0,
         commit: install.trim.index,
     };

@@ -75,9 +75,10 @@ const RESERVE_PERCENT: u64 = 10;
 /// After a search has failed, the bucket counts as unavailable for this long.
 const SEARCH_OUTAGE: Duration = Duration::from_secs(10);
 
-/// Whether the recovery of a partition of this topic looks into the bucket.
+/// Whether the recovery of a partition of this topic looks into the bucket. During a restore the bucket has only some
+/// of the objects, and the new leader goes on copying instead.
 pub(crate) fn recovers_from_bucket(topic: &Topic, catalog: &Catalog) -> bool {
-    !topic.internal && catalog.bucket.marker().is_some()
+    !topic.internal && !topic.is_restoring() && catalog.bucket.marker().is_some()
 }
 
 impl ReplicaJobs {
@@ -103,6 +104,11 @@ impl ReplicaJobs {
     pub(super) fn error(&self) -> Option<String> {
         let mut states = self.states.values();
         let failure = states.find_map(|state| state.failure.as_ref())?;
+        Some(failure.reason.clone())
+    }
+
+    pub(super) fn error_of(&self, group: GroupUid) -> Option<String> {
+        let failure = self.states.get(&group)?.failure.as_ref()?;
         Some(failure.reason.clone())
     }
 

@@ -2,6 +2,9 @@
 
 mod allow_deletions;
 mod now;
+mod restore;
+mod restore_status;
+mod resume_retention;
 mod status;
 
 use clap::Subcommand;
@@ -28,6 +31,21 @@ pub(crate) enum Backup {
         after_help = "Examples:\n  chronikctl backup allow-deletions --dry-run\n  chronikctl backup allow-deletions"
     )]
     AllowDeletions(allow_deletions::Args),
+    /// Restores a backup into this empty cluster, or single topics beside the others, and waits; exits 10 if not complete
+    #[command(
+        after_help = "Examples:\n  chronikctl backup restore s3://logs/prod/CLUSTERID/HISTORYID --dry-run\n  chronikctl backup restore s3://logs/prod/CLUSTERID/HISTORYID --topic orders\n  chronikctl backup restore s3://logs/prod/CLUSTERID/HISTORYID --backup 1795287340123 --topic orders --as orders-old"
+    )]
+    Restore(restore::Args),
+    /// Shows how far restores are, and the restored topics whose retention is paused
+    #[command(
+        after_help = "Examples:\n  chronikctl backup restore-status\n  chronikctl backup restore-status -o json"
+    )]
+    RestoreStatus,
+    /// Lets the retention of restored topics delete records
+    #[command(
+        after_help = "Examples:\n  chronikctl backup resume-retention --all --dry-run\n  chronikctl backup resume-retention --topic orders"
+    )]
+    ResumeRetention(resume_retention::Args),
 }
 
 pub(crate) async fn run(session: &Session, backup: &Backup) -> Result<Report, Failure> {
@@ -35,5 +53,8 @@ pub(crate) async fn run(session: &Session, backup: &Backup) -> Result<Report, Fa
         Backup::Now(args) => now::run(session, args).await,
         Backup::Status(args) => status::run(session, args).await,
         Backup::AllowDeletions(args) => allow_deletions::run(session, args).await,
+        Backup::Restore(args) => restore::run(session, args).await,
+        Backup::RestoreStatus => restore_status::run(session).await,
+        Backup::ResumeRetention(args) => resume_retention::run(session, args).await,
     }
 }

@@ -95,6 +95,8 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         FindingCode::ObjectsLost,
         FindingCode::ReplicasDiscarded,
         FindingCode::ReplicasIncomplete,
+        FindingCode::Restoring,
+        FindingCode::RetentionPaused,
         FindingCode::ZoneLossNotTolerated,
         FindingCode::VotersInObserverZone,
         FindingCode::ObserversMissing,

@@ -4,7 +4,7 @@
 
 use super::{
     Catalog, CatalogError, Command, Outcome, PartitionRecovery, TopicOutcome, configs, lifecycle,
-    membership, reassignment, recovery, restore_cluster, upgrade, zones,
+    membership, reassignment, recovery, restore, restore_cluster, upgrade, zones,
 };
 use crate::ids::{ClusterHistory, NodeId};
 
@@ -150,6 +150,7 @@ impl Catalog {
                 return Ok(Outcome::Security(self.security.apply(id, change)?));
             }
             Command::ChangeBucket(change) => self.bucket.apply(change),
+            Command::ChangeRestore(change) => return restore::change_restore(self, change),
             Command::TakeProducerIds { count } => {
                 let first = self.next_producer_id;
                 self.next_producer_id += i64::from(count);

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::group_config::GroupChanges;
 use super::zones::Zoning;
-use super::{BucketChange, Node, NodeVersion, Owner, PartitionRecovery};
+use super::{BucketChange, Node, NodeVersion, Owner, PartitionRecovery, RestoreChange};
 use crate::feature::{Feature, FeatureLevel, LevelRange};
 use crate::ids::{HistoryId, NodeId, ReplicaId, TopicId};
 use crate::security::{Founding, SecurityChange};
@@ -129,6 +129,7 @@ pub enum Command {
         incarnation: u64,
         replaces: u64,
     },
+    ChangeRestore(RestoreChange),
 }
 
 /// Reassignments that start together. Those planned for a specific assignment start only if all their preconditions
@@ -255,6 +256,7 @@ impl Command {
             | Command::SetThrottle { .. }
             | Command::PauseReassignments { .. }
             | Command::SetMetaVoters { .. }
+            | Command::ChangeRestore(_)
             | Command::ChangeSecurity { .. }
             | Command::ChangeBucket(_) => None,
             Command::TestUpgrade => Some(Feature::TestCommand),

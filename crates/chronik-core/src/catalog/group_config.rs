@@ -74,6 +74,15 @@ impl GroupConfigs {
         self.by_group.bytes()
     }
 
+    /// Adds the groups of a backup that override nothing here.
+    pub(super) fn add_missing(&mut self, backup: &GroupConfigs) {
+        for (group, entry) in backup.by_group.entries() {
+            if !self.by_group.entries().contains_key(group) {
+                self.by_group.insert(group.clone(), entry.clone());
+            }
+        }
+    }
+
     /// A group is charged to the user who set its first override.
     pub(super) fn apply(&mut self, owner: &Owner, group: &str, changes: GroupChanges) {
         let mut entry = self.by_group.remove(group).unwrap_or_else(|| Owned {

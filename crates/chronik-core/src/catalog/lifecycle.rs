@@ -44,6 +44,7 @@ pub(super) fn create_topic(
         partitions: plan_partitions(catalog, new.partitions),
         configs,
         owners: TopicOwners::new(owner),
+        restore: None,
         defaults,
     };
     if !topic.internal {

@@ -12,6 +12,7 @@
 //! | `owner`, `capacity` | who is charged for an entry, and how large the catalog and each user's share may grow |
 //! | `membership`, `upgrade` | the rules of the commands for nodes |
 //! | `recovery`, `restore_cluster` | continuing after the loss of a majority, or of the whole cluster |
+//! | `restore` | topics that are restored from a backup into the running cluster |
 //! | [`name`], [`topic_config`], `tiering` | which topic names and configs are valid |
 
 mod apply;
@@ -31,6 +32,7 @@ mod outcome;
 mod owner;
 mod reassignment;
 mod recovery;
+mod restore;
 mod restore_cluster;
 mod state;
 pub(crate) mod tiering;
@@ -59,6 +61,10 @@ pub use node::Node;
 pub use outcome::{CatalogError, Outcome, TopicOutcome};
 pub use owner::{Owner, TopicOwners};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
+pub use restore::{
+    NewRestore, RestoreChange, RestorePhase, RestoreSource, RestoredLog, RestoredSettings,
+    RestoredTopic, TopicRestore,
+};
 pub use state::Catalog;
 pub use tiering::InvalidTiering;
 pub use topic::{Configs, Partition, Topic};

@@ -34,3 +34,8 @@ pub fn check(name: &str) -> Result<(), InvalidTopicName> {
         None => Ok(()),
     }
 }
+
+/// Whether the name is that of an internal topic. One that differs only in '.' and '_' would block that topic too.
+pub fn is_reserved(name: &str) -> bool {
+    [CONSUMER_OFFSETS, TRANSACTION_STATE].contains(&name.replace('.', "_").as_str())
+}

@@ -26,6 +26,7 @@ pub(super) fn restore_catalog(
     let mut rotation = 0;
     for topic in old.topics.values() {
         let mut topic = Topic::clone(topic);
+        topic.restore = None;
         for partition in &mut topic.partitions {
             rotation += 1;
             let replicas = assign_replicas(partition, nodes, rotation);

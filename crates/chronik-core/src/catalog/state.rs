@@ -211,6 +211,19 @@ impl Catalog {
         partition.is_reassigning() && self.paused.contains(&partition.reassigned_at)
     }
 
+    pub(crate) fn next_producer_id(&self) -> i64 {
+        self.next_producer_id
+    }
+
+    /// Whether a restore still reads a backup with this id. Ids are times, so those of two addresses rarely agree.
+    pub fn is_restoring_from(&self, backup_id: u64) -> bool {
+        self.topics
+            .values()
+            .filter(|topic| topic.is_restoring())
+            .filter_map(|topic| topic.restore.as_ref())
+            .any(|restore| restore.source.backup_id == backup_id)
+    }
+
     /// The id that the next partition gets; all existing ones are lower.
     pub fn next_group(&self) -> GroupUid {
         GroupUid(self.next_uid)

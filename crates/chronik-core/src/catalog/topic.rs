@@ -5,9 +5,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::TopicOwners;
 use super::topic_config::definition;
 use super::zones::OBSERVER_MAX_LAG;
+use super::{RestorePhase, RestoredLog, TopicOwners, TopicRestore};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::wire::encoded_len;
 
@@ -31,6 +31,8 @@ pub struct Topic {
     #[serde(with = "crate::wire::as_sequence")]
     pub configs: Configs,
     pub owners: TopicOwners,
+    /// Set if the topic was created from a backup.
+    pub restore: Option<Arc<TopicRestore>>,
     /// A shared copy of the cluster's topic defaults, so that a topic alone gives its settings; empty in an internal topic.
     #[serde(skip)]
     pub defaults: Configs,
@@ -66,6 +68,23 @@ impl Topic {
         value.map(|value| &**value)
     }
 
+    /// It is [`RestorePhase::Done`] for a topic that does not come from a backup.
+    pub fn restore_phase(&self) -> RestorePhase {
+        self.restore
+            .as_ref()
+            .map_or(RestorePhase::Done, |restore| restore.phase)
+    }
+
+    /// Whether it still depends on the backup that it comes from.
+    pub fn is_restoring(&self) -> bool {
+        self.restore_phase() <= RestorePhase::Records
+    }
+
+    /// Returns where the log of a partition begins, if it comes from a backup.
+    pub fn restored_log(&self, number: usize) -> Option<RestoredLog> {
+        self.restore.as_ref()?.logs.get(number).copied()
+    }
+
     /// The lowest replication factor among its partitions.
     pub fn replication_factor(&self) -> Option<usize> {
         self.partitions
@@ -83,7 +102,8 @@ impl Topic {
     /// The same without its partitions.
     pub(super) fn head_bytes(&self) -> usize {
         let configs = config_bytes(&self.configs);
-        TOPIC_FIXED_BYTES + encoded_len(&self.name) + encoded_len(&self.owners) + configs
+        let restore = self.restore.as_ref().map_or(0, encoded_len);
+        TOPIC_FIXED_BYTES + encoded_len(&self.name) + encoded_len(&self.owners) + configs + restore
     }
 
     /// How far an observer may be behind the leader and still serve consumers.

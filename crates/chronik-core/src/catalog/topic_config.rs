@@ -608,11 +608,20 @@ impl LogConfig {
             None
         };
 
+        let is_retention_paused = topic.restore_phase() != super::RestorePhase::Done;
+        let retention = |key: &str| {
+            if is_retention_paused {
+                None
+            } else {
+                u64::try_from(long(key)).ok()
+            }
+        };
+
         LogConfig {
             deletes: has_policy("delete"),
             compaction,
-            retention_ms: u64::try_from(long("retention.ms")).ok(),
-            retention_bytes: u64::try_from(long("retention.bytes")).ok(),
+            retention_ms: retention("retention.ms"),
+            retention_bytes: retention("retention.bytes"),
             max_message_bytes: long("max.message.bytes").min(MAX_BATCH_BYTES) as u32,
             min_insync_replicas: if topic.config("min.insync.replicas").is_some() {
                 Some(long("min.insync.replicas") as u32)

@@ -144,7 +144,7 @@ impl Pass {
             Control::Trim { .. } | Control::Keep { .. } => false,
             Control::Open(open) => !self.transactions.needs_open_entry(open.first_offset),
             Control::Settled { below } => !self.transactions.needs_settled_entry(*below),
-            Control::ExpireProducers(_) | Control::Manifest { .. } => true,
+            Control::ExpireProducers(_) | Control::Manifest { .. } | Control::Restored(_) => true,
         }
     }
 

@@ -16,6 +16,7 @@ use super::message::{
     CommitRequest, CommittedPartition, Enlistment, MemberRef, Reply, TopicOutcome,
 };
 use super::records::{OffsetKey, OffsetValue, Record, TEXT_BYTES_MAX};
+use crate::catalog::RestorePhase;
 use crate::coordinator::Ticket;
 
 /// The record of each offset has a copy of the group id. With an id longer than this, the copies of one commit must fit
@@ -60,6 +61,33 @@ pub(super) fn commit(
     groups.advance(context, &request.group);
 }
 
+/// Commits the offsets of a backup. A request that comes late is refused, because consumers may have moved on since.
+pub(super) fn restore(
+    groups: &mut Groups,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: CommitRequest,
+) {
+    if !is_for_restored_topics(context, &request) {
+        let error = GroupError::CoordinatorLoadInProgress;
+        return context.reply(ticket, Reply::CommitOffsets(Err(error)));
+    }
+    commit(groups, context, ticket, request, None);
+}
+
+pub(super) fn awaits_restored_offsets(context: &Context<'_>, topic: &str) -> bool {
+    let topic = context.catalog.topic(topic);
+    topic.is_some_and(|topic| topic.restore_phase() == RestorePhase::Offsets)
+}
+
+fn is_for_restored_topics(context: &Context<'_>, request: &CommitRequest) -> bool {
+    let topics = &request.topics;
+    !topics.is_empty()
+        && topics
+            .iter()
+            .all(|topic| awaits_restored_offsets(context, &topic.topic))
+}
+
 fn check(groups: &Groups, request: &CommitRequest) -> Result<(), GroupError> {
     if request.group.len() > TEXT_BYTES_MAX {
         return Err(GroupError::InvalidGroupId);
@@ -95,6 +123,11 @@ fn check_commit(
     // Before KIP-447, a producer knew nothing about the group's members.
     let is_anonymous = kind == CommitKind::Transactional && request.member == MemberRef::default();
     if request.generation < 0 && (is_anonymous || matches!(group.phase, Phase::Empty)) {
+        return Ok(());
+    }
+
+    // No member has been able to fetch an offset of such a topic, so none is disturbed.
+    if request.generation < 0 && is_for_restored_topics(context, request) {
         return Ok(());
     }
 

@@ -287,12 +287,17 @@ impl Coordinator {
                 }
                 commit::commit(groups, context, ticket, request, Some(enlistment))
             }
+            Request::RestoreOffsets(request) => commit::restore(groups, context, ticket, request),
             Request::EndTransaction(end) => {
                 self.waiting
                     .append_marker(self.appends.next_token(), ticket, end, out)
             }
             Request::FetchOffsets(request) => match fetch::check_member(groups, &request) {
                 Err(error) => context.reply(ticket, Reply::FetchOffsets(Err(error))),
+                Ok(()) if fetch::awaits_restore(context, &request) => {
+                    let error = GroupError::CoordinatorLoadInProgress;
+                    context.reply(ticket, Reply::FetchOffsets(Err(error)))
+                }
                 Ok(()) if fetch::must_wait(groups, &request) => {
                     self.waiting
                         .delay_fetch(self.appends.last_token(), ticket, request)

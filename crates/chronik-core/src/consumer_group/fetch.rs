@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::commit::awaits_restored_offsets;
 use super::coordinator::Context;
 use super::deleted_topics::is_stale;
 use super::error::GroupError;
@@ -20,6 +21,12 @@ pub(super) fn check_member(groups: &Groups, request: &FetchRequest) -> Result<()
         (Some(Phase::Modern(modern)), Some((id, epoch))) => modern.check_fetch(id, *epoch),
         _ => Ok(()),
     }
+}
+
+/// Whether the fetch names a topic whose offsets are yet to come from a backup.
+pub(super) fn awaits_restore(context: &Context<'_>, request: &FetchRequest) -> bool {
+    let mut topics = request.topics.iter().flatten();
+    topics.any(|(name, _)| awaits_restored_offsets(context, name))
 }
 
 /// Whether the fetch requires stable offsets, and commits of its group are in flight.

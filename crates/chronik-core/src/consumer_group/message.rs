@@ -24,6 +24,8 @@ pub enum Request {
     CommitOffsets(CommitRequest),
     /// The offsets stay pending until the transaction ends. The reply is that of `CommitOffsets`.
     CommitTransactionalOffsets(CommitRequest, Enlistment),
+    /// Commits the offsets of a backup, also while the group has members. The reply is that of `CommitOffsets`.
+    RestoreOffsets(CommitRequest),
     EndTransaction(End),
     FetchOffsets(FetchRequest),
     DeleteOffsets(DeleteOffsetsRequest),

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::manifest::Change;
+use super::restored::RestoredRecords;
 use crate::transaction::{ProducerEpoch, Serial};
 use crate::wire::{Reader, WireError, Writer};
 
@@ -26,6 +27,8 @@ pub enum Control {
     Open(Open),
     /// No replica holds an aborted record below this offset, so the aborted list and the markers there may go.
     Settled { below: i64 },
+    /// Gives a log that awaits its restore the records of a backup. It has no effect on any other log.
+    Restored(Box<RestoredRecords>),
 }
 
 /// The beginning of a transaction in a partition.
@@ -76,6 +79,7 @@ const EXPIRE_PRODUCERS: u8 = 3;
 const MANIFEST: u8 = 4;
 const OPEN: u8 = 5;
 const SETTLED: u8 = 6;
+const RESTORED: u8 = 7;
 
 impl Control {
     /// Returns whether an entry's bytes are a control entry rather than batches.
@@ -87,7 +91,10 @@ impl Control {
     pub fn offset(&self) -> i64 {
         match self {
             Control::Trim { offset } | Control::Keep { offset, .. } => *offset,
-            Control::ExpireProducers(_) | Control::Open(_) | Control::Settled { .. } => 0,
+            Control::ExpireProducers(_)
+            | Control::Open(_)
+            | Control::Settled { .. }
+            | Control::Restored(_) => 0,
             Control::Manifest { start_offset, .. } => *start_offset,
         }
     }
@@ -109,6 +116,7 @@ impl Control {
             } => change.encode(out.u8(MANIFEST).i64(*start_offset)),
             Control::Open(open) => open.encode(out.u8(OPEN)),
             Control::Settled { below } => out.u8(SETTLED).i64(*below),
+            Control::Restored(records) => records.encode(out.u8(RESTORED)),
         };
 
         out.finish()
@@ -142,6 +150,7 @@ impl Control {
             SETTLED => Control::Settled {
                 below: input.i64()?,
             },
+            RESTORED => Control::Restored(Box::new(RestoredRecords::decode(&mut input)?)),
             other => return Err(input.unknown("control entry type", other.into())),
         };
         input.end()?;

@@ -12,6 +12,7 @@ use super::control::Control;
 use super::manifest::{Change, Manifest, Object};
 use super::producers::{BatchMetadata, LastMarker, Producers, SequenceError, Undo, Verdict};
 use super::replica::TransactionError;
+use super::restored::RestoredRecords;
 use super::transactions::{TransactionScan, Transactions};
 use crate::raft::Trim;
 use crate::wire::{Reader, WireError, Writer};
@@ -39,6 +40,8 @@ pub struct Log {
     manifest: Manifest,
     /// Entries up to this index do not change the manifest: a snapshot already included them.
     manifest_as_of: u64,
+    /// The records before the local start are in a backup, and no [`Control::Restored`] is committed yet.
+    awaits_restore: bool,
     /// Entries that are appended and not yet committed.
     uncommitted: VecDeque<Appending>,
     /// Batches that are recorded and whose entry has no index yet.
@@ -98,8 +101,30 @@ pub enum Rejected {
 
 const STATE_VERSION: u8 = 7;
 const SNAPSHOT_VERSION: u8 = 6;
+/// Stands in an encoded log where 0 or 1 otherwise says whether a manifest follows.
+const AWAITS_RESTORE: u8 = 2;
 
 impl Log {
+    /// The initial log of a partition that is restored from a backup with these offsets.
+    pub fn awaiting_restore(start_offset: i64, end_offset: i64) -> Log {
+        Log {
+            start_offset,
+            awaits_restore: start_offset < end_offset,
+            ..Log::without_records(end_offset, None, None)
+        }
+    }
+
+    pub fn awaits_restore(&self) -> bool {
+        self.awaits_restore
+    }
+
+    /// Whether it awaits its restore, and the entry for that is not even appended.
+    pub fn lacks_restored_entry(&self) -> bool {
+        let mut entries = self.uncommitted.iter();
+        self.awaits_restore
+            && !entries.any(|entry| matches!(entry.control, Some(Control::Restored(_))))
+    }
+
     /// The log start offset, over the local disk and the bucket.
     pub fn start_offset(&self) -> i64 {
         self.start_offset
@@ -288,7 +313,7 @@ impl Log {
             None
         };
 
-        // These two commands take effect when they are appended, not when they are committed. Each replica learns of a
+        // These commands take effect when they are appended, not when they are committed. Each replica learns of a
         // commit at a different point among the batches that follow, so their producer states would diverge.
         match control {
             _ if index <= self.producers_as_of => {}
@@ -296,6 +321,9 @@ impl Log {
                 undo.push(self.producers.expire(expiry, &self.transactions))
             }
             Some(Control::Open(open)) => self.transactions.begin(index, open),
+            Some(Control::Restored(ref records)) if self.lacks_restored_entry() => {
+                self.transactions = records.transactions.clone();
+            }
             _ => {}
         }
 
@@ -345,6 +373,10 @@ impl Log {
         }
 
         self.transactions.truncate(index);
+        if self.lacks_restored_entry() {
+            self.transactions = Transactions::default();
+        }
+
         let last = self.uncommitted.back();
         self.end_offset = last.map_or(self.high_watermark, |entry| entry.end_offset);
     }
@@ -571,6 +603,9 @@ impl Log {
         let mut transactions = self.transactions.clone();
         transactions.truncate(producers_as_of.saturating_add(1));
         transactions.commit(producers_as_of);
+        if self.awaits_restore {
+            transactions = Transactions::default();
+        }
 
         let mut producers = self.producers.clone();
         let uncommitted = self.uncommitted.iter().rev();
@@ -711,9 +746,12 @@ impl Log {
         out: &mut Writer,
     ) {
         let has_manifest = !self.manifest.is_unused();
-        out.u8(has_manifest.into());
         if has_manifest {
-            self.manifest.encode(out.u64(manifest_as_of));
+            self.manifest.encode(out.u8(1).u64(manifest_as_of));
+        } else if self.awaits_restore {
+            out.u8(AWAITS_RESTORE);
+        } else {
+            out.u8(0);
         }
 
         let has_transactions = !transactions.is_unused();
@@ -724,9 +762,13 @@ impl Log {
     }
 
     fn decode_optional_parts(&mut self, input: &mut Reader<'_>) -> Result<(), WireError> {
-        if input.u8()? != 0 {
-            self.manifest_as_of = input.u64()?;
-            self.manifest = Manifest::decode(input)?;
+        match input.u8()? {
+            0 => {}
+            AWAITS_RESTORE => self.awaits_restore = true,
+            _ => {
+                self.manifest_as_of = input.u64()?;
+                self.manifest = Manifest::decode(input)?;
+            }
         }
         if input.u8()? != 0 {
             self.transactions = Transactions::decode(input)?;
@@ -759,6 +801,7 @@ impl Log {
         if index > self.manifest_as_of {
             match &control {
                 Control::Manifest { change, .. } => _ = self.manifest.apply(offset, change),
+                Control::Restored(records) => self.apply_restored(records),
                 _ => self.manifest.trim(offset),
             }
         }
@@ -773,6 +816,21 @@ impl Log {
         }
 
         self.trim(offset);
+    }
+
+    fn apply_restored(&mut self, records: &RestoredRecords) {
+        if !self.awaits_restore || records.manifest.end().offset > self.high_watermark {
+            return;
+        }
+
+        self.awaits_restore = false;
+        self.manifest = records.manifest.clone();
+
+        let first_own = self.epochs.first().map_or(0, |start| start.epoch);
+        let mut epochs = records.epochs.clone();
+        epochs.retain(|start| start.epoch < first_own);
+        epochs.append(&mut self.epochs);
+        self.epochs = epochs;
     }
 
     fn push(&mut self, entry: Appending) {
@@ -856,14 +914,14 @@ fn decode_kept(input: &mut Reader<'_>) -> Result<Option<(i64, Bytes)>, WireError
     })
 }
 
-fn encode_epochs(epochs: &[EpochStart], out: &mut Writer) {
+pub(super) fn encode_epochs(epochs: &[EpochStart], out: &mut Writer) {
     out.count(epochs.len());
     for start in epochs {
         out.i32(start.epoch).i64(start.offset);
     }
 }
 
-fn decode_epochs(input: &mut Reader<'_>) -> Result<Vec<EpochStart>, WireError> {
+pub(super) fn decode_epochs(input: &mut Reader<'_>) -> Result<Vec<EpochStart>, WireError> {
     (0..input.count(12)?)
         .map(|_| {
             Ok(EpochStart {

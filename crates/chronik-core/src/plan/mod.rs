@@ -6,6 +6,7 @@ pub mod membership;
 pub mod placement;
 pub mod rebalance;
 pub mod recovery;
+pub mod restore;
 pub mod zones;
 
 #[cfg(test)]

@@ -373,6 +373,17 @@ impl Quotas {
         Ok(before != Some(after))
     }
 
+    /// Adds the entities of a backup that have no quota here.
+    pub(super) fn add_missing(&mut self, backup: &Quotas) -> Result<(), SecurityError> {
+        for (entity, values) in backup.iter() {
+            if !self.0.contains_key(entity) {
+                check_capacity("quota entities", self.len(), MAX_ENTRIES)?;
+                self.0.insert(entity.clone(), *values);
+            }
+        }
+        Ok(())
+    }
+
     fn rate(&self, entity: &QuotaEntity, key: QuotaKey) -> Option<f64> {
         self.0.get(entity)?.get(key)
     }

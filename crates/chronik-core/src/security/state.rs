@@ -208,6 +208,43 @@ impl Security {
         Ok(SecurityOutcome::Done)
     }
 
+    /// Adds what a backup has and this cluster lacks. A principal that has a role here is left exactly as it is, so the
+    /// backup can neither lock an administrator out nor log in as one. After an error the caller discards this state.
+    pub(crate) fn add_missing(&mut self, backup: &Security) -> Result<(), SecurityError> {
+        let own_roles = self.roles.clone();
+        self.version += 1;
+        if self.salt_key.expose().is_empty() {
+            self.salt_key = backup.salt_key.clone();
+        }
+
+        for (name, credentials) in &backup.users {
+            if !self.users.contains_key(name) && !own_roles.contains_key(&Principal::user(name)) {
+                check_capacity("users", self.users.len(), MAX_ENTRIES)?;
+                self.users.insert(name.clone(), credentials.clone());
+            }
+        }
+
+        let own_tokens: BTreeSet<_> = self.tokens().map(|token| token.name.clone()).collect();
+        for (hash, token) in &backup.tokens {
+            if !own_tokens.contains(&token.name) && !own_roles.contains_key(&token.principal) {
+                check_capacity("API tokens", self.tokens.len(), MAX_ENTRIES)?;
+                self.tokens.insert(hash.clone(), token.clone());
+            }
+        }
+
+        for (principal, role) in backup.roles() {
+            if !own_roles.contains_key(principal) {
+                self.set_role(principal.clone(), Some(role))?;
+            }
+        }
+        for acl in backup.acls.iter() {
+            if !own_roles.contains_key(&acl.principal) {
+                self.create_acl(acl.clone())?;
+            }
+        }
+        self.quotas.add_missing(&backup.quotas)
+    }
+
     fn alter_users(
         &mut self,
         users: Vec<UserChange>,

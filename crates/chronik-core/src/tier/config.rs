@@ -104,6 +104,7 @@ mod tests {
             partitions: Vec::new(),
             configs: Configs::unit("cleanup.policy".into(), "compact,delete".into()),
             owners: TopicOwners::default(),
+            restore: None,
             defaults: Configs::new(),
         };
         let mut tiered = plain.clone();

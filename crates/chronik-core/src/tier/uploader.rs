@@ -200,6 +200,11 @@ impl Uploader {
             return None;
         }
 
+        // A sweep would take the objects that a restore is copying for orphans.
+        if context.log.awaits_restore() {
+            return None;
+        }
+
         // A leader serves once it has committed an entry of its own term. Until then its log may hold changes of earlier
         // leaders that the manifest does not show yet, and a sweep would take their objects for orphans.
         let group = context.group;

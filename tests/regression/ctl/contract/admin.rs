@@ -112,6 +112,7 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Groups.Lag" => respond(group_lags()),
         other => match method.service {
             "Backup" => super::backup::handle(cluster, other, request),
+            "Restores" => super::restores::handle(cluster, other, request),
             "Placement" => placement::handle(cluster, other, request),
             "Security" => security::handle(cluster, other, request),
             "Snapshots" => snapshots::handle(cluster, other, request),

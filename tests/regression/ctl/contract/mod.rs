@@ -10,6 +10,7 @@ mod cluster;
 mod environment;
 mod kafka;
 mod placement;
+mod restores;
 mod rules;
 mod security;
 mod snapshots;

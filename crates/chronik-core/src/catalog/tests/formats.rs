@@ -186,6 +186,7 @@ fn commands() -> Vec<Command> {
             incarnation: 1,
             replaces: 2,
         },
+        Command::ChangeRestore(sample_restore()),
         Command::TestUpgrade,
     ]);
 
@@ -196,6 +197,45 @@ fn commands() -> Vec<Command> {
         }
     }
     commands
+}
+
+fn sample_restore() -> RestoreChange {
+    let restore = TopicRestore {
+        source: RestoreSource {
+            address: "s3://logs/a/b".to_owned(),
+            backup_id: 17,
+        },
+        source_id: ORDERS,
+        source_name: "orders".to_owned(),
+        bytes: 4096,
+        phase: RestorePhase::Offsets,
+        skips_damaged: true,
+        logs: vec![RestoredLog {
+            start_offset: 1,
+            end_offset: 9,
+            last_index: 7,
+            last_term: 2,
+            term: 3,
+        }],
+    };
+    let new = NewTopic {
+        name: "restored".to_owned(),
+        id: TopicId([99; 16]),
+        internal: false,
+        partitions: vec![nodes(&[2])],
+        configs: Vec::new(),
+    };
+
+    RestoreChange::Begin(Box::new(NewRestore {
+        topics: vec![RestoredTopic {
+            new,
+            owners: TopicOwners::default(),
+            restore,
+        }],
+        settings: None,
+        next_producer_id: 5,
+        max_partitions: 100,
+    }))
 }
 
 fn full_catalog() -> Catalog {

@@ -1,0 +1,263 @@
+//! Reads a backup, plans its restore, and creates the topics.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chronik_admin::v1::{RestoreStartRequest, RestoreStatus};
+use chronik_admin::{AdminError, Code};
+use chronik_core::catalog::{
+    Catalog, Command, NewRestore, RestoreChange, RestoreSource, RestoredLog, RestoredTopic,
+};
+use chronik_core::ids::TopicId;
+use chronik_core::plan::restore::{
+    RestorePlan, RestoreRefused, Selection, find_begun_backup, plan_restore,
+};
+use chronik_core::tier::backup::{PartitionBackup, Section};
+use futures_util::future::join_all;
+use tracing::info;
+
+use super::status::{COPYING, PLANNED, describe_source};
+use super::{propose_change, view_address};
+use crate::admin::errors::{
+    PROPOSE_TIMEOUT, backup_error, blocked, catching_up, check_cluster, validate,
+};
+use crate::admin::names::plural;
+use crate::broker::{Broker, is_avoided, new_topic_id};
+use crate::bucket::Bucket;
+use crate::remote::backups::{BackupError, StoredBackup};
+
+const CONCURRENT_SECTIONS: usize = 16;
+/// The command may have every partition of a large cluster.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn start_restore(
+    broker: &Broker,
+    bucket: &Bucket,
+    request: RestoreStartRequest,
+) -> Result<RestoreStatus, AdminError> {
+    let view = broker.view();
+    let catalog = &view.catalog;
+    check_cluster(catalog, request.expect.as_ref())?;
+    if !view.is_caught_up {
+        return Err(catching_up());
+    }
+    if bucket.is_default() {
+        let message = "a restore copies the records to this cluster's bucket, so it needs `object_store.url` on every node";
+        return Err(blocked("NO_BUCKET", message).hint("see docs/backup.md"));
+    }
+    if let Some(node) = catalog
+        .members()
+        .find(|node| !catalog.nodes.contains_key(node))
+    {
+        let message = format!("node {node} has not joined yet, and would get none of the replicas");
+        return Err(AdminError::new(Code::NotReady, message).hint("chronikctl wait healthy"));
+    }
+
+    let source = view_address(bucket, &request.address)?;
+    let address = source.address().to_string();
+    let backup_id = choose_backup(catalog, &address, &request);
+    let backup = StoredBackup::open(&source, backup_id)
+        .await
+        .map_err(backup_error)?;
+    let old_catalog = backup.load_catalog().await.map_err(backup_error)?;
+
+    let selection = Selection {
+        source: RestoreSource {
+            address,
+            backup_id: backup.root().id,
+        },
+        topics: request.topics.clone(),
+        new_name: request.new_name.clone(),
+        max_partitions: broker.settings().max_partitions,
+    };
+    let mut plan = plan_restore(
+        catalog,
+        &old_catalog,
+        &selection,
+        is_avoided(&view),
+        new_topic_id,
+    )
+    .map_err(|refused| refusal_error(&refused, &selection.source))?;
+    load_logs(&backup, &mut plan.restore.topics)
+        .await
+        .map_err(backup_error)?;
+    for topic in &mut plan.restore.topics {
+        topic.restore.skips_damaged = request.skip_damaged;
+    }
+
+    let begin = RestoreChange::Begin(Box::new(plan.restore.clone()));
+    validate(catalog, Command::ChangeRestore(begin))?;
+    let mut status = describe_plan(catalog, &plan, &selection.source);
+    if request.dry_run {
+        return Ok(status);
+    }
+
+    if request.skip_damaged && !plan.begun.is_empty() {
+        propose_change(
+            broker,
+            RestoreChange::SkipDamaged(plan.begun),
+            PROPOSE_TIMEOUT,
+        )
+        .await?;
+    }
+    if !plan.restore.topics.is_empty() || plan.restore.settings.is_some() {
+        create_topics(broker, plan.restore).await?;
+        info!(
+            request = request.request_id,
+            address = selection.source.address,
+            backup = selection.source.backup_id,
+            "restore of a backup started by an operator"
+        );
+    }
+
+    for topic in &mut status.topics {
+        topic.phase = COPYING.to_owned();
+    }
+    status.catalog_version = broker.view().catalog.version;
+    Ok(status)
+}
+
+/// `None` stands for the newest backup.
+fn choose_backup(catalog: &Catalog, address: &str, request: &RestoreStartRequest) -> Option<u64> {
+    let names = match &request.new_name {
+        Some(name) => std::slice::from_ref(name),
+        None => request.topics.as_slice(),
+    };
+    request
+        .backup_id
+        .or_else(|| find_begun_backup(catalog, address, names))
+}
+
+/// Fills in the size of each topic, and where the log of each partition begins.
+async fn load_logs(backup: &StoredBackup, topics: &mut [RestoredTopic]) -> Result<(), BackupError> {
+    let mut positions: BTreeMap<TopicId, usize> = BTreeMap::new();
+    for (position, topic) in topics.iter().enumerate() {
+        positions.insert(topic.restore.source_id, position);
+    }
+
+    // The backup lists its partitions by topic id and number, so they arrive in that order.
+    let mut sections: Vec<Section> = Vec::new();
+    for (id, position) in &positions {
+        for number in 0..topics[*position].new.partitions.len() {
+            sections.extend(backup.root().find_section(*id, number as u32));
+        }
+    }
+    sections.dedup();
+
+    for chunk in sections.chunks(CONCURRENT_SECTIONS) {
+        let mut requests = Vec::new();
+        for section in chunk {
+            requests.push(backup.load_partitions(section));
+        }
+        for loaded in join_all(requests).await {
+            for partition in loaded? {
+                if let Some(position) = positions.get(&partition.topic) {
+                    add_partition(&mut topics[*position], &partition);
+                }
+            }
+        }
+    }
+
+    for topic in topics.iter() {
+        let found = topic.restore.logs.len();
+        if found != topic.new.partitions.len() {
+            return Err(BackupError::Damaged {
+                id: backup.root().id,
+                reason: format!(
+                    "it has no valid description of {}/{found}",
+                    topic.restore.source_name
+                ),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn add_partition(topic: &mut RestoredTopic, partition: &PartitionBackup) {
+    let log = RestoredLog {
+        start_offset: partition.start_offset,
+        end_offset: partition.end.offset,
+        last_index: partition.end.index,
+        last_term: partition.end.term,
+        term: partition.leader_term,
+    };
+    let restore = &mut topic.restore;
+    if !log.is_valid() || partition.partition as usize != restore.logs.len() {
+        return;
+    }
+
+    restore.logs.push(log);
+    for object in &partition.objects {
+        restore.bytes = restore.bytes.saturating_add(object.len);
+    }
+}
+
+/// Returns as soon as this node's catalog has the topics. The proposal itself would wait for all their leaders.
+async fn create_topics(broker: &Broker, restore: NewRestore) -> Result<(), AdminError> {
+    let first_id = restore.topics.first().map(|topic| topic.new.id);
+    let mut views = broker.view_changes();
+    let are_created = async {
+        views
+            .wait_for(|view| first_id.is_some_and(|id| view.catalog.topic_by_id(id).is_some()))
+            .await
+            .is_ok()
+    };
+
+    let begin = RestoreChange::Begin(Box::new(restore));
+    tokio::select! {
+        biased;
+        true = are_created => Ok(()),
+        result = propose_change(broker, begin, CREATION_TIMEOUT) => result,
+    }
+}
+
+fn describe_plan(catalog: &Catalog, plan: &RestorePlan, source: &RestoreSource) -> RestoreStatus {
+    let mut topics = Vec::new();
+    for topic in &plan.restore.topics {
+        topics.push(describe_source(&topic.new.name, &topic.restore, PLANNED));
+    }
+    for id in &plan.begun {
+        if let Some(topic) = catalog.topic_by_id(*id)
+            && let Some(restore) = &topic.restore
+        {
+            topics.push(describe_source(&topic.name, restore, COPYING));
+        }
+    }
+
+    let mut notes = Vec::new();
+    if let Some(settings) = &plan.restore.settings {
+        notes.push(format!(
+            "the backup's {}, {}, tokens, roles, quotas and defaults are added; what this cluster has already stays",
+            plural(settings.security.users().len(), "user"),
+            plural(settings.security.acls().len(), "ACL"),
+        ));
+    }
+    notes.extend_from_slice(&plan.notes);
+
+    RestoreStatus {
+        cluster_id: catalog.cluster_id.to_string(),
+        topics,
+        unreachable_nodes: Vec::new(),
+        catalog_version: catalog.version,
+        backup_id: Some(source.backup_id),
+        notes,
+    }
+}
+
+fn refusal_error(refused: &RestoreRefused, source: &RestoreSource) -> AdminError {
+    let message = refused.to_string();
+    match refused {
+        RestoreRefused::UnknownTopic(_) => AdminError::new(Code::NotFound, message).hint(format!(
+            "choose an older one with --backup; see `chronikctl backup list {}`",
+            source.address
+        )),
+        RestoreRefused::TopicExists(_) => AdminError::new(Code::AlreadyExists, message)
+            .hint("restore it under another name with --as, or delete it first"),
+        RestoreRefused::ClusterNotEmpty(_) => blocked("CLUSTER_NOT_EMPTY", message)
+            .hint("name the topics to restore with --topic, or delete the existing ones"),
+        RestoreRefused::NoNodes => blocked("NO_NODES", message).hint("chronikctl node list"),
+        RestoreRefused::AmbiguousName | RestoreRefused::Name(_) | RestoreRefused::Config(_) => {
+            AdminError::new(Code::InvalidArgument, message)
+        }
+    }
+}
