@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::catalog::{BucketChange, BucketState, Command, Generation};
+use chronik_core::catalog::{BucketChange, BucketState, Command, Generation, Hold};
 use tracing::warn;
 
 use super::{MetadataWatch, Proposals};
@@ -93,6 +93,12 @@ impl Ownership {
             self.bucket.read_marker(marker).await?;
         }
         self.observe_generations().await?;
+
+        // If a copy of this cluster is running and an operator ends its hold, the next generation of this one puts it
+        // on hold again. That must also happen while this one has nothing to upload.
+        if self.metadata.view().catalog.bucket.hold() == Some(Hold::Outdated) {
+            _ = self.confirm_write().await;
+        }
         Ok(())
     }
 

@@ -325,13 +325,8 @@ impl Worker<'_> {
     fn find_missing_object(&self, entries: &[Object]) -> Result<Option<Object>, JobError> {
         let mut expected = Vec::new();
         for entry in entries {
-            if !entry.is_page() {
-                expected.push(*entry);
-                continue;
-            }
-
-            match self.objects.get_verified_page(entry) {
-                Ok(bytes) => expected.extend(entry.read_page(&bytes)?),
+            match self.objects.expand(entry) {
+                Ok(objects) => expected.extend(objects),
                 Err(error) if error.is_damage() => {
                     self.objects.report_if_damaged(entry, &error);
                     return Ok(Some(*entry));
