@@ -84,6 +84,8 @@ fn a_deleted_topic_is_restored_beside_the_living_ones() {
     assert_eq!(kcat_consume(&bootstrap, "older"), "a:1\nb:2\nc:3\n");
 
     run_ctl(&broker, &words("topic delete orders --yes"));
+    // The newest backup lacks the topic.
+    back_up(&broker);
     run_ctl(&broker, &restore);
     assert_eq!(try_list_offset(&broker, EARLIEST_LOCAL), Ok(0));
     kcat_produce(&bootstrap, TOPIC, "none", "e:5\n");

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use chronik_core::catalog::Catalog;
 use chronik_core::consumer_group::{Image, RestoreError};
-use chronik_core::ids::{ClusterHistory, GroupUid, NodeId, ReplicaId};
+use chronik_core::ids::{ClusterHistory, GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::Log;
 use chronik_core::raft::{Install, Members, Trim};
 
@@ -79,7 +79,7 @@ pub(super) fn new_cluster_parts(
                 holders.extend(partition.all_replicas());
                 continue;
             };
-            let topic_partition = (topic.name.to_string(), number as i32);
+            let topic_partition = (topic.id, number as i32);
             let end_offset = end_offset(part, consumed.get(&topic_partition).copied());
             restored.push(without_records(part, end_offset, cluster));
         }
@@ -114,7 +114,7 @@ fn end_offset(part: &Part, consumed: Option<i64>) -> i64 {
 /// The largest offset that any consumer group committed, by topic and partition.
 fn consumed(
     parts: &BTreeMap<GroupUid, Part>,
-) -> Result<BTreeMap<(String, i32), i64>, NewClusterError> {
+) -> Result<BTreeMap<(TopicId, i32), i64>, NewClusterError> {
     let mut consumed = BTreeMap::new();
     for part in parts.values() {
         let Some(image) = &part.consumer_groups else {
@@ -123,9 +123,11 @@ fn consumed(
         let group = part.group;
         let image = Image::restore(image);
         let image = image.map_err(|source| NewClusterError::ConsumerGroups { group, source })?;
-        for (topic, partitions) in image.groups().flat_map(|(_, image)| &image.offsets) {
+        for partitions in image.groups().flat_map(|(_, image)| image.offsets.values()) {
             for (partition, committed) in partitions {
-                let known = consumed.entry((topic.clone(), *partition)).or_insert(0);
+                let known = consumed
+                    .entry((committed.topic_id, *partition))
+                    .or_insert(0);
                 *known = committed.offset.max(*known);
             }
         }

@@ -223,7 +223,7 @@ fn image(offsets: &[(&str, i32, i64)]) -> bytes::Bytes {
                 metadata: String::new(),
                 committed_at_ms: 0,
                 expires_at_ms: None,
-                topic_id: chronik_core::ids::TopicId::ZERO,
+                topic_id: chronik_core::ids::TopicId([7; 16]),
             }),
         });
     }

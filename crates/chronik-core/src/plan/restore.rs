@@ -291,3 +291,6 @@ fn user_topics(catalog: &Catalog) -> impl Iterator<Item = &Topic> {
         .map(|topic| &**topic)
         .filter(|topic| !topic.internal)
 }
+
+#[cfg(test)]
+mod tests;

@@ -65,6 +65,17 @@ struct Run {
 
 impl ChosenReplica {
     pub fn new(group: &RaftGroup, log: &Log, is_compacted: bool) -> ChosenReplica {
+        // This replica has missed the end of its restore, and has nothing that the bucket lacks.
+        if log.lacks_restored_entry() {
+            return ChosenReplica {
+                log: Log::default(),
+                committed: 0,
+                last_term: 0,
+                last_index: 0,
+                is_compacted,
+            };
+        }
+
         ChosenReplica {
             log: log.clone(),
             committed: group.committed(),

@@ -1,6 +1,6 @@
 //! Reads a backup, plans its restore, and creates the topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_admin::v1::{RestoreStartRequest, RestoreStatus};
@@ -24,7 +24,7 @@ use crate::admin::errors::{
 use crate::admin::names::plural;
 use crate::broker::{Broker, is_avoided, new_topic_id};
 use crate::bucket::Bucket;
-use crate::remote::backups::{BackupError, StoredBackup};
+use crate::remote::backups::{BackupError, StoredBackup, list_backups};
 
 const CONCURRENT_SECTIONS: usize = 16;
 /// The command may have every partition of a large cluster.
@@ -55,8 +55,7 @@ pub(super) async fn start_restore(
 
     let source = view_address(bucket, &request.address)?;
     let address = source.address().to_string();
-    let backup_id = choose_backup(catalog, &address, &request);
-    let backup = StoredBackup::open(&source, backup_id)
+    let backup = choose_backup(catalog, &source, &request)
         .await
         .map_err(backup_error)?;
     let old_catalog = backup.load_catalog().await.map_err(backup_error)?;
@@ -117,15 +116,33 @@ pub(super) async fn start_restore(
     Ok(status)
 }
 
-/// `None` stands for the newest backup.
-fn choose_backup(catalog: &Catalog, address: &str, request: &RestoreStartRequest) -> Option<u64> {
-    let names = match &request.new_name {
+/// Opens the backup that the request names or has begun with, or else the newest one that has its topics.
+async fn choose_backup(
+    catalog: &Catalog,
+    source: &Bucket,
+    request: &RestoreStartRequest,
+) -> Result<StoredBackup, BackupError> {
+    let new_names = match &request.new_name {
         Some(name) => std::slice::from_ref(name),
         None => request.topics.as_slice(),
     };
-    request
-        .backup_id
-        .or_else(|| find_begun_backup(catalog, address, names))
+    let begun = find_begun_backup(catalog, &source.address().to_string(), new_names);
+    if let Some(id) = request.backup_id.or(begun) {
+        return StoredBackup::open(source, Some(id)).await;
+    }
+
+    let listing = list_backups(source).await?;
+    for id in listing.complete.into_iter().rev() {
+        let backup = StoredBackup::open(source, Some(id)).await?;
+        let topics = backup.load_topics().await?;
+        let names: BTreeSet<String> = topics.into_iter().map(|topic| topic.name).collect();
+        if request.topics.iter().all(|name| names.contains(name)) {
+            return Ok(backup);
+        }
+    }
+
+    // The planner says which topic is missing.
+    StoredBackup::open(source, None).await
 }
 
 /// Fills in the size of each topic, and where the log of each partition begins.
@@ -247,10 +264,8 @@ fn describe_plan(catalog: &Catalog, plan: &RestorePlan, source: &RestoreSource) 
 fn refusal_error(refused: &RestoreRefused, source: &RestoreSource) -> AdminError {
     let message = refused.to_string();
     match refused {
-        RestoreRefused::UnknownTopic(_) => AdminError::new(Code::NotFound, message).hint(format!(
-            "choose an older one with --backup; see `chronikctl backup list {}`",
-            source.address
-        )),
+        RestoreRefused::UnknownTopic(_) => AdminError::new(Code::NotFound, message)
+            .hint(format!("chronikctl backup show {}", source.address)),
         RestoreRefused::TopicExists(_) => AdminError::new(Code::AlreadyExists, message)
             .hint("restore it under another name with --as, or delete it first"),
         RestoreRefused::ClusterNotEmpty(_) => blocked("CLUSTER_NOT_EMPTY", message)

@@ -16,7 +16,7 @@ use crate::election::election_priority;
 use crate::ids::{GroupUid, NodeId};
 use crate::raft::{Change, Members, Peer};
 
-fn cluster(nodes: u64, racks: u64) -> Catalog {
+pub(super) fn cluster(nodes: u64, racks: u64) -> Catalog {
     let mut catalog = Catalog::default();
     for id in 1..=nodes {
         let node = Node {
