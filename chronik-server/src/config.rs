@@ -413,7 +413,7 @@ config_table! {
 
     /// Tiered storage: how the leaders of partitions fill and clean the bucket of `[object_store]`.
     tier: Tier {
-        /// Longest time that a record of a topic with `remote.storage.enable` waits for its upload. A cluster that loses all its disks loses the records of this time.
+        /// Longest time that a record of a topic with `remote.storage.enable` waits for its upload.
         upload_after: Duration = "1h", range "100ms" to "7d", change Restart;
         /// Maximum size of an object. An upload starts as soon as a partition has this much waiting, and neighboring objects below an eighth of it are merged.
         object_size: Size = "64MiB", range "64KiB" to "64MiB", change Restart;
@@ -425,6 +425,14 @@ config_table! {
         check_interval: Duration = "5s", range "100ms" to "1h", change Restart;
         /// Number of partitions that upload, merge or delete at once, and of replicas that download older records. Each needs up to twice `tier.object_size` of memory.
         threads: u32 = "4", range "1" to "64", change Restart;
+    }
+
+    /// Backups in the bucket of `[object_store]`. The settings of the metadata leader apply, so give all nodes the same.
+    backup: Backup {
+        /// Time between two scheduled backups; empty means that only `chronikctl backup create` makes them.
+        every: Option<Duration> = "", range "1s" to "365d", change Restart;
+        /// Number of scheduled backups that are kept, and likewise of those that a command has created. Older ones are deleted.
+        keep: u32 = "7", range "1" to "1000", change Restart;
     }
 
     /// Background reading of all stored data, which finds damage before a consumer does.

@@ -4,7 +4,9 @@ use std::any::Any;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use chronik_admin::v1::ConfigAlterRequest;
+use chronik_admin::v1::{
+    BackupListRequest, BackupShowRequest, BackupVerifyRequest, ConfigAlterRequest,
+};
 use chronik_admin::{AdminError, Code, Form, Impact, Method};
 use chronik_core::catalog::topic_config::{self, ConfigKey};
 use chronik_core::security::Role;
@@ -20,7 +22,7 @@ use crate::audit::{Change, Event, Outcome};
 use crate::auth::Identity;
 
 /// What a request acts on: the start of its path, the field with the name, and the type. The first row that fits counts.
-const RESOURCES: [(&str, &str, &str); 12] = [
+const RESOURCES: [(&str, &str, &str); 13] = [
     ("/v1/security/users/", "name", "user"),
     ("/v1/security/tokens/", "name", "token"),
     ("/v1/security/roles/", "principal", "role"),
@@ -31,6 +33,7 @@ const RESOURCES: [(&str, &str, &str); 12] = [
     ("/v1/storage/", "topic", "topic"),
     ("/", "group", "partition"),
     ("/", "operation_id", "operation"),
+    ("/", "backup_id", "backup"),
     ("/", "snapshot_id", "snapshot"),
     ("/", "node_id", "node"),
 ];
@@ -139,6 +142,11 @@ impl Call {
         &self,
         request: &(impl Serialize + Any),
     ) -> Result<Option<Change>, AdminError> {
+        // The node reads an address with its own credentials, which may reach other clusters and local files.
+        if find_backup_address(request).is_some_and(|address| !address.is_empty()) {
+            self.require(Role::Admin, "reading the backups at an address", "")?;
+        }
+
         let Some(method) = self
             .method
             .filter(|method| method.impact != Impact::Read || method.form == Form::Bytes)
@@ -245,6 +253,16 @@ fn find_most_restricted_config(request: &dyn Any) -> Option<&'static ConfigKey> 
         .chain(&request.reset)
         .filter_map(|name| topic_config::definition(name).ok())
         .max_by_key(|key| key.role)
+}
+
+fn find_backup_address(request: &dyn Any) -> Option<&String> {
+    if let Some(list) = request.downcast_ref::<BackupListRequest>() {
+        return Some(&list.address);
+    }
+    if let Some(show) = request.downcast_ref::<BackupShowRequest>() {
+        return Some(&show.address);
+    }
+    Some(&request.downcast_ref::<BackupVerifyRequest>()?.address)
 }
 
 fn find_resource(method: &Method, fields: &Value) -> String {

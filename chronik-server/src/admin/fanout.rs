@@ -30,6 +30,7 @@ use crate::progress::describe_frozen;
 use crate::rpc::{Reply, Request};
 use crate::shard::ShardRouter;
 use crate::shard::event::{Inspection, NodeLiveness};
+use crate::telemetry::metrics::Metrics;
 pub(super) use calls::PeerCall;
 use endpoints::AdminEndpoints;
 use shared_call::SharedCall;
@@ -274,7 +275,10 @@ impl Fanout {
         let inspection = self.inspect().await?;
         let view = self.broker.view();
         let mut report = self.local.report(&inspection, &view.catalog).await;
-        report.bucket = Some(bucket_to_proto(&self.uploads.borrow()));
+        report.bucket = Some(bucket_to_proto(
+            &self.uploads.borrow(),
+            self.broker.metrics(),
+        ));
         for peer in report
             .status
             .iter_mut()
@@ -413,12 +417,14 @@ impl Fanout {
     }
 }
 
-fn bucket_to_proto(status: &UploadStatus) -> NodeBucket {
+fn bucket_to_proto(status: &UploadStatus, metrics: &Metrics) -> NodeBucket {
     let now_ms = clock::wall_ms().unsigned_abs();
     NodeBucket {
         url: status.url.as_ref().map(ToString::to_string),
         snapshot_age_ms: status.newest.map(|id| now_ms.saturating_sub(id)),
         upload_error: status.error.clone(),
+        backup_overdue: metrics.backup.overdue.get() != 0,
+        unreadable_backups: metrics.backup.unreadable.get().unsigned_abs(),
         visible_nodes: status
             .visible_nodes
             .iter()

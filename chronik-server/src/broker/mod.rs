@@ -34,7 +34,7 @@ pub use crate::shard::event::{
 pub use crate::shard::request::{
     AppendError, Appended, Bounds, GroupError, Hint, NO_MARKER, ReadPartition, TrimError,
 };
-pub use crate::shard::{Backup, ProducerLimit, UploadState};
+pub use crate::shard::{ProducerLimit, UploadState};
 pub use append::{Appends, PendingAppend, check_batch_size};
 pub use chronik_core::partition::Acks;
 pub use chronik_wal::ReadSession;

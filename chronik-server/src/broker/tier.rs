@@ -1,11 +1,11 @@
-//! Backups of the partitions that this node leads: requests them, and reports how far each partition is uploaded.
-
-use std::time::Duration;
+//! The uploads of the partitions that this node leads: their progress, and their part in a backup.
 
 use chronik_core::ids::GroupUid;
+use chronik_core::partition::manifest::Object;
 
 use super::UploadState;
-use crate::shard::{ShardRouter, TierEvent};
+use crate::shard::event::ControlEvent;
+use crate::shard::{CaptureTarget, PartitionCapture, ShardRouter, TierEvent};
 
 /// Its methods return `None` if the shard is stopping or overloaded.
 #[derive(Clone)]
@@ -18,20 +18,30 @@ impl Tier {
         Tier { shard }
     }
 
-    /// Asks these partitions, or all, to upload everything that is committed now. Returns those that this node leads.
-    /// A request ends with the leadership.
-    pub async fn request_backup(&self, groups: Option<Vec<GroupUid>>) -> Option<Vec<GroupUid>> {
-        let request = |reply| TierEvent::RequestBackup {
-            groups: groups.clone(),
+    /// Has partitions upload up to their targets, and describes those that this node leads. A request ends with the
+    /// leadership.
+    pub(crate) async fn capture(
+        &self,
+        targets: Vec<CaptureTarget>,
+    ) -> Option<Vec<PartitionCapture>> {
+        let request = |reply| TierEvent::Capture {
+            targets: targets.clone(),
             reply,
         };
         Some(self.shard.call_tiering(request).await?.concat())
     }
 
-    /// Waits at most `wait` until no backup is pending, and then describes every partition that this node leads.
-    pub async fn uploads(&self, wait: Duration) -> Option<Vec<UploadState>> {
-        let backups = self.shard.call_tiering(TierEvent::AwaitBackups);
-        _ = tokio::time::timeout(wait, backups).await;
+    /// Has missing or damaged objects uploaded again.
+    pub(crate) async fn report_damaged(&self, group: GroupUid, objects: &[Object]) {
+        for object in objects {
+            let object = Box::new(*object);
+            let damaged = TierEvent::DamagedObject { group, object };
+            self.shard.send_reliably(ControlEvent::Tier(damaged)).await;
+        }
+    }
+
+    /// Describes every partition that this node leads.
+    pub async fn uploads(&self) -> Option<Vec<UploadState>> {
         Some(self.shard.call_tiering(TierEvent::Uploads).await?.concat())
     }
 }

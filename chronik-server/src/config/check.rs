@@ -19,6 +19,7 @@ pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
         request_memory(config),
         segment_alignment(config),
         segment_size(config),
+        backup_bucket(config),
     ];
     violations
         .into_iter()
@@ -146,6 +147,14 @@ fn failure_timeout(config: &Config) -> Option<Violation> {
         least.as_millis()
     );
     Some(("peer.failure_timeout", message))
+}
+
+fn backup_bucket(config: &Config) -> Option<Violation> {
+    if config.backup.every.is_none() || config.object_store.url.is_some() {
+        return None;
+    }
+    let message = "`backup.every` needs a bucket; set `object_store.url`";
+    Some(("backup.every", message.to_owned()))
 }
 
 fn remote_failure_timeout(config: &Config) -> Option<Violation> {

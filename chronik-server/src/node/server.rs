@@ -444,6 +444,7 @@ async fn start_services(
     };
     let (snapshots, snapshot_task) = backup::new(&config, sources);
     let tier = TierService {
+        backups: Default::default(),
         options: tier_options(&config),
         store: started.cold_store,
         peers: peer_context.peers.clone(),
@@ -465,10 +466,15 @@ async fn start_services(
         scrubber: started.scrubber.clone(),
         bucket: bucket.clone(),
         metric_limits: config.metrics.clone(),
+        backup_schedule: chronik_core::tier::backup::Schedule {
+            every_ms: config.backup.every.map(|every| every.as_millis() as u64),
+            keep: config.backup.keep as usize,
+        },
     });
     let restores = admin.clone().run_restores(stopping.clone());
     let watch = admin.clone().monitor_cluster(stopping.clone());
     let consumer_lag = admin.clone().monitor_consumer_lag(stopping.clone());
+    let backups = admin.clone().manage_backups(stopping.clone());
     let rebalancer = Rebalancer::new(
         config.rebalance.clone(),
         admin.clone(),
@@ -539,6 +545,7 @@ async fn start_services(
         ),
         &coordinator_threads,
     );
+    tasks.spawn(named("backups", admin_executor.clone().run(backups)));
     tasks.spawn(named("events", admin_executor.clone().run(watch)));
     tasks.spawn(named("restores", admin_executor.clone().run(restores)));
     tasks.spawn(named(

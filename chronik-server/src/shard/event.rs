@@ -42,11 +42,12 @@ pub(crate) use log::{CopiedChunk, FinishedPass, Installed, PassError, Token};
 pub(crate) use read::{Data, Find, Found, Position, Read, ReadReply};
 pub use read::{Description, KeptState, OffsetQuery, ProducerState, ReadError, Source};
 pub(crate) use repair::{DamagedFile, RepairEvent, RepairJob, RepairReport, StoredLog};
-pub use tier::{Backup, UploadState};
+pub use tier::UploadState;
 pub(crate) use tier::{
     BucketCondition, Location, RemoteLog, ReplicaRestore, TierEvent, TierJob, TierOptions,
     describe_object,
 };
+pub(crate) use tier::{CaptureState, CaptureTarget, PartitionCapture};
 pub(crate) use tier::{ReplicaJob, ReplicaOutcome, ReplicaWork};
 pub(crate) use transaction::{Enlisted, Question, Questions};
 

@@ -63,7 +63,8 @@ mod tiering;
 mod transactions;
 mod wal_records;
 
-pub use event::{Backup, UploadState};
+pub use event::UploadState;
+pub(crate) use event::{CaptureState, CaptureTarget, PartitionCapture};
 pub(crate) use event::{
     DamagedFile, Location, Membership, MetaBootstrap, NodeUpdate, RemoteLog, RepairEvent,
     RepairJob, RepairReport, TierEvent, TierJob, TierOptions, describe_object,

@@ -20,11 +20,11 @@
 //! the records below it are gone. A *local* trim, which a check makes, only frees this replica's disk of records that
 //! consumers can still fetch from the bucket. [`replica_jobs`] does the opposite for a replica that holds too little.
 //!
-//! A *backup* is a request to upload all that a partition has committed, at once and even if its topic does not upload.
+//! For a backup, a partition uploads all that it has committed, at once and even if its topic does not upload.
 
 mod replica_jobs;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -34,18 +34,19 @@ use chronik_core::ids::GroupUid;
 use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::partition::{Control, Log};
 use chronik_core::raft::Trim;
+use chronik_core::tier::backup::PartitionBackup;
 use chronik_core::tier::{
     Done, Proposal, RecoveredLog, Step, TierConfig, UploadContext, Uploader, Work, local_retention,
 };
 use chronik_wal::{Index, Retention};
 use rustc_hash::FxHashMap;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tracing::{error, warn};
 
 use super::damage::DamagedReplicas;
 use super::event::{
-    Backup, BucketCondition, Location, ReplicaJob, ReplicaRestore, TierEvent, TierFailure, TierJob,
-    TierOptions, TierStatus, UploadState,
+    BucketCondition, CaptureState, CaptureTarget, Location, PartitionCapture, ReplicaJob,
+    ReplicaRestore, TierEvent, TierFailure, TierJob, TierOptions, TierStatus, UploadState,
 };
 use super::log_io::LogIo;
 use super::maintenance::TopicPass;
@@ -72,10 +73,6 @@ pub(crate) struct Tiering {
     are_manifests_trusted: bool,
     /// Why the last probes could not read the bucket.
     read_error: Option<String>,
-    /// The partitions that were asked for a backup and have not uploaded all of it.
-    pending_backups: BTreeSet<GroupUid>,
-    /// Notified when no backup is pending.
-    backup_waiters: Vec<oneshot::Sender<()>>,
     outage: Option<Outage>,
     lost_objects: BTreeMap<(GroupUid, ObjectName), LostObject>,
     status: TierStatus,
@@ -89,8 +86,6 @@ struct TieredPartition {
     is_queued: bool,
     /// A job or a proposal is under way.
     is_busy: bool,
-    /// The term in which a backup was last requested.
-    backup_term: Option<u64>,
     /// What the running or latest job is for.
     job_class: JobClass,
     /// The latest failure of each class of jobs, until that class succeeds.
@@ -171,8 +166,6 @@ impl Tiering {
             replica_jobs: ReplicaJobs::new(replica_job_sender, options.threads),
             are_manifests_trusted: options.is_private,
             read_error: None,
-            pending_backups: BTreeSet::new(),
-            backup_waiters: Vec::new(),
             outage: None,
             lost_objects: BTreeMap::new(),
             status: TierStatus::default(),
@@ -281,19 +274,12 @@ impl Tiering {
                 }
                 _ = reply.send(());
             }
-            TierEvent::RequestBackup { groups, reply } => {
-                let groups = groups.unwrap_or_else(|| replicas.iter().map(Replica::uid).collect());
-                let mut led_here = Vec::new();
-                for group in groups {
-                    if self.request_backup(group, replicas) {
-                        led_here.push(group);
-                    }
+            TierEvent::Capture { targets, reply } => {
+                let mut captures = Vec::new();
+                for target in &targets {
+                    captures.extend(self.capture_partition(target, replicas, index));
                 }
-                _ = reply.send(led_here);
-            }
-            TierEvent::AwaitBackups(reply) => {
-                self.backup_waiters.retain(|waiter| !waiter.is_closed());
-                self.backup_waiters.push(reply);
+                _ = reply.send(captures);
             }
             TierEvent::Uploads(reply) => {
                 let states = replicas
@@ -320,12 +306,6 @@ impl Tiering {
         self.start_steps(replicas, index);
     }
 
-    /// Gives up a pending backup, which only a leader can complete. The waiters stop waiting for this partition, and then
-    /// learn from `describe_uploads` that it is no longer led here, or has no request in its new term.
-    pub(crate) fn on_leader_change(&mut self, group: GroupUid) {
-        self.pending_backups.remove(&group);
-    }
-
     /// Includes a partition in the checks if it has objects, also when its topic does not upload: objects from an earlier
     /// backup or config still have to expire and be deleted.
     pub(crate) fn track_if_it_has_objects(&mut self, replica: &Replica) {
@@ -337,7 +317,6 @@ impl Tiering {
     pub(crate) fn remove_group(&mut self, group: GroupUid) {
         self.partitions.remove(&group);
         self.replica_jobs.remove_group(group);
-        self.pending_backups.remove(&group);
     }
 
     /// Begins a check of the partitions of topics that upload, and of all that are known here already.
@@ -449,12 +428,6 @@ impl Tiering {
                 propose(group, proposal, replicas);
             }
         }
-
-        if self.pending_backups.is_empty() {
-            for waiter in self.backup_waiters.drain(..) {
-                _ = waiter.send(());
-            }
-        }
     }
 
     /// Takes the partition's next step. A job is sent to a tier thread here. A proposal is returned for the caller to
@@ -475,13 +448,8 @@ impl Tiering {
         let location = Location::of(replica, replicas)?;
         let inputs = UploadInputs::of(replica, replicas, self.options)?;
         let context = inputs.context(index);
-        let step = tiered.uploader.next_step(&context);
+        let step = tiered.uploader.next_step(&context)?;
 
-        if tiered.uploader.is_backed_up(context.log) {
-            self.pending_backups.remove(&group);
-        }
-
-        let step = step?;
         tiered.is_busy = true;
         match step {
             Step::Propose(proposal) => Some(proposal),
@@ -619,24 +587,52 @@ impl Tiering {
         }
     }
 
-    /// Has everything uploaded that the partition has committed. Returns `false` unless this node serves as its leader.
-    fn request_backup(&mut self, group: GroupUid, replicas: &ReplicaTable) -> bool {
-        let Some(replica) = replicas.get(group) else {
-            return false;
-        };
-        let Some(log) = log_of(replica) else {
-            return false;
-        };
-        if !replica.group().is_serving() {
-            return false;
-        }
+    /// Has a partition upload for a backup, and returns how far it is; `None` unless this node serves as its leader.
+    fn capture_partition(
+        &mut self,
+        target: &CaptureTarget,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> Option<PartitionCapture> {
+        let group = target.group;
+        let replica = replicas.get(group)?;
+        let uploads = self.describe_uploads(replica, index)?;
+        let location = Location::of(replica, replicas)?;
+        let log = log_of(replica)?;
+        let raft = replica.group();
 
-        let tiered = self.partitions.entry(group).or_default();
-        tiered.uploader.request_backup(log);
-        tiered.backup_term = Some(replica.group().term());
-        self.pending_backups.insert(group);
+        let uploader = &mut self.partitions.entry(group).or_default().uploader;
+        let is_uploaded = uploader.prepare_backup(log, raft.term(), target.offset);
         self.enqueue(group);
-        true
+
+        let lost = target
+            .missing
+            .iter()
+            .find_map(|name| self.lost_objects.get(&(group, *name)));
+        let blocking = log
+            .transactions()
+            .open()
+            .map(|transaction| transaction.open)
+            .filter(|open| open.first_offset < target.offset)
+            .min_by_key(|open| open.first_offset);
+        let state = if let Some(lost) = lost {
+            CaptureState::Lost(lost.description.clone())
+        } else if is_uploaded {
+            let captured = PartitionBackup::capture(location.topic, location.partition, raft, log);
+            CaptureState::Uploaded(Box::new(captured))
+        } else if let Some(open) = blocking {
+            CaptureState::OpenTransaction(open)
+        } else {
+            CaptureState::Uploading
+        };
+
+        Some(PartitionCapture {
+            group,
+            target_offset: target.offset,
+            backlog_bytes: uploads.backlog_bytes,
+            error: uploads.error,
+            state,
+        })
     }
 
     /// Returns how far a partition is uploaded, or `None` unless this node serves as its leader.
@@ -646,22 +642,23 @@ impl Tiering {
         }
         let log = log_of(replica)?;
 
-        let mut state = UploadState {
-            group: replica.uid(),
-            backlog: log.backlog(),
-            backlog_bytes: backlog_bytes(replica.uid(), log, index),
-            waiting_since_ms: None,
-            remote_bytes: log.manifest().bytes(),
-            objects: log.manifest().objects(),
-            backup: Backup::NotRequested,
-            error: None,
+        // Unlike the backlog of uploads, this includes the records behind an open transaction.
+        let group = replica.uid();
+        let backlog = log.backlog().start..log.high_watermark();
+        let backlog_bytes = if backlog.is_empty() {
+            0
+        } else {
+            index.bytes_after(group.0, log.manifest().end().index)
         };
-        if let Some(tiered) = self.partitions.get(&replica.uid()) {
-            state.waiting_since_ms = tiered.uploader.waiting_since_ms();
-            state.backup = tiered.backup_state(replica.group().term(), log);
-            state.error = tiered.recent_error().cloned();
-        }
-        Some(state)
+
+        let tiered = self.partitions.get(&group);
+        Some(UploadState {
+            group,
+            start_offset: log.start_offset(),
+            backlog,
+            backlog_bytes,
+            error: tiered.and_then(TieredPartition::recent_error).cloned(),
+        })
     }
 
     /// Updates the status and the metrics at the end of a check.
@@ -774,17 +771,6 @@ impl Tiering {
 }
 
 impl TieredPartition {
-    /// A request from an earlier leadership does not count, because other leaders may have appended records since.
-    fn backup_state(&self, term: u64, log: &Log) -> Backup {
-        if self.backup_term != Some(term) {
-            Backup::NotRequested
-        } else if self.uploader.is_backed_up(log) {
-            Backup::Done
-        } else {
-            Backup::Pending
-        }
-    }
-
     fn record_success(&mut self) {
         self.failures.remove(&self.job_class);
         self.failures.remove(&JobClass::Upkeep);

@@ -573,6 +573,20 @@ metrics_table! {
         failed_downloads: Counter = "chronik_remote_failed_downloads_total";
     }
 
+    /// Backups. The gauges are 0 except on the metadata leader.
+    backup: BackupMetrics {
+        /// Backups in the bucket.
+        kept: Gauge = "chronik_backups";
+        /// Backups whose root object is damaged.
+        unreadable: Gauge = "chronik_backups_unreadable";
+        /// When the newest backup was created, in seconds since 1970.
+        newest: Gauge = "chronik_backup_newest_timestamp_seconds";
+        /// 1 if the newest backup is older than twice `backup.every`, or if the first one has failed.
+        overdue: Gauge = "chronik_backup_overdue";
+        /// Backups that could not be created.
+        failures: Counter = "chronik_backup_failures_total";
+    }
+
     /// Tiered storage, for the partitions that this node leads.
     tier: TierMetrics {
         /// Objects that were uploaded from the local log.

@@ -7,16 +7,19 @@
 //! - On the metadata leader, it deletes the objects of deleted topics, whose partitions no longer have a leader to do it.
 
 mod objects;
+mod pins;
 mod replica_logs;
 mod replica_worker;
 mod reupload;
 mod worker;
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use chronik_core::catalog::{BucketChange, Command, Hold};
 use chronik_core::ids::{GroupUid, TopicId};
+use chronik_core::partition::manifest::ObjectName;
 use chronik_core::tier::DeletionDelay;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::runtime::Handle;
@@ -26,6 +29,7 @@ use tracing::{debug, info};
 use crate::broker::Broker;
 use crate::bucket::{Bucket, BucketError, random};
 use crate::peer::Peers;
+use crate::remote::backups::{RootCache, Survey};
 use crate::shard::event::{BucketCondition, ControlEvent, ReplicaJob};
 use crate::shard::{ShardRouter, TierEvent, TierJob, TierOptions};
 use replica_worker::ReplicaWorker;
@@ -34,6 +38,7 @@ use worker::{JobError, Worker};
 /// What the work on the bucket needs of the node.
 #[derive(Clone)]
 pub(crate) struct TierService {
+    pub(crate) backups: RootCache,
     pub(crate) options: TierOptions,
     pub(crate) bucket: Bucket,
     pub(crate) reader: chronik_wal::Reader,
@@ -41,6 +46,13 @@ pub(crate) struct TierService {
     pub(crate) peers: Peers,
     pub(crate) shard: ShardRouter,
     pub(crate) broker: Broker,
+}
+
+/// The deleted topics of which only pinned objects are left. They need no work while all these backups exist.
+#[derive(Default)]
+struct PinnedTopics {
+    topics: BTreeSet<TopicId>,
+    backups: BTreeSet<u64>,
 }
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -163,6 +175,7 @@ impl TierService {
 
     /// Deletes the objects of deleted topics, after the same wait as for any other object.
     async fn empty_deleted_topics(&self) {
+        let mut pinned = PinnedTopics::default();
         let mut delay = DeletionDelay::default();
         let delay_ms = self.options.settings.delete_after_ms;
         loop {
@@ -183,29 +196,71 @@ impl TierService {
                 continue;
             }
 
-            for topic in bucket.deleted_topics(deletable_below) {
-                if let Err(error) = self.empty_topic(topic).await {
-                    debug!(%topic, %error, "cannot delete the objects of a deleted topic");
-                    self.broker.metrics().tier.failures.increment();
-                    break;
-                }
+            let topics = bucket.deleted_topics(deletable_below);
+            if let Err(error) = self.empty_topics(topics, &mut pinned).await {
+                debug!(%error, "cannot delete the objects of a deleted topic");
+                self.broker.metrics().tier.failures.increment();
             }
         }
     }
 
-    /// Deletes everything below the prefix of a deleted topic, and then removes the topic from the catalog's list.
-    async fn empty_topic(&self, topic: TopicId) -> Result<(), BucketError> {
+    async fn empty_topics(
+        &self,
+        topics: Vec<TopicId>,
+        pinned: &mut PinnedTopics,
+    ) -> Result<(), BucketError> {
+        if topics.is_empty() {
+            return Ok(());
+        }
+
+        // A directory that is not mounted would seem to have neither backups nor objects.
+        let marker = self.broker.view().catalog.bucket.marker();
+        self.bucket.check_marker(marker).await?;
+
+        // A backup that begins after this survey cannot name these topics, but one that is being created may.
+        let survey = self.backups.survey(&self.bucket).await?;
+        if !survey.listing.unfinished.is_empty() {
+            return Ok(());
+        }
+        if !pinned.backups.is_subset(&survey.listing.complete) {
+            pinned.topics.clear();
+        }
+        pinned.backups.clone_from(&survey.listing.complete);
+
+        for topic in topics {
+            if pinned.topics.contains(&topic) {
+                continue;
+            }
+            let is_empty = self.empty_topic(topic, &survey).await?;
+            if !is_empty {
+                pinned.topics.insert(topic);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes everything below the prefix of a deleted topic that no backup names. If nothing is left, it removes the
+    /// topic from the catalog's list and returns `true`.
+    async fn empty_topic(&self, topic: TopicId, survey: &Survey) -> Result<bool, BucketError> {
         let bucket = &self.bucket;
         let metrics = &self.broker.metrics().tier;
         let ownership = self.broker.ownership();
 
-        // A directory that is not mounted would look empty.
-        ownership.confirm_write().await?;
-
+        let mut has_pins = false;
         let mut objects = 0;
         let prefix = topic.to_string();
         for partition in bucket.list_dirs(&prefix).await? {
-            let listed = bucket.list(&format!("{prefix}/{partition}")).await?;
+            let pins = match partition.parse::<u32>() {
+                Ok(number) => pins::find_pins(survey, topic, number).await?,
+                Err(_) => pins::Pins::new(),
+            };
+            has_pins |= !pins.is_empty();
+
+            let mut listed = bucket.list(&format!("{prefix}/{partition}")).await?;
+            listed.retain(|object| {
+                let last_segment = object.key.rsplit('/').next().unwrap_or_default();
+                ObjectName::parse(last_segment).is_none_or(|name| !pins.contains(&name))
+            });
             let count = listed.len() as u64;
 
             // Deletions may have been put on hold or paused since this loop began.
@@ -223,10 +278,14 @@ impl TierService {
             info!(%topic, objects, "deleted the objects of a deleted topic");
         }
 
+        if has_pins {
+            return Ok(false);
+        }
+
         // If this fails, the next check finds the prefix empty and proposes it again.
         let emptied = Command::ChangeBucket(BucketChange::Emptied(vec![topic]));
         let proposals = self.broker.proposals();
         _ = proposals.propose(emptied, PROPOSE_TIMEOUT).await;
-        Ok(())
+        Ok(true)
     }
 }

@@ -17,11 +17,13 @@ use tokio::runtime::Handle;
 use tracing::debug;
 
 use super::objects::PartitionObjects;
+use super::pins::{Pins, find_pins};
 use super::replica_logs::ReplicaLogs;
 use super::reupload::Reuploader;
 use super::{CONCURRENT_DELETIONS, TierService, random};
 use crate::bucket::BucketError;
 use crate::remote::RemoteError;
+use crate::remote::backups::Survey;
 use crate::shard::{Location, TierJob, describe_object};
 
 /// The shard describes where entries are on disk in a *read plan*, which keeps those files from being deleted. To hold
@@ -149,6 +151,13 @@ impl Worker<'_> {
             }
             Work::Page(edit) => Ok(Done::Written(self.edit_page(edit)?)),
             Work::Delete(deletions) => {
+                // A backup that is being created may name any object. The job is repeated later.
+                let survey = self.survey_backups()?;
+                if !survey.listing.unfinished.is_empty() {
+                    return Ok(Done::Failed);
+                }
+                let pins = self.load_pins(&survey)?;
+
                 if let Some(missing) = self.find_missing_object(&request.entries)? {
                     return Ok(Done::Incomplete(missing));
                 }
@@ -160,7 +169,7 @@ impl Worker<'_> {
                     confirmed => confirmed?,
                 }
 
-                self.delete_pending(deletions)?;
+                self.delete_pending(deletions, &pins)?;
                 Ok(Done::Deleted)
             }
             Work::Sweep(sweep) => {
@@ -253,22 +262,22 @@ impl Worker<'_> {
     }
 
     /// Deletes objects of the manifest's deletion queue, and the objects that the expired pages among them list.
-    fn delete_pending(&self, deletions: &[PendingDeletion]) -> Result<(), JobError> {
+    fn delete_pending(&self, deletions: &[PendingDeletion], pins: &Pins) -> Result<(), JobError> {
         // A page is deleted after the objects that it lists. If the job fails in between, the next attempt can still read
         // the page.
         for pending in deletions {
             if pending.with_contents {
-                self.delete_objects_of_page(&pending.object)?;
+                self.delete_objects_of_page(&pending.object, pins)?;
             }
         }
 
         let names = deletions.iter().map(|pending| pending.object.name);
-        self.delete_objects(names.collect())
+        self.delete_objects(names.collect(), pins)
     }
 
     /// Deletes the objects that a page lists. If the page is missing, truncated or damaged, their names are unknown. They
     /// become orphans then, which the next sweep finds.
-    fn delete_objects_of_page(&self, page: &Object) -> Result<(), JobError> {
+    fn delete_objects_of_page(&self, page: &Object, pins: &Pins) -> Result<(), JobError> {
         let bytes = match self.objects.get_page(page) {
             Ok(bytes) => bytes,
             Err(BucketError::NotFound(_) | BucketError::OutOfRange(_)) => return Ok(()),
@@ -278,10 +287,23 @@ impl Worker<'_> {
             return Ok(());
         };
 
-        self.delete_objects(objects.iter().map(|object| object.name).collect())
+        self.delete_objects(objects.iter().map(|object| object.name).collect(), pins)
     }
 
-    fn delete_objects(&self, names: Vec<ObjectName>) -> Result<(), JobError> {
+    fn survey_backups(&self) -> Result<Survey, BucketError> {
+        let service = self.service;
+        self.runtime
+            .block_on(service.backups.survey(&service.bucket))
+    }
+
+    fn load_pins(&self, survey: &Survey) -> Result<Pins, BucketError> {
+        let location = self.location;
+        self.runtime
+            .block_on(find_pins(survey, location.topic, location.partition))
+    }
+
+    fn delete_objects(&self, mut names: Vec<ObjectName>, pins: &Pins) -> Result<(), JobError> {
+        names.retain(|name| !pins.contains(name));
         for chunk in names.chunks(CONCURRENT_DELETIONS) {
             // A request starts when it is created, so those of a chunk run concurrently.
             let requests: Vec<_> = chunk
@@ -313,8 +335,11 @@ impl Worker<'_> {
             manifest_objects.extend(page.read_page(&bytes)?);
         }
 
+        // Pinned objects would crowd the real orphans out of a sweep. Nothing is lost if the pins are unknown here, because
+        // the deletion checks them again.
+        let pins = self.load_pins(&self.survey_backups()?).unwrap_or_default();
         let listed = self.objects.list()?;
-        for name in listed.keys() {
+        for name in listed.keys().filter(|name| !pins.contains(*name)) {
             sweep.add_listed(*name);
         }
         self.probe_unlisted(&manifest_objects, &listed)?;

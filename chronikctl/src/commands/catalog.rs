@@ -4,9 +4,9 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 
 use super::{
-    backup, bundle, cert, check, cluster, config, consume, context, doctor, explain, group,
-    journal, leaders, migrate, node, partition, produce, raft, rebalance, snapshot, status,
-    storage, topic, version,
+    bundle, cert, check, cluster, config, consume, context, doctor, explain, group, journal,
+    leaders, migrate, node, partition, produce, raft, rebalance, snapshot, status, storage, topic,
+    version,
 };
 use crate::exit::ErrorBody;
 use crate::mutate::Plan;
@@ -101,7 +101,11 @@ pub(crate) const COMMANDS: &[Entry] = &[
     write("storage scrub", "StorageStatus", Needs::Admin),
     destructive("storage skip", "SkippedRecords", Needs::Admin),
     read("storage check", "StorageCheck", Needs::Admin),
-    write("backup now", "BackupResult", Needs::Admin),
+    write("backup create", "BackupRun", Needs::Admin),
+    read("backup list", "BackupList", Needs::Admin),
+    read("backup show", "BackupContent", Needs::Admin),
+    read("backup verify", "BackupVerification", Needs::Admin),
+    destructive("backup delete", "BackupDeleted", Needs::Admin),
     read("backup status", "BackupStatus", Needs::Admin),
     destructive("backup allow-deletions", "DeletionsAllowed", Needs::Admin),
     write("backup restore", "RestoreStatus", Needs::Admin),
@@ -201,8 +205,15 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ),
     ("AclList", schema::<chronik_admin::v1::AclList>),
     ("AclsChanged", schema::<chronik_admin::v1::AclsChanged>),
-    ("BackupResult", schema::<backup::BackupResult>),
+    ("BackupContent", schema::<chronik_admin::v1::BackupContent>),
+    ("BackupDeleted", schema::<chronik_admin::v1::BackupDeleted>),
+    ("BackupList", schema::<chronik_admin::v1::BackupList>),
+    ("BackupRun", schema::<chronik_admin::v1::BackupRun>),
     ("BackupStatus", schema::<chronik_admin::v1::BackupStatus>),
+    (
+        "BackupVerification",
+        schema::<chronik_admin::v1::BackupVerification>,
+    ),
     ("Bundle", schema::<bundle::BundleSummary>),
     ("CertificateCreated", schema::<cert::CertificateCreated>),
     ("CertificateList", schema::<cert::CertificateList>),

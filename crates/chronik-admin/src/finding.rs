@@ -126,6 +126,8 @@ finding_codes! {
     ObjectsLost = "OBJECTS_LOST", Critical;
     UploadsFailing = "UPLOADS_FAILING", Warning;
     SnapshotUploadFailed = "SNAPSHOT_UPLOAD_FAILED", Warning;
+    BackupOverdue = "BACKUP_OVERDUE", Warning;
+    BackupUnreadable = "BACKUP_UNREADABLE", Warning;
     BucketNotShared = "BUCKET_NOT_SHARED", Warning;
     BucketUnreadable = "BUCKET_UNREADABLE", Critical;
     ObjectsKept = "OBJECTS_KEPT", Warning;

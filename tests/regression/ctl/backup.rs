@@ -1,8 +1,6 @@
 //! Restores from a local directory or an S3 server: of a lost cluster into a new one, and of topics beside living ones.
 
-use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_local::{Node, wait};
@@ -14,7 +12,7 @@ use crate::support::disks::SmallDisk;
 use crate::support::kcat::{kcat, kcat_consume, kcat_produce, load_into};
 use crate::support::minio::Minio;
 use crate::support::random::Random;
-use crate::support::tiered::{EARLIEST_LOCAL, TOPIC, try_list_offset};
+use crate::support::tiered::{EARLIEST_LOCAL, TOPIC, directory_of, list_objects, try_list_offset};
 use crate::support::{
     Broker, TestDir, chronikctl, counter, drive, python, test_dir, tolerant_options,
 };
@@ -160,7 +158,7 @@ fn a_damaged_object_holds_up_only_its_own_topic_until_it_is_given_up() {
     }
     lost.finish();
 
-    let second = files_below(&directory_of(&address))
+    let second = list_objects(&directory_of(&address))
         .into_iter()
         .find(|file| file.to_string_lossy().contains("/0/00000000000000000001-"))
         .expect("the object with offset 1");
@@ -358,10 +356,6 @@ fn bucket_of(dir: &TestDir) -> String {
     format!("file://{}/bucket", dir.path().display())
 }
 
-fn directory_of(address: &str) -> PathBuf {
-    PathBuf::from(address.strip_prefix("file://").expect("a directory"))
-}
-
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
@@ -414,17 +408,4 @@ fn back_up(node: &Node) -> String {
 
 fn backup_status(three: &Three) -> Value {
     three.run(&["backup", "status", "-o", "json"]).json()["data"].clone()
-}
-
-fn files_below(dir: &Path) -> BTreeSet<PathBuf> {
-    let entries = fs::read_dir(dir).expect("a directory");
-    let paths = entries.map(|entry| entry.expect("an entry").path());
-    let files = paths.flat_map(|path| {
-        if path.is_dir() {
-            files_below(&path)
-        } else {
-            BTreeSet::from([path])
-        }
-    });
-    files.collect()
 }

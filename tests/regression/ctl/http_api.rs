@@ -104,7 +104,12 @@ fn the_examples_of_the_guide_work() {
 
 /// Mutating requests that even a healthy cluster may legitimately reject.
 const MAY_BE_REJECTED: &[&str] = &[
-    "/v1/backup/upload",
+    "/v1/backup/create",
+    "/v1/backup/delete",
+    "/v1/backup/list",
+    "/v1/backup/progress",
+    "/v1/backup/show",
+    "/v1/backup/verify",
     "/v1/placement/apply",
     "/v1/placement/cancel",
     "/v1/placement/pause",
@@ -145,7 +150,10 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
             "",
             r#"{"reassignments":[{"group":"orders/0","from":[1,2,3],"to":[2,3,1]}]}"#,
         ),
-        "/v1/backup/upload" | "/v1/backup/allow-deletions" => ("", r#"{"dry_run":true}"#),
+        "/v1/backup/verify" => ("", "{}"),
+        "/v1/backup/create" | "/v1/backup/delete" | "/v1/backup/allow-deletions" => {
+            ("", r#"{"dry_run":true}"#)
+        }
         "/v1/placement/balance-leaders" => ("", r#"{"dry_run":true}"#),
         "/v1/upgrade/finalize" => ("", r#"{"level":1,"dry_run":true}"#),
         "/v1/topics/create" => ("", r#"{"name":"fresh","configs":{"retention.ms":"1"}}"#),

@@ -23,6 +23,7 @@ mod raft;
 mod reassignments;
 mod records;
 mod recovery;
+mod restore_points;
 mod rolling_restart;
 mod round_trip;
 mod snapshots;

@@ -39,3 +39,7 @@ pub(crate) fn list_objects(directory: &Path) -> Vec<PathBuf> {
     });
     paths.flat_map(list).collect()
 }
+
+pub(crate) fn directory_of(address: &str) -> PathBuf {
+    PathBuf::from(address.strip_prefix("file://").expect("a directory"))
+}

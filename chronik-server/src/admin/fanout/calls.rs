@@ -50,6 +50,11 @@ peer_calls! {
     Usage(NodeUsageRequest) -> Usage(NodeUsage);
     Skip(SkipRequest) -> Skipped(Skipped);
     Backup(NodeBackupRequest) -> Backup(NodeBackupReport);
+    CreateBackup(BackupCreateRequest) -> BackupRun(BackupRun);
+    BackupProgress(BackupProgressRequest) -> BackupRun(BackupRun);
+    BackupCapture(BackupCaptureRequest) -> BackupCaptures(BackupCaptures);
+    BackupOffsets(BackupOffsetsRequest) -> BackupOffsets(BackupOffsets);
+    BackupProbe(BackupProbeRequest) -> BackupProbe(BackupProbe);
     Trim(TrimRequest) -> Trimmed(Trimmed);
     OffsetBounds(OffsetBoundsRequest) -> OffsetBounds(OffsetBounds);
     Groups(GroupListRequest) -> Groups(GroupList);

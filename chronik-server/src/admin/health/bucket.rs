@@ -26,6 +26,7 @@ pub(in crate::admin) fn check_bucket(
         .filter_map(|(_, bucket)| bucket.snapshot_age_ms);
     health.bucket_snapshot_age_ms = ages.min();
     health.warnings.extend(find_failed_uploads(&buckets));
+    health.warnings.extend(find_backup_problems(&buckets));
     health.warnings.extend(find_unshared(&buckets, has_records));
     if let Some(hold) = catalog.bucket.hold() {
         health.warnings.push(describe_hold(hold));
@@ -65,6 +66,33 @@ fn describe_hold(hold: Hold) -> Reason {
         hint: "chronikctl backup allow-deletions".to_owned(),
         items: vec![name_hold(hold).to_owned()],
     }
+}
+
+fn find_backup_problems(buckets: &Buckets<'_>) -> Vec<Reason> {
+    let mut problems = Vec::new();
+    if buckets.iter().any(|(_, bucket)| bucket.backup_overdue) {
+        problems.push(Reason {
+            code: FindingCode::BackupOverdue.name().to_owned(),
+            count: 1,
+            message: "the bucket has no backup from the last two intervals of `backup.every`"
+                .to_owned(),
+            hint: "chronikctl backup status".to_owned(),
+            items: Vec::new(),
+        });
+    }
+
+    let counts = buckets.iter().map(|(_, bucket)| bucket.unreadable_backups);
+    let count = counts.max().unwrap_or(0);
+    if count > 0 {
+        problems.push(Reason {
+            code: FindingCode::BackupUnreadable.name().to_owned(),
+            count,
+            message: "a backup is damaged; obsolete objects stay in the bucket until it is repaired or deleted".to_owned(),
+            hint: "chronikctl backup list".to_owned(),
+            items: Vec::new(),
+        });
+    }
+    problems
 }
 
 fn find_failed_uploads(buckets: &Buckets<'_>) -> Option<Reason> {

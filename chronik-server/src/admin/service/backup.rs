@@ -1,48 +1,71 @@
-//! The `Backup` service: what the bucket lacks, requests to upload it, and the hold on deletions there.
+//! The `Backup` service: restore points in the bucket, and the hold on deletions there.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `manager`, `runs` | on the metadata leader: the queue of backups to create, the schedule, and expiry |
+//! | `create` | the steps of one backup |
+//! | `capture` | what the leaders of partitions do for it |
+//! | `inspect` | summaries and verification |
+//! | `status` | compares the partitions with the newest backup |
 
-use std::collections::BTreeMap;
+mod capture;
+mod create;
+mod inspect;
+mod manager;
+mod runs;
+mod status;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{BucketChange, Catalog, Command, Outcome};
-use chronik_core::ids::GroupUid;
+use chronik_core::catalog::{BucketChange, Command, Outcome};
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::tier::backup::{Backup, Schedule};
+use tokio::sync::Semaphore;
 use tracing::info;
 
-use crate::admin::errors::{
-    PROPOSE_TIMEOUT, catalog_error, check_cluster, overloaded, propose_error,
-};
+use crate::admin::errors::{PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, propose_error};
 use crate::admin::fanout::Fanout;
 use crate::admin::health::deletion_hold;
-use crate::backup::{Snapshots, State};
-use crate::broker::{self, Broker, UploadState};
-use crate::bucket::Bucket;
-use crate::clock;
+use crate::admin::names::META;
+use crate::broker::Broker;
+use crate::bucket::{Bucket, BucketError};
+use crate::config::BucketUrl;
+use crate::remote::backups::{BackupError, RootCache, StoredBackup, list_backups};
+use inspect::{Verification, record_damage, summarize};
+use runs::Runs;
 
 pub(in crate::admin) struct BackupService {
     fanout: Arc<Fanout>,
     broker: Broker,
-    snapshots: Snapshots,
     bucket: Bucket,
+    schedule: Schedule,
+    /// Of this cluster's own backups.
+    roots: RootCache,
+    runs: Runs,
+    downloads: Semaphore,
 }
 
-/// A report lists every partition that the node leads.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const DEFAULT_WITHIN: Duration = Duration::from_mins(60);
+const MAX_WITHIN: Duration = Duration::from_mins(7 * 24 * 60);
 
 impl BackupService {
     pub(super) fn new(
         fanout: Arc<Fanout>,
         broker: Broker,
-        snapshots: Snapshots,
         bucket: Bucket,
+        schedule: Schedule,
     ) -> Self {
         BackupService {
             fanout,
             broker,
-            snapshots,
             bucket,
+            schedule,
+            roots: RootCache::default(),
+            runs: Runs::default(),
+            downloads: Semaphore::new(inspect::CONCURRENT_DOWNLOADS),
         }
     }
 
@@ -50,25 +73,165 @@ impl BackupService {
         &self,
         _: BackupStatusRequest,
     ) -> Result<BackupStatus, AdminError> {
-        self.collect(NodeBackupRequest { upload: false }).await
+        let own = self.report_local().await?;
+        let collect = status::collect_status(&self.fanout, &self.broker, &self.bucket, own);
+        let mut collected = Box::pin(collect).await?;
+        collected.every_ms = self.schedule.every_ms;
+        collected.keep = self.schedule.keep as u64;
+        Ok(collected)
     }
 
-    pub(in crate::admin) async fn upload(
+    pub(in crate::admin) async fn create(
         &self,
-        request: BackupUploadRequest,
-    ) -> Result<BackupStatus, AdminError> {
-        let view = self.broker.view();
-        check_cluster(&view.catalog, request.expect.as_ref())?;
-        if self.bucket.is_default() {
-            let message = "NO_BUCKET: a backup needs `object_store.url` on every node";
-            return Err(AdminError::new(Code::Blocked, message).hint("see docs/backup.md"));
+        request: BackupCreateRequest,
+    ) -> Result<BackupRun, AdminError> {
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        self.require_bucket()?;
+        if request.dry_run {
+            return self.plan_creation(request.request_id).await;
         }
 
-        let upload = !request.dry_run;
-        if upload && !view.catalog.bucket.is_used() {
-            self.propose(BucketChange::Use).await?;
+        match self.find_remote_leader().await? {
+            Some(leader) => self.fanout.forward(leader, request).await,
+            None => self.create_local(request),
         }
-        self.collect(NodeBackupRequest { upload }).await
+    }
+
+    pub(in crate::admin) async fn progress(
+        &self,
+        request: BackupProgressRequest,
+    ) -> Result<BackupRun, AdminError> {
+        match self.find_remote_leader().await? {
+            Some(leader) => self.fanout.forward(leader, request).await,
+            None => self.progress_local(&request),
+        }
+    }
+
+    pub(in crate::admin) async fn list(
+        &self,
+        request: BackupListRequest,
+    ) -> Result<BackupList, AdminError> {
+        let bucket = self.open_address(&request.address)?;
+        let is_own = request.address.is_empty();
+        let roots = if is_own {
+            self.roots.clone()
+        } else {
+            RootCache::default()
+        };
+        let survey = roots.survey(&bucket).await.map_err(bucket_error)?;
+
+        let mut backups: Vec<BackupSummary> = survey.roots().into_iter().map(summarize).collect();
+        for (id, error) in &survey.damaged {
+            backups.push(BackupSummary {
+                backup_id: *id,
+                error: Some(error.to_string()),
+                ..BackupSummary::default()
+            });
+        }
+        backups.sort_by_key(|backup| backup.backup_id);
+
+        let mut addresses = Vec::new();
+        if backups.is_empty() && !is_own {
+            addresses = inspect::find_addresses(&bucket)
+                .await
+                .map_err(bucket_error)?;
+        }
+        Ok(BackupList {
+            cluster_id: self.cluster_id(),
+            address: bucket.address().to_string(),
+            backups,
+            unfinished: survey.listing.unfinished.into_iter().collect(),
+            addresses,
+        })
+    }
+
+    pub(in crate::admin) async fn show(
+        &self,
+        request: BackupShowRequest,
+    ) -> Result<BackupContent, AdminError> {
+        let bucket = self.open_address(&request.address)?;
+        let backup = StoredBackup::open(&bucket, request.backup_id).await;
+        let backup = backup.map_err(backup_error)?;
+        let topics = backup.load_topics().await.map_err(backup_error)?;
+
+        let topics = topics.into_iter().map(|topic| BackupTopic {
+            name: topic.name,
+            topic_id: topic.id.to_string(),
+            end_offsets: topic.end_offsets,
+            offsets: topic.totals.offsets,
+            objects: topic.totals.objects,
+            bytes: topic.totals.bytes,
+        });
+        Ok(BackupContent {
+            cluster_id: self.cluster_id(),
+            address: bucket.address().to_string(),
+            backup: Some(summarize(backup.root())),
+            topics: topics.collect(),
+        })
+    }
+
+    pub(in crate::admin) async fn verify(
+        &self,
+        request: BackupVerifyRequest,
+    ) -> Result<BackupVerification, AdminError> {
+        let bucket = self.open_address(&request.address)?;
+        let mut result = BackupVerification {
+            cluster_id: self.cluster_id(),
+            address: bucket.address().to_string(),
+            ..BackupVerification::default()
+        };
+
+        let opened = StoredBackup::open(&bucket, request.backup_id).await;
+        let Some(backup) = record_damage(opened, &mut result).map_err(backup_error)? else {
+            return Ok(result);
+        };
+        result.backup_id = backup.root().id;
+        result.bytes = backup.root().totals.bytes;
+
+        let verification = Verification {
+            bucket: &bucket,
+            backup: &backup,
+            downloads: &self.downloads,
+        };
+        let position = request.position.unwrap_or_default();
+        let step = Box::pin(verification.continue_from(position, &mut result));
+        step.await.map_err(backup_error)?;
+        Ok(result)
+    }
+
+    pub(in crate::admin) async fn delete(
+        &self,
+        request: BackupDeleteRequest,
+    ) -> Result<BackupDeleted, AdminError> {
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        self.require_bucket()?;
+
+        let id = request.backup_id;
+        let mut listing = list_backups(&self.bucket).await.map_err(bucket_error)?;
+        let is_complete = listing.complete.remove(&id);
+        if !is_complete && !listing.unfinished.contains(&id) {
+            let message = format!("there is no backup {id} at {}", self.bucket.address());
+            return Err(backup_error(BackupError::NotFound(message)));
+        }
+
+        if !request.dry_run {
+            let confirmed = Box::pin(self.broker.ownership().confirm_deletion()).await;
+            confirmed.map_err(bucket_error)?;
+            manager::delete_backup(&self.bucket, id)
+                .await
+                .map_err(bucket_error)?;
+            info!(
+                backup = id,
+                request = request.request_id,
+                "backup deleted by an operator"
+            );
+        }
+        Ok(BackupDeleted {
+            cluster_id: self.cluster_id(),
+            backup_id: id,
+            remaining: listing.complete.len() as u64,
+            dry_run: request.dry_run,
+        })
     }
 
     pub(in crate::admin) async fn allow_deletions(
@@ -91,119 +254,142 @@ impl BackupService {
         })
     }
 
-    pub(super) async fn report_local(
+    pub(super) async fn report_local(&self) -> Result<NodeBackupReport, AdminError> {
+        let mut report = status::report_uploads(&self.broker).await?;
+        if self.is_leader() {
+            report.latest_run = self.runs.latest();
+        }
+        Ok(report)
+    }
+
+    pub(super) fn create_local(
         &self,
-        request: NodeBackupRequest,
-    ) -> Result<NodeBackupReport, AdminError> {
-        let view = self.broker.view();
-        let tier = self.broker.tier();
-        // A node that has not heard of the first backup yet is asked again.
-        if request.upload && view.catalog.bucket.is_used() {
-            let groups = user_partitions(&view.catalog).map(|(group, _)| group);
-            let requested = tier.request_backup(Some(groups.collect())).await;
-            requested.ok_or_else(overloaded)?;
+        request: BackupCreateRequest,
+    ) -> Result<BackupRun, AdminError> {
+        self.require_bucket()?;
+        if !self.is_leader() {
+            return Err(AdminError::new(
+                Code::NoLeader,
+                "the metadata leader is changing",
+            ));
         }
 
-        let uploads = tier.uploads(Duration::ZERO).await.ok_or_else(overloaded)?;
-        let node_id = self.fanout.local_id().0;
-        let describe = |upload: UploadState| PartitionBackup {
-            group: String::new(),
-            group_id: upload.group.0,
-            leader: Some(node_id),
-            uploading: matches!(upload.backup, broker::Backup::Pending),
-            uploaded_offset: upload.backlog.start.min(upload.backlog.end),
-            end_offset: upload.backlog.end,
-            missing_bytes: upload.backlog_bytes,
-            error: upload.error,
-        };
+        let mut request_id = request.request_id;
+        if request_id.is_empty() {
+            request_id = uuid::Uuid::new_v4().to_string();
+        }
+        let within = request
+            .within_ms
+            .map_or(DEFAULT_WITHIN, Duration::from_millis);
+        let run = self.describe_new_run(request_id, false);
+        self.runs.submit(run, within.min(MAX_WITHIN))
+    }
 
-        Ok(NodeBackupReport {
-            node: Some(self.describe_snapshots()),
-            partitions: uploads.into_iter().map(describe).collect(),
-            catalog_version: view.catalog.version,
+    pub(super) fn progress_local(
+        &self,
+        request: &BackupProgressRequest,
+    ) -> Result<BackupRun, AdminError> {
+        self.runs.find(&request.request_id).ok_or_else(|| {
+            let message = "the metadata leader knows no backup with this request id";
+            AdminError::new(Code::NotFound, message).hint("chronikctl backup create")
         })
     }
 
-    fn describe_snapshots(&self) -> NodeBackup {
-        let uploads = self.snapshots.uploads().borrow().clone();
-        let mut rows = self.snapshots.registry().rows.into_iter();
-        let newest = rows.rfind(|(_, row)| row.group.is_none());
-        let failed = newest.and_then(|(id, row)| match row.state {
-            State::Failed(error) | State::Damaged(error) => Some((id, error)),
-            State::Creating { .. } | State::Complete(_) => None,
-        });
-        let (failed_snapshot_id, error) = failed.unzip();
-
-        NodeBackup {
-            node_id: self.fanout.local_id().0,
-            snapshot_id: uploads.newest,
-            failed_snapshot_id,
-            error: error.or(uploads.error),
-        }
+    pub(super) async fn capture_local(
+        &self,
+        request: BackupCaptureRequest,
+    ) -> Result<BackupCaptures, AdminError> {
+        Box::pin(capture::capture_partitions(&self.broker, request)).await
     }
 
-    async fn collect(&self, request: NodeBackupRequest) -> Result<BackupStatus, AdminError> {
-        let others = self.fanout.broadcast_to(request, REPORT_TIMEOUT, |_| true);
-        let (own, others) = tokio::join!(self.report_local(request), others);
-        let mut reports = vec![own?];
-        let mut nodes = Vec::new();
-        for (node, response) in others? {
-            match response.result {
-                Ok(report) => reports.push(report),
-                Err(error) => nodes.push(NodeBackup {
-                    node_id: node.0,
-                    error: Some(error),
-                    ..NodeBackup::default()
-                }),
-            }
-        }
+    pub(super) async fn store_offsets_local(
+        &self,
+        request: BackupOffsetsRequest,
+    ) -> Result<BackupOffsets, AdminError> {
+        capture::store_offsets(&self.broker, &self.bucket, request).await
+    }
 
-        // A topic that is missing from the response must not exist.
-        let newest = reports.iter().map(|report| report.catalog_version).max();
-        let mut views = self.broker.view_changes();
-        let caught_up = views.wait_for(|view| Some(view.catalog.version) >= newest);
-        let is_stale = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up)
+    pub(super) async fn probe_local(
+        &self,
+        request: BackupProbeRequest,
+    ) -> Result<BackupProbe, AdminError> {
+        let found = capture::has_intent(&self.bucket, request.backup_id).await;
+        Ok(BackupProbe {
+            found: found.map_err(bucket_error)?,
+        })
+    }
+
+    async fn plan_creation(&self, request_id: String) -> Result<BackupRun, AdminError> {
+        let survey = self
+            .roots
+            .survey(&self.bucket)
             .await
-            .is_err();
-        let view = self.broker.view();
-        let catalog = &view.catalog;
-        if is_stale || (reports.len() == 1 && nodes.len() > 1) {
-            let message =
-                "this node may not know all topics: it is behind, or reaches no other node";
-            return Err(AdminError::new(Code::NotReady, message).hint("chronikctl status"));
-        }
+            .map_err(bucket_error)?;
+        let new = Backup::default();
+        let mut backups = survey.roots();
+        backups.push(&new);
 
-        let mut partitions = Vec::new();
-        for report in reports {
-            nodes.extend(report.node);
-            partitions.extend(report.partitions);
-        }
-
-        nodes.sort_unstable_by_key(|node| node.node_id);
-        // Of two nodes that claim to lead, the deposed one is behind, and the later entry of a map wins.
-        partitions.sort_by_key(|partition| (partition.end_offset, partition.uploaded_offset));
-        let mut led: BTreeMap<_, _> = partitions
-            .into_iter()
-            .map(|partition| (partition.group_id, partition))
-            .collect();
-        let describe = |(id, group): (GroupUid, String)| match led.remove(&id.0) {
-            Some(partition) => PartitionBackup { group, ..partition },
-            None => PartitionBackup {
-                group,
-                group_id: id.0,
-                error: Some("no leader responded".to_owned()),
-                ..PartitionBackup::default()
-            },
-        };
-
-        Ok(BackupStatus {
-            cluster_id: catalog.cluster_id.to_string(),
-            address: self.bucket.address().to_string(),
-            partitions: user_partitions(catalog).map(describe).collect(),
-            nodes,
-            deletion_hold: deletion_hold(catalog).map(str::to_owned),
-            now_ms: clock::wall_ms().unsigned_abs(),
+        Ok(BackupRun {
+            state: "planned".to_owned(),
+            expiring: self.schedule.find_expired(&backups),
+            ..self.describe_new_run(request_id, false)
         })
+    }
+
+    fn describe_new_run(&self, request_id: String, scheduled: bool) -> BackupRun {
+        BackupRun {
+            cluster_id: self.cluster_id(),
+            address: self.bucket.address().to_string(),
+            request_id,
+            state: runs::RUNNING.to_owned(),
+            scheduled,
+            ..BackupRun::default()
+        }
+    }
+
+    /// Returns this cluster's bucket, or a read-only view of another address.
+    fn open_address(&self, address: &str) -> Result<Bucket, AdminError> {
+        if address.is_empty() {
+            self.require_bucket()?;
+            return Ok(self.bucket.clone());
+        }
+
+        let address = address.parse::<BucketUrl>().map_err(|error| {
+            AdminError::new(
+                Code::InvalidArgument,
+                format!("the address is invalid: {error}"),
+            )
+        })?;
+        if address == self.bucket.address() {
+            return Ok(self.bucket.clone());
+        }
+        Ok(self.bucket.view(&address))
+    }
+
+    fn require_bucket(&self) -> Result<(), AdminError> {
+        if self.bucket.is_default() {
+            let message = "a backup needs `object_store.url` on every node";
+            return Err(blocked("NO_BUCKET", message).hint("see docs/backup.md"));
+        }
+        Ok(())
+    }
+
+    fn cluster_id(&self) -> String {
+        self.broker.view().catalog.cluster_id.to_string()
+    }
+
+    fn is_leader(&self) -> bool {
+        self.broker.view().leader(GroupUid::META).node == Some(self.fanout.local_id())
+    }
+
+    /// Returns the metadata leader, or `None` if that is this node.
+    async fn find_remote_leader(&self) -> Result<Option<NodeId>, AdminError> {
+        let known = self.broker.view().leader(GroupUid::META).node;
+        let leader = match known {
+            Some(leader) => leader,
+            None => self.fanout.wait_for_leader(META).await?,
+        };
+        self.fanout.remote_target(Some(leader.0))
     }
 
     async fn propose(&self, change: BucketChange) -> Result<(), AdminError> {
@@ -216,11 +402,25 @@ impl BackupService {
     }
 }
 
-/// Returns the partitions with their names. The state in internal topics is part of every snapshot.
-fn user_partitions(catalog: &Catalog) -> impl Iterator<Item = (GroupUid, String)> {
-    let topics = catalog.topics.values().filter(|topic| !topic.internal);
-    topics.flat_map(|topic| {
-        let partitions = topic.partitions.iter().enumerate();
-        partitions.map(|(number, partition)| (partition.group, format!("{}/{number}", topic.name)))
-    })
+pub(super) fn backup_error(error: BackupError) -> AdminError {
+    match error {
+        BackupError::Bucket(error) => bucket_error(error),
+        BackupError::NotFound(message) => {
+            AdminError::new(Code::NotFound, message).hint("chronikctl backup list")
+        }
+        error @ BackupError::Damaged { .. } => blocked("BACKUP_DAMAGED", error)
+            .hint("choose another one from `chronikctl backup list`"),
+    }
+}
+
+fn bucket_error(error: BucketError) -> AdminError {
+    match error {
+        BucketError::OnHold(message) => {
+            blocked("DELETIONS_ON_HOLD", message).hint("chronikctl health")
+        }
+        BucketError::Unavailable(message) => {
+            AdminError::new(Code::NotReady, message).hint("chronikctl storage check")
+        }
+        error => blocked("BUCKET", error).hint("chronikctl storage check"),
+    }
 }

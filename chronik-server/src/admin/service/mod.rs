@@ -32,7 +32,9 @@ use chronik_admin::v1::{
     ClusterEvent, EventsRequest, PeerRequest, PeerResponse, SnapshotChunk, SnapshotDownloadRequest,
 };
 use chronik_admin::{AdminError, Code};
+use chronik_core::tier::backup::Schedule;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use prost::Message;
 use tokio::sync::watch;
@@ -121,6 +123,7 @@ pub(crate) struct Components {
     pub(crate) scrubber: Scrubber,
     pub(crate) bucket: Bucket,
     pub(crate) metric_limits: MetricLimits,
+    pub(crate) backup_schedule: Schedule,
 }
 
 /// All admin services of a running node.
@@ -170,6 +173,7 @@ impl AdminServices {
             scrubber,
             bucket,
             metric_limits,
+            backup_schedule,
         } = components;
 
         let fanout = Fanout::new(
@@ -202,8 +206,8 @@ impl AdminServices {
             backup: BackupService::new(
                 fanout.clone(),
                 broker.clone(),
-                snapshots.clone(),
                 bucket.clone(),
+                backup_schedule,
             ),
             snapshots: SnapshotService::new(
                 fanout.clone(),
@@ -268,6 +272,16 @@ impl AdminServices {
         }
     }
 
+    /// Creates and expires backups whenever this node is the metadata leader, until it stops.
+    pub(crate) async fn manage_backups(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        // The boxed type hides how deeply the steps of a backup are nested.
+        let manage: BoxFuture<'_, ()> = Box::pin(self.backup.manage(&self.transactions));
+        tokio::select! {
+            () = manage => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
+    }
+
     /// Serves an encoded request that another node sends on an operator's behalf.
     pub(crate) async fn handle_peer_request(&self, request: &[u8]) -> Vec<u8> {
         let response = match PeerRequest::decode(request).unwrap_or_default().request {
@@ -321,7 +335,22 @@ impl AdminServices {
             }
             Request::Usage(_) => Response::Usage(topics.usage_local()),
             Request::Skip(request) => Response::Skipped(self.storage.skip_local(&request).await?),
-            Request::Backup(request) => Response::Backup(self.backup.report_local(request).await?),
+            Request::Backup(_) => Response::Backup(self.backup.report_local().await?),
+            Request::CreateBackup(request) => {
+                Response::BackupRun(self.backup.create_local(request)?)
+            }
+            Request::BackupProgress(request) => {
+                Response::BackupRun(self.backup.progress_local(&request)?)
+            }
+            Request::BackupCapture(request) => {
+                Response::BackupCaptures(self.backup.capture_local(request).await?)
+            }
+            Request::BackupOffsets(request) => {
+                Response::BackupOffsets(self.backup.store_offsets_local(request).await?)
+            }
+            Request::BackupProbe(request) => {
+                Response::BackupProbe(self.backup.probe_local(request).await?)
+            }
             Request::Trim(request) => Response::Trimmed(topics.trim_local(&request).await?),
             Request::OffsetBounds(request) => {
                 Response::OffsetBounds(bounds::bounds_local(&self.broker, &request).await)

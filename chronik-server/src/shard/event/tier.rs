@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId, TopicId};
 use chronik_core::partition::Control;
+use chronik_core::partition::Open;
 use chronik_core::partition::manifest::{Object, ObjectName};
+use chronik_core::tier::backup::PartitionBackup;
 use chronik_core::tier::{self, Backfill, ChosenReplica, Done, Job, Limits, RecoveredLog};
 use chronik_wal::ObjectSummary;
 use tokio::sync::oneshot;
@@ -108,14 +110,11 @@ pub(crate) enum TierEvent {
         condition: BucketCondition,
         reply: oneshot::Sender<()>,
     },
-    /// Uploads everything committed of these partitions, or of all. The response lists those that are led here.
-    RequestBackup {
-        groups: Option<Vec<GroupUid>>,
-        reply: oneshot::Sender<Vec<GroupUid>>,
+    /// Has partitions upload for a backup. The response describes those that are led here.
+    Capture {
+        targets: Vec<CaptureTarget>,
+        reply: oneshot::Sender<Vec<PartitionCapture>>,
     },
-    /// Responds once no backup is pending. That is no proof of success, because a change of leader also ends a backup.
-    /// `Uploads` tells the outcome.
-    AwaitBackups(oneshot::Sender<()>),
     /// Describes how far each partition that is led here is uploaded.
     Uploads(oneshot::Sender<Vec<UploadState>>),
 }
@@ -133,29 +132,48 @@ pub(crate) enum BucketCondition {
 #[derive(Clone, Debug)]
 pub struct UploadState {
     pub group: GroupUid,
-    /// The committed offsets that are not in the bucket.
+    pub start_offset: i64,
+    /// The offsets below the high watermark that are not in the bucket.
     pub backlog: Range<i64>,
     pub backlog_bytes: u64,
-    pub waiting_since_ms: Option<i64>,
-    pub remote_bytes: u64,
-    pub objects: u64,
-    pub backup: Backup,
     /// Why its last job failed.
     pub error: Option<String>,
 }
 
-/// The state of the newest backup request that a partition took in its current leadership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backup {
-    NotRequested,
-    Pending,
-    Done,
+/// What a backup needs of a partition.
+#[derive(Clone, Debug)]
+pub(crate) struct CaptureTarget {
+    pub(crate) group: GroupUid,
+    pub(crate) offset: i64,
+    /// The objects that it has reported as missing or damaged.
+    pub(crate) missing: Vec<ObjectName>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct PartitionCapture {
+    pub(crate) group: GroupUid,
+    pub(crate) target_offset: i64,
+    pub(crate) backlog_bytes: u64,
+    /// Why its last job failed.
+    pub(crate) error: Option<String>,
+    pub(crate) state: CaptureState,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum CaptureState {
+    Uploading,
+    /// This transaction keeps the last stable offset below the target.
+    OpenTransaction(Open),
+    /// One of the missing objects cannot be uploaded again.
+    Lost(String),
+    Uploaded(Box<PartitionBackup>),
 }
 
 /// Where the objects of a partition are, below a cluster's address.
 #[derive(Clone, Debug)]
 pub(crate) struct Location {
     pub(crate) topic: TopicId,
+    pub(crate) partition: u32,
     prefix: String,
 }
 
@@ -182,6 +200,7 @@ impl Location {
     pub(crate) fn new(topic: TopicId, partition: u32) -> Location {
         Location {
             topic,
+            partition,
             prefix: format!("{topic}/{partition}"),
         }
     }

@@ -435,7 +435,6 @@ impl Shard {
         };
         self.step_group_election(group, event);
         self.metadata.notify_leader_change();
-        self.tiering.on_leader_change(group);
 
         match leader {
             Some(node) if node == self.settings.node => {

@@ -1,29 +1,52 @@
-//! `chronikctl backup`: the copy of the cluster in its bucket.
+//! `chronikctl backup`: restore points in the bucket.
 
 mod allow_deletions;
-mod now;
+mod create;
+mod delete;
+mod list;
 mod restore;
 mod restore_status;
 mod resume_retention;
+mod show;
 mod status;
+mod verify;
 
 use clap::Subcommand;
 
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
-pub(crate) use now::BackupResult;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Uploads all committed records, then a snapshot of each node, and waits; exits 10 if anything is missing
+    /// Creates a restore point with everything that is committed now; exits 10 unless all of it is in the bucket
     #[command(
-        after_help = "Examples:\n  chronikctl backup now\n  chronikctl backup now --yes --within 6h"
+        after_help = "Examples:\n  chronikctl backup create\n  chronikctl backup create --yes --within 6h"
     )]
-    Now(now::Args),
-    /// Shows what the loss of all disks would cost right now; exits 10 if the bucket has no snapshot
+    Create(create::Args),
+    /// Lists the backups of this cluster, or those at an address
     #[command(
-        after_help = "Examples:\n  chronikctl backup status\n  chronikctl backup status --all\n  chronikctl backup status -o json | jq '[.data.partitions[].missing_bytes] | add'"
+        after_help = "Examples:\n  chronikctl backup list\n  chronikctl backup list s3://logs/prod"
+    )]
+    List(list::Args),
+    /// Shows the topics of a backup
+    #[command(
+        after_help = "Examples:\n  chronikctl backup show\n  chronikctl backup show --backup 1795287340123"
+    )]
+    Show(show::Selection),
+    /// Reads and checks every byte of a backup; exits 10 if anything is missing or damaged
+    #[command(
+        after_help = "Examples:\n  chronikctl backup verify\n  chronikctl backup verify --backup 1795287340123"
+    )]
+    Verify(show::Selection),
+    /// Permanently deletes a backup, or cancels an unfinished one
+    #[command(
+        after_help = "Examples:\n  chronikctl backup delete 1795287340123 --dry-run\n  chronikctl backup delete 1795287340123"
+    )]
+    Delete(delete::Args),
+    /// Shows what the loss of all disks would cost right now; exits 10 if the bucket has no backup
+    #[command(
+        after_help = "Examples:\n  chronikctl backup status\n  chronikctl backup status --all\n  chronikctl backup status -o json | jq '[.data.partitions[].missing_offsets] | add'"
     )]
     Status(status::Args),
     /// Lets a restored, relocated or recovered cluster delete objects in the bucket again
@@ -50,7 +73,11 @@ pub(crate) enum Backup {
 
 pub(crate) async fn run(session: &Session, backup: &Backup) -> Result<Report, Failure> {
     match backup {
-        Backup::Now(args) => now::run(session, args).await,
+        Backup::Create(args) => create::run(session, args).await,
+        Backup::List(args) => list::run(session, args).await,
+        Backup::Show(args) => show::run(session, args).await,
+        Backup::Verify(args) => verify::run(session, args).await,
+        Backup::Delete(args) => delete::run(session, args).await,
         Backup::Status(args) => status::run(session, args).await,
         Backup::AllowDeletions(args) => allow_deletions::run(session, args).await,
         Backup::Restore(args) => restore::run(session, args).await,

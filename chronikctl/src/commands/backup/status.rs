@@ -1,25 +1,27 @@
-//! `chronikctl backup status`: the records and the state that are not in the bucket.
+//! `chronikctl backup status`: the newest backup, and the records that it lacks.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{BackupStatus, BackupStatusRequest, PartitionBackup};
 
+use super::create;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Also list the partitions that are completely in the bucket
+    /// Also list the partitions that are completely in the newest backup
     #[arg(long)]
     all: bool,
 }
 
-const COLUMNS: [Column; 6] = [
+const COLUMNS: [Column; 7] = [
     Column::text("partition"),
     Column::number("leader"),
-    Column::number("uploaded-to"),
+    Column::number("backed-up-to"),
     Column::number("end"),
     Column::number("missing"),
+    Column::number("to-upload"),
     Column::text("problem"),
 ];
 
@@ -32,8 +34,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         table.row(vec![
             Cell::toned(Tone::Plain, &partition.group),
             Cell::maybe(partition.leader),
-            if_known(partition.uploaded_offset.to_string()),
+            Cell::maybe(partition.backed_up_offset),
             if_known(partition.end_offset.to_string()),
+            if_known(partition.missing_offsets.to_string()),
             if_known(bytes(partition.missing_bytes)),
             Cell::maybe(partition.error.as_ref()),
         ]);
@@ -41,34 +44,39 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let mut report = Report::of("BackupStatus", &status.cluster_id, &status);
     report.rows = Rows::Field("partitions");
-    if status.nodes.iter().all(|node| node.snapshot_id.is_none()) {
+    if status.newest.is_none() {
         report.verdict = Verdict::No;
-        let line =
-            "NO BACKUP: no node reports a snapshot in the bucket; run `chronikctl backup now`";
-        report.headlines.push((Tone::Bad, line.to_owned()));
     }
 
+    report.headlines.push(describe_newest(&status));
     report.headlines.push(summarize_records(&status));
     if !table.is_empty() {
         report.tables.push(table);
     }
 
-    for node in &status.nodes {
-        let id = node.node_id;
-        report.footers.push(match node.snapshot_id {
-            Some(at_ms) => {
-                let age = duration_ms(status.now_ms.saturating_sub(at_ms));
-                let line = format!("node {id}: topics, users and consumer offsets as of {age} ago");
-                (Tone::Plain, line)
-            }
-            None => (Tone::Warn, format!("node {id}: no snapshot reported")),
-        });
-        report.footers.extend(
-            node.error
-                .as_ref()
-                .map(|error| (Tone::Warn, format!("node {id}: {error}"))),
-        );
+    if let Some(run) = &status.latest_run {
+        if let Some(error) = &run.error {
+            report
+                .footers
+                .push((Tone::Warn, format!("the last backup failed: {error}")));
+        } else if run.state == create::RUNNING {
+            let line = format!("a backup is running: {}", create::describe_progress(run));
+            report.footers.push((Tone::Plain, line));
+        }
+        for problem in &run.problems {
+            report.footers.push((Tone::Warn, format!("  {problem}")));
+        }
     }
+
+    let schedule = match status.every_ms {
+        Some(ms) => format!(
+            "schedule: every {}, keeping {}",
+            duration_ms(ms),
+            status.keep
+        ),
+        None => "schedule: none; set `backup.every`".to_owned(),
+    };
+    report.footers.push((Tone::Plain, schedule));
 
     let address = format!("backup address: {}", status.address);
     report.footers.push((Tone::Plain, address));
@@ -82,8 +90,26 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Ok(report)
 }
 
+fn describe_newest(status: &BackupStatus) -> (Tone, String) {
+    if let Some(error) = &status.error {
+        return (Tone::Bad, format!("CANNOT READ THE NEWEST BACKUP: {error}"));
+    }
+    let Some(newest) = &status.newest else {
+        let line = "NO BACKUP: the bucket has none; run `chronikctl backup create`";
+        return (Tone::Bad, line.to_owned());
+    };
+
+    let age = duration_ms(status.now_ms.saturating_sub(newest.created_ms));
+    (
+        Tone::Strong,
+        format!("newest backup: {}, created {age} ago", newest.backup_id),
+    )
+}
+
 fn is_behind(partition: &PartitionBackup) -> bool {
-    partition.leader.is_none() || partition.uploaded_offset < partition.end_offset
+    partition.leader.is_none()
+        || partition.backed_up_offset.is_none()
+        || partition.missing_offsets > 0
 }
 
 fn summarize_records(status: &BackupStatus) -> (Tone, String) {
@@ -94,16 +120,13 @@ fn summarize_records(status: &BackupStatus) -> (Tone, String) {
     let (known, unknown): (Vec<_>, Vec<_>) =
         behind.partition(|partition| partition.leader.is_some());
     if known.is_empty() && unknown.is_empty() {
-        return (Tone::Good, "all records are in the bucket".to_owned());
+        return (Tone::Good, "no record is newer than the backup".to_owned());
     }
 
-    let offsets = known
-        .iter()
-        .map(|partition| partition.end_offset - partition.uploaded_offset);
+    let offsets = known.iter().map(|partition| partition.missing_offsets);
     let mut line = format!(
-        "not in the bucket: {} ({}) of {}",
-        plural(offsets.map(i64::unsigned_abs).sum(), "offset"),
-        bytes(known.iter().map(|partition| partition.missing_bytes).sum()),
+        "not backed up: {} of {}",
+        plural(offsets.sum(), "offset"),
         plural(known.len() as u64, "partition")
     );
 

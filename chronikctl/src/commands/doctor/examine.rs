@@ -85,6 +85,8 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         FindingCode::LowReplicationFactor,
         FindingCode::MinIsrTooHigh,
         FindingCode::SnapshotUploadFailed,
+        FindingCode::BackupOverdue,
+        FindingCode::BackupUnreadable,
         FindingCode::BucketNotShared,
         FindingCode::BucketUnreadable,
         FindingCode::ObjectsKept,

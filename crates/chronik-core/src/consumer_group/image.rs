@@ -8,7 +8,9 @@ use super::accounts::{TOPIC_BYTES, metadata_bytes, offset_bytes};
 use super::modern::ModernState;
 use super::pending::PendingOffsets;
 use super::records::{GroupMetadata, OffsetKey, OffsetValue, Record, RecordError};
+use crate::ids::TopicId;
 use crate::pool::Tenant;
+use crate::tier::backup::{CommittedOffset, GroupOffsets, TopicOffsets};
 use crate::transaction::Outcome;
 use crate::wire::{Reader, WireError, Writer};
 
@@ -149,6 +151,38 @@ impl Image {
 
     pub fn groups(&self) -> impl Iterator<Item = (&str, &GroupImage)> {
         self.groups.iter().map(|(id, image)| (id.as_str(), image))
+    }
+
+    /// Returns what a backup holds of the groups: no members, and no offsets of open transactions.
+    pub fn collect_committed_offsets(&self) -> Vec<GroupOffsets> {
+        let mut groups = Vec::new();
+        for (group, image) in &self.groups {
+            let mut by_topic: BTreeMap<TopicId, Vec<CommittedOffset>> = BTreeMap::new();
+            for (_, partition, value) in image.offsets() {
+                by_topic
+                    .entry(value.topic_id)
+                    .or_default()
+                    .push(CommittedOffset {
+                        partition,
+                        offset: value.offset,
+                        leader_epoch: value.leader_epoch,
+                        metadata: value.metadata.clone(),
+                    });
+            }
+            if by_topic.is_empty() {
+                continue;
+            }
+
+            let topics = by_topic
+                .into_iter()
+                .map(|(topic, partitions)| TopicOffsets { topic, partitions });
+            groups.push(GroupOffsets {
+                group: group.clone(),
+                owner: self.owners.get(group).cloned().unwrap_or_default(),
+                topics: topics.collect(),
+            });
+        }
+        groups
     }
 
     /// The whole image as bytes: a version, records in the format of the log, and the pending offsets.

@@ -81,6 +81,8 @@ pub struct Uploader {
     waiting_since_ms: Option<i64>,
     /// Records below this offset are uploaded at once, whatever the topic's config says.
     backup_target: i64,
+    /// The term in which a backup last asked for an upload.
+    backup_term: Option<u64>,
     /// The clean offset that the running refresh brings all objects to; 0 between two refreshes.
     refresh_target: i64,
     /// The earliest time for the next refresh.
@@ -306,6 +308,21 @@ impl Uploader {
     /// Requests the upload of everything below the last stable offset, whatever the topic's config says.
     pub fn request_backup(&mut self, log: &Log) {
         self.backup_target = self.backup_target.max(log.last_stable_offset());
+    }
+
+    /// Has the leader upload at least up to `offset`, and returns whether a backup may take the manifest as it is now.
+    ///
+    /// The caller repeats this until then. An upload ends at the last stable offset, so it may take several requests.
+    pub fn prepare_backup(&mut self, log: &Log, term: u64, offset: i64) -> bool {
+        let has_reached_offset = log.backlog().start >= offset;
+
+        // An earlier leader may have uploaded compacted records, and not yet those that superseded the dropped ones.
+        let is_new_leader = self.backup_term != Some(term);
+        if is_new_leader || (!has_reached_offset && self.is_backed_up(log)) {
+            self.backup_term = Some(term);
+            self.request_backup(log);
+        }
+        has_reached_offset && self.is_backed_up(log)
     }
 
     /// Whether the bucket has all records that a backup was requested for.

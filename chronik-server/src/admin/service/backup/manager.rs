@@ -1,0 +1,220 @@
+//! The metadata leader's work on backups: it creates those that are requested or due, and deletes those that have expired.
+
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::GroupUid;
+use chronik_core::tier::backup::layout::{PARTS, intent_key, parse_part_key, root_key};
+use futures_util::FutureExt;
+use tokio::sync::watch;
+use tracing::{debug, info, warn};
+
+use super::create::Creation;
+use super::runs::Run;
+use super::{BackupService, DEFAULT_WITHIN};
+use crate::admin::service::transactions::TransactionService;
+use crate::bucket::{Bucket, BucketError};
+use crate::remote::backups::{Survey, list_backups};
+
+const TICK: Duration = Duration::from_millis(500);
+/// The metrics show what the bucket has, so they notice within this time that backups have vanished.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(30);
+const SURVEY_RETRY: Duration = Duration::from_secs(5);
+/// Nothing is deleted while a backup is created, so the schedule leaves a gap of up to this length after each one.
+const MAX_GAP: Duration = Duration::from_mins(10);
+
+impl BackupService {
+    /// Runs until it is dropped.
+    pub(in crate::admin) async fn manage(&self, transactions: &TransactionService) {
+        let (gap_end, gap_ends) = watch::channel(Instant::now());
+        tokio::join!(
+            Box::pin(self.create_queued(transactions, gap_end)),
+            Box::pin(self.follow_schedule(gap_ends))
+        );
+    }
+
+    /// After each backup, sends the earliest time for the next scheduled one.
+    async fn create_queued(
+        &self,
+        transactions: &TransactionService,
+        gap_end: watch::Sender<Instant>,
+    ) {
+        loop {
+            let run = self.runs.await_next().await;
+            let started = Instant::now();
+            let outcome = tokio::select! {
+                result = Box::pin(self.create_one(transactions, run)) => Some(result),
+                () = self.await_other_leader() => None,
+            };
+
+            let is_complete = outcome == Some(Ok(()));
+            let id = self.runs.current().and_then(|run| run.status.backup_id);
+            if !is_complete && let Some(id) = id {
+                // The root goes first, because without its intent it might name deleted objects. What cannot be removed
+                // now is found by a later survey.
+                if self.bucket.delete(&root_key(id)).await.is_ok() {
+                    _ = delete_backup(&self.bucket, id).await;
+                }
+            }
+
+            let gap = if matches!(outcome, Some(Err(_))) {
+                Duration::from_millis(self.schedule.every_ms.unwrap_or(0))
+            } else {
+                started.elapsed()
+            };
+            gap_end.send_replace(Instant::now() + gap.min(MAX_GAP));
+            match outcome {
+                Some(result) => self.runs.end_current(result),
+                None => self.runs.clear_queue(),
+            }
+        }
+    }
+
+    async fn create_one(&self, transactions: &TransactionService, run: Run) -> Result<(), String> {
+        let creation = Creation {
+            fanout: &self.fanout,
+            broker: &self.broker,
+            bucket: &self.bucket,
+            transactions,
+            runs: &self.runs,
+            run,
+        };
+
+        match creation.create().boxed().await {
+            Ok(root) => {
+                info!(
+                    backup = root.id,
+                    topics = root.topic_count,
+                    bytes = root.totals.bytes,
+                    "backup created"
+                );
+                Ok(())
+            }
+            Err(error) => {
+                let current = self.runs.current();
+                let problems = current
+                    .map(|run| run.status.problems.join("; "))
+                    .unwrap_or_default();
+                warn!(
+                    error,
+                    problems, "cannot create a backup; the earlier ones are kept"
+                );
+                self.broker.metrics().backup.failures.increment();
+                Err(error)
+            }
+        }
+    }
+
+    async fn await_other_leader(&self) {
+        let local = self.fanout.local_id();
+        loop {
+            let leader = self.broker.view().leader(GroupUid::META).node;
+            if leader.is_some_and(|leader| leader != local) {
+                return;
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    async fn follow_schedule(&self, mut gap_ends: watch::Receiver<Instant>) {
+        let mut survey = Survey::default();
+        let mut next_survey = Instant::now();
+        loop {
+            tokio::time::sleep(TICK).await;
+            let is_wanted =
+                self.schedule.every_ms.is_some() || self.broker.view().catalog.bucket.is_used();
+            if !self.is_leader() || !is_wanted || self.bucket.is_default() {
+                next_survey = Instant::now();
+                self.publish_metrics(&Survey::default(), false);
+                continue;
+            }
+
+            // This is read before the survey, which might otherwise lack a backup that has ended meanwhile.
+            let is_idle = self.runs.current().is_none();
+            let has_run_ended = gap_ends.has_changed().unwrap_or(false);
+            let gap_end = *gap_ends.borrow_and_update();
+            if has_run_ended || Instant::now() >= next_survey {
+                let interval = match self.survey_and_expire(&mut survey).await {
+                    Ok(()) => SURVEY_INTERVAL,
+                    Err(error) => {
+                        debug!(%error, "cannot list or expire backups");
+                        SURVEY_RETRY
+                    }
+                };
+                next_survey = Instant::now() + interval;
+            }
+            self.publish_metrics(&survey, self.runs.has_last_failed());
+
+            let now_ms = self.broker.deletion_guard().cluster_time_ms();
+            if is_idle && Instant::now() >= gap_end && self.schedule.is_due(&survey.roots(), now_ms)
+            {
+                let run = self.describe_new_run(uuid::Uuid::new_v4().to_string(), true);
+                _ = self.runs.submit(run, DEFAULT_WITHIN);
+            }
+        }
+    }
+
+    /// Deletes the expired backups, and the unfinished ones of earlier leaders.
+    async fn survey_and_expire(&self, survey: &mut Survey) -> Result<(), BucketError> {
+        *survey = self.roots.survey(&self.bucket).await?;
+        let expired = self.schedule.find_expired(&survey.roots());
+        let running = self.runs.current().and_then(|run| run.status.backup_id);
+        let mut abandoned = survey.listing.unfinished.clone();
+        abandoned.retain(|id| Some(*id) != running);
+        if expired.is_empty() && abandoned.is_empty() {
+            return Ok(());
+        }
+
+        self.broker.ownership().confirm_deletion().await?;
+
+        // Only the intent is deleted. If the root was stored after the listing, the backup is complete and stays.
+        for id in abandoned {
+            self.bucket.delete(&intent_key(id)).await?;
+        }
+        for id in expired {
+            delete_backup(&self.bucket, id).await?;
+            info!(
+                backup = id,
+                "deleted a backup, because `backup.keep` newer ones exist"
+            );
+        }
+        delete_unused_parts(&self.bucket, PARTS).await?;
+
+        *survey = self.roots.survey(&self.bucket).await?;
+        Ok(())
+    }
+
+    fn publish_metrics(&self, survey: &Survey, has_failed: bool) {
+        let backups = survey.roots();
+        let now_ms = self.broker.deletion_guard().cluster_time_ms();
+        let is_overdue = self.schedule.is_overdue(&backups, has_failed, now_ms);
+        let newest_ms = backups.last().map_or(0, |newest| newest.created_ms);
+
+        let metrics = &self.broker.metrics().backup;
+        metrics.kept.set_len(backups.len());
+        metrics.unreadable.set_len(survey.damaged.len());
+        metrics.newest.set_unsigned(newest_ms / 1000);
+        metrics.overdue.set(is_overdue.into());
+    }
+}
+
+/// Deletes a backup itself. The objects that only it has named are left to the sweeps of their partitions.
+pub(super) async fn delete_backup(bucket: &Bucket, id: u64) -> Result<(), BucketError> {
+    bucket.delete(&intent_key(id)).await?;
+    bucket.delete(&root_key(id)).await?;
+    delete_unused_parts(bucket, &format!("{PARTS}/{id}")).await
+}
+
+async fn delete_unused_parts(bucket: &Bucket, prefix: &str) -> Result<(), BucketError> {
+    // The parts are listed first, so that a backup which begins in between loses none.
+    let parts = bucket.list(prefix).await?;
+    let listing = list_backups(bucket).await?;
+    for part in parts {
+        if let Some(id) = parse_part_key(&part.key)
+            && !listing.complete.contains(&id)
+            && !listing.unfinished.contains(&id)
+        {
+            bucket.delete(&part.key).await?;
+        }
+    }
+    Ok(())
+}
