@@ -147,7 +147,9 @@ fn migrate(source: &Node, also_found: &[&str]) {
     );
     let (_, found) = codes(&ctl("migrate check --from old -o json"));
     assert!(
-        found.contains("COMPACTION_HEAD") && found.contains("COMPACTION_LAG"),
+        found.contains("COMPACTION_HEAD")
+            && found.contains("COMPACTION_LAG")
+            && found.contains("COMPACTED_MOVE"),
         "{found:?}"
     );
 }

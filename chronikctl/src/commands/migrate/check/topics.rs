@@ -52,6 +52,16 @@ const COMPACTION_LAG: Rule = Rule(
     "COMPACTION_LAG",
     "set min.compaction.lag.ms to the time for which consumers must see every update",
 );
+const COMPACTED_MOVE: Rule = Rule(
+    Info,
+    "COMPACTED_MOVE",
+    "allow more time for reassignments once a partition has taken hundreds of millions of batches",
+);
+const MANY_ABORTS: Rule = Rule(
+    Info,
+    "MANY_ABORTS",
+    "if its producers abort that often, expect slower read_committed fetches of old records",
+);
 const SEGMENT_UNUSED: Rule = Rule(
     Info,
     "CONFIG_NO_EFFECT",
@@ -94,6 +104,10 @@ pub(super) async fn check(
     }
 
     check_compaction(topic, &configs, findings);
+    if value(&configs, "retention.ms") == "-1" && !is_compacted(&configs) {
+        let message = "beyond transaction.max_listed_aborts in a partition, fetches read ahead to find aborted transactions";
+        findings.add(MANY_ABORTS, &topic.name, message);
+    }
 
     let mut name = topic.copy.as_str();
     if target.partition_count(name).is_some() {
@@ -166,6 +180,9 @@ fn check_compaction(topic: &Topic, configs: &Configs, findings: &mut Findings) {
 
     let message = "compaction always spares a full segment.ms or segment.bytes, while Kafka's active segment is often shorter";
     findings.add(COMPACTION_HEAD, &topic.name, message);
+
+    let message = "a new replica takes some CPU time for each batch that compaction has erased";
+    findings.add(COMPACTED_MOVE, &topic.name, message);
 
     let max_lag_ms = value(configs, "max.compaction.lag.ms").parse::<i64>();
     if max_lag_ms.is_ok_and(|lag_ms| lag_ms < i64::MAX) {
