@@ -198,7 +198,7 @@ impl Directory {
 
         file.read_exact_at(&mut header, 0)?;
         let ranges = u32_at(&header, 20) as usize;
-        let layout = Layout::of(&header);
+        let layout = IndexLayout::of(&header);
         let expected = layout.position_of_run(layout.runs);
         if header[0..8] != MAGIC || u32_at(&header, 8) != FORMAT_VERSION || expected != file_bytes {
             return Ok(None);
@@ -228,7 +228,7 @@ impl Directory {
 /// Where the rows and the runs of an index file are. It is not verified: damaged counts give positions at which no row
 /// matches its checksum.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Layout {
+pub(crate) struct IndexLayout {
     rows_start: u64,
     pub(crate) slots: u64,
     runs: u64,
@@ -241,7 +241,7 @@ pub(crate) struct RowPlace {
     pub(crate) slot: u64,
 }
 
-impl Layout {
+impl IndexLayout {
     pub(crate) fn read(file: &File) -> io::Result<Self> {
         let mut header = [0; HEADER_BYTES];
         file.read_exact_at(&mut header, 0)?;

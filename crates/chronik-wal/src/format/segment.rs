@@ -13,7 +13,7 @@ use crate::error::{Damage, FileId, OpenError, ReadError};
 use crate::format::frame::{
     FRAME_HEADER_BYTES, RecordHeader, read_record, record_bytes, u32_at, u64_at,
 };
-use crate::format::index_file::{Directory, Layout, ROW_BYTES, decode_row};
+use crate::format::index_file::{Directory, IndexLayout, ROW_BYTES, decode_row};
 use crate::io::{
     blocks_up, drop_cache, is_out_of_descriptors, open_cached, open_read, read_exact, replace_file,
     usize_of,
@@ -35,7 +35,7 @@ pub struct Segment {
     path: PathBuf,
     files: Arc<OpenFiles>,
     /// Of its index file, once that has been read.
-    layout: Mutex<Option<Layout>>,
+    layout: Mutex<Option<IndexLayout>>,
     /// Its first and last lsn, once its index file may be rebuilt.
     sealed_lsns: OnceLock<(u64, u64)>,
     is_rebuilding: AtomicBool,
@@ -267,18 +267,18 @@ impl Segment {
         Ok(rows)
     }
 
-    fn read_layout(&self, file: &File) -> io::Result<Layout> {
+    fn read_layout(&self, file: &File) -> io::Result<IndexLayout> {
         let cached = *self.cached_layout();
         if let Some(layout) = cached {
             return Ok(layout);
         }
 
-        let layout = Layout::read(file)?;
+        let layout = IndexLayout::read(file)?;
         *self.cached_layout() = Some(layout);
         Ok(layout)
     }
 
-    fn cached_layout(&self) -> MutexGuard<'_, Option<Layout>> {
+    fn cached_layout(&self) -> MutexGuard<'_, Option<IndexLayout>> {
         self.layout.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -10,7 +10,11 @@ use crate::exit::Failure;
 use crate::output::{Progress, Report};
 use crate::session::Session;
 
-const OFFSET_FORMAT: Rule = Rule(Severity::Info, "OFFSET_FORMAT", "if a lag monitor reads __consumer_offsets, make sure that it supports that version");
+const OFFSET_FORMAT: Rule = Rule(
+    Severity::Info,
+    "OFFSET_FORMAT",
+    "if a lag monitor reads __consumer_offsets, make sure that it supports that version",
+);
 const SHARE_GROUP: Rule = Rule(
     Severity::Error,
     "SHARE_GROUP",
@@ -64,7 +68,10 @@ async fn check_groups(source: &mut Cluster, findings: &mut Findings) -> Result<(
         let (rule, message) = match group.protocol_type.as_str() {
             "share" => (SHARE_GROUP, "Chronik has no share groups"),
             "streams" => (STREAMS_GROUP, "Chronik has no streams group protocol"),
-"consumer" => (OFFSET_FORMAT, "offsets are stored in value version 4, as from Kafka 4.1 on"),
+            "consumer" => (
+                OFFSET_FORMAT,
+                "offsets are stored in value version 4, as from Kafka 4.1 on",
+            ),
             _ => continue,
         };
         findings.add(rule, group.group, message);
