@@ -509,6 +509,22 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", instance="a1", severity="critical"}', value: 1 }
 
+  # The metadata leader of a changes while the alert is pending.
+  - name: ChronikBackupOverdue
+    interval: 15s
+    input_series:
+      - { series: 'chronik_backup_overdue{cluster="a", instance="a1"}', values: 1+0x11 0+0x28 }
+      - { series: 'chronik_backup_overdue{cluster="a", instance="a2"}', values: 0+0x11 1+0x28 }
+      - { series: 'chronik_backup_overdue{cluster="b", instance="b1"}', values: 0+0x40 }
+    promql_expr_test:
+      - expr: &BackupOverdue sum without (alertname, alertstate) (ALERTS{alertname="ChronikBackupOverdue", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *BackupOverdue
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{cluster="a", severity="warning"}', value: 1 }
+
   # b1 has never stored one. c1 has no bucket, d1 has just started, and e1 has recovered.
   - name: ChronikStoredSnapshotOld
     interval: 15s

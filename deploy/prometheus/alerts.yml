@@ -396,6 +396,19 @@ groups:
             `chronikctl storage check`; the node's log names the objects.
           runbook: docs/runbooks/bucket-outage.md#lost-objects
 
+      - alert: ChronikBackupOverdue
+        # Only the metadata leader reports it.
+        expr: max by (cluster) (chronik_backup_overdue) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The newest backup is too old
+          description: >-
+            The bucket has no backup of {{ $labels.cluster }} from the last two intervals of `backup.every`. Run
+            `chronikctl backup status`.
+          runbook: docs/backup.md#when-a-backup-is-overdue
+
       - alert: ChronikStoredSnapshotOld
         # A node without a bucket has neither a stored snapshot nor a failure.
         expr: |

@@ -12,6 +12,7 @@ use chronik_core::security::SecurityError;
 
 use crate::audit::AuditFull;
 use crate::broker::ProposeError;
+use crate::bucket::BucketError;
 use crate::remote::backups::BackupError;
 
 /// Timeout for committing a command to the metadata log.
@@ -68,14 +69,24 @@ pub(super) fn stale_plan(difference: impl Display) -> AdminError {
 pub(super) fn backup_error(error: BackupError) -> AdminError {
     match error {
         BackupError::NotFound(message) => {
-            AdminError::new(Code::NotFound, message).hint("chronikctl backup list ADDRESS")
+            AdminError::new(Code::NotFound, message).hint("chronikctl backup list [ADDRESS]")
         }
         BackupError::Damaged { .. } => {
-            blocked("BACKUP_DAMAGED", error).hint("chronikctl backup list ADDRESS")
+            blocked("BACKUP_DAMAGED", error).hint("chronikctl backup list [ADDRESS]")
         }
-        BackupError::Bucket(error) => {
-            blocked("BUCKET_UNAVAILABLE", error).hint("chronikctl storage check")
+        BackupError::Bucket(error) => bucket_error(error),
+    }
+}
+
+pub(super) fn bucket_error(error: BucketError) -> AdminError {
+    match error {
+        BucketError::OnHold(message) => {
+            blocked("DELETIONS_ON_HOLD", message).hint("chronikctl health")
         }
+        BucketError::Unavailable(message) => {
+            AdminError::new(Code::NotReady, message).hint("chronikctl storage check")
+        }
+        error => blocked("BUCKET_UNAVAILABLE", error).hint("chronikctl storage check"),
     }
 }
 

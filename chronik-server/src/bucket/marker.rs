@@ -45,7 +45,8 @@ impl Bucket {
             }
             Err(BucketError::NotFound(_)) => Err(BucketError::NoBucket(format!(
                 "{} is not the bucket that has this cluster's records: it lacks {}; mount it, correct \
-                 `object_store.url`, or copy the previous bucket there (docs/runbooks/bucket-outage.md)",
+                 `object_store.url`, or copy the previous bucket there; if it was emptied, run `chronikctl backup create` \
+                 (docs/runbooks/bucket-outage.md)",
                 self.url(),
                 self.address().join(&key)
             ))),

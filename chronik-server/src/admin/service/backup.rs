@@ -26,12 +26,15 @@ use chronik_core::tier::backup::{Backup, Schedule};
 use tokio::sync::Semaphore;
 use tracing::info;
 
-use crate::admin::errors::{PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, propose_error};
+use crate::admin::errors::{
+    PROPOSE_TIMEOUT, backup_error, blocked, bucket_error, catalog_error, check_cluster,
+    propose_error,
+};
 use crate::admin::fanout::Fanout;
 use crate::admin::health::deletion_hold;
 use crate::admin::names::META;
 use crate::broker::Broker;
-use crate::bucket::{Bucket, BucketError};
+use crate::bucket::Bucket;
 use crate::config::BucketUrl;
 use crate::remote::backups::{BackupError, RootCache, StoredBackup, list_backups};
 use inspect::{Verification, record_damage, summarize};
@@ -214,9 +217,15 @@ impl BackupService {
             return Err(backup_error(BackupError::NotFound(message)));
         }
 
+        // This also confirms the catalog, which must show every restore.
+        let confirmed = Box::pin(self.broker.ownership().confirm_deletion()).await;
+        confirmed.map_err(bucket_error)?;
+        if self.broker.view().catalog.is_restoring_from(id) {
+            let message = format!("a restore is reading backup {id}");
+            return Err(blocked("BACKUP_IN_USE", message).hint("chronikctl backup restore-status"));
+        }
+
         if !request.dry_run {
-            let confirmed = Box::pin(self.broker.ownership().confirm_deletion()).await;
-            confirmed.map_err(bucket_error)?;
             manager::delete_backup(&self.bucket, id)
                 .await
                 .map_err(bucket_error)?;
@@ -399,28 +408,5 @@ impl BackupService {
             Outcome::Rejected(error) => Err(catalog_error(error)),
             _ => Ok(()),
         }
-    }
-}
-
-pub(super) fn backup_error(error: BackupError) -> AdminError {
-    match error {
-        BackupError::Bucket(error) => bucket_error(error),
-        BackupError::NotFound(message) => {
-            AdminError::new(Code::NotFound, message).hint("chronikctl backup list")
-        }
-        error @ BackupError::Damaged { .. } => blocked("BACKUP_DAMAGED", error)
-            .hint("choose another one from `chronikctl backup list`"),
-    }
-}
-
-fn bucket_error(error: BucketError) -> AdminError {
-    match error {
-        BucketError::OnHold(message) => {
-            blocked("DELETIONS_ON_HOLD", message).hint("chronikctl health")
-        }
-        BucketError::Unavailable(message) => {
-            AdminError::new(Code::NotReady, message).hint("chronikctl storage check")
-        }
-        error => blocked("BUCKET", error).hint("chronikctl storage check"),
     }
 }

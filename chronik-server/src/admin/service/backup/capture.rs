@@ -11,8 +11,7 @@ use chronik_core::tier::backup::{Part, decode_value, encode_value};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
-use super::bucket_error;
-use crate::admin::errors::overloaded;
+use crate::admin::errors::{bucket_error, overloaded};
 use crate::broker::Broker;
 use crate::bucket::{Bucket, BucketError, random};
 use crate::coordinator;

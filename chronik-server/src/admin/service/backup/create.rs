@@ -543,10 +543,11 @@ async fn find_missing_objects(
     Ok(missing)
 }
 
-/// Returns the partitions in the order of a backup. Of the internal topics, it holds only the consumer offsets.
+/// Returns the partitions in the order of a backup. Of the internal topics, it holds only the consumer offsets. A topic
+/// whose restore is still copying has no records but those of another backup.
 fn list_partitions(catalog: &Catalog) -> Vec<Pending> {
     let mut topics: Vec<&Arc<Topic>> = catalog.topics.values().collect();
-    topics.retain(|topic| !topic.internal);
+    topics.retain(|topic| !topic.internal && !topic.is_restoring());
     topics.sort_unstable_by_key(|topic| topic.id);
 
     let mut all = Vec::new();

@@ -171,6 +171,9 @@ impl BackupService {
             self.bucket.delete(&intent_key(id)).await?;
         }
         for id in expired {
+            if self.broker.view().catalog.is_restoring_from(id) {
+                continue;
+            }
             delete_backup(&self.bucket, id).await?;
             info!(
                 backup = id,

@@ -196,7 +196,7 @@ impl BackupWriter {
     /// Returns the last part and the root.
     ///
     /// `catalog` is the one whose partitions were added, and `latest` is at least as new as their records. A topic that
-    /// lacks a partition was deleted meanwhile, and is left out.
+    /// lacks a partition is left out: it was deleted meanwhile, or is being restored.
     pub fn finish(mut self, catalog: &Catalog, latest: &Catalog) -> (Part, Backup) {
         self.end_partition_section();
 
