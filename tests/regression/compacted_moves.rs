@@ -34,8 +34,7 @@ fn move_after_updates(updates: u64) {
     let options = small_window(&dir)
         .with("topic.raise_replication_factor", "false")
         .with("compaction.check_interval", "100ms");
-    let mut cluster = options.cluster(3).unwrap();
-    cluster.start().unwrap();
+    let cluster = options.cluster(3).unwrap();
     let mut three = Three::of(cluster, dir);
     create_on(&three, TOPIC, &[1]);
     let cluster = &mut three.cluster;
