@@ -185,7 +185,7 @@ fn a_partition_takes_more_aborts_than_it_lists_and_hides_them_all() {
 }
 
 #[test]
-fn unlisted_aborts_stay_hidden_in_the_bucket() {
+fn unlisted_aborts_stay_hidden_in_the_bucket_and_after_a_restore() {
     let dir = test_dir();
     let bucket = test_dir();
     let url = format!("file://{}", bucket.path().display());
@@ -196,7 +196,15 @@ fn unlisted_aborts_stay_hidden_in_the_bucket() {
 
     await_local_start(&broker, list_offset(&broker, LATEST, UNCOMMITTED));
     assert_shows_only(&broker, &committed);
+    let backup = run_json(&broker, &["backup", "create", "--yes"]).data();
     broker.finish();
+
+    let dir = test_dir();
+    let restored = Broker::of(tiering(&dir, &url).start().unwrap(), dir);
+    let address = backup["address"].as_str().unwrap();
+    run_ctl(&restored, &["backup", "restore", address, "--yes"]);
+    assert_shows_only(&restored, &committed);
+    restored.finish();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::unlisted::{AbortScan, Unlisted};
+use super::unlisted::{AbortScan, Unlisted, decode_offsets, encode_offsets};
 use crate::wire::{Reader, WireError, Writer};
 
 const CHUNK_LEN: usize = 512;
@@ -27,6 +27,9 @@ pub struct AbortedList {
     /// Shorter than a chunk. It is shared too, because a fetch takes a copy for each partition that it names.
     newest: Arc<Vec<Aborted>>,
     unlisted: Option<Arc<Unlisted>>,
+    /// The offsets at which the log was continued after a restore or a forced recovery. A committed transaction before
+    /// one may lack its marker, so the producer's next marker says nothing about it.
+    restore_points: Vec<i64>,
 }
 
 #[derive(Clone, Debug)]
@@ -110,7 +113,11 @@ impl AbortedList {
             ..Unlisted::default()
         });
         for (position, aborted) in before.iter().enumerate() {
-            if position < old_count && aborted.length() <= median {
+            let spans_restore = before
+                .restore_points
+                .iter()
+                .any(|point| aborted.first_offset < *point && *point <= aborted.marker_offset);
+            if position < old_count && aborted.length() <= median && !spans_restore {
                 unlisted.from = unlisted.from.min(aborted.first_offset.max(settled_below));
                 unlisted.below = unlisted.below.max(aborted.marker_offset.saturating_add(1));
             } else {
@@ -120,8 +127,17 @@ impl AbortedList {
 
         unlisted.max_length = unlisted.max_length.max(median);
         unlisted.is_compacted |= settled_below > 0;
-        self.unlisted = Some(Arc::new(unlisted));
+        unlisted.restore_points.clone_from(&before.restore_points);
+        self.restore_points.clone_from(&before.restore_points);
+        if unlisted.from < unlisted.below {
+            self.unlisted = Some(Arc::new(unlisted));
+        }
         before.len() - self.len()
+    }
+
+    pub(super) fn add_restore_point(&mut self, end_offset: i64) {
+        self.restore_points.retain(|point| *point < end_offset);
+        self.restore_points.push(end_offset);
     }
 
     /// Notes that the log has lost everything from `end_offset` on.
@@ -202,6 +218,7 @@ impl AbortedList {
         }
         out.blob(&pack(&self.newest));
 
+        encode_offsets(&self.restore_points, out);
         out.u8(self.unlisted.is_some().into());
         if let Some(unlisted) = &self.unlisted {
             unlisted.encode(out);
@@ -216,6 +233,7 @@ impl AbortedList {
         Ok(AbortedList {
             chunks: Arc::new(chunks),
             newest: Arc::new(unpack(input.blob()?)?),
+            restore_points: decode_offsets(input)?,
             unlisted: match input.u8()? {
                 0 => None,
                 _ => Some(Arc::new(Unlisted::decode(input)?)),

@@ -204,6 +204,8 @@ impl Transactions {
     pub(super) fn abandon(&mut self, end_offset: i64) {
         self.retain_open(|transaction| transaction.open.first_offset < end_offset);
         self.aborted.cut_unlisted(end_offset);
+        self.aborted.add_restore_point(end_offset);
+
         // Without its marker, an aborted transaction would hide the producer's later records too.
         while let Some(aborted) = self.aborted.pop_from(end_offset) {
             if aborted.first_offset < end_offset {

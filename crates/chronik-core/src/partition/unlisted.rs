@@ -28,6 +28,8 @@ pub(super) struct Unlisted {
     pub(super) is_compacted: bool,
     /// The offsets at which a restore or a forced recovery has cut off the log, and with it the markers that followed.
     pub(super) cuts: Vec<i64>,
+    /// The restore points that the list had when they were unlisted. None of them spans one.
+    pub(super) restore_points: Vec<i64>,
 }
 
 /// Finds the unlisted aborted transactions among consecutive batches.
@@ -50,10 +52,8 @@ impl Unlisted {
     pub(super) fn encode(&self, out: &mut Writer) {
         out.i64(self.from).i64(self.below).i64(self.max_length);
         out.u8(self.is_compacted.into());
-        out.count(self.cuts.len());
-        for cut in &self.cuts {
-            out.i64(*cut);
-        }
+        encode_offsets(&self.cuts, out);
+        encode_offsets(&self.restore_points, out);
     }
 
     pub(super) fn decode(input: &mut Reader<'_>) -> Result<Unlisted, WireError> {
@@ -62,7 +62,8 @@ impl Unlisted {
             below: input.i64()?,
             max_length: input.i64()?,
             is_compacted: input.u8()? != 0,
-            cuts: read_all(input, 8, |input| input.i64())?,
+            cuts: decode_offsets(input)?,
+            restore_points: decode_offsets(input)?,
         })
     }
 }
@@ -172,14 +173,19 @@ impl AbortScan {
     }
 
     fn advance_to(&mut self, offset: i64) {
-        let crosses_cut = self
-            .unlisted
-            .cuts
-            .iter()
-            .any(|cut| self.position < *cut && *cut <= offset);
+        let passed = self.position.saturating_add(1)..=offset;
         self.position = self.position.max(offset);
-        if crosses_cut {
+        if self.unlisted.cuts.iter().any(|cut| passed.contains(cut)) {
             self.abort_undecided();
+        }
+        if self
+            .unlisted
+            .restore_points
+            .iter()
+            .any(|point| passed.contains(point))
+        {
+            self.open.clear();
+            self.undecided.clear();
         }
 
         if self.position >= self.unlisted.below {
@@ -207,6 +213,17 @@ impl AbortScan {
             });
         }
     }
+}
+
+pub(super) fn encode_offsets(offsets: &[i64], out: &mut Writer) {
+    out.count(offsets.len());
+    for offset in offsets {
+        out.i64(*offset);
+    }
+}
+
+pub(super) fn decode_offsets(input: &mut Reader<'_>) -> Result<Vec<i64>, WireError> {
+    read_all(input, 8, |input| input.i64())
 }
 
 #[cfg(test)]
@@ -262,6 +279,34 @@ mod tests {
         let leader = play(vec![(0, false); 100]);
         assert_eq!(leader.log().last_stable_offset(), 100);
         assert!(leader.aborted().len() < 4);
+    }
+
+    #[test]
+    fn a_committed_batch_that_a_restore_left_without_its_marker_stays_visible() {
+        // The commit marker at offset 3 is missing, and the producer's next marker aborts.
+        let mut steps = vec![(0, false); 12];
+        steps[3].1 = true;
+        let leader = play(steps);
+        let restored = || {
+            leader
+                .batches()
+                .filter(|(header, _)| header.base_offset != 3)
+        };
+
+        let mut list = AbortedList::default();
+        list.add_restore_point(3);
+        for first_offset in [0, 4, 6, 8, 10] {
+            list.push(Aborted {
+                producer_id: 0,
+                first_offset,
+                marker_offset: first_offset + 1,
+            });
+        }
+        assert_eq!(list.unlist_short(12, 0), 3);
+        assert_eq!(
+            [0, 2, 4].map(|offset| is_shown(&list, offset, restored())),
+            [false, true, false]
+        );
     }
 
     proptest! {
