@@ -122,6 +122,7 @@ fn a_constant_live_size_stays_constant_in_memory_and_on_disk() {
         // Each round deletes the keys of the round before it, and adds as many in small batches.
         let mut wire = Wire::connect(&broker);
         let live = rounds.end * LIVE..(rounds.end + 1) * LIVE;
+        let last_pass = format!(r#""clean_offset":{},"#, rounds.end * 2 * LIVE);
         for first in rounds.map(|round| round * LIVE) {
             write(&mut wire, first..first + LIVE, None, now_ms());
             for key in (first + LIVE..first + 2 * LIVE).step_by(2) {
@@ -130,6 +131,11 @@ fn a_constant_live_size_stays_constant_in_memory_and_on_disk() {
         }
 
         await_runs(&broker, 0, &[(live, &value)]);
+        wait::until("the pass over the last records", BOUND, || {
+            std::fs::read_to_string(broker.log()).ok()?.find(&last_pass)
+        })
+        .unwrap();
+
         let bytes = wait::until("one cold file", BOUND, || {
             let sizes = file_sizes(&cold);
             (sizes.len() == 1).then(|| sizes[0])
@@ -216,7 +222,7 @@ fn replicas_follow_a_log_start_that_lies_in_a_gap() {
 #[ignore = "full: slow"]
 fn the_newest_value_of_each_key_survives() {
     if is_kafka_the_target() {
-        // Kafka never compacts the active segment, which is a gigabyte.
+        // Kafka does not apply the maximum lag to an idle partition.
         return;
     }
     let dir = test_dir();
