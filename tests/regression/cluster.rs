@@ -139,9 +139,11 @@ fn one_node_of_three_reports_no_quorum() {
     .unwrap();
 
     let mut wire = Wire::connect_to(three.node(2).kafka_address());
-    assert_ne!(try_create(&mut wire, "refused", 1), 0);
+    let create = requests::create_topics([requests::new_topic("refused", 1, 1, &[])], CHANGE_BOUND);
+    assert!(!wire.gets_response(5, &create));
 
     // A client must not stay with a node that has no cluster.
+    let mut wire = Wire::connect_to(three.node(2).kafka_address());
     wait::until("a closed connection", CHANGE_BOUND, || {
         (!wire.gets_response(9, &MetadataRequest::default())).then_some(())
     })

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use rustls::pki_types::pem::PemObject;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tempfile::TempDir;
 
 use super::*;
@@ -121,6 +123,42 @@ fn exchange(server: &TlsFiles, client_auth: ClientAuth, client: &Connector) -> [
 fn assert_refused<T>(result: Result<T, TlsError>, expected: &str) {
     let message = result.err().expect("a refusal").to_string();
     assert!(message.contains(expected), "{message}");
+}
+
+#[test]
+fn a_client_must_have_the_key_of_its_certificate() {
+    let pki = Pki::new();
+    let server_files = pki.server().load().unwrap();
+    let server_config = server_files
+        .server_config(ClientAuth::Required, &[])
+        .unwrap();
+    let mut roots = rustls::RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(pki.trust().ca.unwrap()).unwrap())
+        .unwrap();
+
+    pki.write("alice", &pki.client(Validity::days(1)));
+    let certificate = CertificateDer::from_pem_file(pki.path("alice.crt")).unwrap();
+    let other_key = rustls::pki_types::PrivateKeyDer::from_pem_file(pki.path("node.key")).unwrap();
+    let other_key = provider().key_provider.load_private_key(other_key).unwrap();
+    let stolen = Arc::new(CertifiedKey::new(vec![certificate], other_key));
+
+    for version in rustls::ALL_VERSIONS {
+        let config = rustls::ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[*version])
+            .unwrap()
+            .with_root_certificates(roots.clone())
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(stolen.clone())));
+        let name = server_name("127.0.0.1").unwrap();
+        let mut client = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
+        let mut server = rustls::ServerConnection::new(server_config.clone()).unwrap();
+
+        let (mut client_socket, mut server_socket) = UnixStream::pair().unwrap();
+        let served = thread::spawn(move || server.complete_io(&mut server_socket));
+        _ = client.complete_io(&mut client_socket);
+        let reason = explain(&served.join().unwrap().unwrap_err()).unwrap();
+        assert!(reason.contains("not for the key that was used"), "{reason}");
+    }
 }
 
 #[test]
