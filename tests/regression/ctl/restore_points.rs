@@ -154,6 +154,46 @@ fn offsets_are_captured_before_the_records() {
     broker.finish();
 }
 
+/// A later transaction holds the last stable offset, and so the backup's end, before the markers of two earlier ones.
+#[test]
+fn transactions_keep_their_outcome_if_their_markers_are_beyond_the_end() {
+    let bucket = test_dir();
+    let broker = start(&bucket, &[]);
+    let node: &Node = &broker;
+    ctl(node, "topic create orders -p 1 --yes");
+    let mut aborted = Producer::start(&[node], "payments-1", "orders");
+    let mut committed = Producer::start(&[node], "payments-2", "orders");
+    let mut later = Producer::start(&[node], "payments-3", "orders");
+    aborted.send("aborted");
+    committed.send("committed");
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| back_up(node));
+        await_that("the backup waits", || {
+            try_ctl(node, "backup status").stdout.contains("payments-1")
+        });
+        later.send("later");
+        aborted.abort();
+        committed.commit();
+    });
+    assert_eq!(ctl(node, "backup show")["topics"][0]["end_offsets"][0], 2);
+
+    let address = address_of(node);
+    let other = start(&bucket, &[]);
+    for target in [node, &*other] {
+        ctl(
+            target,
+            &format!("backup restore {address} --topic orders --as copy --yes"),
+        );
+        produce(target, "copy", "key:new\n");
+        let consume = || kcat(target, &["-C", "-e", "-q", "-t", "copy"]);
+        await_that("no transaction is open", || consume().contains("new"));
+        assert_eq!(consume(), "committed\nnew\n");
+    }
+    other.finish();
+    broker.finish();
+}
+
 #[test]
 fn backups_are_scheduled_expire_and_are_missed() {
     let bucket = test_dir();

@@ -391,6 +391,21 @@ fn rights_depend_on_the_request_and_end_with_the_role_or_the_token() {
         assert_eq!(status("/v1/configs/alter", body), expected);
     }
 
+    // Only an administrator may point the node at another address. This node has no bucket of its own.
+    assert_eq!(status("/v1/backup/list", Value::Null), 412);
+    assert_eq!(
+        status("/v1/backup/list?address=file:///etc", Value::Null),
+        403
+    );
+    assert_eq!(
+        status("/v1/backup/show?address=file:///etc", Value::Null),
+        403
+    );
+    assert_eq!(
+        status("/v1/backup/verify", json!({"address": "file:///etc"})),
+        403
+    );
+
     let acl = json!({"principal": "User:olga", "resource_type": "topic", "pattern_type": "prefixed",
         "resource_name": "ord", "operation": "read", "permission": "allow"});
     node.as_admin("/v1/security/acls/create", json!({"acls": [acl]}));

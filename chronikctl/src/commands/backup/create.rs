@@ -121,8 +121,8 @@ async fn fetch_progress(session: &Session, request_id: &str) -> Result<BackupRun
 }
 
 pub(super) fn describe_progress(run: &BackupRun) -> String {
-    if run.backup_id.is_none() {
-        return "waiting for its turn".to_owned();
+    if run.partitions == 0 {
+        return "preparing the backup".to_owned();
     }
     format!(
         "{} of {} captured, about {} left to upload",

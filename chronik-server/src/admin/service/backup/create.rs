@@ -491,7 +491,7 @@ impl Pending {
             return Some("no leader responded".to_owned());
         };
         if let Some(lost) = &reply.lost {
-            return Some(format!("lost: {lost}"));
+            return Some(format!("no reachable replica has {lost}"));
         }
 
         if let Some(producer_id) = reply.open_producer_id {
