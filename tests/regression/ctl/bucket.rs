@@ -43,8 +43,8 @@ fn names_in(dir: &Path) -> Vec<String> {
 
 /// The directory `CLUSTERID/HISTORYID` in the bucket.
 fn prefix_of(three: &Three) -> PathBuf {
-    let status = three.data(&["backup", "status", "-o", "json"]);
-    let address = status["address"].as_str().unwrap();
+    let status = three.run(&["backup", "status", "-o", "json"]).json();
+    let address = status["data"]["address"].as_str().unwrap();
     PathBuf::from(address.strip_prefix("file://").unwrap())
 }
 
