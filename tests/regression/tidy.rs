@@ -118,6 +118,7 @@ const SHARD_LAYERS: Layers = Layers {
             "acks",
             "catalog_publisher",
             "commit_notifier",
+            "producer_accounts",
             "damage",
             "discards",
             "inboxes",
