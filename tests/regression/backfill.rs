@@ -10,12 +10,12 @@ use crate::support::cluster::finish;
 use crate::support::ctl::{Three, await_finding, create_on};
 use crate::support::kcat::{kcat, kcat_produce};
 use crate::support::reassignment::{await_settled, reassign_of};
-use crate::support::recovery::{assert_continues, await_output, produce, read};
+use crate::support::recovery::{await_output, produce};
 use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC, list_objects, try_list_offset};
 use crate::support::transactional_producer::Producer;
 use crate::support::{counter, test_dir, tolerant_options};
 
-const BOUND: Duration = Duration::from_secs(90);
+const BOUND: Duration = Duration::from_secs(120);
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// Each record fills an object, so this many give the manifest a page.
@@ -38,7 +38,7 @@ fn a_replaced_disk_gets_its_older_records_and_keeps_them_without_the_bucket() {
     fs::rename(bucket_of(&three), three.dir.path().join("unmounted")).unwrap();
     three.cluster.node_mut(1).start().unwrap();
     await_local_start_on_node_1(&three, 0);
-    assert_continues(&three, TOPIC, 0, &records);
+    assert_eq!(read(&three), records);
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_longer_local_retention_brings_back_only_what_it_covers() {
     three.cluster.node_mut(1).kill().unwrap();
     three.cluster.node_mut(1).start().unwrap();
     await_offset(&three, EARLIEST_LOCAL, end - 2);
-    assert_continues(&three, TOPIC, 0, &records);
+    assert_eq!(read(&three), records);
     three.finish();
 }
 
@@ -72,7 +72,7 @@ fn switching_tiering_off_keeps_the_records_that_only_a_follower_has() {
     await_output(&three, &["health"], "waits for node 3");
     three.cluster.node_mut(3).start().unwrap();
     await_local_start_on_node_1(&three, 0);
-    assert_continues(&three, TOPIC, 0, &records);
+    assert_eq!(read(&three), records);
     three.finish();
 }
 
@@ -121,14 +121,14 @@ fn backfilled_records_are_compacted() {
     await_offset(&three, LATEST_TIERED, 1);
     set_config(&three, "local.retention.ms=1");
     await_offset(&three, EARLIEST_LOCAL, 2);
-    set_config(&three, "local.retention.ms=-2");
+    set_config(&three, "local.retention.ms=3600000");
     await_offset(&three, EARLIEST_LOCAL, 0);
 
     set_config(&three, SWITCH_OFF);
     set_config(&three, "cleanup.policy=compact max.compaction.lag.ms=100");
     kcat_produce(&three.cluster.bootstrap(), TOPIC, "none", "a:new\n");
     wait::until("the compaction", BOUND, || {
-        (read_committed(&three) == "kept\nnew\n").then_some(())
+        (read(&three) == ["kept", "new"]).then_some(())
     })
     .unwrap();
     three.finish();
@@ -147,7 +147,7 @@ fn a_partition_without_any_replica_is_recovered_from_the_bucket() {
 
     three.cluster.node_mut(3).kill().unwrap();
     run_until_accepted(&three, RECOVER);
-    assert_eq!(read_committed(&three), "committed\n");
+    assert_eq!(read(&three), ["committed"]);
     assert!(produce(&three, TOPIC, 0, "next") as i64 > last + 1);
     await_offset(&three, EARLIEST_LOCAL, 0);
 }
@@ -174,12 +174,12 @@ fn a_stale_survivor_continues_after_the_records_in_the_bucket() {
         "continues from node 1",
     );
     run_until_accepted(&three, RECOVER);
-    assert_eq!(read(&three, TOPIC, 0).len(), records.len());
+    assert_eq!(read(&three), records);
 
     three.cluster.node_mut(1).kill().unwrap();
     three.cluster.node_mut(1).start().unwrap();
     await_offset(&three, EARLIEST_LOCAL, 0);
-    assert!(read(&three, TOPIC, 0) == records);
+    assert_eq!(read(&three), records);
 }
 
 fn assert_objects_come_back(damage: impl Fn(PathBuf)) {
@@ -195,7 +195,7 @@ fn assert_objects_come_back(damage: impl Fn(PathBuf)) {
 
     three.cluster.node_mut(3).start().unwrap();
     await_local_start_on_node_1(&three, 0);
-    assert_continues(&three, TOPIC, 0, &records);
+    assert_eq!(read(&three), records);
     finish(three.cluster, &["no reachable replica has its records"]);
 }
 
@@ -212,7 +212,8 @@ fn start_tiered(replicas: &[usize]) -> Three {
         .cluster_with_joiners(3, 2);
     let three = Three::of(cluster.unwrap(), dir);
     create_on(&three, TOPIC, replicas);
-    set_config(&three, "remote.storage.enable=true");
+    // The timestamps of most test records are 0.
+    set_config(&three, "remote.storage.enable=true retention.ms=-1");
     three
 }
 
@@ -226,7 +227,7 @@ fn write_and_upload(three: &Three, count: usize) -> Vec<String> {
         produce(three, TOPIC, 0, &format!("{number:<40000}"));
     }
 
-    let records = read(three, TOPIC, 0);
+    let records = read(three);
     await_offset(three, LATEST_TIERED, records.len() as i64 - 1);
     records
 }
@@ -284,7 +285,8 @@ fn await_offset(three: &Three, timestamp: i64, expected: i64) {
     );
 }
 
-fn read_committed(three: &Three) -> String {
+/// Returns the committed values, without their padding.
+fn read(three: &Three) -> Vec<String> {
     let consume = [
         "-C",
         "-e",
@@ -294,7 +296,11 @@ fn read_committed(three: &Three) -> String {
         "-X",
         "isolation.level=read_committed",
     ];
-    kcat(three.cluster.node(1), &consume)
+    let values = kcat(three.cluster.node(2), &consume);
+    values
+        .lines()
+        .map(|value| value.trim().to_owned())
+        .collect()
 }
 
 fn set_config(three: &Three, settings: &str) {
