@@ -54,7 +54,7 @@ struct Node {
 }
 
 enum Content {
-    Records(Object, Vec<Record>),
+    Records(Vec<Record>),
     Page(Bytes),
 }
 
@@ -608,7 +608,7 @@ impl Bucket {
     }
 
     fn put_records(&mut self, object: Object, records: Vec<Record>) -> Done {
-        self.put(object.name, Content::Records(object, records));
+        self.put(object.name, Content::Records(records));
         Done::Written(vec![object])
     }
 
@@ -641,7 +641,7 @@ impl Bucket {
         let mut all = Vec::new();
         for object in self.expand(entries)? {
             match self.objects.get(&object.name) {
-                Some(Content::Records(_, records)) => all.extend_from_slice(records),
+                Some(Content::Records(records)) => all.extend_from_slice(records),
                 _ => return Err(format!("{} is missing", object.name)),
             }
         }
