@@ -97,16 +97,19 @@ fn switching_tiering_off_deletes_what_no_replica_has_and_only_once() {
 
 #[test]
 fn missing_objects_are_uploaded_again_from_a_follower() {
-    assert_objects_come_back(|path| {
-        if path.extension().is_none() {
-            _ = fs::remove_file(path);
-        }
-    });
+    assert_objects_come_back(3, remove_unless_page);
 }
 
 #[test]
+#[ignore = "full: repairs 40 objects one by one"]
+fn missing_objects_in_a_page_are_uploaded_again_from_a_follower() {
+    assert_objects_come_back(PAGED_RECORDS, remove_unless_page);
+}
+
+#[test]
+#[ignore = "full: repairs 40 objects one by one"]
 fn damaged_objects_and_pages_are_uploaded_again_from_a_follower() {
-    assert_objects_come_back(|path| {
+    assert_objects_come_back(PAGED_RECORDS, |path| {
         if let Ok(mut bytes) = fs::read(&path) {
             bytes[20] ^= 1;
             fs::write(path, bytes).unwrap();
@@ -153,6 +156,7 @@ fn a_partition_without_any_replica_is_recovered_from_the_bucket() {
 }
 
 #[test]
+#[ignore = "full: five nodes"]
 fn a_stale_survivor_continues_after_the_records_in_the_bucket() {
     let mut three = start_tiered(&[1, 2, 3]);
     three.cluster.spawn(&[4, 5]).unwrap();
@@ -182,13 +186,71 @@ fn a_stale_survivor_continues_after_the_records_in_the_bucket() {
     assert_eq!(read(&three), records);
 }
 
-fn assert_objects_come_back(damage: impl Fn(PathBuf)) {
+#[test]
+#[ignore = "full: waits for a recovery to time out"]
+fn a_recovery_waits_for_the_bucket_until_the_operator_gives_it_up() {
+    let mut three = start_tiered(&[3]);
+    write_and_upload(&three, 2);
+    three.cluster.node_mut(3).kill().unwrap();
+    fs::rename(bucket_of(&three), three.dir.path().join("unmounted")).unwrap();
+
+    let recover: Vec<&str> = RECOVER.split(' ').chain(["--within=2s"]).collect();
+    await_output(&three, &recover, "NOT VERIFIED");
+    await_output(&three, &["health"], "remote.log.copy.disable=true");
+    set_config(&three, "remote.log.copy.disable=true");
+    await_offset(&three, LATEST, 0);
+}
+
+#[test]
+#[ignore = "full: restarts a node twice"]
+fn a_follower_has_missing_objects_uploaded_and_repairs_its_backfilled_files() {
+    let mut three = start_tiered(&[2, 3, 1]);
+    let records = write_and_upload(&three, 3);
+    three.cluster.node_mut(1).kill().unwrap();
+    three.cluster.node_mut(1).wipe().unwrap();
+    list_objects(&bucket_of(&three))
+        .into_iter()
+        .for_each(remove_unless_page);
+    three.cluster.node_mut(1).start().unwrap();
+    wait::until("a download", BOUND, || {
+        (counter(three.cluster.node(1), "chronik_tier_backfilled_bytes_total") > 0).then_some(())
+    })
+    .unwrap();
+    await_local_start_on_node_1(&three, 0);
+
+    // A replica of a tiered topic would trim the damage instead.
+    set_config(&three, SWITCH_OFF);
+    three.cluster.node_mut(1).stop().unwrap();
+    for file in list_objects(&three.cluster.node(1).data_dir().join("cold")) {
+        let mut bytes = fs::read(&file).unwrap();
+        bytes[1000] ^= 1;
+        fs::write(file, bytes).unwrap();
+    }
+
+    three.cluster.node_mut(1).start().unwrap();
+    await_local_start_on_node_1(&three, 0);
+    assert_eq!(read(&three), records);
+    wait::until("a repair", BOUND, || {
+        let log = fs::read_to_string(three.cluster.node(1).log()).unwrap();
+        log.contains("repaired damaged data").then_some(())
+    })
+    .unwrap();
+}
+
+fn remove_unless_page(path: PathBuf) {
+    if path.extension().is_none() {
+        fs::remove_file(path).unwrap();
+    }
+}
+
+fn assert_objects_come_back(count: usize, damage: impl Fn(PathBuf)) {
     let mut three = start_tiered(&[1, 2, 3]);
-    let records = write_and_upload(&three, PAGED_RECORDS);
+    let records = write_and_upload(&three, count);
     leave_records_only_on_stopped_node_3(&mut three);
 
     let objects = list_objects(&bucket_of(&three));
-    assert!(objects.iter().any(|path| path.extension().is_some()));
+    let has_page = objects.iter().any(|path| path.extension().is_some());
+    assert_eq!(has_page, count == PAGED_RECORDS);
     objects.into_iter().for_each(damage);
     set_config(&three, "local.retention.ms=-2");
     await_finding(&three, &[1, 2], "REPLICAS_INCOMPLETE");
