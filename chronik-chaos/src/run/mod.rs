@@ -245,11 +245,12 @@ impl Stage {
         let uses_transactions = scenario.workload.transactions.is_some();
         cluster.formation = scenario.formation();
         if scenario.has_operator() {
-            // Records and objects are deleted within the run.
+            // Records and objects are deleted within the run, but only the operator deletes backups.
             for (key, value) in [
                 ("retention.check_interval", "500ms"),
                 ("tier.delete_after", "2s"),
                 ("tier.sweep_interval", "5s"),
+                ("backup.keep", "1000"),
             ] {
                 cluster
                     .settings
