@@ -123,7 +123,7 @@ impl ReplicaWorker<'_> {
             Err(ReplaceError::Busy | ReplaceError::Gone | ReplaceError::Stopped) => {
                 Ok(ReplicaOutcome::Interrupted)
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(JobError::Replace(Box::new(error))),
         }
     }
 

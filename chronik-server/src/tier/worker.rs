@@ -54,7 +54,7 @@ pub(super) enum JobError {
     #[error(transparent)]
     Page(#[from] DamagedPage),
     #[error(transparent)]
-    Replace(#[from] ReplaceError),
+    Replace(Box<ReplaceError>),
     #[error(
         "the disk has no room for older records; add disk space, or lower the topic's retention"
     )]

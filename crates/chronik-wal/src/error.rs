@@ -157,8 +157,6 @@ impl Damage {
 #[derive(Debug, thiserror::Error)]
 pub enum ReplaceError {
     #[error(transparent)]
-    Object(#[from] ObjectError),
-    #[error(transparent)]
     Damaged(Damage),
     #[error(transparent)]
     Io(#[from] WalError),

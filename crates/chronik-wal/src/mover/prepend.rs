@@ -51,7 +51,9 @@ impl ColdStore {
         let mut replacement = self.begin(group, Wanted::Prepend(prepend))?;
 
         for number in footer.blocks_from(From::Index(0)) {
-            let block = footer.decode(number, object, 0)?;
+            let block = footer
+                .decode(number, object, 0)
+                .map_err(|_| ReplaceError::Invalid("the object is damaged"))?;
             for item in block.items(|_| false) {
                 match item {
                     Item::Entry(entry) => {
