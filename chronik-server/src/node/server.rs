@@ -901,7 +901,7 @@ impl NodeLifecycle {
         let id = self.config.node.id;
         let data_dir = self.data_dir.clone();
         let fence = async {
-            match monitor.run().await {
+            match Box::pin(monitor.run()).await {
                 Fenced::IdInUse => _ = exit.send(Err(ServerError::IdInUse(id))),
                 Fenced::RolledBack => _ = exit.send(prepare_rejoin(data_dir).await),
                 Fenced::Barred => {
