@@ -71,6 +71,8 @@ pub(super) enum JobError {
     NotLeader,
     #[error("the entries to upload have not reached this disk yet, or have left it")]
     NoEntries,
+    #[error("retention has deleted the entries to upload")]
+    Trimmed,
     #[error("the topic was deleted during the upload")]
     TopicDeleted,
     #[error("a cluster of several nodes needs a bucket that all can read; set `object_store.url`")]
@@ -99,7 +101,11 @@ impl Worker<'_> {
 
         // Make sure that this node sees the cluster's bucket, and not an empty directory or another bucket.
         runtime.block_on(service.check_bucket())?;
-        let done = worker.perform_work(&request)?;
+        let done = match worker.perform_work(&request) {
+            // This is no failure of the bucket. The next job begins at the new start of the log.
+            Err(JobError::Trimmed) => Done::Failed,
+            result => result?,
+        };
 
         // A bucket that is a directory may have been unmounted during the job.
         runtime.block_on(service.check_bucket())?;
@@ -195,6 +201,9 @@ impl Worker<'_> {
             };
             if !log.is_leader {
                 return Err(JobError::NotLeader);
+            }
+            if log.first_index > index {
+                return Err(JobError::Trimmed);
             }
 
             builder.add_plan(&self.service.reader, &log.plan, span.last_index)?;

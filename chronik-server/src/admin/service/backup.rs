@@ -298,7 +298,7 @@ impl BackupService {
         &self,
         request: &BackupProgressRequest,
     ) -> Result<BackupRun, AdminError> {
-        self.runs.find(&request.request_id).ok_or_else(|| {
+        self.runs.find(&request.create_request_id).ok_or_else(|| {
             let message = "the metadata leader knows no backup with this request id";
             AdminError::new(Code::NotFound, message).hint("chronikctl backup create")
         })

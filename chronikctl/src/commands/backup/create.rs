@@ -111,7 +111,7 @@ async fn submit(session: &Session, request: &BackupCreateRequest) -> Result<Back
 async fn fetch_progress(session: &Session, request_id: &str) -> Result<BackupRun, Failure> {
     let call = |client: Client| async move {
         let request = BackupProgressRequest {
-            request_id: request_id.to_owned(),
+            create_request_id: request_id.to_owned(),
         };
         let mut backup = client.backup();
         client.with_timeout(backup.progress(request)).await
