@@ -166,7 +166,7 @@ fn a_partition_takes_more_aborts_than_it_lists_and_hides_them_all() {
         .with("compaction.check_interval", "100ms");
     let mut broker = Broker::of(options.start().unwrap(), dir);
     create_unreplicated_topic(&broker, TOPIC, 1);
-    let committed = exceed_listed_aborts(&broker);
+    let committed = exceed_listed_aborts(&[&broker]);
     assert_shows_only(&broker, &committed);
 
     broker.stop().unwrap();
@@ -185,6 +185,35 @@ fn a_partition_takes_more_aborts_than_it_lists_and_hides_them_all() {
 }
 
 #[test]
+fn gaps_hide_no_committed_record_after_compaction_is_switched_off() {
+    let dir = test_dir();
+    let options = small_window(&dir)
+        .with("transaction.max_listed_aborts", "4")
+        .with("compaction.check_interval", "100ms");
+    let mut cluster = options.cluster(ALL.len()).unwrap();
+    cluster.start().unwrap();
+    let created = probe::create_topic(cluster.node(1).kafka_address(), TOPIC, 1, 3);
+    assert_eq!(created.unwrap(), 0);
+    let nodes = ALL.map(|id| cluster.node(id));
+    let committed = exceed_listed_aborts(&nodes);
+
+    // While a replica is down, no entry in the log says that the others have compacted it.
+    cluster.node_mut(3).stop().unwrap();
+    let leader = cluster.await_leader(1, TOPIC, 0, &[1, 2]).unwrap();
+    let leader = cluster.node(leader);
+    set_config(leader, "cleanup.policy=compact");
+    set_config(leader, "max.compaction.lag.ms=100");
+    wait::until("a compacted log", BOUND, || {
+        (!values(&fetch(leader, 0, UNCOMMITTED)).contains(&committed[0])).then_some(())
+    })
+    .unwrap();
+
+    set_config(leader, "cleanup.policy=delete");
+    assert_shows_only(leader, &committed[committed.len() - 1..]);
+    finish(cluster, &[]);
+}
+
+#[test]
 fn unlisted_aborts_stay_hidden_in_the_bucket_and_after_a_restore() {
     let dir = test_dir();
     let bucket = test_dir();
@@ -192,7 +221,7 @@ fn unlisted_aborts_stay_hidden_in_the_bucket_and_after_a_restore() {
     let options = tiering(&dir, &url).with("transaction.max_listed_aborts", "4");
     let broker = Broker::of(options.start().unwrap(), dir);
     create_tiered_topic(&broker);
-    let committed = exceed_listed_aborts(&broker);
+    let committed = exceed_listed_aborts(&[&broker]);
 
     await_local_start(&broker, list_offset(&broker, LATEST, UNCOMMITTED));
     assert_shows_only(&broker, &committed);
@@ -392,8 +421,8 @@ fn tiering(dir: &TestDir, url: &str) -> ChronikOptions {
 }
 
 /// Writes overlapping transactions, of which sixteen are aborted. Returns the committed values.
-fn exceed_listed_aborts(node: &Node) -> Vec<String> {
-    let [mut outer, mut inner] = ["a", "b"].map(|id| start_producer(&[node], id));
+fn exceed_listed_aborts(nodes: &[&Node]) -> Vec<String> {
+    let [mut outer, mut inner] = ["a", "b"].map(|id| start_producer(nodes, id));
     let mut committed = Vec::new();
     for round in 0..10 {
         let value = format!("round {round}");
@@ -409,8 +438,8 @@ fn exceed_listed_aborts(node: &Node) -> Vec<String> {
         std::mem::swap(&mut outer, &mut inner);
     }
 
-    await_stable(node, 40);
-    assert!(counter(node, "chronik_partition_aborts_unlisted_total") >= 8);
+    await_stable(nodes[0], 40);
+    assert!(counter(nodes[0], "chronik_partition_aborts_unlisted_total") >= 8);
     committed
 }
 

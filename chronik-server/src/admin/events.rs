@@ -548,6 +548,7 @@ mod tests {
             defaults: Default::default(),
             owners: Default::default(),
             restore: None,
+            was_ever_compacted: false,
             configs: configs
                 .iter()
                 .map(|(name, value)| (Arc::from(*name), Arc::from(*value)))

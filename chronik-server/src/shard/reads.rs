@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::producers::Producer;
 use chronik_core::raft::Peer;
@@ -345,7 +344,7 @@ fn read_partition(
         let aborted = partition.log().transactions().aborted();
         if read_committed && !aborted.is_empty() {
             let mut aborted = aborted.clone();
-            if aborted.has_unlisted() && is_compacted(request.group, replicas) {
+            if aborted.has_unlisted() && was_ever_compacted(request.group, replicas) {
                 aborted.mark_compacted();
             }
             Some(aborted)
@@ -392,11 +391,11 @@ fn read_partition(
     })
 }
 
-fn is_compacted(group: GroupUid, replicas: &ReplicaTable) -> bool {
+fn was_ever_compacted(group: GroupUid, replicas: &ReplicaTable) -> bool {
     let topic = replicas
         .get(group)
         .and_then(|replica| replicas.topic_of(replica));
-    topic.is_some_and(|(topic, _)| LogConfig::of(topic).compaction.is_some())
+    topic.is_some_and(|(topic, _)| topic.was_ever_compacted)
 }
 
 /// Returns the entries of the manifest from `offset` up to the local log, if the offset is before that.

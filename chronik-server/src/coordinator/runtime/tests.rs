@@ -90,6 +90,7 @@ fn committing() -> (
         defaults: Default::default(),
         owners: Default::default(),
         restore: None,
+        was_ever_compacted: false,
     };
 
     let loaded = Loaded {

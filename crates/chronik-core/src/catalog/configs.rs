@@ -57,6 +57,7 @@ pub(super) fn set_topic_configs(
     let topic = catalog.topic_by_id(id).ok_or(CatalogError::UnknownTopic)?;
     let mut changed = Topic::clone(topic);
     changed.configs = check_topic_changes(catalog, Some(topic), borrow_changes(changes))?;
+    changed.note_cleanup_policy();
 
     // A change that needs no more space is never refused, so that a user can get back under its share.
     if config_bytes(&changed.configs) > config_bytes(&topic.configs) {

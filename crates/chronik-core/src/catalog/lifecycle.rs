@@ -37,7 +37,7 @@ pub(super) fn create_topic(
     } else {
         catalog.topic_defaults.clone()
     };
-    let topic = Topic {
+    let mut topic = Topic {
         id: new.id,
         name,
         internal: new.internal,
@@ -45,8 +45,10 @@ pub(super) fn create_topic(
         configs,
         owners: TopicOwners::new(owner),
         restore: None,
+        was_ever_compacted: false,
         defaults,
     };
+    topic.note_cleanup_policy();
     if !topic.internal {
         check_growth(catalog, owner, Growth::by(topic.charged_bytes()))?;
     }

@@ -89,6 +89,7 @@ pub struct NewRestore {
 pub struct RestoredTopic {
     pub new: NewTopic,
     pub owners: TopicOwners,
+    pub was_ever_compacted: bool,
     pub restore: TopicRestore,
 }
 
@@ -168,6 +169,7 @@ fn begin_restore(
         let topic = catalog.topic_by_id(id).ok_or(CatalogError::UnknownTopic)?;
         let mut topic = Topic::clone(topic);
         topic.owners = restored.owners;
+        topic.was_ever_compacted |= restored.was_ever_compacted;
         topic.restore = Some(Arc::new(restored.restore));
         created.push(TopicOutcome::Created(catalog.topics.replace(topic)));
     }

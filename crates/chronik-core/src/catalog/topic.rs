@@ -33,6 +33,8 @@ pub struct Topic {
     pub owners: TopicOwners,
     /// Set if the topic was created from a backup.
     pub restore: Option<Arc<TopicRestore>>,
+    /// Whether it is compacted, or was at any time. The gaps in its logs stay when the cleanup policy changes.
+    pub was_ever_compacted: bool,
     /// A shared copy of the cluster's topic defaults, so that a topic alone gives its settings; empty in an internal topic.
     #[serde(skip)]
     pub defaults: Configs,
@@ -66,6 +68,14 @@ impl Topic {
     pub fn config(&self, key: &str) -> Option<&str> {
         let value = self.configs.get(key).or_else(|| self.defaults.get(key));
         value.map(|value| &**value)
+    }
+
+    /// Must follow every change of the configs or the defaults.
+    pub(super) fn note_cleanup_policy(&mut self) {
+        let policy = self.config("cleanup.policy").unwrap_or_default();
+        if policy.contains("compact") {
+            self.was_ever_compacted = true;
+        }
     }
 
     /// It is [`RestorePhase::Done`] for a topic that does not come from a backup.

@@ -127,10 +127,11 @@ impl Topics {
                 continue;
             }
 
-            let topic = Topic {
+            let mut topic = Topic {
                 defaults: defaults.clone(),
                 ..Topic::clone(topic)
             };
+            topic.note_cleanup_policy();
             self.by_name.insert(topic.name.clone(), Arc::new(topic));
         }
     }

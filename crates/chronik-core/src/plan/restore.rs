@@ -130,6 +130,7 @@ pub fn plan_restore(
                     .collect(),
             },
             owners,
+            was_ever_compacted: old.was_ever_compacted,
             restore: TopicRestore {
                 source: selection.source.clone(),
                 source_id: old.id,

@@ -105,6 +105,7 @@ mod tests {
             configs: Configs::unit("cleanup.policy".into(), "compact,delete".into()),
             owners: TopicOwners::default(),
             restore: None,
+            was_ever_compacted: true,
             defaults: Configs::new(),
         };
         let mut tiered = plain.clone();

@@ -228,6 +228,7 @@ fn sample_restore() -> RestoreChange {
 
     RestoreChange::Begin(Box::new(NewRestore {
         topics: vec![RestoredTopic {
+            was_ever_compacted: true,
             new,
             owners: TopicOwners::default(),
             restore,
