@@ -16,6 +16,16 @@ fn a_seeded_history_keeps_its_head_its_end_and_its_markers() {
 }
 
 #[test]
+fn an_earlier_record_with_a_newer_timestamp_does_not_shorten_the_head() {
+    let broker = start_target();
+    drive(
+        "the replay",
+        python("compacted_replay.py").arg(broker.bootstrap()),
+    );
+    broker.finish();
+}
+
+#[test]
 #[ignore = "full: needs Apache Kafka"]
 fn a_seeded_history_keeps_what_it_keeps_on_kafka() {
     let kafka = start_kafka();

@@ -47,6 +47,10 @@ use crate::shard::request::Ticket;
 use crate::telemetry::metrics::{Metrics, Visit};
 use pass::{Job, Worker};
 
+/// A pass takes the newest timestamp of a log from this many of its last offsets, so that it need not read the whole
+/// head. If it misses a newer one, the head is only longer.
+const LAST_OFFSETS: i64 = 64;
+
 /// The node's `compaction.*` settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CompactorOptions {
@@ -469,6 +473,10 @@ impl Compactor {
         let pieces: Vec<_> = index.cold_files(group.0).collect();
         let scan_from = chronik_wal::From::Index(pieces[skipped_files].first_index);
 
+        let end_offset = replica.partition()?.log().high_watermark();
+        let last_from =
+            chronik_wal::From::Offset((end_offset - LAST_OFFSETS).max(dirty_from) as u64);
+
         let unlisted_aborts = transactions.scan_unlisted().map(|scan| {
             let from = chronik_wal::From::Offset(scan.position() as u64);
             (scan, index.plan(group.0, from, usize::MAX))
@@ -480,7 +488,8 @@ impl Compactor {
             entries: Some(index.plan(group.0, scan_from, usize::MAX)),
             skipped_bytes: files[..skipped_files].iter().map(|file| file.bytes).sum(),
             log_bytes: state.bytes,
-            head: schedule.head(&state, &config, now_ms),
+            head: schedule.head(&config, now_ms),
+            last_entries: Some(index.plan(group.0, last_from, usize::MAX)),
             dirty_from,
             config,
             now_ms,

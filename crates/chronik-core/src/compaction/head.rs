@@ -12,8 +12,6 @@ use crate::catalog::topic_config::CompactionConfig;
 #[derive(Clone, Copy, Debug)]
 pub struct Head {
     pub(super) config: CompactionConfig,
-    /// The newest timestamp of the dirty records.
-    pub(super) newest_timestamp: i64,
     /// Whether a dirty record has waited for `max.compaction.lag.ms`.
     pub(super) is_late: bool,
     pub(super) now_ms: i64,
@@ -22,12 +20,15 @@ pub struct Head {
 impl Head {
     /// Whether the head begins at a batch, given that it begins at no earlier one. `bytes_to_end` is the size of the
     /// batch and of everything after it.
-    pub fn begins_at(&self, timestamp: i64, bytes_to_end: u64) -> bool {
+    ///
+    /// `later_timestamp` is the newest one that is known among the batches after it. An earlier batch must not count:
+    /// one record from a clock that is ahead would otherwise leave the log without a head.
+    pub fn begins_at(&self, timestamp: i64, later_timestamp: i64, bytes_to_end: u64) -> bool {
         let config = &self.config;
         if bytes_to_end > config.segment_bytes {
             return false;
         }
-        if elapsed_ms(timestamp, self.newest_timestamp) > config.segment_ms {
+        if elapsed_ms(timestamp, later_timestamp) > config.segment_ms {
             return false;
         }
         if !self.is_late {

@@ -30,7 +30,7 @@ pub struct LogState<'a> {
     pub start_offset: i64,
     /// Compaction stops here. Without open transactions, this is the high watermark.
     pub last_stable_offset: i64,
-    /// The newest timestamp from the clean offset on.
+    /// No dirty record has a newer timestamp. It may be that of a clean record in the same file.
     pub newest_timestamp: i64,
     /// The clean offset that is on disk.
     pub clean_offset: i64,
@@ -104,6 +104,11 @@ pub struct Schedule {
     rewritten_ms: i64,
     /// The timestamp of the first dirty batch, if the last pass found that the head begins there.
     head_timestamp: Option<i64>,
+    /// [`LogState::newest_timestamp`] at the last check.
+    newest_timestamp: i64,
+    /// By how much the head seemed longer than `segment.ms` even after the last pass, and when that pass started.
+    false_excess_ms: u64,
+    pass_started_ms: i64,
     /// The dirty batches below this offset cause no pass; see [`PassEnd::LastBatchAborted`].
     scanned_below: i64,
     /// The earliest time at which a pass may be able to remove tombstones.
@@ -124,6 +129,9 @@ impl Schedule {
             clean_bytes: 0,
             rewritten_ms: 0,
             head_timestamp: None,
+            newest_timestamp: i64::MIN,
+            false_excess_ms: 0,
+            pass_started_ms: 0,
             scanned_below: 0,
             tombstones_due_ms: now_ms.saturating_add(config.delete_retention_ms),
             tombstones_blocked_at: 0,
@@ -140,6 +148,7 @@ impl Schedule {
         now_ms: i64,
     ) -> Option<Step> {
         let dirty_from = self.dirty_from(log).max(self.scanned_below);
+        self.newest_timestamp = log.newest_timestamp;
         if self.newest_offset != log.last_stable_offset {
             self.newest_offset = log.last_stable_offset;
             self.newest_ms = now_ms;
@@ -158,7 +167,7 @@ impl Schedule {
         let cleanable = self.estimate_cleanable_fraction(config, now_ms);
         let is_late = self.is_late(config, now_ms);
         let dirty_bytes = log.bytes.saturating_sub(clean_bytes);
-        let bytes_before_head = self.estimate_bytes_before_head(log, dirty_bytes, config, now_ms);
+        let bytes_before_head = self.estimate_bytes_before_head(dirty_bytes, config, now_ms);
         let cleanable_bytes = (cleanable * dirty_bytes as f64).min(bytes_before_head as f64);
         let is_due_up_to = |bytes: u64| {
             let dirty = cleanable_bytes.min(bytes.saturating_sub(clean_bytes) as f64);
@@ -187,10 +196,9 @@ impl Schedule {
     }
 
     /// Returns the head for a pass that starts now.
-    pub fn head(&self, log: &LogState<'_>, config: &CompactionConfig, now_ms: i64) -> Head {
+    pub fn head(&self, config: &CompactionConfig, now_ms: i64) -> Head {
         Head {
             config: *config,
-            newest_timestamp: log.newest_timestamp,
             is_late: self.is_late(config, now_ms),
             now_ms,
         }
@@ -217,6 +225,8 @@ impl Schedule {
             PassEnd::Head { bytes_before } => {
                 self.head_timestamp = report.end_timestamp;
                 self.clean_bytes = bytes_before;
+                self.false_excess_ms = self.estimate_excess_ms(config);
+                self.pass_started_ms = report.started_ms;
             }
             PassEnd::LastBatchAborted { scanned_below } => self.scanned_below = scanned_below,
             PassEnd::CorruptBatch => self.on_failure(now_ms),
@@ -261,24 +271,36 @@ impl Schedule {
         self.oldest_ms < now_ms.saturating_sub_unsigned(config.max_lag_ms)
     }
 
+    /// By how much the timestamps in the head may span more than `segment.ms`.
+    fn estimate_excess_ms(&self, config: &CompactionConfig) -> u64 {
+        let head_timestamp = self.head_timestamp.unwrap_or(i64::MAX);
+        elapsed_ms(head_timestamp, self.newest_timestamp).saturating_sub(config.segment_ms)
+    }
+
     /// How many dirty bytes may have left the head; 0 if they are less than a step. Only a pass can tell how many have
     /// left it by their timestamps, so in that case all count.
     fn estimate_bytes_before_head(
         &self,
-        log: &LogState<'_>,
         dirty_bytes: u64,
         config: &CompactionConfig,
         now_ms: i64,
     ) -> u64 {
-        let Some(head_timestamp) = self.head_timestamp else {
+        if self.head_timestamp.is_none() {
             return dirty_bytes;
-        };
+        }
 
         // The clock completes a step too, because the log may get no further record.
         let step_ms = config.segment_ms / STEPS_PER_SEGMENT;
-        let span_ms = elapsed_ms(head_timestamp, log.newest_timestamp);
-        let excess_ms = span_ms.saturating_sub(config.segment_ms);
-        if excess_ms > 0 && excess_ms.max(elapsed_ms(self.rewritten_ms, now_ms)) >= step_ms {
+        let excess_ms = self.estimate_excess_ms(config);
+        if excess_ms > self.false_excess_ms
+            && excess_ms.max(elapsed_ms(self.rewritten_ms, now_ms)) >= step_ms
+        {
+            return dirty_bytes;
+        }
+
+        // A timestamp that is ahead of those after it hides their progress, so a growing log gets one pass per step.
+        let has_grown = self.newest_ms > self.pass_started_ms;
+        if excess_ms > 0 && has_grown && elapsed_ms(self.pass_started_ms, now_ms) >= step_ms {
             return dirty_bytes;
         }
 

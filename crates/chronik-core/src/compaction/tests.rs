@@ -521,20 +521,19 @@ fn the_head_is_limited_by_size_by_timestamps_and_by_the_maximum_lag() {
     // The clock alone takes nothing out of the head.
     let mut head = Head {
         config: CONFIG,
-        newest_timestamp: 5_000_000,
         is_late: false,
         now_ms: NOW_MS,
     };
-    assert!(head.begins_at(1_000_000, 40 * MIB));
-    assert!(!head.begins_at(999_999, 40 * MIB));
-    assert!(!head.begins_at(1_000_000, 40 * MIB + 1));
-    assert!(!head.begins_at(i64::MIN, 1));
+    assert!(head.begins_at(1_000_000, 5_000_000, 40 * MIB));
+    assert!(!head.begins_at(999_999, 5_000_000, 40 * MIB));
+    assert!(!head.begins_at(1_000_000, 5_000_000, 40 * MIB + 1));
+    assert!(!head.begins_at(i64::MIN, 5_000_000, 1));
 
     head.config.max_lag_ms = 1_000;
     head.is_late = true;
-    assert!(head.begins_at(NOW_MS - 500, 1));
-    assert!(!head.begins_at(NOW_MS - 501, 1));
-    assert!(!head.begins_at(i64::MAX, 1));
+    assert!(head.begins_at(NOW_MS - 500, 5_000_000, 1));
+    assert!(!head.begins_at(NOW_MS - 501, 5_000_000, 1));
+    assert!(!head.begins_at(i64::MAX, 5_000_000, 1));
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub(super) struct Job {
     pub(super) skipped_bytes: u64,
     pub(super) log_bytes: u64,
     pub(super) head: Head,
+    /// The read plan for the end of the log, whose timestamps decide where the head begins.
+    pub(super) last_entries: Option<Plan>,
     pub(super) dirty_from: i64,
     pub(super) config: CompactionConfig,
     pub(super) now_ms: i64,
@@ -84,6 +86,8 @@ struct Scan {
     bytes_before: u64,
     /// The last stable data batch of the log, or any that is beyond the end of the pass.
     last_batch: Option<DataBatch>,
+    /// The batches of [`Job::last_entries`].
+    last_rows: Vec<Row>,
 }
 
 /// A batch that has records and is not a marker.
@@ -245,7 +249,18 @@ impl Worker {
             last_index: last.last_index,
             bytes_before: job.skipped_bytes,
             last_batch: None,
+            last_rows: Vec::new(),
         };
+
+        if let Some(plan) = job.last_entries.take() {
+            self.reader.each(&plan, &mut |entry| {
+                pacer.pace(entry.bytes.len());
+                if let Content::Batch(_) = Content::of(&entry.row, &entry.bytes) {
+                    scan.last_rows.push(entry.row);
+                }
+                ControlFlow::Continue(())
+            })?;
+        }
 
         if let Some(plan) = job.entries.take() {
             self.reader.each(&plan, &mut |entry| {
@@ -315,7 +330,15 @@ impl Scan {
 
             let bytes_before = self.bytes_before;
             let bytes_to_end = job.log_bytes.saturating_sub(bytes_before);
-            if job.head.begins_at(header.max_timestamp, bytes_to_end) {
+            let later_timestamp = self
+                .last_rows
+                .iter()
+                .filter(|later| later.index > row.index)
+                .fold(i64::MIN, |newest, later| newest.max(later.max_ts));
+            if job
+                .head
+                .begins_at(header.max_timestamp, later_timestamp, bytes_to_end)
+            {
                 return self.end_at(PassEnd::Head { bytes_before }, row, first_dirty);
             }
         }
