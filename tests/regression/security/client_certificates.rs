@@ -14,9 +14,9 @@ use crate::support::{Broker, drive, test_dir};
 
 const API_VERSIONS: i16 = 18;
 const REVOKED_SERIAL: &[u8] = &[7];
-const ACCEPTED: [&str; 3] = ["version-1", "ca-true", "pinned"];
+const ACCEPTED: [&str; 4] = ["version-1", "ca-true", "pinned", "pinned-leaf"];
 /// Each with what the log says about it.
-const REFUSED: [(&str, &str); 8] = [
+const REFUSED: [(&str, &str); 10] = [
     ("expired", "expired at"),
     ("revoked", "is revoked"),
     ("server-only", "needs clientAuth"),
@@ -25,6 +25,8 @@ const REFUSED: [(&str, &str); 8] = [
     ("sha-1", "issue it again with SHA-256"),
     ("forged", "this side's CA file"),
     ("grandchild", "certificate is"),
+    ("pinned-child", "trusted only for itself"),
+    ("pinned-grandchild", "trusted only for itself"),
 ];
 
 #[test]

@@ -37,4 +37,11 @@ cat version-1.crt >> grandchild.crt
 
 # A self-signed certificate that is itself trusted, as in a Kafka truststore.
 openssl req -x509 -nodes -newkey $p256 -keyout pinned.key -subj /CN=pinned -out pinned.crt
-cat ca.crt pinned.crt > clients.crt
+openssl req -new -nodes -newkey $p256 -keyout pinned-leaf.key -subj /CN=pinned-leaf -out pinned-leaf.csr
+openssl x509 -req -in pinned-leaf.csr -signkey pinned-leaf.key -extfile leaf.ext -out pinned-leaf.crt
+cat ca.crt pinned.crt pinned-leaf.crt > clients.crt
+
+# One that is no CA is trusted only for itself.
+issue pinned-child "$p256" pinned-leaf -extfile ca.ext
+issue pinned-grandchild "$p256" pinned-child -extfile leaf.ext
+cat pinned-child.crt >> pinned-grandchild.crt

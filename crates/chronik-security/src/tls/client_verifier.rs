@@ -39,12 +39,19 @@ pub(super) enum Refusal {
          issue it again for a P-256, P-384, Ed25519 or RSA 2048 key"
     )]
     UnusableKey,
+    #[error(
+        "was issued with a certificate in this side's CA file that lacks CA:TRUE, and so is trusted only for itself; \
+         issue it again from a CA"
+    )]
+    IssuerIsNoAuthority,
 }
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     standard: Arc<dyn ClientCertVerifier>,
     roots: Arc<RootCertStore>,
+    /// The certificates of the CA file that are no CAs, but belong to single clients.
+    pinned: Vec<CertificateDer<'static>>,
     /// Their signatures were checked against `roots` when the files were loaded.
     crls: Vec<CertRevocationList<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -54,6 +61,7 @@ impl ClientVerifier {
     pub(super) fn new(
         standard: Arc<dyn ClientCertVerifier>,
         roots: Arc<RootCertStore>,
+        authorities: &[CertificateDer<'static>],
         encoded_crls: &[CertificateRevocationListDer<'_>],
     ) -> Result<Self, webpki::Error> {
         let mut crls = Vec::new();
@@ -61,12 +69,38 @@ impl ClientVerifier {
             crls.push(OwnedCertRevocationList::from_der(crl)?.into());
         }
 
+        // Version 1 cannot say whether it is a CA, and old CAs have that version.
+        let mut pinned = authorities.to_vec();
+        pinned.retain(|der| {
+            parse(der).is_some_and(|certificate| {
+                certificate.version() != X509Version::V1 && !certificate.is_ca()
+            })
+        });
+
         Ok(Self {
             standard,
             roots,
+            pinned,
             crls,
             algorithms: provider().signature_verification_algorithms,
         })
+    }
+
+    /// `webpki` lets every certificate of the CA file issue others, so a pinned client could become any user or node.
+    fn check_not_issued_by_client(&self, der: &CertificateDer<'_>) -> Result<(), CertificateError> {
+        if self.pinned.is_empty() || self.pinned.iter().any(|pinned| pinned[..] == der[..]) {
+            return Ok(());
+        }
+
+        let certificate = parse(der).ok_or(CertificateError::BadEncoding)?;
+        for client in self.pinned.iter().filter_map(|pinned| parse(pinned)) {
+            if client.subject().as_raw() == certificate.issuer().as_raw()
+                && self.has_signed(&client.tbs_certificate.subject_pki.raw.into(), &certificate)
+            {
+                return Err(Refusal::IssuerIsNoAuthority.into());
+            }
+        }
+        Ok(())
     }
 
     /// The caller has made sure that the certificate has no unknown critical extension.
@@ -95,12 +129,20 @@ impl ClientVerifier {
 
     fn has_issued(&self, root: &TrustAnchor<'_>, certificate: &X509Certificate<'_>) -> bool {
         root.name_constraints.is_none()
-            && is_signed(
-                &webpki::spki_for_anchor(root),
-                self.algorithms.all,
-                certificate.tbs_certificate.as_ref(),
-                &certificate.signature_value.data,
-            )
+            && self.has_signed(&webpki::spki_for_anchor(root), certificate)
+    }
+
+    fn has_signed(
+        &self,
+        key: &SubjectPublicKeyInfoDer<'_>,
+        certificate: &X509Certificate<'_>,
+    ) -> bool {
+        is_signed(
+            key,
+            self.algorithms.all,
+            certificate.tbs_certificate.as_ref(),
+            &certificate.signature_value.data,
+        )
     }
 }
 
@@ -119,6 +161,11 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        self.check_not_issued_by_client(end_entity)?;
+        for intermediate in intermediates {
+            self.check_not_issued_by_client(intermediate)?;
+        }
+
         let verified = self
             .standard
             .verify_client_cert(end_entity, intermediates, now);

@@ -30,6 +30,8 @@ pub struct TlsSet {
     identity: Option<CertifiedKeyPair>,
     /// `None` without a `ca`.
     roots: Option<Arc<RootCertStore>>,
+    /// The certificates from which `roots` was built.
+    authorities: Vec<CertificateDer<'static>>,
     crls: Vec<CertificateRevocationListDer<'static>>,
     expiry: Option<u64>,
     fingerprint: Fingerprint,
@@ -50,7 +52,7 @@ impl TlsSet {
     pub(super) fn new(
         identity: Option<CertifiedKeyPair>,
         roots: Option<RootCertStore>,
-        authorities: &[CertificateDer<'_>],
+        authorities: &[CertificateDer<'static>],
         crls: Vec<CertificateRevocationListDer<'static>>,
         fingerprint: Fingerprint,
     ) -> Self {
@@ -58,6 +60,7 @@ impl TlsSet {
             expiry: identity.as_ref().and_then(|own| own.expiry(authorities)),
             identity,
             roots: roots.map(Arc::new),
+            authorities: authorities.to_vec(),
             crls,
             fingerprint,
             client_verifier: OnceLock::new(),
@@ -240,7 +243,8 @@ impl TlsSet {
         }
 
         let standard = builder.build().map_err(unusable)?;
-        let verifier = ClientVerifier::new(standard, roots, &self.crls).map_err(unusable)?;
+        let verifier = ClientVerifier::new(standard, roots, &self.authorities, &self.crls)
+            .map_err(unusable)?;
         Ok(Arc::new(verifier))
     }
 
