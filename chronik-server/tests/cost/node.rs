@@ -74,6 +74,9 @@ impl Node {
             ),
             ("log.level", "error".to_owned()),
             ("group.initial_rebalance_delay", "0ms".to_owned()),
+            // A node closes all connections while a thread is late by five of these. On a busy machine, a debug build
+            // can take seconds for one step of a large request.
+            ("peer.failure_timeout", "1m".to_owned()),
         ];
         let sources = Sources {
             flags: flags.map(|(path, value)| (path.to_owned(), value)).into(),
