@@ -525,6 +525,21 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", severity="warning"}', value: 1 }
 
+  # The operator of b resumes the retention after two hours.
+  - name: ChronikRetentionPaused
+    interval: 4m
+    input_series:
+      - { series: 'chronik_tier_retention_paused_topics{cluster="a", instance="a1"}', values: 2+0x100 }
+      - { series: 'chronik_tier_retention_paused_topics{cluster="b", instance="b1"}', values: 1+0x30 0+0x69 }
+    promql_expr_test:
+      - expr: &RetentionPaused sum without (alertname, alertstate) (ALERTS{alertname="ChronikRetentionPaused", alertstate="firing"})
+        eval_time: 350m
+        exp_samples: []
+      - expr: *RetentionPaused
+        eval_time: 370m
+        exp_samples:
+          - { labels: '{cluster="a", severity="warning"}', value: 1 }
+
   # b1 has never stored one. c1 has no bucket, d1 has just started, and e1 has recovered.
   - name: ChronikStoredSnapshotOld
     interval: 15s

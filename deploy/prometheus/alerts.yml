@@ -409,6 +409,18 @@ groups:
             `chronikctl backup status`.
           runbook: docs/backup.md#when-a-backup-is-overdue
 
+      - alert: ChronikRetentionPaused
+        expr: max by (cluster) (chronik_tier_retention_paused_topics) > 0
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: The retention of restored topics has been paused for six hours
+          description: >-
+            Restored topics of {{ $labels.cluster }} grow without a limit. Run
+            `chronikctl backup resume-retention --all --dry-run`.
+          runbook: docs/backup.md#resume-retention
+
       - alert: ChronikStoredSnapshotOld
         # A node without a bucket has neither a stored snapshot nor a failure.
         expr: |
