@@ -197,6 +197,7 @@ impl Fetcher {
             };
 
             found.aborted = list.overlapping(partition.offset, end_offset);
+            let end_offset = cut_at_lost_marker(found).unwrap_or(end_offset);
             let Some(mut scan) = list.scan_unlisted(partition.offset, end_offset) else {
                 continue;
             };
@@ -560,6 +561,36 @@ fn take_aborted(found: &mut [Result<Found, ReadError>]) -> Vec<(usize, AbortedLi
         .enumerate()
         .filter_map(|(number, found)| Some((number, found.as_mut().ok()?.aborted.take()?)))
         .collect()
+}
+
+/// Ends a response where the marker of one of its aborted transactions is lost, and returns its new end offset.
+///
+/// An operator may have given up the damaged records that included a marker. A consumer drops the producer's batches
+/// until it sees that marker or the response ends, so it would also drop the committed ones that follow.
+fn cut_at_lost_marker(found: &mut Fetched) -> Option<i64> {
+    if found.aborted.is_empty() {
+        return None;
+    }
+    let first_offset = BatchHeader::read(found.batches.first()?).ok()?.base_offset;
+    found.aborted.retain(|aborted| aborted.marker_offset >= first_offset);
+
+    let mut markers = Vec::new();
+    for entry in &found.batches {
+        for (header, _) in batch::each(entry).flatten() {
+            if header.is_control() {
+                markers.push(header.base_offset);
+            }
+        }
+    }
+
+    // A marker that is merely beyond the response cuts nothing off.
+    let absent_offset = found
+        .aborted
+        .iter()
+        .map(|aborted| aborted.marker_offset)
+        .find(|offset| markers.binary_search(offset).is_err())?;
+    found.batches.retain(|entry| BatchHeader::read(entry).is_ok_and(|header| header.base_offset <= absent_offset));
+    offset_after(found.batches.last()?)
 }
 
 fn offset_after(batches: &[u8]) -> Option<i64> {
