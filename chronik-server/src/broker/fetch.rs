@@ -572,7 +572,9 @@ fn cut_at_lost_marker(found: &mut Fetched) -> Option<i64> {
         return None;
     }
     let first_offset = BatchHeader::read(found.batches.first()?).ok()?.base_offset;
-    found.aborted.retain(|aborted| aborted.marker_offset >= first_offset);
+    found
+        .aborted
+        .retain(|aborted| aborted.marker_offset >= first_offset);
 
     let mut markers = Vec::new();
     for entry in &found.batches {
@@ -589,7 +591,9 @@ fn cut_at_lost_marker(found: &mut Fetched) -> Option<i64> {
         .iter()
         .map(|aborted| aborted.marker_offset)
         .find(|offset| markers.binary_search(offset).is_err())?;
-    found.batches.retain(|entry| BatchHeader::read(entry).is_ok_and(|header| header.base_offset <= absent_offset));
+    found.batches.retain(|entry| {
+        BatchHeader::read(entry).is_ok_and(|header| header.base_offset <= absent_offset)
+    });
     offset_after(found.batches.last()?)
 }
 

@@ -11,7 +11,7 @@ use chronik_core::tier::backup::{
     decode_partitions, decode_value,
 };
 
-use crate::bucket::{Bucket, BucketError, ObjectInfo};
+use crate::bucket::{Bucket, BucketError, MAX_OBJECT_BYTES, ObjectInfo};
 
 /// Each text is a complete message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -122,6 +122,11 @@ impl StoredBackup {
         id: u64,
         object: &ObjectInfo,
     ) -> Result<StoredBackup, BackupError> {
+        if object.size > MAX_OBJECT_BYTES {
+            let reason = format!("{} is too large for a root", object.key);
+            return Err(BackupError::Damaged { id, reason });
+        }
+
         let bytes = match bucket.get(&object.key, 0..object.size).await {
             Err(BucketError::NotFound(message)) => return Err(BackupError::NotFound(message)),
             result => result?,

@@ -1,18 +1,20 @@
 //! Restores from a local directory or an S3 server: of a lost cluster into a new one, and of topics beside living ones.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use chronik_local::{Node, wait};
 use serde_json::Value;
 
-use super::{ALL, CHANGE_BOUND, Three};
+use super::{ALL, CHANGE_BOUND, Ended, Three};
 use crate::support::ctl::{run_ctl, run_json};
 use crate::support::disks::SmallDisk;
 use crate::support::kcat::{kcat, kcat_consume, kcat_produce, load_into};
 use crate::support::minio::Minio;
 use crate::support::random::Random;
 use crate::support::tiered::{EARLIEST_LOCAL, TOPIC, directory_of, list_objects, try_list_offset};
+use crate::support::transactional_producer::Producer;
 use crate::support::{
     Broker, TestDir, chronikctl, counter, drive, python, test_dir, tolerant_options,
 };
@@ -158,10 +160,7 @@ fn a_damaged_object_holds_up_only_its_own_topic_until_it_is_given_up() {
     }
     lost.finish();
 
-    let second = list_objects(&directory_of(&address))
-        .into_iter()
-        .find(|file| file.to_string_lossy().contains("/0/00000000000000000001-"))
-        .expect("the object with offset 1");
+    let second = find_object(&address, 1);
     let mut bytes = fs::read(&second).unwrap();
     bytes[100] ^= 1;
     fs::write(&second, bytes).unwrap();
@@ -175,6 +174,9 @@ fn a_damaged_object_holds_up_only_its_own_topic_until_it_is_given_up() {
     assert!(try_list_offset(&broker, EARLIEST).is_err());
     assert!(load_into(&bootstrap, bucket.path(), TOPIC, 1, 1000).is_err());
 
+    let partial = run_json(&broker, &words("backup create --yes"));
+    assert!(partial.stdout.contains("lacks topic orders"), "{partial:?}");
+
     // The objects that were copied before the restart are not copied again.
     broker.kill_and_restart();
     run_ctl(
@@ -184,6 +186,173 @@ fn a_damaged_object_holds_up_only_its_own_topic_until_it_is_given_up() {
     assert_eq!(counter(&broker, RESTORED_BYTES), 0);
     assert_eq!(kcat_consume(&bootstrap, TOPIC), "a:1\nc:3\n");
     broker.finish();
+}
+
+#[test]
+fn consumers_reach_the_end_after_the_last_object_is_given_up() {
+    let bucket = test_dir();
+    let broker = start_one(&bucket);
+    let bootstrap = broker.bootstrap();
+    run_ctl(&broker, &words("topic create orders -p 1 --yes"));
+    kcat_produce(&bootstrap, TOPIC, "none", "a:1\n");
+    back_up(&broker);
+    kcat_produce(&bootstrap, TOPIC, "none", "b:2\nc:3\n");
+    let address = back_up(&broker);
+    fs::remove_file(find_object(&address, 1)).unwrap();
+
+    restore_copy(&broker, &address, &["--skip-damaged"]).data();
+    assert_eq!(kcat_consume(&bootstrap, "copy"), "a:1\n");
+    kcat_produce(&bootstrap, "copy", "none", "d:4\n");
+    assert_eq!(kcat(&broker, &words("-C -e -q -t copy -f %o,")), "0,3,");
+    broker.finish();
+}
+
+#[test]
+fn a_lost_abort_marker_hides_no_committed_record() {
+    let bucket = test_dir();
+    let broker = start_one(&bucket);
+    let node: &Node = &broker;
+    run_ctl(node, &words("topic create orders -p 1 --yes"));
+    let mut producer = Producer::start(&[node], "payments-1", TOPIC);
+    let mut other = Producer::start(&[node], "payments-2", TOPIC);
+    producer.send("aborted");
+
+    // The other transaction ends the first object before the abort marker.
+    std::thread::scope(|scope| {
+        scope.spawn(|| back_up(node));
+        let is_waiting = || {
+            let status = run_json(node, &["backup", "status"]);
+            status.stdout.contains("payments-1").then_some(())
+        };
+        wait::until("the backup waits", CHANGE_BOUND, is_waiting).unwrap();
+        other.send("lost");
+        producer.abort();
+    });
+    other.commit();
+    back_up(node);
+    producer.send("committed");
+    producer.commit();
+    let address = back_up(node);
+    fs::remove_file(find_object(&address, 1)).unwrap();
+
+    restore_copy(node, &address, &["--skip-damaged"]).data();
+    assert_eq!(kcat(node, &words("-C -e -q -t copy")), "committed\n");
+    broker.finish();
+}
+
+#[test]
+fn damaged_consumer_offsets_are_reported_before_a_topic_is_created() {
+    let bucket = test_dir();
+    let broker = start_one(&bucket);
+    run_ctl(&broker, &words("topic create orders -p 1 --yes"));
+    run_ctl(
+        &broker,
+        &words("group seek billing --topic orders --to end --yes"),
+    );
+    let backup = run_json(&broker, &words("backup create --yes")).data();
+    let address = backup["address"].as_str().unwrap();
+
+    // The parts with offsets have the highest numbers.
+    let parts = directory_of(address).join(format!("backup-parts/{}", backup["backup_id"]));
+    let parts = fs::read_dir(parts).unwrap();
+    let offsets = parts.map(|part| part.unwrap().path()).max().unwrap();
+    fs::write(offsets, "damaged").unwrap();
+
+    let refused = restore_copy(&broker, address, &["--no-wait"]);
+    assert!(refused.stdout.contains("BACKUP_DAMAGED"), "{refused:?}");
+    restore_copy(&broker, address, &["--skip-damaged"]).data();
+    broker.finish();
+}
+
+#[test]
+fn an_oversized_root_hides_no_other_backup() {
+    let bucket = test_dir();
+    let broker = start_one(&bucket);
+    let backup = run_json(&broker, &words("backup create --yes")).data();
+    let root = directory_of(backup["address"].as_str().unwrap()).join("backups/1.backup");
+    fs::File::create(root).unwrap().set_len(1 << 30).unwrap();
+
+    let listed = run_json(&broker, &["backup", "list"]);
+    assert!(
+        listed.stdout.contains(&backup["backup_id"].to_string()),
+        "{listed:?}"
+    );
+    broker.finish();
+}
+
+#[test]
+fn a_repeated_restore_says_that_it_brings_nothing_back() {
+    let bucket = test_dir();
+    let broker = start_one(&bucket);
+    run_ctl(&broker, &words("topic create orders -p 1 --yes"));
+    let address = back_up(&broker);
+    restore_copy(&broker, &address, &[]).data();
+
+    let repeated = restore_copy(&broker, &address, &["--dry-run"]);
+    assert!(repeated.stdout.contains("restored earlier"), "{repeated:?}");
+    broker.finish();
+}
+
+#[test]
+fn a_restore_neither_promotes_an_existing_user_nor_drops_a_denial() {
+    let bucket = test_dir();
+    let lost = start_one(&bucket);
+    run_ctl(&lost, &words("role set carol admin --yes"));
+    run_ctl(
+        &lost,
+        &words("acl create --deny shop --operation write --topic secret --yes"),
+    );
+    let address = back_up(&lost);
+    lost.finish();
+
+    let broker = start_one(&bucket);
+    let password = bucket.path().join("password").display().to_string();
+    fs::write(&password, "correct horse battery").unwrap();
+    run_ctl(
+        &broker,
+        &[
+            "user",
+            "create",
+            "carol",
+            "--password-file",
+            &password,
+            "--yes",
+        ],
+    );
+    run_ctl(&broker, &words("role set shop viewer --yes"));
+    run_ctl(&broker, &["backup", "restore", &address, "--yes"]);
+
+    let roles = run_json(&broker, &["role", "list"]).data().to_string();
+    assert!(!roles.contains("carol"), "{roles}");
+    let acls = run_json(&broker, &["acl", "list"]).stdout;
+    assert!(acls.contains("User:shop"), "{acls}");
+    broker.finish();
+}
+
+#[test]
+fn a_restore_that_does_not_fit_on_a_disk_is_blocked() {
+    let bucket = test_dir();
+    let lost = start_one(&bucket);
+    run_ctl(&lost, &words("topic create orders -p 1 --yes"));
+    load_into(&lost.bootstrap(), bucket.path(), TOPIC, 56 << 10, 120_000).unwrap();
+    let address = back_up(&lost);
+    lost.finish();
+
+    let dir = test_dir();
+    let mut cluster = tolerant_options(&dir)
+        .with("object_store.url", &bucket_of(&bucket))
+        .with("wal.segment_size", "8MiB")
+        .with("wal.preallocated_segments", "1")
+        .cluster(1)
+        .unwrap();
+    let _disk = SmallDisk::mount(cluster.node(1).data_dir(), 60);
+    cluster.start().unwrap();
+
+    let blocked = restore_copy(cluster.node(1), &address, &["--no-wait"]);
+    assert_eq!(blocked.code, 11, "{blocked:?}");
+    assert!(blocked.stdout.contains("DISK_SPACE"), "{blocked:?}");
+    restore_copy(cluster.node(1), &address, &words("--dry-run --checks warn")).data();
+    cluster.stop().unwrap();
 }
 
 #[test]
@@ -404,6 +573,22 @@ fn compacted(three: &Three, verb: &str, bootstrap: &str, more: &[&str]) {
 fn back_up(node: &Node) -> String {
     let result = run_json(node, &["backup", "create", "--yes"]).data();
     result["address"].as_str().expect("an address").to_owned()
+}
+
+/// Restores `orders` as `copy`.
+fn restore_copy(node: &Node, address: &str, flags: &[&str]) -> Ended {
+    let mut arguments = words("backup restore --topic orders --as copy --yes");
+    arguments.push(address);
+    arguments.extend_from_slice(flags);
+    run_json(node, &arguments)
+}
+
+fn find_object(address: &str, first_offset: i64) -> PathBuf {
+    let name = format!("/0/{first_offset:020}-");
+    list_objects(&directory_of(address))
+        .into_iter()
+        .find(|file| file.to_string_lossy().contains(&name))
+        .expect("an object begins at this offset")
 }
 
 fn backup_status(three: &Three) -> Value {

@@ -192,6 +192,7 @@ impl AdminServices {
                 shard.clone(),
                 coordinator.clone(),
                 bucket.clone(),
+                security.super_users().to_vec(),
             ),
             node: NodeService::new(fanout.clone(), broker.clone(), local.clone()),
             cluster: ClusterService::new(fanout.clone(), broker.clone(), peers, events),

@@ -289,7 +289,7 @@ impl Rebalancer {
 }
 
 /// The bytes that a disk can take before the cluster is unhealthy.
-fn bytes_until_full(disk: &Disk) -> u64 {
+pub(super) fn bytes_until_full(disk: &Disk) -> u64 {
     let percent_until = |limit: u32| u64::from(limit.saturating_sub(disk.used_percent));
     disk.available_bytes / percent_until(100).max(1) * percent_until(DISK_FULL_PERCENT + 1)
 }

@@ -41,6 +41,7 @@ pub(in crate::admin) struct RestoreService {
     fanout: Arc<Fanout>,
     broker: Broker,
     bucket: Bucket,
+    super_users: Vec<String>,
     copier: Copier,
     offsets: OffsetRestorer,
 }
@@ -55,6 +56,7 @@ impl RestoreService {
         shard: ShardRouter,
         coordinator: CoordinatorHandle,
         bucket: Bucket,
+        super_users: Vec<String>,
     ) -> Self {
         RestoreService {
             copier: Copier::new(broker.clone(), shard, bucket.clone()),
@@ -62,6 +64,7 @@ impl RestoreService {
             fanout,
             broker,
             bucket,
+            super_users,
         }
     }
 
@@ -69,7 +72,14 @@ impl RestoreService {
         &self,
         request: RestoreStartRequest,
     ) -> Result<RestoreStatus, AdminError> {
-        start::start_restore(&self.broker, &self.bucket, request).await
+        let start = start::start_restore(
+            &self.fanout,
+            &self.broker,
+            &self.bucket,
+            &self.super_users,
+            request,
+        );
+        Box::pin(start).await
     }
 
     pub(in crate::admin) async fn status(

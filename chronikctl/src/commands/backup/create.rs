@@ -137,6 +137,9 @@ fn render(run: &BackupRun) -> Report {
     if run.state == COMPLETE {
         let line = format!("backup {} is complete at {}", run.backup_id(), run.address);
         report.headlines.push((Tone::Good, line));
+        for problem in &run.problems {
+            report.footers.push((Tone::Warn, problem.clone()));
+        }
         return report;
     }
 

@@ -9,7 +9,7 @@ use chronik_admin::v1::{Expect, RestoreStartRequest, RestoreStatus, TopicRestore
 use chronik_admin::{AdminError, Code};
 use tokio::time::{sleep, timeout};
 
-use super::restore_status::{self, COPYING, PLANNED, RESTORED};
+use super::restore_status::{self, COPYING, DOWNLOADING, PLANNED, RESTORED};
 use crate::args::{Consent, duration};
 use crate::commands::rebalance::propagation;
 use crate::exit::{Failure, Verdict};
@@ -48,6 +48,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const START_TIMEOUT: Duration = Duration::from_secs(55);
 /// Maximum number of topics, and of notes, in the plan.
 const NAMED: usize = 20;
+/// A note that begins with this name is a failed check.
+const DISK_SPACE: &str = "DISK_SPACE";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut request = RestoreStartRequest {
@@ -115,6 +117,11 @@ fn build_plan(session: &Session, args: &Args, planned: &RestoreStatus) -> Plan {
     plan.status_command = "chronikctl backup restore-status".to_owned();
 
     for topic in planned.topics.iter().take(NAMED) {
+        if topic.phase == DOWNLOADING {
+            plan.change(describe_unchanged(topic));
+            continue;
+        }
+
         let verb = if topic.phase == PLANNED {
             "create"
         } else {
@@ -132,13 +139,20 @@ fn build_plan(session: &Session, args: &Args, planned: &RestoreStatus) -> Plan {
         plan.change(format!("and {} more topics", planned.topics.len() - NAMED));
     }
 
-    for note in planned.notes.iter().take(NAMED) {
-        plan.change(note.clone());
+    let mut differences = Vec::new();
+    for note in &planned.notes {
+        match note.split_once(": ") {
+            Some((DISK_SPACE, message)) => plan.check(DISK_SPACE, false, message),
+            _ => differences.push(note.as_str()),
+        }
     }
-    if planned.notes.len() > NAMED {
+    for difference in differences.iter().take(NAMED) {
+        plan.change(*difference);
+    }
+    if differences.len() > NAMED {
         plan.change(format!(
             "and {} more such differences",
-            planned.notes.len() - NAMED
+            differences.len() - NAMED
         ));
     }
 
@@ -147,6 +161,14 @@ fn build_plan(session: &Session, args: &Args, planned: &RestoreStatus) -> Plan {
     }
     plan.change("retention of these topics is paused until `chronikctl backup resume-retention`");
     plan
+}
+
+/// A repeated command only waits for such a topic. It does not bring back the records that were deleted since.
+fn describe_unchanged(topic: &TopicRestoreStatus) -> String {
+    format!(
+        "topic {} was restored earlier and stays as it is; to get the backup's records again, use --as",
+        topic.topic
+    )
 }
 
 /// Waits until the topics are restored, or can get no further. Returns their latest status.
@@ -214,6 +236,15 @@ fn describe_progress(status: &RestoreStatus) -> String {
 
 fn render_result(started: &RestoreStatus, status: &RestoreStatus) -> Report {
     let mut report = restore_status::render(status);
+    let unchanged: Vec<&TopicRestoreStatus> = started
+        .topics
+        .iter()
+        .filter(|topic| topic.phase == DOWNLOADING)
+        .collect();
+    for topic in unchanged.iter().take(NAMED) {
+        report.footers.push((Tone::Warn, describe_unchanged(topic)));
+    }
+
     let problem = if sum(status, |topic| topic.damaged_partitions) > 0 {
         "the backup is damaged; put its objects back, or delete the topic and restore another backup, or repeat this command with --skip-damaged"
     } else if status.topics.iter().any(|topic| topic.phase != RESTORED) {
@@ -221,10 +252,12 @@ fn render_result(started: &RestoreStatus, status: &RestoreStatus) -> Report {
     } else if status.topics.len() < started.topics.len() {
         "a topic was deleted, or its retention was resumed, while this command waited; see `chronikctl topic list`"
     } else {
-        let topics = plural(status.topics.len() as u64, "topic");
-        report
-            .headlines
-            .push((Tone::Good, format!("restored {topics}")));
+        let count = started.topics.len() - unchanged.len();
+        let mut line = format!("restored {}", plural(count as u64, "topic"));
+        if !unchanged.is_empty() {
+            line = format!("{line} now, and {} earlier", unchanged.len());
+        }
+        report.headlines.push((Tone::Good, line));
         return report;
     };
 

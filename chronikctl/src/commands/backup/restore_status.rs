@@ -9,6 +9,7 @@ use crate::session::Session;
 
 pub(super) const PLANNED: &str = "planned";
 pub(super) const COPYING: &str = "copying";
+pub(super) const DOWNLOADING: &str = "downloading";
 pub(super) const RESTORED: &str = "restored";
 
 const COLUMNS: [Column; 7] = [

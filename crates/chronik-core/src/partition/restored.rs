@@ -63,6 +63,7 @@ impl RestoredRecords {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use chronik_golden::Golden;
     use chronik_records::Marker;
     use chronik_records::batch::assign_offset;
     use proptest::prelude::*;
@@ -102,6 +103,14 @@ mod tests {
 
         let records = RestoredRecords::new(vec![object], end, epochs, transactions).unwrap();
         Control::Restored(Box::new(records)).encode()
+    }
+
+    #[test]
+    fn the_entry_and_the_waiting_log_have_their_golden_bytes() {
+        let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "restored");
+        golden.add("entry", restored_entry());
+        golden.add("snapshot", Log::awaiting_restore(2, 10).snapshot(20));
+        golden.check();
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Plans a restore: which topics of a backup are created, on which nodes and with which configs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::placement::Placer;
@@ -11,6 +12,9 @@ use crate::catalog::{
     RestoredTopic, Topic, TopicOwners, TopicRestore,
 };
 use crate::ids::{NodeId, TopicId};
+use crate::partition::manifest::Object;
+use crate::security::{Principal, Role, Security};
+use crate::tier::{Backfill, Limits, TierConfig};
 
 /// What the operator has asked for.
 #[derive(Clone, Debug)]
@@ -20,6 +24,8 @@ pub struct Selection {
     pub topics: Vec<String>,
     pub new_name: Option<String>,
     pub max_partitions: u32,
+    /// From the configuration of the node that plans.
+    pub super_users: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -171,6 +177,29 @@ pub fn find_begun_backup(catalog: &Catalog, address: &str, names: &[String]) -> 
     None
 }
 
+/// Returns what each replica of a restored topic downloads. `old` is the topic in the backup.
+pub fn plan_local_limits(old: &Topic, restore: &TopicRestore) -> Limits {
+    // A local limit that follows the topic's retention is paused with it.
+    let mut paused = old.clone();
+    paused.restore = Some(Arc::new(restore.clone()));
+    Backfill::limits(&TierConfig::of(&paused))
+}
+
+/// Estimates the disk space that one replica takes for the objects of its partition.
+pub fn estimate_local_bytes(objects: &[Object], limits: Limits, now_ms: i64) -> u64 {
+    let oldest_ts = limits
+        .ms
+        .map_or(i64::MIN, |ms| now_ms.saturating_sub_unsigned(ms));
+    let mut bytes: u64 = 0;
+    for object in objects.iter().rev() {
+        if object.max_ts < oldest_ts || limits.bytes.is_some_and(|limit| bytes >= limit) {
+            break;
+        }
+        bytes = bytes.saturating_add(object.bytes);
+    }
+    bytes
+}
+
 fn select_topics<'a>(
     backup: &'a Catalog,
     selection: &Selection,
@@ -238,11 +267,48 @@ fn plan_settings(
         ));
     }
 
+    notes.extend(describe_shared_principals(
+        &catalog.security,
+        &backup.security,
+        &selection.super_users,
+    ));
+
     Ok(Some(RestoredSettings {
         topic_defaults,
         group_configs: backup.group_configs.clone(),
         security: backup.security.clone(),
     }))
+}
+
+/// Says what happens to each principal that both clusters know.
+fn describe_shared_principals(
+    own: &Security,
+    backup: &Security,
+    super_users: &[String],
+) -> Vec<String> {
+    let mut principals = BTreeSet::new();
+    principals.extend(backup.users().map(|(name, _)| Principal::user(name)));
+    principals.extend(backup.roles().map(|(principal, _)| principal.clone()));
+    principals.extend(backup.tokens().map(|token| token.principal.clone()));
+
+    let mut notes = Vec::new();
+    for principal in principals {
+        let role = own.role(&principal);
+        if role == Some(Role::Admin) {
+            notes.push(format!(
+                "{principal} is an administrator here, and stays as it is"
+            ));
+        } else if role.is_some() || !own.credentials(principal.name()).is_empty() {
+            notes.push(format!(
+                "{principal} exists here; it gets the backup's ACLs, but not its password, tokens or role"
+            ));
+        } else if super_users.iter().any(|name| name == principal.as_str()) {
+            notes.push(format!(
+                "{principal} is a super user here, and can log in as it could in the backup"
+            ));
+        }
+    }
+    notes
 }
 
 /// Returns the configs with which a topic behaves as it did, in a cluster with these `defaults`.

@@ -208,10 +208,13 @@ impl Security {
         Ok(SecurityOutcome::Done)
     }
 
-    /// Adds what a backup has and this cluster lacks. A principal that has a role here is left exactly as it is, so the
-    /// backup can neither lock an administrator out nor log in as one. After an error the caller discards this state.
+    /// Adds what a backup has and this cluster lacks. After an error the caller discards this state.
+    ///
+    /// A name may mean different people in the two clusters, so a password of one never gets a role of the other. An
+    /// administrator of this cluster gets no ACLs either, because they might lock it out.
     pub(crate) fn add_missing(&mut self, backup: &Security) -> Result<(), SecurityError> {
         let own_roles = self.roles.clone();
+        let own_users = self.users.clone();
         self.version += 1;
         if self.salt_key.expose().is_empty() {
             self.salt_key = backup.salt_key.clone();
@@ -226,19 +229,21 @@ impl Security {
 
         let own_tokens: BTreeSet<_> = self.tokens().map(|token| token.name.clone()).collect();
         for (hash, token) in &backup.tokens {
-            if !own_tokens.contains(&token.name) && !own_roles.contains_key(&token.principal) {
+            let is_known = own_roles.contains_key(&token.principal)
+                || own_users.contains_key(token.principal.name());
+            if !own_tokens.contains(&token.name) && !is_known {
                 check_capacity("API tokens", self.tokens.len(), MAX_ENTRIES)?;
                 self.tokens.insert(hash.clone(), token.clone());
             }
         }
 
         for (principal, role) in backup.roles() {
-            if !own_roles.contains_key(principal) {
+            if !own_roles.contains_key(principal) && !own_users.contains_key(principal.name()) {
                 self.set_role(principal.clone(), Some(role))?;
             }
         }
         for acl in backup.acls.iter() {
-            if !own_roles.contains_key(&acl.principal) {
+            if own_roles.get(&acl.principal) != Some(&Role::Admin) {
                 self.create_acl(acl.clone())?;
             }
         }

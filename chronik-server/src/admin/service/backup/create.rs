@@ -106,6 +106,9 @@ impl Creation<'_> {
         for note in &notes {
             _ = self.bucket.delete(note).await;
         }
+
+        let omissions = describe_omissions(&catalog);
+        self.runs.update_current(|run| run.problems = omissions);
         Ok(root)
     }
 
@@ -566,6 +569,21 @@ fn list_partitions(catalog: &Catalog) -> Vec<Pending> {
         }
     }
     all
+}
+
+fn describe_omissions(catalog: &Catalog) -> Vec<String> {
+    catalog
+        .topics
+        .values()
+        .filter(|topic| topic.is_restoring())
+        .take(MAX_PROBLEMS)
+        .map(|topic| {
+            format!(
+                "the backup lacks topic {}, which was still being restored",
+                topic.name
+            )
+        })
+        .collect()
 }
 
 fn require_intent(exists: bool) -> Result<(), String> {

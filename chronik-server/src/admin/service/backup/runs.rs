@@ -139,10 +139,7 @@ impl State {
 
     fn record_outcome(&mut self, mut status: BackupRun, result: Result<(), String>) {
         match result {
-            Ok(()) => {
-                status.state = COMPLETE.to_owned();
-                status.problems.clear();
-            }
+            Ok(()) => status.state = COMPLETE.to_owned(),
             Err(error) => {
                 status.state = FAILED.to_owned();
                 status.error = Some(error);

@@ -11,20 +11,22 @@ use bytes::Bytes;
 use chronik_admin::v1::ReplicaRestoreStatus;
 use chronik_core::catalog::{RestoreSource, Topic, TopicRestore};
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::manifest::Object;
+use chronik_core::partition::manifest::{Object, ObjectName, Position};
 use chronik_core::partition::{Control, RestoredRecords};
 use chronik_core::tier::backup::PartitionBackup;
+use chronik_records::{BatchHeader, batch};
+use chronik_wal::{ObjectBuilder, Row, StoredEntry};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tracing::warn;
 
 use super::view_address;
 use crate::broker::Broker;
-use crate::bucket::{Bucket, BucketError};
+use crate::bucket::{Bucket, BucketError, random};
 use crate::remote::backups::{BackupError, StoredBackup};
 use crate::remote::download_object;
 use crate::shard::event::{ControlEvent, ReplicaRestore};
-use crate::shard::{Location, ShardRouter, TierEvent};
+use crate::shard::{Location, ShardRouter, TierEvent, describe_object};
 
 pub(super) struct Copier {
     broker: Broker,
@@ -304,6 +306,17 @@ impl Copier {
         if !damaged.is_empty() {
             self.skip_damaged(task, partition, &damaged).await?;
         }
+
+        if copied.last() != partition.objects.last() {
+            let Some((object, bytes)) = build_empty_end(task.group, partition.end) else {
+                return Err(CopyError::Other(
+                    "its last object cannot be replaced".to_owned(),
+                ));
+            };
+            self.store_copy(task, &task.location.key(object.name), bytes)
+                .await?;
+            copied.push(object);
+        }
         Ok(copied)
     }
 
@@ -395,6 +408,38 @@ async fn download_intact(
         Err(error) if !error.is_damage() => Err(CopyError::Other(error.to_string())),
         _ => Ok(None),
     }
+}
+
+/// Builds the object that replaces a partition's last one if that is given up. It has one empty batch with the last
+/// offset, without which a consumer could not reach the end of the log.
+fn build_empty_end(group: GroupUid, end: Position) -> Option<(Object, Bytes)> {
+    let last_offset = end.offset - 1;
+    let header = BatchHeader::without_records(last_offset, i32::try_from(end.term).ok()?);
+    let bytes = Bytes::from(batch::assemble(&header, &[]));
+    let row = Row {
+        index: end.index,
+        base_offset: u64::try_from(last_offset).ok()?,
+        max_ts: header.max_timestamp,
+        term: end.term,
+        segment: 0,
+        position: 0,
+        len: bytes.len() as u32,
+        record_count: header.offset_span(),
+        flags: 0,
+        version: 0,
+    };
+
+    let mut builder =
+        ObjectBuilder::new(group.0, row.index, row.base_offset, u64::MAX, |_, _| false).ok()?;
+    builder.add_entry(StoredEntry { row, bytes }).ok()?;
+    let (object, summary) = builder.finish()?;
+    let name = ObjectName {
+        first_offset: last_offset,
+        term: end.term,
+        random: random(),
+        is_page: false,
+    };
+    Some((describe_object(name, &summary), object))
 }
 
 fn build_entry(partition: &PartitionBackup, objects: Vec<Object>) -> Result<Control, CopyError> {

@@ -6,22 +6,26 @@ use std::time::Duration;
 use chronik_admin::v1::{RestoreStartRequest, RestoreStatus};
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{
-    Catalog, Command, NewRestore, RestoreChange, RestoreSource, RestoredLog, RestoredTopic,
+    Catalog, Command, NewRestore, RestoreChange, RestorePhase, RestoreSource, RestoredLog,
+    RestoredTopic,
 };
-use chronik_core::ids::TopicId;
+use chronik_core::ids::{NodeId, TopicId};
 use chronik_core::plan::restore::{
-    RestorePlan, RestoreRefused, Selection, find_begun_backup, plan_restore,
+    RestorePlan, RestoreRefused, Selection, estimate_local_bytes, find_begun_backup,
+    plan_local_limits, plan_restore,
 };
 use chronik_core::tier::backup::{PartitionBackup, Section};
 use futures_util::future::join_all;
 use tracing::info;
 
-use super::status::{COPYING, PLANNED, describe_source};
+use super::status::{COPYING, DOWNLOADING, PLANNED, describe_source};
 use super::{propose_change, view_address};
 use crate::admin::errors::{
     PROPOSE_TIMEOUT, backup_error, blocked, catching_up, check_cluster, validate,
 };
+use crate::admin::fanout::Fanout;
 use crate::admin::names::plural;
+use crate::admin::service::rebalancer::bytes_until_full;
 use crate::broker::{Broker, is_avoided, new_topic_id};
 use crate::bucket::Bucket;
 use crate::remote::backups::{BackupError, StoredBackup, list_backups};
@@ -31,8 +35,10 @@ const CONCURRENT_SECTIONS: usize = 16;
 const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn start_restore(
+    fanout: &Fanout,
     broker: &Broker,
     bucket: &Bucket,
+    super_users: &[String],
     request: RestoreStartRequest,
 ) -> Result<RestoreStatus, AdminError> {
     let view = broker.view();
@@ -68,6 +74,7 @@ pub(super) async fn start_restore(
         topics: request.topics.clone(),
         new_name: request.new_name.clone(),
         max_partitions: broker.settings().max_partitions,
+        super_users: super_users.to_vec(),
     };
     let mut plan = plan_restore(
         catalog,
@@ -77,7 +84,9 @@ pub(super) async fn start_restore(
         new_topic_id,
     )
     .map_err(|refused| refusal_error(&refused, &selection.source))?;
-    load_logs(&backup, &mut plan.restore.topics)
+
+    let now_ms = broker.deletion_guard().cluster_time_ms().cast_signed();
+    let needed_bytes = load_logs(&backup, &old_catalog, now_ms, &mut plan.restore.topics)
         .await
         .map_err(backup_error)?;
     for topic in &mut plan.restore.topics {
@@ -86,6 +95,12 @@ pub(super) async fn start_restore(
 
     let begin = RestoreChange::Begin(Box::new(plan.restore.clone()));
     validate(catalog, Command::ChangeRestore(begin))?;
+    if awaits_offsets(catalog, &plan) {
+        plan.notes
+            .extend(check_offsets(&backup, request.skip_damaged).await?);
+    }
+    plan.notes.extend(check_disks(fanout, &needed_bytes).await?);
+
     let mut status = describe_plan(catalog, &plan, &selection.source);
     if request.dry_run {
         return Ok(status);
@@ -110,7 +125,9 @@ pub(super) async fn start_restore(
     }
 
     for topic in &mut status.topics {
-        topic.phase = COPYING.to_owned();
+        if topic.phase == PLANNED {
+            topic.phase = COPYING.to_owned();
+        }
     }
     status.catalog_version = broker.view().catalog.version;
     Ok(status)
@@ -145,11 +162,77 @@ async fn choose_backup(
     StoredBackup::open(source, None).await
 }
 
-/// Fills in the size of each topic, and where the log of each partition begins.
-async fn load_logs(backup: &StoredBackup, topics: &mut [RestoredTopic]) -> Result<(), BackupError> {
+fn awaits_offsets(catalog: &Catalog, plan: &RestorePlan) -> bool {
+    let mut begun = plan.begun.iter().filter_map(|id| catalog.topic_by_id(*id));
+    !plan.restore.topics.is_empty()
+        || begun.any(|topic| topic.restore_phase() == RestorePhase::Offsets)
+}
+
+/// Damaged consumer offsets would hold up every topic, so this fails unless the operator gives them up. It then returns
+/// a note for the plan.
+async fn check_offsets(
+    backup: &StoredBackup,
+    skips_damaged: bool,
+) -> Result<Option<String>, AdminError> {
+    for section in &backup.root().offsets {
+        match backup.load_offsets(section).await {
+            Ok(_) => {}
+            Err(error @ BackupError::Damaged { .. }) if skips_damaged => {
+                return Ok(Some(format!(
+                    "the offsets of some consumer groups are given up: {error}"
+                )));
+            }
+            Err(error @ BackupError::Damaged { .. }) => {
+                let hint = "choose another backup, or give up the offsets of some consumer groups with --skip-damaged";
+                return Err(backup_error(error).hint(hint));
+            }
+            Err(error) => return Err(backup_error(error)),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns a note for each reachable node whose disk is too small. It begins with the name of the check, which a client
+/// may override: replicas stop their downloads before the disk is full, and serve the rest from the bucket.
+async fn check_disks(
+    fanout: &Fanout,
+    needed_bytes: &BTreeMap<NodeId, u64>,
+) -> Result<Vec<String>, AdminError> {
+    let responses = fanout.collect_reports().await?;
+    let mut notes = Vec::new();
+    for (node, response) in &*responses {
+        if let Some(needed) = needed_bytes.get(node)
+            && let Ok(report) = &response.result
+            && let Some(status) = &report.status
+            && let Some(disk) = &status.disk
+            && *needed > bytes_until_full(disk)
+        {
+            notes.push(format!(
+                "DISK_SPACE: node {node} needs {} MiB for its replicas, and has room for {} MiB",
+                needed.div_ceil(1 << 20),
+                bytes_until_full(disk) >> 20
+            ));
+        }
+    }
+    Ok(notes)
+}
+
+/// Fills in the size of each topic, and where the log of each partition begins. Returns what each node will download.
+async fn load_logs(
+    backup: &StoredBackup,
+    old_catalog: &Catalog,
+    now_ms: i64,
+    topics: &mut [RestoredTopic],
+) -> Result<BTreeMap<NodeId, u64>, BackupError> {
+    let mut limits = Vec::new();
     let mut positions: BTreeMap<TopicId, usize> = BTreeMap::new();
     for (position, topic) in topics.iter().enumerate() {
         positions.insert(topic.restore.source_id, position);
+        let old = old_catalog.topic_by_id(topic.restore.source_id);
+        limits.push(
+            old.map(|old| plan_local_limits(old, &topic.restore))
+                .unwrap_or_default(),
+        );
     }
 
     // The backup lists its partitions by topic id and number, so they arrive in that order.
@@ -161,6 +244,7 @@ async fn load_logs(backup: &StoredBackup, topics: &mut [RestoredTopic]) -> Resul
     }
     sections.dedup();
 
+    let mut needed_bytes: BTreeMap<NodeId, u64> = BTreeMap::new();
     for chunk in sections.chunks(CONCURRENT_SECTIONS) {
         let mut requests = Vec::new();
         for section in chunk {
@@ -168,8 +252,17 @@ async fn load_logs(backup: &StoredBackup, topics: &mut [RestoredTopic]) -> Resul
         }
         for loaded in join_all(requests).await {
             for partition in loaded? {
-                if let Some(position) = positions.get(&partition.topic) {
-                    add_partition(&mut topics[*position], &partition);
+                let Some(&position) = positions.get(&partition.topic) else {
+                    continue;
+                };
+                let topic = &mut topics[position];
+                add_partition(topic, &partition);
+
+                let bytes = estimate_local_bytes(&partition.objects, limits[position], now_ms);
+                let replicas = topic.new.partitions.get(partition.partition as usize);
+                for node in replicas.into_iter().flatten() {
+                    let needed = needed_bytes.entry(*node).or_default();
+                    *needed = needed.saturating_add(bytes);
                 }
             }
         }
@@ -187,7 +280,7 @@ async fn load_logs(backup: &StoredBackup, topics: &mut [RestoredTopic]) -> Resul
             });
         }
     }
-    Ok(())
+    Ok(needed_bytes)
 }
 
 fn add_partition(topic: &mut RestoredTopic, partition: &PartitionBackup) {
@@ -237,7 +330,12 @@ fn describe_plan(catalog: &Catalog, plan: &RestorePlan, source: &RestoreSource) 
         if let Some(topic) = catalog.topic_by_id(*id)
             && let Some(restore) = &topic.restore
         {
-            topics.push(describe_source(&topic.name, restore, COPYING));
+            let phase = if topic.is_restoring() {
+                COPYING
+            } else {
+                DOWNLOADING
+            };
+            topics.push(describe_source(&topic.name, restore, phase));
         }
     }
 

@@ -8,7 +8,7 @@ use chronik_core::ids::NodeId;
 
 pub(super) const PLANNED: &str = "planned";
 pub(super) const COPYING: &str = "copying";
-const DOWNLOADING: &str = "downloading";
+pub(super) const DOWNLOADING: &str = "downloading";
 const RESTORED: &str = "restored";
 const MAX_PROBLEMS_PER_TOPIC: usize = 8;
 

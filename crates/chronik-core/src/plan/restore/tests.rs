@@ -62,6 +62,7 @@ fn plan(catalog: &Catalog, topics: &[&str]) -> RestorePlan {
         },
         topics: topics.iter().map(ToString::to_string).collect(),
         new_name: None,
+        super_users: vec!["User:root".to_owned()],
         max_partitions: 100,
     };
     plan_restore(catalog, &backup(), &selection, |_| false, || NEW_ID).unwrap()
@@ -121,6 +122,26 @@ fn a_single_topic_keeps_its_inherited_retention_which_applies_only_in_the_end() 
     }
     assert_eq!(retention_ms(&catalog), Some(5));
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
+}
+
+#[test]
+fn the_plan_names_the_principals_that_both_clusters_know() {
+    let notes = plan(&cluster(2, "alice"), &[]).notes.join("\n");
+    assert!(notes.contains("User:alice is an administrator"), "{notes}");
+    assert!(notes.contains("User:root is a super user"), "{notes}");
+}
+
+#[test]
+fn a_replica_needs_room_only_for_its_local_retention() {
+    let objects = [10, 20, 30].map(|max_ts| Object {
+        max_ts,
+        bytes: 100,
+        ..Object::default()
+    });
+    let estimate = |ms, bytes| estimate_local_bytes(&objects, Limits { ms, bytes }, 40);
+    assert_eq!(estimate(None, None), 300);
+    assert_eq!(estimate(Some(15), None), 100);
+    assert_eq!(estimate(None, Some(150)), 200);
 }
 
 #[test]
