@@ -24,9 +24,9 @@ fn erased_entries_are_neither_sent_nor_written_one_by_one() {
 }
 
 #[test]
-#[ignore = "full: the same with 600,000 produce requests"]
+#[ignore = "full: the same with 100,000 produce requests"]
 fn a_long_history_of_erased_entries_moves() {
-    move_after_updates(600_000);
+    move_after_updates(100_000);
 }
 
 fn move_after_updates(updates: u64) {

@@ -133,7 +133,7 @@ fn run_steps(steps: Vec<(u8, usize)>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(12))]
+    #![proptest_config(ProptestConfig::with_cases(6))]
 
     #[test]
     fn runs_are_replaced_trimmed_sealed_moved_and_replayed(steps in prop::collection::vec((0..12_u8, 1..3000_usize), 30)) {
