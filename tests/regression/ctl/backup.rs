@@ -265,6 +265,25 @@ fn damaged_consumer_offsets_are_reported_before_a_topic_is_created() {
 }
 
 #[test]
+fn neither_a_long_group_id_nor_a_full_share_holds_up_a_restore() {
+    let bucket = test_dir();
+    let lost = start_one(&bucket);
+    run_ctl(&lost, &words("topic create orders -p 40 --yes"));
+    client(&["hoard", &lost.bootstrap(), "30000", "1"]);
+    client(&["hoard", &lost.bootstrap(), "1", "4000"]);
+    let address = back_up(&lost);
+    lost.finish();
+
+    let dir = test_dir();
+    let options = tolerant_options(&dir)
+        .with("object_store.url", &bucket_of(&bucket))
+        .with("group.max_offsets_bytes", "64KiB");
+    let broker = Broker::of(options.start().unwrap(), dir);
+    restore_copy(&broker, &address, &[]).data();
+    broker.finish();
+}
+
+#[test]
 fn an_oversized_root_hides_no_other_backup() {
     let bucket = test_dir();
     let broker = start_one(&bucket);

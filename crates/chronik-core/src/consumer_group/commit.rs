@@ -22,7 +22,8 @@ use crate::coordinator::Ticket;
 /// The record of each offset has a copy of the group id. With an id longer than this, the copies of one commit must fit
 /// [`LONG_ID_COPIES_BYTES_MAX`], which is Kafka's limit for the whole commit.
 const LONG_ID_BYTES: usize = 256;
-const LONG_ID_COPIES_BYTES_MAX: usize = 1 << 20;
+/// The bytes of all copies of a long group id in one commit.
+pub const LONG_ID_COPIES_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommitKind {
@@ -62,6 +63,9 @@ pub(super) fn commit(
 }
 
 /// Commits the offsets of a backup. A request that comes late is refused, because consumers may have moved on since.
+///
+/// The group may have members, since none has been able to fetch an offset of the topic. Its owner's share does not
+/// apply, because one tenant could otherwise hold up the restore for all. The backup bounds what is added.
 pub(super) fn restore(
     groups: &mut Groups,
     context: &mut Context<'_>,
@@ -72,7 +76,22 @@ pub(super) fn restore(
         let error = GroupError::CoordinatorLoadInProgress;
         return context.reply(ticket, Reply::CommitOffsets(Err(error)));
     }
-    commit(groups, context, ticket, request, None);
+    if let Err(error) = check(groups, &request) {
+        return context.reply(ticket, Reply::CommitOffsets(Err(error)));
+    }
+
+    let group = groups.get_or_new_unlimited(&request.group, &request.tenant, context.now_ms);
+    let added_bytes = if matches!(group.phase, Phase::Deleting) {
+        Err(GroupError::CoordinatorNotAvailable)
+    } else {
+        check_room(group, context, &request, CommitKind::Plain, usize::MAX)
+    };
+    match added_bytes {
+        Err(error) => context.reply(ticket, Reply::CommitOffsets(Err(error))),
+        Ok(bytes) => append_offsets(group, context, ticket, &request, None, bytes),
+    }
+
+    groups.advance(context, &request.group);
 }
 
 pub(super) fn awaits_restored_offsets(context: &Context<'_>, topic: &str) -> bool {
@@ -123,11 +142,6 @@ fn check_commit(
     // Before KIP-447, a producer knew nothing about the group's members.
     let is_anonymous = kind == CommitKind::Transactional && request.member == MemberRef::default();
     if request.generation < 0 && (is_anonymous || matches!(group.phase, Phase::Empty)) {
-        return Ok(());
-    }
-
-    // No member has been able to fetch an offset of such a topic, so none is disturbed.
-    if request.generation < 0 && is_for_restored_topics(context, request) {
         return Ok(());
     }
 

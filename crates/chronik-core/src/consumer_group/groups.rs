@@ -62,7 +62,16 @@ impl Groups {
         {
             return Err(GroupError::NoRoomForOffsets);
         }
+        Ok(self.get_or_new_unlimited(id, tenant, now_ms))
+    }
 
+    /// Like [`Self::get_or_new`], but also for a tenant that has used up its share.
+    pub(super) fn get_or_new_unlimited(
+        &mut self,
+        id: &str,
+        tenant: &Tenant,
+        now_ms: u64,
+    ) -> &mut ConsumerGroup {
         let group = self
             .by_id
             .entry(id.to_owned())
@@ -70,7 +79,7 @@ impl Groups {
         if !group.owner.is_known() {
             group.owner = tenant.clone();
         }
-        Ok(group)
+        group
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &ConsumerGroup> {

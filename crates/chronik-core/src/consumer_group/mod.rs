@@ -47,6 +47,7 @@ mod tests;
 mod transaction;
 mod work;
 
+pub use commit::LONG_ID_COPIES_BYTES_MAX;
 pub use coordinator::{Config, Coordinator};
 pub use error::GroupError;
 pub use image::{Image, RestoreError};

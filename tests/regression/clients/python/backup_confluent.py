@@ -3,9 +3,11 @@
 backup_confluent.py create BOOTSTRAP
 backup_confluent.py write  BOOTSTRAP FIRST END
 backup_confluent.py verify BOOTSTRAP END COMMITTED
+backup_confluent.py hoard  BOOTSTRAP GROUP_ID_BYTES METADATA_BYTES
 
 Each partition of the topics `plain` and `tiered` gets the records numbered FIRST to END, and the group `billing` commits
 END - 1 in each. `verify` expects exactly the records below END at those offsets, and COMMITTED as the group's offset.
+`hoard` commits a large offset in each of the 40 partitions of `orders`.
 """
 
 import sys
@@ -88,4 +90,12 @@ def verify(bootstrap, end, committed):
         equal(expected, {key: future.result()[key].value for key in expected}, "configs")
 
 
-{"create": create, "write": write, "verify": verify}[sys.argv[1]](*sys.argv[2:])
+def hoard(bootstrap, group_id_bytes, metadata_bytes):
+    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "g" * int(group_id_bytes)})
+    offsets = [TopicPartition("orders", partition, 0, "m" * int(metadata_bytes)) for partition in range(40)]
+    for half in [offsets[:20], offsets[20:]]:
+        consumer.commit(offsets=half, asynchronous=False)
+    consumer.close()
+
+
+{"create": create, "hoard": hoard, "write": write, "verify": verify}[sys.argv[1]](*sys.argv[2:])

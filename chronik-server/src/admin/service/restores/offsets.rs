@@ -7,10 +7,10 @@ use std::time::Duration;
 use chronik_admin::v1::{OffsetsRestored, RestoreOffsetsRequest, RestoredOffset};
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{RestorePhase, RestoreSource, Topic};
-use chronik_core::consumer_group::GroupError;
 use chronik_core::consumer_group::message::{
     CommitRequest, CommittedPartition, CommittedTopic, MemberRef,
 };
+use chronik_core::consumer_group::{GroupError, LONG_ID_COPIES_BYTES_MAX};
 use chronik_core::ids::TopicId;
 use chronik_core::pool::Tenant;
 use chronik_core::tier::backup::{CommittedOffset, GroupOffsets};
@@ -184,9 +184,11 @@ fn group_by_source(topics: &[Arc<Topic>]) -> BTreeMap<RestoreSource, Targets> {
 fn plan_commits(groups: &[GroupOffsets], targets: &Targets) -> Vec<RestoreOffsetsRequest> {
     let mut requests = Vec::new();
     for group in groups {
+        let max_offsets =
+            (LONG_ID_COPIES_BYTES_MAX / group.group.len().max(1)).clamp(1, OFFSETS_PER_COMMIT);
         for old in &group.topics {
             for topic in targets.topics.get(&old.topic).into_iter().flatten() {
-                for chunk in old.partitions.chunks(OFFSETS_PER_COMMIT) {
+                for chunk in old.partitions.chunks(max_offsets) {
                     requests.push(RestoreOffsetsRequest {
                         group: group.group.clone(),
                         owner: group.owner.as_str().to_owned(),
