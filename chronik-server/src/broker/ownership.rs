@@ -3,11 +3,14 @@
 //! `chronik_core::catalog::Generations` explains how a newer state is recognized. Such a cluster may still write, because
 //! no key is ever used twice. It deletes nothing until an operator has confirmed that the newer state is given up.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::catalog::{BucketChange, BucketState, Command, Generation, Hold};
+use chronik_core::catalog::{
+    BucketChange, BucketState, Command, CopyStatus, CopyWatch, Generation,
+};
 use tracing::warn;
 
 use super::{MetadataWatch, Proposals};
@@ -19,6 +22,9 @@ pub(crate) struct Ownership {
     proposals: Proposals,
     metadata: MetadataWatch,
     claim: Arc<Mutex<Claim>>,
+    /// This process may have changed the bucket since the last probe.
+    has_written: Arc<AtomicBool>,
+    copy_watch: Arc<Mutex<CopyWatch>>,
 }
 
 /// The generation under which this process writes. Concurrent jobs share its random number, so together they begin only
@@ -33,7 +39,7 @@ struct Claim {
 const GENERATIONS: &str = "generations";
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Every process begins a generation before its first change, which reveals any copy of stopped nodes. Renewals also
-/// reveal volume snapshots of running nodes, once they are this much older than the last change.
+/// reveal volume snapshots of running nodes. Once the bucket has records, the probe after a change renews much sooner.
 const CLAIM_LIFETIME: Duration = Duration::from_mins(5);
 
 impl Ownership {
@@ -43,6 +49,8 @@ impl Ownership {
             proposals,
             metadata,
             claim: Arc::new(Mutex::new(Claim::new())),
+            has_written: Arc::default(),
+            copy_watch: Arc::default(),
         }
     }
 
@@ -50,6 +58,7 @@ impl Ownership {
     pub(crate) async fn confirm_write(&self) -> Result<(), BucketError> {
         let marker = self.metadata.view().catalog.bucket.marker();
         self.bucket.check_marker(marker).await?;
+        self.has_written.store(true, Ordering::Relaxed);
 
         // The default bucket is in the data directory, so it goes back in time together with the catalog.
         let claim = self.current_claim();
@@ -57,11 +66,22 @@ impl Ownership {
             return Ok(());
         }
 
-        self.store_generation(claim.random).await?;
-        *self.lock_claim() = Claim {
-            random: claim.random,
-            stored_at: Some(Instant::now()),
-        };
+        self.store_generation(claim.random).await
+    }
+
+    /// Begins a new generation, which no earlier copy of the data directories knows.
+    pub(crate) async fn renew_generation(&self) -> Result<(), BucketError> {
+        let previous_random = self.lock_claim().random;
+        Box::pin(self.store_generation(random())).await?;
+
+        // Nothing else removes generations during a hold. The new one proves all that the previous one did.
+        let view = self.metadata.view();
+        let state = &view.catalog.bucket;
+        if state.hold().is_some()
+            && let Some(previous) = state.generations().find(previous_random)
+        {
+            _ = self.bucket.delete(&key_of(previous)).await;
+        }
         Ok(())
     }
 
@@ -88,18 +108,51 @@ impl Ownership {
     /// Fails unless the cluster's bucket can be read right now. After a success, this node's catalog has a hold if the
     /// bucket shows a newer state.
     pub(crate) async fn probe(&self) -> Result<(), BucketError> {
+        let found = Box::pin(self.find_foreign_generation()).await;
+        let is_on_hold = self.metadata.view().catalog.bucket.hold().is_some();
+
+        // During an outage a copy cannot answer, so its silence proves nothing.
+        if found.is_err() || !is_on_hold {
+            *self.lock_copy_watch() = CopyWatch::default();
+        }
+        let foreign = found?;
+
+        let must_announce = is_on_hold && self.lock_copy_watch().on_probe(foreign);
+        let has_written = self.has_written.swap(false, Ordering::Relaxed);
+        if !must_announce && !has_written {
+            return Ok(());
+        }
+
+        // The bucket is readable even if this fails, and the next probe tries again.
+        if self.renew_generation().await.is_err() {
+            self.has_written.store(true, Ordering::Relaxed);
+        } else if must_announce {
+            self.lock_copy_watch().on_announced();
+        }
+        Ok(())
+    }
+
+    /// Tells, during a hold, whether a copy of this cluster uses the same address.
+    pub(crate) async fn detect_copy(&self) -> Result<CopyStatus, BucketError> {
+        if self.bucket.is_default() {
+            return Ok(CopyStatus::Silent);
+        }
+
+        let foreign = self.find_foreign_generation().await?;
+        Ok(self.lock_copy_watch().status(foreign))
+    }
+
+    /// Returns the newest generation that another state of the cluster has stored, unless an operator has accepted it.
+    async fn find_foreign_generation(&self) -> Result<Option<Generation>, BucketError> {
         let marker = self.metadata.view().catalog.bucket.marker();
         if let Some(marker) = marker {
             self.bucket.read_marker(marker).await?;
         }
-        self.observe_generations().await?;
 
-        // If a copy of this cluster is running and an operator ends its hold, the next generation of this one puts it
-        // on hold again. That must also happen while this one has nothing to upload.
-        if self.metadata.view().catalog.bucket.hold() == Some(Hold::Outdated) {
-            _ = self.confirm_write().await;
-        }
-        Ok(())
+        let mut listed = self.observe_generations().await?;
+        let view = self.metadata.view();
+        listed.retain(|generation| !view.catalog.bucket.generations().expects(*generation));
+        Ok(listed.into_iter().max())
     }
 
     /// Gives the bucket a marker, unless the catalog has one. That must precede the cluster's first upload of records.
@@ -138,6 +191,10 @@ impl Ownership {
             .await?;
         let own = state.generations().find(random).expect("it was awaited");
         self.bucket.put(&key_of(own), Bytes::new()).await?;
+        *self.lock_claim() = Claim {
+            random,
+            stored_at: Some(Instant::now()),
+        };
 
         if state.hold().is_some() {
             return Ok(());
@@ -221,6 +278,12 @@ impl Ownership {
             *claim = Claim::new();
         }
         *claim
+    }
+
+    fn lock_copy_watch(&self) -> MutexGuard<'_, CopyWatch> {
+        self.copy_watch
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_claim(&self) -> MutexGuard<'_, Claim> {

@@ -22,7 +22,7 @@ impl Bucket {
     }
 
     /// Fails unless the bucket has the marker, if there is one. Only a directory can be exchanged below a running node,
-    /// so other stores are asked until they have shown it once.
+    /// so other stores are asked only until they have shown it, and again once a probe has missed it.
     pub(crate) async fn check_marker(&self, marker: Option<u64>) -> Result<(), BucketError> {
         let Some(marker) = marker else {
             return Ok(());
@@ -43,13 +43,16 @@ impl Bucket {
                 self.shared.has_marker.store(is_lasting, Ordering::Relaxed);
                 Ok(())
             }
-            Err(BucketError::NotFound(_)) => Err(BucketError::NoBucket(format!(
-                "{} is not the bucket that has this cluster's records: it lacks {}; mount it, correct \
+            Err(BucketError::NotFound(_)) => {
+                self.shared.has_marker.store(false, Ordering::Relaxed);
+                Err(BucketError::NoBucket(format!(
+                    "{} is not the bucket that has this cluster's records: it lacks {}; mount it, correct \
                  `object_store.url`, or copy the previous bucket there; if it was emptied, run `chronikctl backup create` \
                  (docs/runbooks/bucket-outage.md)",
-                self.url(),
-                self.address().join(&key)
-            ))),
+                    self.url(),
+                    self.address().join(&key)
+                )))
+            }
             Err(error) => Err(error),
         }
     }

@@ -165,6 +165,13 @@ impl Survey {
     pub fn roots(&self) -> Vec<&Backup> {
         self.readable.iter().map(StoredBackup::root).collect()
     }
+
+    /// Leaves out the backups that are known to be damaged, and those of other states of the cluster.
+    pub fn reliable_roots(&self, catalog: &Catalog) -> Vec<&Backup> {
+        let mut roots = self.roots();
+        roots.retain(|root| self.listing.find_doubt(root.id, &catalog.bucket).is_none());
+        roots
+    }
 }
 
 impl RootCache {

@@ -68,8 +68,8 @@ pub(crate) struct Tiering {
     job_sender: mpsc::Sender<TierJob>,
     running_jobs: usize,
     replica_jobs: ReplicaJobs,
-    /// A probe has shown that the bucket is not newer than the cluster. Until then the manifests are no proof that the
-    /// bucket has any records, so nothing is trimmed locally.
+    /// A probe has shown that the bucket is neither emptied nor newer than the cluster. Until then the manifests are no
+    /// proof that the bucket has any records, so nothing is trimmed locally.
     are_manifests_trusted: bool,
     /// Why the last probes could not read the bucket.
     read_error: Option<String>,
@@ -269,7 +269,11 @@ impl Tiering {
                 self.read_error = None;
                 match condition {
                     BucketCondition::Good => self.are_manifests_trusted = true,
-                    BucketCondition::Newer => self.are_manifests_trusted = false,
+                    BucketCondition::Doubtful => self.are_manifests_trusted = false,
+                    BucketCondition::Unmarked(reason) => {
+                        self.are_manifests_trusted = false;
+                        self.read_error = Some(reason);
+                    }
                     BucketCondition::Unreadable(reason) => self.read_error = Some(reason),
                 }
                 _ = reply.send(());

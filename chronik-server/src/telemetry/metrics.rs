@@ -577,7 +577,7 @@ metrics_table! {
     backup: BackupMetrics {
         /// Backups in the bucket.
         kept: Gauge = "chronik_backups";
-        /// Backups whose root object is damaged.
+        /// Backups whose root object is damaged, or in which a verification has found damage.
         unreadable: Gauge = "chronik_backups_unreadable";
         /// When the newest backup was created, in seconds since 1970.
         newest: Gauge = "chronik_backup_newest_timestamp_seconds";

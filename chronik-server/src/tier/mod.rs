@@ -29,7 +29,7 @@ use tracing::{debug, info};
 use crate::broker::Broker;
 use crate::bucket::{Bucket, BucketError, random};
 use crate::peer::Peers;
-use crate::remote::backups::{RootCache, Survey};
+use crate::remote::backups::{RootCache, Survey, list_backups};
 use crate::shard::event::{BucketCondition, ControlEvent, ReplicaJob};
 use crate::shard::{ShardRouter, TierEvent, TierJob, TierOptions};
 use replica_worker::ReplicaWorker;
@@ -135,14 +135,15 @@ impl TierService {
         let metrics = &self.broker.metrics().tier;
         let mut pause = self.options.check_interval;
         let mut has_failed = false;
+        let mut may_be_emptied = false;
         loop {
             tokio::time::sleep(pause).await;
             pause = self.options.check_interval;
             let view = self.broker.view();
-            metrics
-                .on_hold
-                .set(view.catalog.bucket.hold().is_some().into());
-            if self.options.is_private || !view.is_caught_up || !view.catalog.bucket.is_used() {
+            let is_on_hold = view.catalog.bucket.hold().is_some();
+            metrics.on_hold.set(is_on_hold.into());
+            let is_needed = is_on_hold || view.catalog.bucket.is_used();
+            if self.options.is_private || !view.is_caught_up || !is_needed {
                 continue;
             }
 
@@ -155,13 +156,27 @@ impl TierService {
             }
             metrics.unreadable.set(has_failed.into());
 
-            let is_outdated = self.broker.view().catalog.bucket.hold() == Some(Hold::Outdated);
+            // The backup that rebuilds an emptied bucket stores the marker first, and needs the local records until its end.
+            if may_be_emptied
+                && result.is_ok()
+                && let Ok(listing) = list_backups(&self.bucket).await
+            {
+                may_be_emptied = !listing.unfinished.is_empty();
+            }
+
+            let hold = self.broker.view().catalog.bucket.hold();
             let condition = match result {
+                Err(error @ BucketError::NoBucket(_)) => {
+                    may_be_emptied = true;
+                    BucketCondition::Unmarked(error.to_string())
+                }
                 Err(error) => BucketCondition::Unreadable(error.to_string()),
-                Ok(()) if is_outdated => BucketCondition::Newer,
+                Ok(()) if may_be_emptied || hold == Some(Hold::Outdated) => {
+                    BucketCondition::Doubtful
+                }
                 Ok(()) => BucketCondition::Good,
             };
-            if condition == BucketCondition::Good {
+            if condition == BucketCondition::Good && hold.is_none() {
                 pause *= CHECKS_PER_PROBE;
             }
 

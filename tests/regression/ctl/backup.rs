@@ -498,6 +498,7 @@ fn a_relocated_cluster_holds_deletions_until_an_operator_confirms() {
     three.cluster.stop().unwrap();
 
     let options = tolerant_options(&three.dir).with("object_store.url", &bucket_of(&three.dir));
+    let options = options.with("tier.check_interval", "100ms");
     let moved = options.cluster(ALL.len()).unwrap();
     let three = Three::of(moved, three.dir);
     let is_held = || (hold(&three) == "relocated").then_some(());

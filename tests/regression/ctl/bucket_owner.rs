@@ -111,12 +111,7 @@ fn a_cold_copy_that_is_put_back_deletes_nothing_until_an_operator_allows_it() {
     let mut site = Site::with_records(bucket.path(), 1);
     let copy = site.dir.path().join("cold-copy");
     site.node.stop().unwrap();
-    let copied = Command::new("cp")
-        .arg("-a")
-        .arg(site.node.data_dir())
-        .arg(&copy)
-        .status();
-    assert!(copied.unwrap().success());
+    site.copy_data_to(&copy);
 
     site.node.start().unwrap();
     site.upload_record();
@@ -151,6 +146,98 @@ fn a_cold_copy_that_is_put_back_deletes_nothing_until_an_operator_allows_it() {
     await_that("the local trim", || site.list_offset(EARLIEST_LOCAL) == 3);
     assert_eq!(site.count_records(), 3);
     assert!(!site.run("health").stdout.contains("DELETIONS_ON_HOLD"));
+}
+
+#[test]
+fn deletions_cannot_be_allowed_while_a_copy_of_the_cluster_runs() {
+    let bucket = test_dir();
+    let mut original = Site::with_records(bucket.path(), 1);
+    let mut copy = Site::start(bucket.path(), SAME_ID);
+    copy.node.stop().unwrap();
+    copy.node.wipe().unwrap();
+    original.node.stop().unwrap();
+    original.copy_data_to(copy.node.data_dir());
+
+    // The original is idle from here on, and the copy leaves it much time to answer.
+    original.node.set("tier.sweep_interval", "1d");
+    original.node.start().unwrap();
+    original.upload_record();
+    copy.node.set("tier.check_interval", "1s");
+    copy.node.start().unwrap();
+    copy.await_finding("DELETIONS_ON_HOLD");
+    let refused = copy.run("backup allow-deletions --yes");
+    assert!(
+        refused.stderr.contains("would lose its records"),
+        "{refused:?}"
+    );
+
+    copy.node.stop().unwrap();
+    await_that("the end of the hold", || {
+        original.run("backup allow-deletions --yes").code == 0
+    });
+    assert_eq!(original.count_records(), 2);
+}
+
+#[test]
+fn going_back_to_a_volume_snapshot_is_noticed_after_a_single_upload() {
+    let bucket = test_dir();
+    let mut site = Site::with_records(bucket.path(), 1);
+    site.roll_back_after(|site| {
+        site.upload_record();
+
+        // The first of these generations may have begun before the snapshot.
+        for _ in 0..2 {
+            let before = find_newest_generation(bucket.path());
+            await_that("a generation", || {
+                find_newest_generation(bucket.path()) > before
+            });
+        }
+    });
+
+    site.await_finding("DELETIONS_ON_HOLD");
+    assert_eq!(list_objects(bucket.path()).len(), 2);
+}
+
+#[test]
+fn a_backup_from_before_a_rollback_does_not_cover_the_new_records_at_its_offsets() {
+    let bucket = test_dir();
+    let mut site = Site::with_records(bucket.path(), 1);
+    site.roll_back_after(|site| {
+        site.upload_record();
+        site.change("backup create");
+    });
+    site.upload_record();
+    site.change("backup allow-deletions");
+
+    let status = site.run("backup status");
+    assert!(status.stdout.contains("before a rollback"), "{status:?}");
+    site.change("backup create");
+    assert_eq!(site.run("backup status").code, 0);
+}
+
+#[test]
+fn local_retention_spares_the_records_of_an_emptied_bucket() {
+    let dir = test_dir();
+    let bucket = dir.path().join("bucket");
+    let site = Site::with_records(&bucket, 1);
+    site.change(&format!("config set --topic {TOPIC} local.retention.ms=-2"));
+    await_that("the backfill", || site.list_offset(EARLIEST_LOCAL) == 0);
+
+    fs::rename(&bucket, dir.path().join("emptied")).unwrap();
+    await_that("a failed probe", || {
+        counter(&site.node, "chronik_tier_bucket_unreadable") == 1
+    });
+    site.change(&format!("config set --topic {TOPIC} local.retention.ms=1"));
+
+    // The check that starts a job also applies local retention.
+    let count_failures = || counter(&site.node, "chronik_tier_failures_total");
+    let before = count_failures();
+    await_that("failed jobs", || count_failures() >= before + 2);
+    assert_eq!(site.list_offset(EARLIEST_LOCAL), 0);
+
+    site.change("backup create");
+    await_that("the local trim", || site.list_offset(EARLIEST_LOCAL) == 1);
+    assert_eq!(site.count_records(), 1);
 }
 
 #[test]
@@ -248,6 +335,29 @@ impl Site {
 
     fn change(&self, line: &str) -> Value {
         self.run(&format!("{line} --yes -o json")).data()
+    }
+
+    fn copy_data_to(&self, target: &Path) {
+        let copied = Command::new("cp")
+            .arg("-a")
+            .arg(self.node.data_dir())
+            .arg(target)
+            .status();
+        assert!(copied.unwrap().success());
+    }
+
+    /// Takes a volume snapshot of the running node, makes a change, and goes back to the snapshot.
+    fn roll_back_after(&mut self, change: impl FnOnce(&Site)) {
+        let copy = self.dir.path().join("volume-snapshot");
+        self.node.pause().unwrap();
+        self.copy_data_to(&copy);
+        self.node.resume().unwrap();
+        change(self);
+
+        self.node.kill().unwrap();
+        self.node.wipe().unwrap();
+        fs::rename(&copy, self.node.data_dir()).unwrap();
+        self.node.start().unwrap();
     }
 
     fn create_topic(&self) {
@@ -363,6 +473,16 @@ fn list_objects(bucket: &Path) -> BTreeSet<PathBuf> {
     let mut files = list_files(bucket);
     files.retain(|file| file.parent().unwrap().ends_with("0"));
     files
+}
+
+fn find_newest_generation(bucket: &Path) -> Option<PathBuf> {
+    let mut files = list_files(bucket);
+
+    // A file that is still being written has a suffix.
+    files.retain(|file| {
+        file.parent().unwrap().ends_with("generations") && !file.to_string_lossy().contains('#')
+    });
+    files.pop_last()
 }
 
 fn read_files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {

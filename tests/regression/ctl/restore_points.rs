@@ -81,6 +81,66 @@ fn a_flipped_bit_is_found_and_stays_out_of_the_next_backup() {
 }
 
 #[test]
+fn damaged_backups_are_reported_and_do_not_replace_an_intact_one() {
+    let bucket = test_dir();
+    let broker = start(&bucket, &[("backup.keep", "3")]);
+    ctl(&broker, "topic create orders -p 1 --yes");
+    let intact = back_up(&broker);
+    produce(&broker, "orders", "a:1\n");
+    back_up(&broker);
+    let newest = back_up(&broker);
+
+    let directory = directory_of(&address_of(&broker));
+    let shared = record_objects(&directory).pop_first().unwrap();
+    flip_a_bit(&shared);
+    assert_eq!(try_ctl(&broker, "backup verify").code, 10);
+    assert_eq!(try_ctl(&broker, "backup status").code, 10);
+
+    back_up(&broker);
+    await_that("both damaged backups are counted", || {
+        counter(&broker, "chronik_backups_unreadable") == 2
+            && counter(&broker, "chronik_backups") == 4
+    });
+    assert!(
+        try_ctl(&broker, "health")
+            .stdout
+            .contains("BACKUP_UNREADABLE")
+    );
+    assert_eq!(list_ids(&broker)[0], intact);
+
+    flip_a_bit(&shared);
+    ctl(&broker, &format!("backup verify --backup {newest}"));
+    let list = ctl(&broker, "backup list");
+    assert!(list["backups"][1]["error"].is_string());
+    assert!(list["backups"][2]["error"].is_null());
+    broker.finish();
+}
+
+#[test]
+fn the_highest_keep_of_all_nodes_applies() {
+    let dir = test_dir();
+    let settings = options(&dir, &dir).with("backup.keep", "1");
+    let mut three = Three::of(settings.cluster(ALL.len()).unwrap(), dir);
+    let follower = three.cluster.node_mut(3);
+    follower.stop().unwrap();
+    follower.set("backup.keep", "2");
+    follower.start().unwrap();
+    three.await_caught_up();
+
+    let node = three.cluster.node(1);
+    let oldest = back_up(node);
+    let kept = [back_up(node), back_up(node)];
+    await_that("two backups are kept", || {
+        let has_two = ALL
+            .iter()
+            .any(|id| counter(three.cluster.node(*id), "chronik_backups") == 2);
+        has_two && !list_ids(node).contains(&oldest)
+    });
+    assert_eq!(list_ids(node), kept);
+    three.finish();
+}
+
+#[test]
 fn an_open_transaction_is_counted_and_fails_a_backup_by_name() {
     let bucket = test_dir();
     let broker = start(&bucket, &[]);

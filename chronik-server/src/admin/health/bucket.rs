@@ -87,7 +87,7 @@ fn find_backup_problems(buckets: &Buckets<'_>) -> Vec<Reason> {
         problems.push(Reason {
             code: FindingCode::BackupUnreadable.name().to_owned(),
             count,
-            message: "a backup is damaged; obsolete objects stay in the bucket until it is repaired or deleted".to_owned(),
+            message: "a backup is damaged; create a new one, and repair or delete the damaged one (docs/backup.md)".to_owned(),
             hint: "chronikctl backup list".to_owned(),
             items: Vec::new(),
         });

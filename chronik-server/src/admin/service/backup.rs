@@ -6,10 +6,12 @@
 //! | `create` | the steps of one backup |
 //! | `capture` | what the leaders of partitions do for it |
 //! | `inspect` | summaries and verification |
+//! | `flags` | remembers in the bucket which backups a verification has found damaged |
 //! | `status` | compares the partitions with the newest backup |
 
 mod capture;
 mod create;
+mod flags;
 mod inspect;
 mod manager;
 mod runs;
@@ -20,8 +22,9 @@ use std::time::Duration;
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{BucketChange, Command, Outcome};
+use chronik_core::catalog::{BucketChange, Command, CopyStatus, CopyWatch, Outcome};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::tier::backup::layout::Doubt;
 use chronik_core::tier::backup::{Backup, Schedule};
 use tokio::sync::Semaphore;
 use tracing::info;
@@ -37,6 +40,7 @@ use crate::broker::Broker;
 use crate::bucket::Bucket;
 use crate::config::BucketUrl;
 use crate::remote::backups::{BackupError, RootCache, StoredBackup, list_backups};
+use flags::DamageFlags;
 use inspect::{Verification, record_damage, summarize};
 use runs::Runs;
 
@@ -124,6 +128,11 @@ impl BackupService {
         let survey = roots.survey(&bucket).await.map_err(bucket_error)?;
 
         let mut backups: Vec<BackupSummary> = survey.roots().into_iter().map(summarize).collect();
+        for backup in &mut backups {
+            if survey.listing.flagged.contains(&backup.backup_id) {
+                backup.error = Some(Doubt::Damaged(backup.backup_id).to_string());
+            }
+        }
         for (id, error) in &survey.damaged {
             backups.push(BackupSummary {
                 backup_id: *id,
@@ -191,7 +200,14 @@ impl BackupService {
         result.backup_id = backup.root().id;
         result.bytes = backup.root().totals.bytes;
 
-        let verification = Verification {
+        let mut flags = None;
+        if bucket.address() == self.bucket.address() {
+            let loaded = Box::pin(DamageFlags::load(&bucket, &self.roots, result.backup_id)).await;
+            flags = Some(loaded.map_err(bucket_error)?);
+        }
+
+        let mut verification = Verification {
+            flags,
             bucket: &bucket,
             backup: &backup,
             downloads: &self.downloads,
@@ -250,6 +266,7 @@ impl BackupService {
         let view = self.broker.view();
         check_cluster(&view.catalog, request.expect.as_ref())?;
         if !request.dry_run && deletion_hold(&view.catalog).is_some() {
+            Box::pin(self.require_no_running_copy()).await?;
             self.propose(BucketChange::Release).await?;
             info!(
                 request = request.request_id,
@@ -261,6 +278,28 @@ impl BackupService {
             catalog_version: self.broker.view().catalog.version,
             dry_run: request.dry_run,
         })
+    }
+
+    async fn require_no_running_copy(&self) -> Result<(), AdminError> {
+        let status = self.broker.ownership().detect_copy().await;
+        let wait = format!("{} times `tier.check_interval`", CopyWatch::SILENT_PROBES);
+        match status.map_err(bucket_error)? {
+            CopyStatus::Silent => Ok(()),
+            CopyStatus::Unknown => {
+                let message = format!(
+                    "making sure that no copy of this cluster is running, which takes {wait}"
+                );
+                Err(AdminError::new(Code::NotReady, message).hint("chronikctl storage check"))
+            }
+            CopyStatus::Running => {
+                let message = format!(
+                    "a copy of this cluster is writing to {}, and would lose its records",
+                    self.bucket.address()
+                );
+                let hint = format!("stop one of the two for good, and try again after {wait}");
+                Err(blocked("COPY_RUNNING", message).hint(hint))
+            }
+        }
     }
 
     pub(super) async fn report_local(&self) -> Result<NodeBackupReport, AdminError> {
@@ -334,13 +373,15 @@ impl BackupService {
             .survey(&self.bucket)
             .await
             .map_err(bucket_error)?;
-        let new = Backup::default();
-        let mut backups = survey.roots();
-        backups.push(&new);
+        let planned = Backup {
+            id: u64::MAX,
+            ..Backup::default()
+        };
+        let expiring = Box::pin(self.find_expired(&survey, Some(&planned))).await;
 
         Ok(BackupRun {
             state: "planned".to_owned(),
-            expiring: self.schedule.find_expired(&backups),
+            expiring,
             ..self.describe_new_run(request_id, false)
         })
     }

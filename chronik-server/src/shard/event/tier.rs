@@ -123,8 +123,10 @@ pub(crate) enum TierEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BucketCondition {
     Good,
-    /// It shows a newer state than the cluster has, so it may lack objects that the manifests name.
-    Newer,
+    /// It may lack objects that the manifests name: it shows a newer state than the cluster has, or is being rebuilt.
+    Doubtful,
+    /// It lacks the marker, so it may have been emptied.
+    Unmarked(String),
     Unreadable(String),
 }
 

@@ -1,13 +1,17 @@
 //! `chronikctl backup allow-deletions`: ends the hold on deletions in the bucket.
 
-use chronik_admin::v1::{AllowDeletionsRequest, Expect};
+use std::time::{Duration, Instant};
+
+use chronik_admin::client::Client;
+use chronik_admin::v1::{AllowDeletionsRequest, DeletionsAllowed, Expect};
+use chronik_admin::{AdminError, Code};
 
 use super::status;
 use crate::args::Consent;
 use crate::commands::rebalance::propagation;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
-use crate::output::{Report, Tone};
+use crate::output::{Progress, Report, Tone};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -15,6 +19,9 @@ pub(crate) struct Args {
     #[command(flatten)]
     consent: Consent,
 }
+
+const MAX_WAIT: Duration = Duration::from_mins(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (client, status) = status::fetch(session).await?;
@@ -44,12 +51,36 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
 
     let act = async {
-        let mut backup = client.backup();
-        let allowed = client.with_timeout(backup.allow_deletions(request)).await?;
+        let allowed = Box::pin(await_release(&client, request)).await?;
         let mut report = Report::of("DeletionsAllowed", &status.cluster_id, &allowed);
         let line = "deletions in the bucket are allowed".to_owned();
         report.headlines.push((Tone::Strong, line));
         propagation::await_catalog_version(session, allowed.catalog_version, report).await
     };
     mutate::execute(session, &args.consent, plan, act).await
+}
+
+/// Repeats the request while the node waits for a running copy of the cluster to show itself.
+async fn await_release(
+    client: &Client,
+    request: AllowDeletionsRequest,
+) -> Result<DeletionsAllowed, AdminError> {
+    let started = Instant::now();
+    let mut backup = client.backup();
+    let mut progress = Progress::new();
+    let result = loop {
+        let response = client
+            .with_timeout(backup.allow_deletions(request.clone()))
+            .await;
+        match response {
+            Err(error) if error.code == Code::NotReady && started.elapsed() < MAX_WAIT => {
+                progress.show(&error.message);
+            }
+            ended => break ended,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+
+    progress.end();
+    result
 }

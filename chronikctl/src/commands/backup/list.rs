@@ -41,6 +41,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     for backup in &list.backups {
         if let Some(error) = &backup.error {
             report.footers.push((Tone::Bad, error.clone()));
+        }
+
+        // Of a backup with a damaged root, only the id is known.
+        if backup.error.is_some() && backup.created_ms == 0 {
             continue;
         }
 

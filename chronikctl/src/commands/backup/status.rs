@@ -92,7 +92,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
 fn describe_newest(status: &BackupStatus) -> (Tone, String) {
     if let Some(error) = &status.error {
-        return (Tone::Bad, format!("CANNOT READ THE NEWEST BACKUP: {error}"));
+        return (
+            Tone::Bad,
+            format!("CANNOT RELY ON THE NEWEST BACKUP: {error}"),
+        );
     }
     let Some(newest) = &status.newest else {
         let line = "NO BACKUP: the bucket has none; run `chronikctl backup create`";

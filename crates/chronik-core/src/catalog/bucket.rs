@@ -1,5 +1,7 @@
 //! What the catalog knows about the bucket: how nodes recognize it, and whether they may delete there.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::generations::{Generation, Generations};
@@ -19,7 +21,11 @@ pub struct BucketState {
     /// their owners, who could otherwise fill the catalog by creating and deleting topics.
     deleted: OwnedMap<TopicId, u64, 0>,
     deletions: u64,
+    /// The ids of the newest backups that this state of the cluster has begun. Only the bucket says which ones exist.
+    own_backups: BTreeSet<u64>,
 }
+
+const MAX_OWN_BACKUPS: usize = 256;
 
 /// Why nothing is deleted in the bucket until an operator confirms: another copy of this cluster may be alive, or the
 /// objects may be the only copy of records that a recovery gave up.
@@ -33,7 +39,7 @@ pub enum Hold {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BucketChange {
-    /// Precedes the first backup. A tiered topic has the same effect.
+    /// Precedes the first restore. A tiered topic has the same effect.
     Use,
     /// Has no effect while the bucket is unused.
     Hold(Hold),
@@ -47,6 +53,8 @@ pub enum BucketChange {
     /// A node has found this generation in the bucket. Its own catalog may be behind, so the metadata log decides whether
     /// the generation is unknown.
     ObserveGeneration(Generation),
+    /// The backup with this id is being created. This includes [`BucketChange::Use`].
+    BeginBackup(u64),
 }
 
 impl BucketState {
@@ -75,6 +83,14 @@ impl BucketState {
         } else {
             self.generations.expects(generation)
         }
+    }
+
+    /// Whether a copy of this cluster has created the backup, or a state that was rolled back.
+    pub fn is_foreign_backup(&self, id: u64) -> bool {
+        let is_full = self.own_backups.len() >= MAX_OWN_BACKUPS;
+        let may_be_forgotten =
+            is_full && self.own_backups.first().is_some_and(|oldest| id < *oldest);
+        !may_be_forgotten && !self.own_backups.contains(&id)
     }
 
     /// The number of topics that were deleted since the bucket is used.
@@ -118,6 +134,13 @@ impl BucketState {
                 if !self.generations.expects(generation) {
                     self.generations.observe(generation);
                     self.hold = Some(Hold::Outdated);
+                }
+            }
+            BucketChange::BeginBackup(id) => {
+                self.is_used = true;
+                self.own_backups.insert(id);
+                if self.own_backups.len() > MAX_OWN_BACKUPS {
+                    self.own_backups.pop_first();
                 }
             }
             BucketChange::Emptied(topics) => {

@@ -30,10 +30,65 @@ pub struct Generations {
     highest: u64,
 }
 
+/// Finds out, during a hold, whether a copy of the cluster is running.
+///
+/// A node *announces* itself by storing a generation: when the hold begins, and whenever it sees a new foreign one. A
+/// running copy does the same, so the two keep answering each other even if both are idle.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CopyWatch {
+    newest_foreign: Option<Generation>,
+    /// The probes of the bucket since the last announcement; `None` while an announcement is due.
+    silent_probes: Option<u32>,
+    was_answered: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyStatus {
+    /// A copy may not have had the time to answer.
+    Unknown,
+    Running,
+    Silent,
+}
+
 /// A node lists the generations before it begins one, so an unknown one is seen long before this many have passed.
 const MAX_RECENT: usize = 256;
 /// A higher number in the bucket was not written by a cluster, and could make the next one overflow.
 const MAX_NUMBER: u64 = 1 << 62;
+
+impl CopyWatch {
+    /// A copy that is not on hold yet probes the bucket three times during this many probes of a node that is.
+    pub const SILENT_PROBES: u32 = 18;
+
+    /// Takes the newest foreign generation that a probe has listed, and returns whether an announcement is due.
+    pub fn on_probe(&mut self, foreign: Option<Generation>) -> bool {
+        if foreign > self.newest_foreign {
+            self.newest_foreign = foreign;
+            self.was_answered |= self.silent_probes.is_some();
+            self.silent_probes = None;
+        }
+
+        if let Some(probes) = &mut self.silent_probes {
+            *probes = probes.saturating_add(1);
+        }
+        self.silent_probes.is_none()
+    }
+
+    pub fn on_announced(&mut self) {
+        self.silent_probes = Some(0);
+    }
+
+    /// `foreign` comes from a listing that was made just now, because a copy may have started since the last probe.
+    pub fn status(&self, foreign: Option<Generation>) -> CopyStatus {
+        let has_waited = self.silent_probes.unwrap_or(0) >= CopyWatch::SILENT_PROBES;
+        if has_waited && foreign <= self.newest_foreign {
+            CopyStatus::Silent
+        } else if self.was_answered {
+            CopyStatus::Running
+        } else {
+            CopyStatus::Unknown
+        }
+    }
+}
 
 impl Generation {
     /// Accepts only what is displayed the same again, so a foreign key is never taken for a generation.

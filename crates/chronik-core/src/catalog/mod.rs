@@ -53,7 +53,7 @@ pub use command::{
     ReassignmentPlan,
 };
 pub(crate) use configs::inherit;
-pub use generations::{Generation, Generations};
+pub use generations::{CopyStatus, CopyWatch, Generation, Generations};
 pub use group_config::{GroupChanges, GroupConfigs, GroupKey};
 pub use incarnations::Ending;
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};

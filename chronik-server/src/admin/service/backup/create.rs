@@ -133,12 +133,14 @@ impl Creation<'_> {
             self.confirm_shared_bucket(id).await?;
         }
 
-        // A node that has seen the marker once does not notice its loss before a restart, so it is always stored again.
+        // A node that has seen the marker once notices its loss only at the next probe, so it is always stored again.
         let marker = self.broker.view().catalog.bucket.marker();
         if let Some(marker) = marker {
             self.retry(id, || self.bucket.put_marker(marker)).await?;
         }
-        self.retry(id, || ownership.confirm_write()).await
+
+        // A rollback to any earlier state is then noticed, however soon after the backup the nodes are lost.
+        self.retry(id, || ownership.renew_generation()).await
     }
 
     /// Fails unless a majority of the nodes see the intent, and none misses it. Otherwise this node may be the one whose
@@ -174,7 +176,7 @@ impl Creation<'_> {
     /// Returns a catalog with all changes that were committed before the call.
     async fn read_current_catalog(&self, id: u64) -> Result<Box<Catalog>, String> {
         // The command also makes the cluster empty the prefixes of topics that are deleted later.
-        let command = Command::ChangeBucket(BucketChange::Use);
+        let command = Command::ChangeBucket(BucketChange::BeginBackup(id));
         let proposals = self.broker.proposals();
         self.retry(id, || proposals.propose(command.clone(), PROPOSE_TIMEOUT))
             .await?;

@@ -11,6 +11,7 @@ use chronik_core::tier::backup::{Backup, PartitionBackup};
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
+use super::flags::DamageFlags;
 use crate::bucket::{Bucket, BucketError};
 use crate::remote::backups::{BackupError, StoredBackup, list_backups};
 use crate::remote::inventory::find_damage;
@@ -27,24 +28,36 @@ pub(super) struct Verification<'a> {
     pub(super) bucket: &'a Bucket,
     pub(super) backup: &'a StoredBackup,
     pub(super) downloads: &'a Semaphore,
+    /// `None` for the address of another cluster.
+    pub(super) flags: Option<DamageFlags>,
 }
 
 impl Verification<'_> {
     pub(super) async fn continue_from(
-        &self,
+        &mut self,
         mut position: BackupPosition,
         result: &mut BackupVerification,
     ) -> Result<(), BackupError> {
         let started = Instant::now();
         if position == BackupPosition::default() {
-            record_damage(self.backup.verify_metadata().await, result)?;
+            let verified = record_damage(self.backup.verify_metadata().await, result)?;
+            if let Some(flags) = &mut self.flags {
+                flags.on_description_checked(verified.is_none()).await;
+            }
         }
 
         let sections = &self.backup.root().partitions;
         let mut has_advanced = false;
         while let Some(entry) = sections.get(position.section as usize) {
             let loaded = self.backup.load_partitions(&entry.section).await;
-            let partitions = record_damage(loaded, result)?.unwrap_or_default();
+            let partitions = record_damage(loaded, result)?;
+            if partitions.is_none()
+                && let Some(flags) = &mut self.flags
+            {
+                flags.on_description_checked(true).await;
+            }
+
+            let partitions = partitions.unwrap_or_default();
             let objects = list_objects(&partitions);
             let unchecked = objects.get(position.object as usize..).unwrap_or_default();
 
@@ -62,8 +75,16 @@ impl Verification<'_> {
                     result.checked_bytes = result.checked_bytes.saturating_add(object.len);
                     checks.push(self.check_object(partition, object));
                 }
-                for damage in join_all(checks).await {
-                    result.damage.extend(damage?);
+                let outcomes = join_all(checks).await;
+                for (number, outcome) in outcomes.into_iter().enumerate() {
+                    let (partition, object) = chunk[number];
+                    let damage = outcome?;
+                    if let Some(flags) = &mut self.flags {
+                        flags
+                            .on_object_checked(partition, object, damage.is_some())
+                            .await;
+                    }
+                    result.damage.extend(damage);
                 }
                 position.object += chunk.len() as u64;
                 has_advanced = true;

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use chronik_admin::v1::NodeConfigRequest;
 use chronik_core::ids::GroupUid;
-use chronik_core::tier::backup::layout::{PARTS, intent_key, parse_part_key, root_key};
+use chronik_core::tier::backup::Backup;
+use chronik_core::tier::backup::layout::{PARTS, flag_key, intent_key, parse_part_key, root_key};
 use futures_util::FutureExt;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
@@ -145,8 +147,8 @@ impl BackupService {
             self.publish_metrics(&survey, self.runs.has_last_failed());
 
             let now_ms = self.broker.deletion_guard().cluster_time_ms();
-            if is_idle && Instant::now() >= gap_end && self.schedule.is_due(&survey.roots(), now_ms)
-            {
+            let reliable = survey.reliable_roots(&self.broker.view().catalog);
+            if is_idle && Instant::now() >= gap_end && self.schedule.is_due(&reliable, now_ms) {
                 let run = self.describe_new_run(uuid::Uuid::new_v4().to_string(), true);
                 _ = self.runs.submit(run, DEFAULT_WITHIN);
             }
@@ -156,7 +158,7 @@ impl BackupService {
     /// Deletes the expired backups, and the unfinished ones of earlier leaders.
     async fn survey_and_expire(&self, survey: &mut Survey) -> Result<(), BucketError> {
         *survey = self.roots.survey(&self.bucket).await?;
-        let expired = self.schedule.find_expired(&survey.roots());
+        let expired = Box::pin(self.find_expired(survey, None)).await;
         let running = self.runs.current().and_then(|run| run.status.backup_id);
         let mut abandoned = survey.listing.unfinished.clone();
         abandoned.retain(|id| Some(*id) != running);
@@ -186,15 +188,59 @@ impl BackupService {
         Ok(())
     }
 
-    fn publish_metrics(&self, survey: &Survey, has_failed: bool) {
+    /// Returns the backups that have expired, or will have once the `planned` one exists.
+    pub(super) async fn find_expired(&self, survey: &Survey, planned: Option<&Backup>) -> Vec<u64> {
         let backups = survey.roots();
+        let mut reliable = survey.reliable_roots(&self.broker.view().catalog);
+        reliable.extend(planned);
+
+        let mut schedule = self.schedule;
+        if schedule.find_expired(&backups, &reliable).is_empty() {
+            return Vec::new();
+        }
+
+        schedule.keep = self.find_highest_keep().await.unwrap_or(usize::MAX);
+        schedule.find_expired(&backups, &reliable)
+    }
+
+    /// Asks the nodes for `backup.keep`, so that one which lacks the setting deletes nothing when it becomes the leader.
+    /// Returns `None` unless at least half of them respond.
+    async fn find_highest_keep(&self) -> Option<usize> {
+        let responses = self
+            .fanout
+            .broadcast(NodeConfigRequest::default())
+            .await
+            .ok()?;
+        let members = responses.len() + 1;
+
+        let mut values = vec![self.schedule.keep];
+        for response in responses.into_values() {
+            let settings = response.result.unwrap_or_default().settings;
+            if let Some(keep) = settings
+                .iter()
+                .find(|setting| setting.name == "backup.keep")
+            {
+                values.push(keep.value.parse::<usize>().ok()?);
+            }
+        }
+
+        if values.len() * 2 < members {
+            return None;
+        }
+        values.into_iter().max()
+    }
+
+    fn publish_metrics(&self, survey: &Survey, has_failed: bool) {
+        let backups = survey.reliable_roots(&self.broker.view().catalog);
         let now_ms = self.broker.deletion_guard().cluster_time_ms();
         let is_overdue = self.schedule.is_overdue(&backups, has_failed, now_ms);
         let newest_ms = backups.last().map_or(0, |newest| newest.created_ms);
 
         let metrics = &self.broker.metrics().backup;
-        metrics.kept.set_len(backups.len());
-        metrics.unreadable.set_len(survey.damaged.len());
+        metrics.kept.set_len(survey.readable.len());
+        let mut damaged = survey.listing.flagged.clone();
+        damaged.extend(survey.damaged.keys());
+        metrics.unreadable.set_len(damaged.len());
         metrics.newest.set_unsigned(newest_ms / 1000);
         metrics.overdue.set(is_overdue.into());
     }
@@ -204,6 +250,7 @@ impl BackupService {
 pub(super) async fn delete_backup(bucket: &Bucket, id: u64) -> Result<(), BucketError> {
     bucket.delete(&intent_key(id)).await?;
     bucket.delete(&root_key(id)).await?;
+    bucket.delete(&flag_key(id)).await?;
     delete_unused_parts(bucket, &format!("{PARTS}/{id}")).await
 }
 

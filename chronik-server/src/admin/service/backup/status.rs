@@ -9,6 +9,7 @@ use chronik_admin::v1::{
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::TopicId;
+use chronik_core::tier::backup::Listing;
 use tokio::time::timeout;
 
 use super::inspect::summarize;
@@ -17,7 +18,7 @@ use crate::admin::fanout::Fanout;
 use crate::admin::health::deletion_hold;
 use crate::broker::Broker;
 use crate::bucket::Bucket;
-use crate::remote::backups::{BackupError, StoredBackup};
+use crate::remote::backups::{BackupError, StoredBackup, list_backups};
 
 /// For the bucket, and for a report that lists every partition which a node leads.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,6 +27,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct NewestBackup {
     summary: Option<BackupSummary>,
+    listing: Listing,
     /// By topic id, because a topic that was created again is not in the backup.
     end_offsets: BTreeMap<TopicId, Vec<i64>>,
 }
@@ -68,10 +70,19 @@ pub(super) async fn collect_status(
             "the bucket did not respond within {REPORT_TIMEOUT:?}"
         )),
     };
-    let error = loaded.as_ref().err().cloned();
-    let newest = loaded.unwrap_or_default();
+    let mut error = loaded.as_ref().err().cloned();
+    let mut newest = loaded.unwrap_or_default();
 
     let view = broker.view();
+    if let Some(summary) = &newest.summary
+        && let Some(doubt) = newest
+            .listing
+            .find_doubt(summary.backup_id, &view.catalog.bucket)
+    {
+        error = Some(doubt.to_string());
+        newest = NewestBackup::default();
+    }
+
     let latest_run = reports.iter().find_map(|report| report.latest_run.clone());
     Ok(BackupStatus {
         cluster_id: view.catalog.cluster_id.to_string(),
@@ -92,9 +103,11 @@ async fn load_newest(bucket: &Bucket) -> Result<NewestBackup, BackupError> {
     }
 
     let backup = StoredBackup::open(bucket, None).await?;
+    let listing = list_backups(bucket).await?;
     let topics = backup.load_topics().await?.into_iter();
     Ok(NewestBackup {
         summary: Some(summarize(backup.root())),
+        listing,
         end_offsets: topics.map(|topic| (topic.id, topic.end_offsets)).collect(),
     })
 }

@@ -284,6 +284,7 @@ fn every_command_has_its_golden_bytes() {
 
     let bucket_changes = [
         BucketChange::Use,
+        BucketChange::BeginBackup(80),
         BucketChange::Hold(Hold::Recovered),
         BucketChange::Release,
         BucketChange::Emptied(vec![DELETED]),

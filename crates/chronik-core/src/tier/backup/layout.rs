@@ -7,6 +7,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::catalog::BucketState;
+
 /// The prefix of roots and intents.
 pub const BACKUPS: &str = "backups";
 /// The prefix of parts, which the frequent listing of the roots need not include.
@@ -20,13 +22,27 @@ pub struct Listing {
     pub complete: BTreeSet<u64>,
     /// These have an intent and no root. They may come to name any object, so none may be deleted.
     pub unfinished: BTreeSet<u64>,
+    /// The complete backups in which a verification has found damage.
+    pub flagged: BTreeSet<u64>,
+}
+
+/// Such a backup can still be restored, but it neither satisfies the schedule nor makes another one expire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Doubt {
+    #[error("backup {0} is damaged; see `chronikctl backup verify --backup {0}`")]
+    Damaged(u64),
+    #[error(
+        "backup {0} is from before a rollback or from a copy of this cluster, and may have other records at the same offsets; run `chronikctl backup create`"
+    )]
+    OtherState(u64),
 }
 
 impl Listing {
-    /// Ignores keys that are neither a root nor an intent.
+    /// Ignores keys that are not a root, an intent or a flag.
     pub fn from_keys<'a>(keys: impl IntoIterator<Item = &'a str>) -> Listing {
         let mut complete = BTreeSet::new();
         let mut unfinished = BTreeSet::new();
+        let mut flagged = BTreeSet::new();
         for key in keys {
             let digits = key.trim_matches(|letter: char| !letter.is_ascii_digit());
             let Ok(id) = digits.parse::<u64>() else {
@@ -36,13 +52,28 @@ impl Listing {
                 complete.insert(id);
             } else if key == intent_key(id) {
                 unfinished.insert(id);
+            } else if key == flag_key(id) {
+                flagged.insert(id);
             }
         }
 
         unfinished.retain(|id| !complete.contains(id));
+        flagged.retain(|id| complete.contains(id));
         Listing {
             complete,
             unfinished,
+            flagged,
+        }
+    }
+
+    /// Returns why a backup must not be taken for a copy of this cluster's records.
+    pub fn find_doubt(&self, id: u64, state: &BucketState) -> Option<Doubt> {
+        if self.flagged.contains(&id) {
+            Some(Doubt::Damaged(id))
+        } else if state.is_foreign_backup(id) {
+            Some(Doubt::OtherState(id))
+        } else {
+            None
         }
     }
 
@@ -59,6 +90,10 @@ pub fn root_key(id: u64) -> String {
 
 pub fn intent_key(id: u64) -> String {
     format!("{BACKUPS}/{id}.started")
+}
+
+pub fn flag_key(id: u64) -> String {
+    format!("{BACKUPS}/{id}.damaged")
 }
 
 pub fn part_key(id: u64, part: u64) -> String {

@@ -5,7 +5,7 @@ use super::format::Backup;
 /// A backup that seems to come from further in the future than this was made by a wrong clock.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
-/// The settings `backup.every` and `backup.keep`. All methods take the readable backups, oldest first.
+/// The settings `backup.every` and `backup.keep`. All methods take backups oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
     pub every_ms: Option<u64>,
@@ -37,19 +37,28 @@ impl Schedule {
         }
     }
 
-    /// Returns the ids of the backups that newer ones have replaced.
+    /// Returns the ids of the backups that newer ones have replaced. Only the `reliable` ones replace any.
     ///
     /// Age alone expires nothing, so neither a wrong clock nor failing backups can remove the last good one. Scheduled
     /// backups and the others are counted separately; otherwise a script that creates backups in a loop would push out
     /// the whole history.
-    pub fn find_expired(&self, backups: &[&Backup]) -> Vec<u64> {
+    pub fn find_expired(&self, backups: &[&Backup], reliable: &[&Backup]) -> Vec<u64> {
         let mut expired = Vec::new();
         for is_scheduled in [true, false] {
-            let newest_first = backups
+            let oldest_kept = reliable
                 .iter()
                 .rev()
-                .filter(|backup| backup.is_scheduled == is_scheduled);
-            expired.extend(newest_first.skip(self.keep.max(1)).map(|backup| backup.id));
+                .filter(|backup| backup.is_scheduled == is_scheduled)
+                .nth(self.keep.saturating_sub(1));
+            let Some(oldest_kept) = oldest_kept else {
+                continue;
+            };
+
+            for backup in backups {
+                if backup.is_scheduled == is_scheduled && backup.id < oldest_kept.id {
+                    expired.push(backup.id);
+                }
+            }
         }
         expired.sort_unstable();
         expired

@@ -140,7 +140,8 @@ fn commands_neither_postpone_nor_expire_scheduled_backups() {
         &root(30, false),
         &root(40, false),
     ];
-    assert_eq!(schedule.find_expired(&backups), [20]);
+    assert_eq!(schedule.find_expired(&backups, &backups), [20]);
+    assert!(schedule.find_expired(&backups, &backups[..2]).is_empty());
     assert!(!schedule.is_due(&backups, 109));
     assert!(schedule.is_due(&backups, 110));
     assert!(!schedule.is_overdue(&backups, true, 240));
