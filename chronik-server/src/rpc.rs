@@ -14,8 +14,8 @@ use chronik_core::catalog::{Command, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::hibernation::Digest;
 use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
-use chronik_core::partition::LocalStart;
 use chronik_core::partition::manifest::Object;
+use chronik_core::plan::handover::Holding;
 use chronik_core::repair::Offer;
 use chronik_core::wire::{Reader, WireError, Writer, at_most};
 use serde::de::DeserializeOwned;
@@ -128,7 +128,7 @@ pub(crate) enum Request {
         #[serde(deserialize_with = "at_most::<MAX_TRANSACTION_REQUESTS, _, _>")]
         Vec<TransactionRequest>,
     ),
-    /// Asks where the receiver's disk begins for a partition.
+    /// Asks where the receiver's disk begins for a partition, and whether it has more to backfill.
     LocalStart { group: GroupUid },
     /// For a leader: the sender found these objects missing or damaged.
     DamagedObjects {
@@ -170,7 +170,7 @@ pub(crate) enum Reply {
         Vec<TransactionReply>,
     ),
     /// `None` if the node has no log of the partition.
-    LocalStart(Option<LocalStart>),
+    LocalStart(Option<Holding>),
 }
 
 pub(crate) const MAX_REPORTED_OBJECTS: usize = 64;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chronik_local::wait;
 
 use crate::support::cluster::finish;
-use crate::support::ctl::{Three, await_finding, create_on};
+use crate::support::ctl::{Three, create_on};
 use crate::support::kcat::{kcat, kcat_produce};
 use crate::support::reassignment::{await_settled, reassign_of};
 use crate::support::recovery::{await_output, produce};
@@ -21,6 +21,7 @@ const EARLIEST: i64 = -2;
 /// Each record fills an object, so this many give the manifest a page.
 const PAGED_RECORDS: usize = 40;
 const SWITCH_OFF: &str = "remote.storage.enable=false remote.log.delete.on.disable=true";
+const LOST_OBJECT: &str = "no reachable replica has its records";
 const RECOVER: &str = "partition recover orders/0 --accept-data-loss --yes";
 
 #[test]
@@ -69,7 +70,13 @@ fn switching_tiering_off_keeps_the_records_that_only_a_follower_has() {
     leave_records_only_on_stopped_node_3(&mut three);
 
     set_config(&three, SWITCH_OFF);
-    await_output(&three, &["health"], "waits for node 3");
+    wait::until("the leader to wait for node 3", BOUND, || {
+        assert_eq!(list_offset(&three, EARLIEST)?, 0, "records were deleted");
+        let health = three.run(&["health"]);
+        health.stdout.contains("waits for node 3").then_some(())
+    })
+    .unwrap();
+
     three.cluster.node_mut(3).start().unwrap();
     await_local_start_on_node_1(&three, 0);
     assert_eq!(read(&three), records);
@@ -93,6 +100,80 @@ fn switching_tiering_off_deletes_what_no_replica_has_and_only_once() {
     await_offset(&three, EARLIEST_LOCAL, end - 3);
     await_offset(&three, EARLIEST, end - 3);
     three.finish();
+}
+
+#[test]
+fn a_move_keeps_the_only_replica_while_the_bucket_is_empty() {
+    let three = start_tiered(&[1]);
+    let records = write_and_upload(&three, 3);
+    empty_bucket(&three);
+
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[2]);
+    await_held_move(&three);
+    assert_eq!(read(&three), records);
+    await_output(
+        &three,
+        &["rebalance", "status"],
+        "node 1 has them from offset 0",
+    );
+
+    run_until_accepted(&three, "backup create --yes");
+    await_settled(&three.cluster, 1);
+    await_offset(&three, EARLIEST_LOCAL, 0);
+    assert_eq!(read(&three), records);
+}
+
+#[test]
+fn a_move_does_not_wait_for_records_that_no_replica_has() {
+    let three = start_tiered(&[1]);
+    let end = write_and_upload(&three, 4).len() as i64;
+    set_config(&three, "local.retention.ms=1");
+    await_offset(&three, EARLIEST_LOCAL, end);
+    set_config(&three, "local.retention.ms=-2 local.retention.bytes=60000");
+    await_offset(&three, EARLIEST_LOCAL, end - 2);
+    list_objects(&bucket_of(&three))
+        .into_iter()
+        .for_each(remove_unless_page);
+    set_config(&three, "local.retention.bytes=-2");
+
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[2]);
+    await_settled(&three.cluster, 1);
+    await_offset(&three, EARLIEST_LOCAL, end - 2);
+    finish(three.cluster, &[LOST_OBJECT]);
+}
+
+#[test]
+fn a_lower_replication_factor_waits_for_the_replica_that_remains() {
+    let three = start_tiered(&[1]);
+    let records = write_and_upload(&three, 3);
+    empty_bucket(&three);
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[1, 2, 3]);
+    await_settled(&three.cluster, 1);
+
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[2]);
+    await_held_move(&three);
+
+    run_until_accepted(&three, "backup create --yes");
+    await_settled(&three.cluster, 1);
+    await_offset(&three, EARLIEST_LOCAL, 0);
+    assert_eq!(read(&three), records);
+}
+
+#[test]
+#[ignore = "full: four nodes"]
+fn a_move_does_not_wait_for_a_dead_replica() {
+    let mut three = start_tiered(&[1, 2, 3]);
+    three.cluster.spawn(&[4]).unwrap();
+    three.cluster.await_ready(&[4]).unwrap();
+    let records = write_and_upload(&three, 3);
+    fs::rename(bucket_of(&three), three.dir.path().join("unmounted")).unwrap();
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[1, 2, 4]);
+    await_held_move(&three);
+
+    three.cluster.node_mut(3).kill().unwrap();
+    await_settled(&three.cluster, 1);
+    await_local_start_on_node_1(&three, 0);
+    assert_eq!(read(&three), records);
 }
 
 #[test]
@@ -253,12 +334,19 @@ fn assert_objects_come_back(count: usize, damage: impl Fn(PathBuf)) {
     assert_eq!(has_page, count == PAGED_RECORDS);
     objects.into_iter().for_each(damage);
     set_config(&three, "local.retention.ms=-2");
-    await_finding(&three, &[1, 2], "REPLICAS_INCOMPLETE");
+    let finding = wait::until("REPLICAS_INCOMPLETE", BOUND, || {
+        let is_reported = ["health", "doctor"].into_iter().all(|verb| {
+            let ended = three.run_on(&[1, 2], &[verb, "-o", "json"]);
+            ended.stdout.contains("REPLICAS_INCOMPLETE")
+        });
+        is_reported.then_some(())
+    });
 
     three.cluster.node_mut(3).start().unwrap();
     await_local_start_on_node_1(&three, 0);
     assert_eq!(read(&three), records);
-    finish(three.cluster, &["no reachable replica has its records"]);
+    finding.unwrap();
+    finish(three.cluster, &[LOST_OBJECT]);
 }
 
 fn start_tiered(replicas: &[usize]) -> Three {
@@ -281,6 +369,12 @@ fn start_tiered(replicas: &[usize]) -> Three {
 
 fn bucket_of(three: &Three) -> PathBuf {
     three.dir.path().join("bucket")
+}
+
+/// Also removes the marker, so that nothing is uploaded again until `backup create`.
+fn empty_bucket(three: &Three) {
+    fs::rename(bucket_of(three), three.dir.path().join("deleted")).unwrap();
+    fs::create_dir_all(bucket_of(three)).unwrap();
 }
 
 /// Returns all records of the partition.
@@ -327,18 +421,33 @@ fn list_offset_as_leader(three: &Three, id: usize, timestamp: i64) -> Option<i64
     offset
 }
 
-/// Waits until the leader, on whichever node, responds with this offset.
+/// Asks the leader, on whichever node.
+fn list_offset(three: &Three, timestamp: i64) -> Option<i64> {
+    let ids = three.cluster.ids();
+    ids.into_iter()
+        .map(|id| three.cluster.node(id))
+        .filter(|node| node.pid().is_some())
+        .find_map(|node| try_list_offset(node, timestamp).ok())
+}
+
+/// Waits until the move of the partition reports its wait. It must not end instead.
+fn await_held_move(three: &Three) {
+    wait::until("the move to wait for the backfill", BOUND, || {
+        let status = three.run(&["rebalance", "status", "-o", "json"]);
+        if status.code == 0 && !status.stdout.contains("orders/0") {
+            let first_offset = list_offset(three, EARLIEST_LOCAL)?;
+            assert_eq!(first_offset, 0, "the move has dropped the last copy");
+        }
+        status.stdout.contains("BACKFILLING").then_some(())
+    })
+    .unwrap();
+}
+
+/// Waits until the leader responds with this offset.
 fn await_offset(three: &Three, timestamp: i64, expected: i64) {
     let mut last = None;
     let reached = wait::until("an offset", BOUND, || {
-        let nodes = three
-            .cluster
-            .ids()
-            .into_iter()
-            .map(|id| three.cluster.node(id));
-        last = nodes
-            .filter(|node| node.pid().is_some())
-            .find_map(|node| try_list_offset(node, timestamp).ok());
+        last = list_offset(three, timestamp);
         (last == Some(expected)).then_some(())
     });
     assert!(

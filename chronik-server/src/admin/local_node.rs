@@ -363,11 +363,15 @@ fn liveness_to_proto(peer: &event::NodeLiveness) -> PeerLiveness {
 }
 
 fn catch_up_to_proto(catch_up: &event::CatchUp) -> CatchUp {
+    let wait = catch_up.handover_wait;
     CatchUp {
         log_bytes: catch_up.log_bytes,
         bytes_per_second: catch_up.bytes_per_second,
         throttled_nodes: catch_up.held_back.iter().map(|node| node.0).collect(),
         queued: catch_up.waits_for_slot,
+        backfilling_node: wait.map(|wait| ReplicaId(wait.lacking).node().0),
+        leaving_node: wait.map_or(0, |wait| ReplicaId(wait.leaving).node().0),
+        leaving_first_offset: wait.and_then(|wait| wait.first_offset),
     }
 }
 

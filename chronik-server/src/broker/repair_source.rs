@@ -68,7 +68,7 @@ impl RepairSource {
 
     pub(crate) async fn local_start(&self, group: GroupUid) -> Reply {
         match self.shard.stored_log(group, 0, 0).await {
-            Some(Some(log)) if log.last_index > 0 => Reply::LocalStart(Some(log.local_start)),
+            Some(Some(log)) if log.last_index > 0 => Reply::LocalStart(Some(log.holding)),
             Some(_) => Reply::LocalStart(None),
             None => overloaded(),
         }

@@ -3,6 +3,7 @@
 use chronik_core::catalog::{NodeVersion, Origin};
 use chronik_core::ids::{ClusterHistory, HistoryId};
 use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_core::partition::LocalStart;
 use chronik_core::repair::OfferedEntry;
 use chronik_core::transaction::{
     Enlist, EnlistError, Grant, Inquiry, Outcome, ProducerEpoch, Serial, Standing,
@@ -186,9 +187,12 @@ fn replies() -> Vec<Reply> {
         Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
         Reply::Rollback(RollbackVerdict::Rejoin),
         Reply::HeldIndex(7),
-        Reply::LocalStart(Some(LocalStart {
-            index: 4,
-            offset: 70,
+        Reply::LocalStart(Some(Holding {
+            start: LocalStart {
+                index: 4,
+                offset: 70,
+            },
+            is_complete: true,
         })),
         Reply::Offer(entries),
         Reply::Offer(lacks),

@@ -505,7 +505,8 @@ impl Shard {
                 reply,
             } => {
                 let log = replicas.get(group).map(|replica| {
-                    repairs::plan_stored_log(replica, first_index, max_bytes, index)
+                    let is_complete = self.tiering.is_complete(replica, replicas, index);
+                    repairs::plan_stored_log(replica, is_complete, first_index, max_bytes, index)
                 });
                 _ = reply.send(log);
             }
@@ -517,6 +518,7 @@ impl Shard {
                     index,
                     &self.damaged,
                     &self.catch_up,
+                    &self.tiering,
                     has_slot,
                 );
                 let liveness = self.elections.describe_liveness();
@@ -920,9 +922,26 @@ impl Shard {
 
         self.catch_up.apply_catalog(&mut self.replicas);
         let index = self.log.index();
-        let steps =
-            membership::plan_changes(&self.unsettled, &self.replicas, index, &self.is_alive());
-        for (group, step) in steps {
+        let steps = membership::plan_changes(
+            &self.unsettled,
+            &self.replicas,
+            index,
+            &self.is_alive(),
+            |replica| self.tiering.handover_wait(replica).is_some(),
+        );
+        for membership::PlannedStep {
+            group,
+            step,
+            handover,
+        } in steps
+        {
+            let Some(replica) = self.replicas.get(group) else {
+                continue;
+            };
+            if self.tiering.poll_handover(replica, handover).is_pending() {
+                continue;
+            }
+
             match step {
                 Step::Propose(changes) => {
                     membership::propose_changes(group, &changes, &mut self.replicas)

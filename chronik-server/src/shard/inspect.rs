@@ -16,6 +16,7 @@ use super::event::{
     CatchUp, DamagedFile, GroupView, Progress, Role, Transfer, TransferError, Transferring,
 };
 use super::replica::{Replica, ReplicaTable};
+use super::tiering::Tiering;
 
 /// A target that lags by more entries would have to receive them first, and the group accepts no writes meanwhile.
 const MAX_TRANSFER_LAG: u64 = 1000;
@@ -30,6 +31,7 @@ pub(crate) fn describe_groups(
     index: &Index,
     damaged: &DamagedReplicas,
     throttle: &CatchUpThrottle,
+    tiering: &Tiering,
     has_free_slot: bool,
 ) -> Vec<GroupView> {
     let now = Instant::now();
@@ -47,6 +49,7 @@ pub(crate) fn describe_groups(
                 bytes_per_second: throttle.bytes_per_second(group.uid(), now),
                 held_back: held_back_nodes(group, &learners),
                 waits_for_slot: !has_free_slot && learners.is_empty(),
+                handover_wait: tiering.handover_wait(replica),
             });
         }
         views.push(view);

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::plan::handover::Holding;
 use chronik_core::raft::Trim;
 use chronik_core::repair::{CompactedReplica, LocalLog, Method, Peer, RepairState, SkipConsent};
 use chronik_wal::{FileId, From, Index};
@@ -233,6 +234,7 @@ impl RepairQueue {
 /// Plans a read of the local log from `first_index` on, for another node that repairs its replica from this one.
 pub(crate) fn plan_stored_log(
     replica: &Replica,
+    is_complete: bool,
     first_index: u64,
     max_bytes: usize,
     index: &Index,
@@ -241,7 +243,10 @@ pub(crate) fn plan_stored_log(
     let local_start = replica.local_start();
     let first_index = first_index.max(local_start.index);
     StoredLog {
-        local_start,
+        holding: Holding {
+            start: local_start,
+            is_complete,
+        },
         first_index,
         last_index: raft.persisted_index(),
         committed: known_committed(replica, index),

@@ -33,10 +33,12 @@ use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::partition::{Control, Log};
+use chronik_core::plan::handover::{Handover, HandoverWait};
 use chronik_core::raft::Trim;
 use chronik_core::tier::backup::PartitionBackup;
 use chronik_core::tier::{
-    Done, Proposal, RecoveredLog, Step, TierConfig, UploadContext, Uploader, Work, local_retention,
+    Backfill, Done, Proposal, RecoveredLog, Step, TierConfig, UploadContext, Uploader, Work,
+    local_retention,
 };
 use chronik_wal::{Index, Retention};
 use rustc_hash::FxHashMap;
@@ -198,6 +200,43 @@ impl Tiering {
     /// Searches the bucket for the replica that a recovery has chosen. The result is `None` if it keeps its own log.
     pub(crate) fn poll_search(&mut self, replica: &Replica) -> Poll<Option<RecoveredLog>> {
         self.replica_jobs.poll_search(replica)
+    }
+
+    /// Whether a replica is known to hold all that `local.retention.*` says.
+    pub(crate) fn is_complete(
+        &self,
+        replica: &Replica,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> bool {
+        let Some(log) = log_of(replica) else {
+            return true;
+        };
+        if !log.starts_in_bucket() {
+            return true;
+        }
+        let Some((topic, _)) = replicas.topic_of(replica) else {
+            return false;
+        };
+
+        let backfill = self.replica_jobs.plan_backfill(replica, replicas, index);
+        backfill.is_none()
+            && replicas.is_catalog_current()
+            && !Backfill::is_postponed(log, &TierConfig::of(topic))
+    }
+
+    /// Is ready when a leader may take its next membership step, which needs this handover or none.
+    pub(crate) fn poll_handover(
+        &mut self,
+        replica: &Replica,
+        handover: Option<Handover>,
+    ) -> Poll<()> {
+        self.replica_jobs.poll_handover(replica, handover)
+    }
+
+    /// Why the reassignment of a partition that is led here keeps a leaving replica.
+    pub(crate) fn handover_wait(&self, replica: &Replica) -> Option<HandoverWait> {
+        self.replica_jobs.handover_wait(replica)
     }
 
     /// Begins or continues a check, and starts the steps of queued partitions.

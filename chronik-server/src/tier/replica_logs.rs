@@ -1,10 +1,11 @@
 //! Lets a job ask the replicas of its partition, on this node or on others, what their disks hold. Every call blocks.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronik_core::ids::{GroupUid, NodeId, TopicId};
-use chronik_core::partition::LocalStart;
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::manifest::Object;
+use chronik_core::plan::handover::{Handover, HandoverWait, Holding};
 use chronik_core::repair::{Offer, OfferedEntry};
 use tokio::runtime::Handle;
 
@@ -56,8 +57,10 @@ impl<'a> ReplicaLogs<'a> {
         let mut silent = None;
         for node in self.list_nodes(topic)? {
             match self.ask_local_start(node) {
-                Ok(Some(start)) if start.offset <= start_offset => return Ok(start_offset),
-                Ok(Some(start)) => offsets.push(start.offset),
+                Ok(Some(holding)) if holding.start.offset <= start_offset => {
+                    return Ok(start_offset);
+                }
+                Ok(Some(holding)) => offsets.push(holding.start.offset),
                 Ok(None) => {}
                 Err(_) => silent = Some(node),
             }
@@ -69,8 +72,19 @@ impl<'a> ReplicaLogs<'a> {
         offsets.into_iter().min().ok_or(JobError::NotLeader)
     }
 
+    /// Returns why the leaving replica has to stay, if it does.
+    pub(super) fn check_handover(&self, handover: &Handover) -> Option<HandoverWait> {
+        let mut reports = BTreeMap::new();
+        for &replica in handover.remaining.iter().chain([&handover.leaving]) {
+            if let Ok(holding) = self.ask_local_start(ReplicaId(replica).node()) {
+                reports.insert(replica, holding);
+            }
+        }
+        handover.find_wait(&reports)
+    }
+
     /// Returns `None` if the node has no log of the partition yet.
-    pub(super) fn ask_local_start(&self, node: NodeId) -> Result<Option<LocalStart>, JobError> {
+    pub(super) fn ask_local_start(&self, node: NodeId) -> Result<Option<Holding>, JobError> {
         let group = self.group;
         let reply = if node == self.own_node() {
             let source = self.service.broker.repair_source();
@@ -80,7 +94,7 @@ impl<'a> ReplicaLogs<'a> {
         };
 
         match reply {
-            Some(Reply::LocalStart(start)) => Ok(start),
+            Some(Reply::LocalStart(holding)) => Ok(holding),
             _ => Err(JobError::ReplicaLacks(node)),
         }
     }

@@ -1,4 +1,4 @@
-//! Runs one job of a replica with blocking calls: a backfill, a report to its leader, or the search of a recovery.
+//! Runs one job of a replica with blocking calls: a backfill, a call to other replicas, or the search of a recovery.
 //!
 //! None of them writes to the bucket.
 
@@ -60,6 +60,13 @@ impl ReplicaWorker<'_> {
                     replicas.report_damage(*leader, objects.clone());
                 }
                 Ok(ReplicaOutcome::Reported)
+            }
+            ReplicaWork::CheckHandover(handover) => {
+                let replicas = ReplicaLogs::new(service, runtime, group);
+                Ok(ReplicaOutcome::HandoverChecked {
+                    handover: handover.clone(),
+                    wait: replicas.check_handover(handover),
+                })
             }
             ReplicaWork::Search(chosen) => {
                 runtime.block_on(service.check_bucket())?;

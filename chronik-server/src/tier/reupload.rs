@@ -90,7 +90,7 @@ impl Reuploader<'_> {
         let span = self
             .replicas
             .ask_local_start(node)?
-            .and_then(|start| self.reupload.plan_span(object, start))
+            .and_then(|holding| self.reupload.plan_span(object, holding.start))
             .ok_or(JobError::ReplicaLacks(node))?;
 
         let worker = self.worker;

@@ -169,15 +169,17 @@ pub enum WaitCode {
     NodeUnreachable,
     Queued,
     Throttled,
+    Backfilling,
 }
 
 impl WaitCode {
-    const ALL: [WaitCode; 5] = [
+    const ALL: [WaitCode; 6] = [
         WaitCode::Paused,
         WaitCode::Leaderless,
         WaitCode::NodeUnreachable,
         WaitCode::Queued,
         WaitCode::Throttled,
+        WaitCode::Backfilling,
     ];
 
     pub fn from_name(name: &str) -> Option<WaitCode> {
@@ -191,6 +193,7 @@ impl WaitCode {
             WaitCode::NodeUnreachable => "NODE_UNREACHABLE",
             WaitCode::Queued => "QUEUED",
             WaitCode::Throttled => "THROTTLED",
+            WaitCode::Backfilling => "BACKFILLING",
         }
     }
 }

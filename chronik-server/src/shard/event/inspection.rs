@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chronik_core::deletion::Pause;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::plan::handover::HandoverWait;
 use chronik_core::plan::recovery::ReplicaLog;
 use tokio::sync::oneshot;
 
@@ -123,6 +124,7 @@ pub(crate) struct CatchUp {
     pub(crate) held_back: Vec<NodeId>,
     /// This node is at its limit of groups that it copies concurrently.
     pub(crate) waits_for_slot: bool,
+    pub(crate) handover_wait: Option<HandoverWait>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

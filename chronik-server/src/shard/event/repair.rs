@@ -1,7 +1,7 @@
 //! What a shard exchanges with the repair thread, and with nodes that repair their replicas from this one.
 
 use chronik_core::ids::{GroupUid, ReplicaId};
-use chronik_core::partition::LocalStart;
+use chronik_core::plan::handover::Holding;
 use chronik_core::repair::{LocalLog, Method, Peer, RepairState, SkipConsent};
 use chronik_wal::{Damage, FileId, Plan};
 use tokio::sync::oneshot;
@@ -59,7 +59,7 @@ pub(crate) enum RepairEvent {
 /// The local log of a group from some index on, for a damaged replica on another node.
 #[derive(Debug)]
 pub(crate) struct StoredLog {
-    pub(crate) local_start: LocalStart,
+    pub(crate) holding: Holding,
     /// Above the requested index if that is trimmed.
     pub(crate) first_index: u64,
     pub(crate) last_index: u64,

@@ -7,6 +7,7 @@ use chronik_core::ids::{GroupUid, NodeId, TopicId};
 use chronik_core::partition::Control;
 use chronik_core::partition::Open;
 use chronik_core::partition::manifest::{Object, ObjectName};
+use chronik_core::plan::handover::{Handover, HandoverWait};
 use chronik_core::tier::backup::PartitionBackup;
 use chronik_core::tier::{self, Backfill, ChosenReplica, Done, Job, Limits, RecoveredLog};
 use chronik_wal::ObjectSummary;
@@ -56,6 +57,8 @@ pub(crate) enum ReplicaWork {
         leader: NodeId,
         objects: Vec<Object>,
     },
+    /// Ask the replicas what they hold, before a reassignment drops one.
+    CheckHandover(Handover),
     /// Look for records that the replica of a recovery lacks.
     Search(Box<ChosenReplica>),
 }
@@ -71,6 +74,10 @@ pub(crate) enum ReplicaOutcome {
     /// The start of the local log changed during the download.
     Interrupted,
     Reported,
+    HandoverChecked {
+        handover: Handover,
+        wait: Option<HandoverWait>,
+    },
     Searched(Option<RecoveredLog>),
 }
 

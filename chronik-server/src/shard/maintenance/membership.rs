@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::plan::handover::Handover;
 use chronik_core::plan::membership::{self, LeaderView, Step, Target};
 use chronik_core::raft::Change;
 use chronik_wal::Index;
@@ -28,6 +29,13 @@ use crate::telemetry::metrics::Visit;
 const CATCH_UP_SLOTS: usize = 16;
 /// Maximum number of observers added in one round. They use no catch-up slot, which a slow link would never free.
 const MAX_NEW_OBSERVERS: usize = 256;
+
+pub(crate) struct PlannedStep {
+    pub(crate) group: GroupUid,
+    pub(crate) step: Step,
+    /// The step must wait until this has been checked.
+    pub(crate) handover: Option<Handover>,
+}
 
 /// Whether this node leads the group and has to change its members.
 pub(crate) fn is_unsettled(
@@ -64,27 +72,30 @@ pub(crate) fn plan_changes(
     replicas: &ReplicaTable,
     index: &Index,
     is_alive: &impl Fn(NodeId) -> bool,
-) -> Vec<(GroupUid, Step)> {
+    awaits_backfill: impl Fn(&Replica) -> bool,
+) -> Vec<PlannedStep> {
     let Some(catalog) = replicas.catalog() else {
         return Vec::new();
     };
 
     let is_available = |replica: u64| is_available(replica, replicas, is_alive);
     let mut used_slots = count_used_slots(unsettled, replicas, index, is_alive);
+    let backfill_slots = led_replicas(unsettled, replicas)
+        .filter(|replica| awaits_backfill(replica) && uses_slot(replica, replicas, index, is_alive))
+        .count();
     let mut new_observers = 0;
     let mut steps = Vec::new();
 
     for replica in led_replicas(unsettled, replicas) {
         let may_add_observer = new_observers < MAX_NEW_OBSERVERS;
         let group = replica.group();
-        let changes = match plan_next_step(replica, catalog, index, may_add_observer, is_available)
-        {
-            Some(Step::Propose(changes)) => changes,
-            Some(Step::TransferLeadership) => {
-                steps.push((group.uid(), Step::TransferLeadership));
-                continue;
-            }
-            None => continue,
+        let Some(planned) = plan_next_step(replica, catalog, index, may_add_observer, is_available)
+        else {
+            continue;
+        };
+        let Step::Propose(changes) = &planned.step else {
+            steps.push(planned);
+            continue;
         };
 
         let adds_learner = changes
@@ -96,7 +107,20 @@ pub(crate) fn plan_changes(
             let adds_unavailable = |change: &Change| matches!(change, Change::Learner(learner) if !is_available(*learner));
             // A group keeps its catch-up slot, even if another replica is to become the learner now.
             let needs_slot = !uses_slot(replica, replicas, index, is_alive);
-            if (needs_slot && used_slots >= replicas.shard().share(CATCH_UP_SLOTS))
+
+            // Backfills stall while the bucket is down. That must hold up only the moves that would wait for it too,
+            // and not the replacement of a dead replica.
+            let removing = replica.assignment().removing();
+            let may_await_backfill = is_moving_with_objects(replica)
+                && !removing.is_empty()
+                && group.members().voters.into_iter().all(is_available);
+            let taken_slots = if may_await_backfill {
+                used_slots
+            } else {
+                used_slots.saturating_sub(backfill_slots)
+            };
+
+            if (needs_slot && taken_slots >= replicas.shard().share(CATCH_UP_SLOTS))
                 || changes.iter().any(adds_unavailable)
             {
                 continue;
@@ -106,7 +130,7 @@ pub(crate) fn plan_changes(
             }
         }
 
-        steps.push((group.uid(), Step::Propose(changes)));
+        steps.push(planned);
     }
 
     steps
@@ -119,7 +143,7 @@ fn plan_next_step(
     index: &Index,
     may_add_observer: bool,
     is_available: impl Fn(u64) -> bool,
-) -> Option<Step> {
+) -> Option<PlannedStep> {
     let mut target = current_target(replica, catalog);
     if has_members(replica, &target) {
         return None;
@@ -136,7 +160,27 @@ fn plan_next_step(
     // New voters are added in this order, so an unavailable one goes last and does not keep the others from catching up.
     target.voters.sort_by_key(|voter| !is_available(*voter));
 
-    membership::next_step(&describe_group(replica, index, is_available), &target)
+    let view = describe_group(replica, index, is_available);
+    let step = membership::next_step(&view, &target)?;
+    let handover = if is_moving_with_objects(replica) {
+        Handover::of(&step, &view, &target)
+    } else {
+        None
+    };
+    Some(PlannedStep {
+        group: replica.uid(),
+        step,
+        handover,
+    })
+}
+
+/// Whether the group is being reassigned and has objects. Without objects, Raft brings a new replica all records.
+fn is_moving_with_objects(replica: &Replica) -> bool {
+    let Some(partition) = replica.partition() else {
+        return false;
+    };
+    replica.assignment().reassignment().is_some()
+        && !partition.log().manifest().entries().is_empty()
 }
 
 fn describe_group(

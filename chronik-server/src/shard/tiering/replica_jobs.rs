@@ -3,6 +3,7 @@
 //! - A replica that lacks older records *backfills* them, one object per job (`chronik_core::tier::Backfill`).
 //! - A follower tells its leader about the missing or damaged objects that it has come across.
 //! - The replica that a recovery has chosen searches the bucket for later records before it leads.
+//! - A leader asks how far the others have backfilled, before a reassignment drops a replica.
 //!
 //! These jobs have `tier.threads` of their own, so that a new node's downloads do not hold up uploads.
 
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::manifest::Object;
+use chronik_core::plan::handover::{Handover, HandoverWait};
 use chronik_core::tier::{Backfill, ChosenReplica, Limits, RecoveredLog, TierConfig};
 use chronik_wal::Index;
 use rustc_hash::FxHashMap;
@@ -45,6 +47,7 @@ struct JobState {
     complete: Option<Complete>,
     unreported: Vec<Object>,
     search: Option<Search>,
+    handover: Option<Box<HandoverCheck>>,
     failure: Option<Failure>,
 }
 
@@ -62,6 +65,16 @@ struct Search {
     result: Poll<Option<RecoveredLog>>,
 }
 
+/// The comparison of disks that the next step of a reassignment waits for. It is repeated until it passes.
+struct HandoverCheck {
+    reassignment: Option<u64>,
+    handover: Handover,
+    is_due: bool,
+    had_last_turn: bool,
+    wait: Option<HandoverWait>,
+    passed_at: Option<Instant>,
+}
+
 struct Failure {
     reason: String,
     pause: Duration,
@@ -72,6 +85,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// Downloads leave this part of the node's disk space to producers.
 const RESERVE_PERCENT: u64 = 10;
+/// A leader acts on a passed handover check for this long.
+const HANDOVER_VALIDITY: Duration = Duration::from_secs(3);
 /// After a search has failed, the bucket counts as unavailable for this long.
 const SEARCH_OUTAGE: Duration = Duration::from_secs(10);
 
@@ -178,6 +193,55 @@ impl ReplicaJobs {
         Poll::Pending
     }
 
+    pub(super) fn poll_handover(
+        &mut self,
+        replica: &Replica,
+        handover: Option<Handover>,
+    ) -> Poll<()> {
+        let group = replica.uid();
+        let Some(handover) = handover else {
+            if let Some(state) = self.states.get_mut(&group) {
+                state.handover = None;
+            }
+            return Poll::Ready(());
+        };
+
+        let reassignment = replica.assignment().reassignment();
+        let state = self.states.entry(group).or_default();
+        if let Some(check) = &mut state.handover
+            && check.reassignment == reassignment
+            && check.handover == handover
+        {
+            if check
+                .passed_at
+                .is_some_and(|passed_at| passed_at.elapsed() < HANDOVER_VALIDITY)
+            {
+                return Poll::Ready(());
+            }
+            check.is_due = true;
+        } else {
+            state.handover = Some(Box::new(HandoverCheck {
+                reassignment,
+                handover,
+                is_due: true,
+                had_last_turn: false,
+                wait: None,
+                passed_at: None,
+            }));
+        }
+
+        self.enqueue(group);
+        Poll::Pending
+    }
+
+    pub(super) fn handover_wait(&self, replica: &Replica) -> Option<HandoverWait> {
+        let check = self.states.get(&replica.uid())?.handover.as_ref()?;
+        if check.reassignment != replica.assignment().reassignment() {
+            return None;
+        }
+        check.wait
+    }
+
     pub(super) fn plan_backfill(
         &self,
         replica: &Replica,
@@ -244,6 +308,17 @@ impl ReplicaJobs {
                     search.result = Poll::Ready(found);
                 }
             }
+            Ok(ReplicaOutcome::HandoverChecked { handover, wait }) => {
+                if let Some(check) = &mut state.handover
+                    && check.handover == handover
+                {
+                    check.is_due = false;
+                    check.wait = wait;
+                    if wait.is_none() {
+                        check.passed_at = Some(Instant::now());
+                    }
+                }
+            }
             Ok(ReplicaOutcome::Reported) => {}
             // The next check tries again.
             Ok(ReplicaOutcome::Interrupted) => return,
@@ -302,7 +377,7 @@ impl ReplicaJobs {
             let objects = std::mem::take(&mut state.unreported);
             ReplicaWork::ReportDamage { leader, objects }
         } else {
-            self.plan_download(replica, &config, replicas, index)?
+            self.plan_check_or_download(replica, &config, replicas, index)?
         };
 
         self.states.get_mut(&group)?.is_running = true;
@@ -339,6 +414,30 @@ impl ReplicaJobs {
         let log = replica.partition()?.log();
         let chosen = ChosenReplica::new(replica.group(), log, config.is_compacted);
         Some(ReplicaWork::Search(Box::new(chosen)))
+    }
+
+    /// The two take turns, because the handover may wait for the leader's own downloads.
+    fn plan_check_or_download(
+        &mut self,
+        replica: &Replica,
+        config: &TierConfig,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> Option<ReplicaWork> {
+        let download = self.plan_download(replica, config, replicas, index);
+        let state = self.states.get_mut(&replica.uid())?;
+        let Some(check) = &mut state.handover else {
+            return download;
+        };
+
+        if !check.is_due || (check.had_last_turn && download.is_some()) {
+            check.had_last_turn = false;
+            return download;
+        }
+
+        check.is_due = false;
+        check.had_last_turn = true;
+        Some(ReplicaWork::CheckHandover(check.handover.clone()))
     }
 
     fn plan_download(

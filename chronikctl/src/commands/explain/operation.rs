@@ -70,6 +70,8 @@ fn add_next_step(cause: Cause, operation: u64, wait: Option<WaitCode>) -> Cause 
         cause.next(format!("chronikctl rebalance resume {operation}"))
     } else if wait == Some(WaitCode::Throttled) {
         cause.advise("if the copy does not catch up: chronikctl rebalance throttle RATE")
+    } else if wait == Some(WaitCode::Backfilling) {
+        cause.next("chronikctl storage status")
     } else {
         cause.next(format!("chronikctl wait operation {operation}"))
     }

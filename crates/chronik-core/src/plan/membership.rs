@@ -103,7 +103,7 @@ impl LeaderView {
         is_live && is_caught_up
     }
 
-    fn is_available(&self, replica: u64) -> bool {
+    pub(super) fn is_available(&self, replica: u64) -> bool {
         self.find_progress(replica)
             .is_some_and(|progress| progress.is_available)
     }

@@ -32,8 +32,7 @@ impl Backfill {
         config: &TierConfig,
         now_ms: i64,
     ) -> Option<Backfill> {
-        // Tiering was switched off, and the leader has yet to decide which records remain.
-        if config.drops_remote && log.manifest().is_tiered() {
+        if Backfill::is_postponed(log, config) {
             return None;
         }
 
@@ -64,6 +63,11 @@ impl Backfill {
             oldest_ts,
             missing_bytes,
         })
+    }
+
+    /// Whether tiering was switched off, and the leader has yet to decide which records remain.
+    pub fn is_postponed(log: &Log, config: &TierConfig) -> bool {
+        config.drops_remote && log.manifest().is_tiered()
     }
 
     /// What a replica should hold: the whole log, unless the topic trims locally.

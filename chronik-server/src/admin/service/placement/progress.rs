@@ -224,7 +224,18 @@ fn explain_wait(
         return;
     };
     let sender = leader.view.as_ref().map_or(0, |view| view.node_id);
-    if catch_up.queued {
+    if let Some(node) = catch_up.backfilling_node
+        && catch_up.throttled_nodes.is_empty()
+    {
+        let leaving = catch_up.leaving_node;
+        let text = match catch_up.leaving_first_offset {
+            Some(offset) => format!(
+                "node {node} has yet to download older records from the bucket; node {leaving} has them from offset {offset}"
+            ),
+            None => format!("node {leaving} has not reported which older records it has"),
+        };
+        set_wait(state, WaitCode::Backfilling, Some(node), text);
+    } else if catch_up.queued {
         let text = format!("queued behind other reassignments on node {sender}");
         set_wait(state, WaitCode::Queued, Some(sender), text);
     } else if !catch_up.throttled_nodes.is_empty() {
@@ -317,7 +328,7 @@ mod tests {
             log_bytes: 2000,
             bytes_per_second: 40,
             throttled_nodes: vec![4],
-            queued: false,
+            ..CatchUp::default()
         };
 
         NodeReport {

@@ -11,7 +11,7 @@ use crate::raft::{Change, Members, Peer};
 const COMMITTED: u64 = 9;
 
 /// The first voter leads. The dead replicas died a moment ago, so Raft still takes them for active and caught up.
-fn view_with(voters: &[u64], learners: &[u64], dead: &[u64]) -> LeaderView {
+pub(super) fn view_with(voters: &[u64], learners: &[u64], dead: &[u64]) -> LeaderView {
     let mut members = Members::of_voters(voters.to_vec());
     members.learners = learners.to_vec();
     let peers = learners.iter().map(|learner| Peer {
@@ -27,7 +27,7 @@ fn view_with(voters: &[u64], learners: &[u64], dead: &[u64]) -> LeaderView {
     view
 }
 
-fn target_of(voters: &[u64]) -> Target {
+pub(super) fn target_of(voters: &[u64]) -> Target {
     Target {
         voters: voters.to_vec(),
         ..Target::default()

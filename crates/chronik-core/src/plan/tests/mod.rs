@@ -1,6 +1,7 @@
 //! Tests that plans are balanced and reach their goal.
 
 mod growth;
+mod handovers;
 mod majorities;
 mod reassignments;
 
