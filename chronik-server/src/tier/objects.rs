@@ -9,7 +9,7 @@ use chronik_wal::Footer;
 
 use super::TierService;
 use crate::bucket::BucketError;
-use crate::remote::{RemoteError, download_object};
+use crate::remote::{RemoteError, download_footer, download_object};
 use crate::shard::event::ControlEvent;
 use crate::shard::{Location, TierEvent};
 
@@ -65,6 +65,22 @@ impl<'a> PartitionObjects<'a> {
             });
         }
         Ok((footer, bytes))
+    }
+
+    /// Downloads an object that the manifest may not name, but only if it has the entry with this index.
+    pub(super) fn download_if_it_has(
+        &self,
+        name: ObjectName,
+        len: u64,
+        index: u64,
+    ) -> Result<Option<(Footer, Bytes)>, RemoteError> {
+        let bucket = &self.service.bucket;
+        let key = self.location.key(name);
+        let summary = *download_footer(bucket, &key, len)?.summary();
+        if !(summary.first_index..=summary.last_index).contains(&index) {
+            return Ok(None);
+        }
+        Ok(Some(download_object(bucket, &key, len)?))
     }
 
     pub(super) fn get_page(&self, page: &Object) -> Result<Bytes, BucketError> {

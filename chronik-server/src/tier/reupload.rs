@@ -1,4 +1,4 @@
-//! Uploads missing or damaged objects again, from the disk of the first replica that has their records.
+//! Uploads missing or damaged objects again, from the first replica that has their records, or else from other objects.
 
 use chronik_core::ids::NodeId;
 use chronik_core::partition::Control;
@@ -11,7 +11,7 @@ use chronik_wal::{Row, StoredEntry, flags};
 use super::objects::PartitionObjects;
 use super::replica_logs::ReplicaLogs;
 use super::worker::{JobError, Worker};
-use crate::shard::CHANGES_MEMBERS;
+use crate::shard::{CHANGES_MEMBERS, describe_object};
 
 pub(super) struct Reuploader<'a> {
     pub(super) worker: &'a Worker<'a>,
@@ -69,7 +69,7 @@ impl Reuploader<'_> {
         }
     }
 
-    /// Returns new objects with the same records. If no replica has them, it reports the loss and returns none.
+    /// Returns new objects with the same records. If nothing has them, it reports the loss and returns none.
     fn replace_object(&self, object: &Object) -> Result<Vec<Object>, JobError> {
         let mut copies = Vec::new();
         for node in &self.nodes {
@@ -82,8 +82,52 @@ impl Reuploader<'_> {
             }
         }
 
+        if copies.is_empty() && !object.is_page() {
+            copies.extend(self.rebuild_from_bucket(object)?);
+        }
+
         self.objects.report_reupload(object, copies.is_empty());
         Ok(copies)
+    }
+
+    fn rebuild_from_bucket(&self, lost: &Object) -> Result<Option<Object>, JobError> {
+        let sizes = self.objects.list()?;
+        let mut builder = self
+            .worker
+            .begin_object(lost.first_index, lost.first_offset())?;
+        for name in Reupload::choose_sources(lost, sizes.keys().copied().collect()) {
+            let next_index = builder.next_index();
+            if next_index > lost.last_index || builder.is_full() {
+                break;
+            }
+
+            match self
+                .objects
+                .download_if_it_has(name, sizes[&name], next_index)
+            {
+                // If its entries do not continue the log, those of a later source may.
+                Ok(Some((footer, bytes))) => {
+                    _ = builder.add_object_through(&footer, &bytes, lost.last_index)
+                }
+                Err(error) if !error.is_damage() => return Err(error.into()),
+                Ok(None) | Err(_) => {}
+            }
+        }
+
+        let Some((bytes, summary)) = builder.finish() else {
+            return Ok(None);
+        };
+        let name = self.worker.draw_name(lost.first_offset());
+        let rebuilt = Object {
+            clean_offset: lost.first_offset(),
+            ..describe_object(name, &summary)
+        };
+        if !Reupload::is_equivalent(lost, &rebuilt) {
+            return Ok(None);
+        }
+
+        self.worker.put_bytes(name, bytes)?;
+        Ok(Some(rebuilt))
     }
 
     fn copy_from(&self, node: NodeId, object: &Object) -> Result<Vec<Object>, JobError> {

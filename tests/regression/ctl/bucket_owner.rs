@@ -149,6 +149,24 @@ fn a_cold_copy_that_is_put_back_deletes_nothing_until_an_operator_allows_it() {
 }
 
 #[test]
+fn a_copy_that_is_put_back_finds_its_records_in_the_objects_of_a_later_merge() {
+    let bucket = test_dir();
+    let mut site = Site::with_records(bucket.path(), 2);
+    let sources = list_objects(bucket.path());
+    site.roll_back_after(|site| {
+        for _ in 0..6 {
+            site.upload_record();
+        }
+        await_that("a merge", || sources.iter().all(|source| !source.exists()));
+    });
+
+    await_that("the repair", || {
+        counter(&site.node, "chronik_tier_reuploads_total") >= 2
+    });
+    assert_eq!(site.count_records(), 2);
+}
+
+#[test]
 fn deletions_cannot_be_allowed_while_a_copy_of_the_cluster_runs() {
     let bucket = test_dir();
     let mut original = Site::with_records(bucket.path(), 1);
@@ -245,9 +263,10 @@ fn no_object_of_a_partition_is_deleted_while_an_expected_one_is_missing() {
     let bucket = test_dir();
     let site = Site::with_records(bucket.path(), 2);
 
-    // As after a merge that the manifest does not know of, an orphan is the only copy of the first record.
+    // An orphan that the cluster cannot read is all that is left of the first record.
     let expected = list_objects(bucket.path()).pop_first().unwrap();
     let orphan = expected.with_file_name(format!("{:020}-1-{:016x}", 0, 7));
+    fs::write(&expected, "damaged").unwrap();
     fs::rename(&expected, &orphan).unwrap();
     site.await_sweeps();
     assert!(orphan.exists());

@@ -30,7 +30,32 @@ pub(super) struct DamagedObjects {
 /// Further reports are dropped. A later read, sweep or backup repeats them.
 const MAX_DAMAGED_OBJECTS: usize = 4096;
 
+/// A merged object is searched among this many that begin at or before a lost one.
+const MAX_EARLIER_SOURCES: usize = 32;
+
 impl Reupload {
+    /// Returns, in log order, the listed objects that may have records of a lost one. After a rollback that is the result
+    /// of a later merge. If a merged object is lost, a backup may have kept its sources.
+    pub fn choose_sources(lost: &Object, mut listed: Vec<ObjectName>) -> Vec<ObjectName> {
+        listed.retain(|name| {
+            !name.is_page && *name != lost.name && name.first_offset < lost.next_offset
+        });
+        listed.sort_by_key(|name| name.first_offset);
+
+        let earlier = listed.partition_point(|name| name.first_offset <= lost.first_offset());
+        listed.split_off(earlier.saturating_sub(MAX_EARLIER_SOURCES))
+    }
+
+    /// Whether an object that was rebuilt from other objects has the entries of the lost one. Their checksums are salted
+    /// and cannot be compared. The size and the timestamp tell it from what another state of the cluster has written.
+    pub fn is_equivalent(lost: &Object, rebuilt: &Object) -> bool {
+        rebuilt.last_index == lost.last_index
+            && rebuilt.last_term == lost.last_term
+            && rebuilt.next_offset == lost.next_offset
+            && rebuilt.max_ts == lost.max_ts
+            && rebuilt.bytes == lost.bytes
+    }
+
     /// Returns what to copy from a replica whose disk begins at `source`, or `None` if that lacks a needed record.
     pub fn plan_span(&self, object: &Object, source: LocalStart) -> Option<Span> {
         let first_needed = object.first_offset().max(self.start_offset);

@@ -104,13 +104,25 @@ impl ObjectBuilder {
 
     /// Adds the next entries of a whole object, as far as they fit.
     pub fn add_object(&mut self, footer: &Footer, object: &Bytes) -> Result<(), ObjectError> {
+        self.add_object_through(footer, object, u64::MAX)
+    }
+
+    /// Like [`ObjectBuilder::add_object`], but adds no entry after `through_index`.
+    pub fn add_object_through(
+        &mut self,
+        footer: &Footer,
+        object: &Bytes,
+        through_index: u64,
+    ) -> Result<(), ObjectError> {
         for number in footer.blocks_from(From::Index(self.next_index())) {
-            if self.is_full {
+            if !self.wants(through_index) {
                 break;
             }
             let block = footer.decode(number, object, 0)?;
             for item in block.items(|_| false) {
-                self.add_item(item, u64::MAX)?;
+                if self.wants(through_index) {
+                    self.add_item(item, through_index)?;
+                }
             }
         }
         Ok(())
