@@ -233,6 +233,25 @@ fn a_backup_from_before_a_rollback_does_not_cover_the_new_records_at_its_offsets
     assert_eq!(site.run("backup status").code, 0);
 }
 
+/// While the disk has only control entries, which have no timestamp, retention plans to trim all of them.
+#[test]
+fn a_trim_that_was_planned_before_a_backfill_spares_the_downloaded_records() {
+    let bucket = test_dir();
+    let mut site = Site::with_records(bucket.path(), 1);
+    site.node.stop().unwrap();
+    site.node.set("retention.check_interval", "100ms");
+    site.node.start().unwrap();
+
+    for _ in 0..3 {
+        site.change(&format!("config set --topic {TOPIC} local.retention.ms=-2"));
+        site.await_sweeps();
+        assert_eq!(site.count_records(), 1);
+
+        site.change(&format!("config set --topic {TOPIC} local.retention.ms=1"));
+        await_that("the local trim", || site.list_offset(EARLIEST_LOCAL) == 1);
+    }
+}
+
 #[test]
 fn local_retention_spares_the_records_of_an_emptied_bucket() {
     let dir = test_dir();

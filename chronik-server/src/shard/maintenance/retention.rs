@@ -47,6 +47,8 @@ struct PlannedTrim {
     replica: ReplicaKey,
     /// The new log start offset.
     offset: i64,
+    /// The plan has examined only the records from this offset on, because earlier ones were not on this disk.
+    local_start: i64,
     limits: Limits,
     planned_at: Instant,
 }
@@ -139,6 +141,7 @@ impl Retention {
             if let Some(replica) = replicas.visit(trim.replica.group, Visit::Maintenance)
                 && replica.key() == trim.replica
                 && limits_of(replica, replicas) == Some(trim.limits)
+                && !has_backfilled_since(replica, &trim)
             {
                 execute_trim(trim.replica.group, trim.offset, replicas, wal);
             }
@@ -208,9 +211,17 @@ fn plan_trim(
     Some(PlannedTrim {
         replica: replica.key(),
         offset: trim_point.offset as i64,
+        local_start: replica.partition()?.log().first_entry_offset(),
         limits,
         planned_at: Instant::now(),
     })
+}
+
+/// Whether the replica has downloaded older records, which the trim would remove although they may not have expired.
+fn has_backfilled_since(replica: &Replica, trim: &PlannedTrim) -> bool {
+    replica
+        .partition()
+        .is_some_and(|partition| partition.log().first_entry_offset() < trim.local_start)
 }
 
 /// Removes the records of a partition below an offset.
