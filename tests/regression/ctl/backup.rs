@@ -284,6 +284,27 @@ fn neither_a_long_group_id_nor_a_full_share_holds_up_a_restore() {
 }
 
 #[test]
+fn a_backup_cannot_be_deleted_while_a_topic_is_restored_from_it() {
+    let bucket = test_dir();
+    let broker = start_one(&bucket);
+    run_ctl(&broker, &words("topic create orders -p 1 --yes"));
+    kcat_produce(&broker.bootstrap(), TOPIC, "none", "a:1\n");
+    let backup = run_json(&broker, &words("backup create --yes")).data();
+    let address = backup["address"].as_str().unwrap();
+
+    // The missing object keeps the restore from ending.
+    fs::remove_file(find_object(address, 0)).unwrap();
+    restore_copy(&broker, address, &["--no-wait"]).data();
+    let delete = format!("backup delete {} --yes", backup["backup_id"]);
+    let refused = run_json(&broker, &words(&delete));
+    assert!(refused.stdout.contains("BACKUP_IN_USE"), "{refused:?}");
+
+    run_ctl(&broker, &words("topic delete copy --yes"));
+    run_ctl(&broker, &words(&delete));
+    broker.finish();
+}
+
+#[test]
 fn an_oversized_root_hides_no_other_backup() {
     let bucket = test_dir();
     let broker = start_one(&bucket);
