@@ -19,8 +19,9 @@ const INCONCLUSIVE: i32 = 4;
 const AGENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The relevant fields of an OpenMessaging Benchmark result.
+/// Its rate is far below that of any real run, so that the verdict does not depend on the speed of the machine.
 const OPEN_MESSAGING: &str = r#"{"workload": "w", "driver": "d", "messageSize": 1024, "topics": 1, "partitions": 1,
-    "publishRate": [100.0, 102.0], "consumeRate": [], "aggregatedPublishLatencyAvg": 1.0,
+    "publishRate": [1.0, 1.02], "consumeRate": [], "aggregatedPublishLatencyAvg": 1.0,
     "aggregatedPublishLatency50pct": 1.0, "aggregatedPublishLatency99pct": 2.0, "aggregatedPublishLatencyMax": 3.0}"#;
 
 #[test]
