@@ -518,7 +518,7 @@ impl Shard {
                     index,
                     &self.damaged,
                     &self.catch_up,
-                    &self.tiering,
+                    |replica| self.tiering.handover_wait(replica),
                     has_slot,
                 );
                 let liveness = self.elections.describe_liveness();

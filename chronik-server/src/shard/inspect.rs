@@ -6,6 +6,7 @@
 use std::time::Instant;
 
 use chronik_core::ids::{NodeId, ReplicaId};
+use chronik_core::plan::handover::HandoverWait;
 use chronik_core::plan::recovery::ReplicaLog;
 use chronik_core::raft::RaftGroup;
 use chronik_wal::Index;
@@ -16,7 +17,6 @@ use super::event::{
     CatchUp, DamagedFile, GroupView, Progress, Role, Transfer, TransferError, Transferring,
 };
 use super::replica::{Replica, ReplicaTable};
-use super::tiering::Tiering;
 
 /// A target that lags by more entries would have to receive them first, and the group accepts no writes meanwhile.
 const MAX_TRANSFER_LAG: u64 = 1000;
@@ -31,7 +31,7 @@ pub(crate) fn describe_groups(
     index: &Index,
     damaged: &DamagedReplicas,
     throttle: &CatchUpThrottle,
-    tiering: &Tiering,
+    handover_wait: impl Fn(&Replica) -> Option<HandoverWait>,
     has_free_slot: bool,
 ) -> Vec<GroupView> {
     let now = Instant::now();
@@ -49,7 +49,7 @@ pub(crate) fn describe_groups(
                 bytes_per_second: throttle.bytes_per_second(group.uid(), now),
                 held_back: held_back_nodes(group, &learners),
                 waits_for_slot: !has_free_slot && learners.is_empty(),
-                handover_wait: tiering.handover_wait(replica),
+                handover_wait: handover_wait(replica),
             });
         }
         views.push(view);
