@@ -4,7 +4,8 @@
 //! bucket has lost them, the leaving replica may have the last copy. So that replica stays until each remaining voter
 //! holds what `local.retention.*` says, or at least all that the leaving one has.
 //!
-//! Dead replicas are not waited for. The planner of the steps ensures that a majority of the voters is alive.
+//! A leaving voter that is down should be replaced soon, but it may only be restarting. It is dropped as soon as one
+//! remaining voter has all records. Remaining voters that are down are not waited for.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ use crate::raft::Change;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handover {
     pub leaving: u64,
+    pub is_leaving_down: bool,
     pub remaining: Vec<u64>,
 }
 
@@ -38,7 +40,7 @@ pub struct HandoverWait {
 }
 
 impl Handover {
-    /// Returns `None` if the step gives up no live replica.
+    /// Returns `None` if the step gives up no replica, or only a learner that is down.
     pub fn of(step: &Step, view: &LeaderView, target: &Target) -> Option<Handover> {
         let changes: &[Change] = match step {
             Step::Propose(changes) => changes,
@@ -54,13 +56,18 @@ impl Handover {
             [] | [Change::Voter(_)] if !is_leader_staying => view.leader,
             _ => return None,
         };
-        if !view.is_available(leaving) {
+        let is_leaving_down = !view.is_available(leaving);
+        if is_leaving_down && !view.members.voters.contains(&leaving) {
             return None;
         }
 
         let mut remaining = view.members.voters_after(changes);
         remaining.retain(|voter| target.voters.contains(voter) && view.is_available(*voter));
-        Some(Handover { leaving, remaining })
+        Some(Handover {
+            leaving,
+            is_leaving_down,
+            remaining,
+        })
     }
 
     /// Returns `None` if the step may be taken. `reports` lacks the replicas that did not respond, and has `None` for
@@ -72,20 +79,24 @@ impl Handover {
             None => None,
         };
 
-        for replica in &self.remaining {
-            if let Some(Some(holding)) = reports.get(replica) {
-                let has_as_much = first_offset.is_some_and(|first| holding.start.offset <= first);
-                if holding.is_complete || has_as_much {
-                    continue;
-                }
-            }
-
-            return Some(HandoverWait {
-                leaving: self.leaving,
-                first_offset,
-                lacking: *replica,
-            });
+        let has_records = |replica: &u64| {
+            let Some(Some(holding)) = reports.get(replica) else {
+                return false;
+            };
+            holding.is_complete || first_offset.is_some_and(|first| holding.start.offset <= first)
+        };
+        if self.is_leaving_down && self.remaining.iter().any(has_records) {
+            return None;
         }
-        None
+
+        let lacking = self
+            .remaining
+            .iter()
+            .find(|replica| !has_records(replica))?;
+        Some(HandoverWait {
+            leaving: self.leaving,
+            first_offset,
+            lacking: *lacking,
+        })
     }
 }

@@ -232,7 +232,9 @@ fn explain_wait(
             Some(offset) => format!(
                 "node {node} has yet to download older records from the bucket; node {leaving} has them from offset {offset}"
             ),
-            None => format!("node {leaving} has not reported which older records it has"),
+            None => format!(
+                "node {node} has yet to download older records from the bucket; node {leaving} may have them, but does not respond"
+            ),
         };
         set_wait(state, WaitCode::Backfilling, Some(node), text);
     } else if catch_up.queued {

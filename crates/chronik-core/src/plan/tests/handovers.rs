@@ -16,7 +16,11 @@ fn plan(voters: &[u64], learners: &[u64], dead: &[u64], target: &[u64]) -> Optio
 
 fn handover(leaving: u64, remaining: &[u64]) -> Handover {
     let remaining = remaining.to_vec();
-    Handover { leaving, remaining }
+    Handover {
+        leaving,
+        is_leaving_down: false,
+        remaining,
+    }
 }
 
 fn holding(offset: i64, is_complete: bool) -> Holding {
@@ -34,8 +38,17 @@ fn every_step_that_gives_up_a_live_replica_is_checked() {
 }
 
 #[test]
-fn dead_replicas_are_not_waited_for() {
-    assert_eq!(plan(&[1, 2, 3], &[4], &[3], &[1, 2, 4]), None);
+fn a_voter_that_is_down_is_dropped_once_one_remaining_voter_has_all_records() {
+    let handover = plan(&[1, 2, 3], &[4], &[3], &[1, 2, 4]).unwrap();
+    let mut reports = BTreeMap::from([1, 2, 4].map(|replica| (replica, Some(holding(20, false)))));
+    assert!(handover.find_wait(&reports).is_some());
+
+    reports.insert(2, Some(holding(0, true)));
+    assert_eq!(handover.find_wait(&reports), None);
+}
+
+#[test]
+fn a_remaining_voter_that_is_down_is_not_waited_for() {
     assert_eq!(
         plan(&[1, 2, 3], &[4], &[2], &[1, 2, 4]),
         Some(handover(3, &[1, 4]))
