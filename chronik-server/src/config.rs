@@ -427,7 +427,7 @@ config_table! {
         threads: u32 = "4", range "1" to "64", change Restart;
     }
 
-    /// Backups in the bucket of `[object_store]`. The settings of the metadata leader apply, so give all nodes the same.
+    /// Backups in the bucket of `[object_store]`. The metadata leader creates and expires them, so give all nodes the same settings.
     backup: Backup {
         /// Time between two scheduled backups; empty means that only `chronikctl backup create` makes them.
         every: Option<Duration> = "", range "1s" to "365d", change Restart;

@@ -141,6 +141,22 @@ fn the_highest_keep_of_all_nodes_applies() {
 }
 
 #[test]
+#[ignore = "full: waits until the leader asks its peers again"]
+fn a_leader_without_a_schedule_follows_that_of_another_node() {
+    let dir = test_dir();
+    let mut three = Three::of(options(&dir, &dir).cluster(ALL.len()).unwrap(), dir);
+    let follower = three.cluster.node_mut(3);
+    follower.stop().unwrap();
+    follower.set("backup.every", "1h");
+    follower.start().unwrap();
+
+    await_that("a scheduled backup exists", || {
+        !list_ids(three.cluster.node(1)).is_empty()
+    });
+    three.finish();
+}
+
+#[test]
 fn an_open_transaction_is_counted_and_fails_a_backup_by_name() {
     let bucket = test_dir();
     let broker = start(&bucket, &[]);

@@ -391,6 +391,9 @@ fn rights_depend_on_the_request_and_end_with_the_role_or_the_token() {
         assert_eq!(status("/v1/configs/alter", body), expected);
     }
 
+    // A new backup may expire an old one.
+    assert_eq!(status("/v1/backup/create", json!({})), 403);
+
     // Only an administrator may point the node at another address. This node has no bucket of its own.
     assert_eq!(status("/v1/backup/list", Value::Null), 412);
     assert_eq!(

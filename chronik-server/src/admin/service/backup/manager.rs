@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::v1::NodeConfigRequest;
 use chronik_core::ids::GroupUid;
-use chronik_core::tier::backup::Backup;
 use chronik_core::tier::backup::layout::{PARTS, flag_key, intent_key, parse_part_key, root_key};
+use chronik_core::tier::backup::{Backup, Schedule};
 use futures_util::FutureExt;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
@@ -59,7 +59,9 @@ impl BackupService {
             }
 
             let gap = if matches!(outcome, Some(Err(_))) {
-                Duration::from_millis(self.schedule.every_ms.unwrap_or(0))
+                self.schedule
+                    .every_ms
+                    .map_or(MAX_GAP, Duration::from_millis)
             } else {
                 started.elapsed()
             };
@@ -120,13 +122,21 @@ impl BackupService {
     async fn follow_schedule(&self, mut gap_ends: watch::Receiver<Instant>) {
         let mut survey = Survey::default();
         let mut next_survey = Instant::now();
+        let mut schedule = self.schedule;
+        let mut next_poll = Instant::now();
         loop {
             tokio::time::sleep(TICK).await;
+            let is_responsible = self.is_leader() && !self.bucket.is_default();
+            if is_responsible && self.schedule.every_ms.is_none() && Instant::now() >= next_poll {
+                schedule.every_ms = Box::pin(self.find_interval_of_peers()).await;
+                next_poll = Instant::now() + SURVEY_INTERVAL;
+            }
+
             let is_wanted =
-                self.schedule.every_ms.is_some() || self.broker.view().catalog.bucket.is_used();
-            if !self.is_leader() || !is_wanted || self.bucket.is_default() {
+                schedule.every_ms.is_some() || self.broker.view().catalog.bucket.is_used();
+            if !is_responsible || !is_wanted {
                 next_survey = Instant::now();
-                self.publish_metrics(&Survey::default(), false);
+                self.publish_metrics(schedule, &Survey::default(), false);
                 continue;
             }
 
@@ -144,11 +154,11 @@ impl BackupService {
                 };
                 next_survey = Instant::now() + interval;
             }
-            self.publish_metrics(&survey, self.runs.has_last_failed());
+            self.publish_metrics(schedule, &survey, self.runs.has_last_failed());
 
             let now_ms = self.broker.deletion_guard().cluster_time_ms();
             let reliable = survey.reliable_roots(&self.broker.view().catalog);
-            if is_idle && Instant::now() >= gap_end && self.schedule.is_due(&reliable, now_ms) {
+            if is_idle && Instant::now() >= gap_end && schedule.is_due(&reliable, now_ms) {
                 let run = self.describe_new_run(uuid::Uuid::new_v4().to_string(), true);
                 _ = self.runs.submit(run, DEFAULT_WITHIN);
             }
@@ -203,6 +213,21 @@ impl BackupService {
         schedule.find_expired(&backups, &reliable)
     }
 
+    /// Returns the shortest `backup.every` of the other nodes, in milliseconds. Without it, the backups would stop
+    /// silently when a node that lacks the setting becomes the leader.
+    async fn find_interval_of_peers(&self) -> Option<u64> {
+        let request = NodeConfigRequest::default();
+        let responses = self.fanout.broadcast(request).await.ok()?;
+
+        responses
+            .into_values()
+            .flat_map(|response| response.result.unwrap_or_default().settings)
+            .filter(|setting| setting.name == "backup.every")
+            .filter_map(|setting| humantime::parse_duration(&setting.value).ok())
+            .map(|every| every.as_millis() as u64)
+            .min()
+    }
+
     /// Asks the nodes for `backup.keep`, so that one which lacks the setting deletes nothing when it becomes the leader.
     /// Returns `None` unless at least half of them respond.
     async fn find_highest_keep(&self) -> Option<usize> {
@@ -230,10 +255,10 @@ impl BackupService {
         values.into_iter().max()
     }
 
-    fn publish_metrics(&self, survey: &Survey, has_failed: bool) {
+    fn publish_metrics(&self, schedule: Schedule, survey: &Survey, has_failed: bool) {
         let backups = survey.reliable_roots(&self.broker.view().catalog);
         let now_ms = self.broker.deletion_guard().cluster_time_ms();
-        let is_overdue = self.schedule.is_overdue(&backups, has_failed, now_ms);
+        let is_overdue = schedule.is_overdue(&backups, has_failed, now_ms);
         let newest_ms = backups.last().map_or(0, |newest| newest.created_ms);
 
         let metrics = &self.broker.metrics().backup;
