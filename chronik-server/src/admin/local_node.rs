@@ -16,6 +16,7 @@ use rustix::process::{Resource, getrlimit};
 use rustix::system::uname;
 use tokio::sync::watch;
 
+use super::samples::{self, SAMPLE_INTERVAL, SampleLog};
 use super::{Readiness, history};
 use crate::clock;
 use crate::config::{self, Origin};
@@ -56,6 +57,7 @@ pub(super) struct LocalNode {
     readiness: watch::Receiver<Readiness>,
     threads: ProgressMonitor,
     log: LogControl,
+    samples: SampleLog,
 }
 
 /// How many files of discarded replicas a status names.
@@ -77,6 +79,7 @@ impl LocalNode {
             readiness,
             threads,
             log,
+            samples: SampleLog::default(),
         }
     }
 
@@ -233,6 +236,43 @@ impl LocalNode {
             threads: process.threads,
             cpu_ms: process.cpu.as_millis() as u64,
             pid: std::process::id().into(),
+        }
+    }
+
+    /// Adds a sample to the history every ten seconds, until the future is dropped.
+    pub(super) async fn record_samples(&self) {
+        loop {
+            let sample = self.take_sample().await;
+            self.samples.push(sample);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn list_samples(&self, request: &NodeSamplesRequest) -> NodeSamples {
+        let current = self.take_sample().await;
+        NodeSamples {
+            node_id: self.info.node.0,
+            cpus: self.cpus,
+            samples: self.samples.list_until(current, request.within_ms),
+        }
+    }
+
+    async fn take_sample(&self) -> NodeSample {
+        let metrics = &self.metrics;
+        let process = metrics.process_usage().await;
+        NodeSample {
+            uptime_ms: self.started.elapsed().as_millis() as u64,
+            produced_records: metrics.produce.records.get(),
+            produced_bytes: metrics.produce.bytes.get(),
+            fetched_bytes: metrics.fetch.bytes.get(),
+            cpu_ms: process.cpu.as_millis() as u64,
+            resident_bytes: process.resident_bytes,
+            produce_latency: buckets_to_proto(metrics.produce.latency.at(ProducePhase::Total)),
+            fetch_latency: buckets_to_proto(metrics.fetch.latency.at(FetchPhase::Serve)),
+            disk_used_percent: self.disk().used_percent,
+            connections: metrics.kafka.connections.get().unsigned_abs(),
+            phases: samples::read_phase_times(metrics),
+            pressure: samples::read_host_pressure(),
         }
     }
 

@@ -14,6 +14,7 @@ mod local_node;
 mod local_security;
 mod names;
 mod readiness;
+mod samples;
 mod service;
 mod statistics;
 mod transport;

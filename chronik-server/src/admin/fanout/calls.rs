@@ -39,6 +39,7 @@ peer_calls! {
     Security(NodeSecurityRequest) -> Security(NodeSecurity);
     Config(NodeConfigRequest) -> Config(NodeConfig);
     System(SystemRequest) -> System(System);
+    Samples(NodeSamplesRequest) -> Samples(NodeSamples);
     Clock(ClockRequest) -> Clock(NodeClock);
     LogDigest(LogDigestRequest) -> LogDigest(LogDigest);
     SetLogLevel(SetLogLevelRequest) -> LogLevel(LogLevel);

@@ -252,9 +252,12 @@ impl AdminServices {
         SecurityService::new(&self.fanout, &self.broker, &self.security, call)
     }
 
-    /// Records cluster events and the other nodes' admin addresses until the node stops.
+    /// Records cluster events, this node's samples and the other nodes' admin addresses until the node stops.
     pub(crate) async fn monitor_cluster(self: Arc<Self>, stopping: watch::Receiver<bool>) {
-        self.cluster.monitor(stopping).await;
+        tokio::select! {
+            () = self.cluster.monitor(stopping) => {}
+            () = self.local.record_samples() => {}
+        }
     }
 
     /// Does this node's share of the restores in the catalog until the node stops.
@@ -324,6 +327,7 @@ impl AdminServices {
             }),
             Request::Config(_) => Response::Config(local.config()),
             Request::System(_) => Response::System(local.system().await),
+            Request::Samples(request) => Response::Samples(local.list_samples(&request).await),
             Request::Clock(_) => Response::Clock(local.clock()),
             Request::LogDigest(request) => Response::LogDigest(local.log_digest(&request)),
             Request::SetLogLevel(request) => Response::LogLevel(local.set_log_level(&request)?),

@@ -55,6 +55,16 @@ impl NodeService {
         }
     }
 
+    pub(in crate::admin) async fn samples(
+        &self,
+        request: NodeSamplesRequest,
+    ) -> Result<NodeSamples, AdminError> {
+        match self.fanout.remote_target(request.node_id)? {
+            Some(node) => self.fanout.forward(node, request).await,
+            None => Ok(self.local.list_samples(&request).await),
+        }
+    }
+
     pub(in crate::admin) async fn clock(
         &self,
         request: ClockRequest,

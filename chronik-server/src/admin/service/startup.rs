@@ -41,6 +41,13 @@ impl StartupService {
         Ok(self.target(request.node_id)?.system().await)
     }
 
+    pub(in crate::admin) async fn samples(
+        &self,
+        request: NodeSamplesRequest,
+    ) -> Result<NodeSamples, AdminError> {
+        Ok(self.target(request.node_id)?.list_samples(&request).await)
+    }
+
     pub(in crate::admin) async fn clock(&self, _: ClockRequest) -> Result<Clocks, AdminError> {
         Err(not_ready())
     }

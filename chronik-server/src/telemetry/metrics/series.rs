@@ -265,6 +265,11 @@ impl<const PER_SECOND: u64> Histogram<PER_SECOND> {
         })
     }
 
+    /// The sum of all durations, in microseconds.
+    pub fn sum_us(&self) -> u64 {
+        self.sum_us.load(RELAXED)
+    }
+
     /// How many durations there were.
     pub fn count(&self) -> u64 {
         self.counts.iter().map(|count| count.load(RELAXED)).sum()
