@@ -7,6 +7,7 @@ mod commands;
 mod complete;
 mod config;
 mod context;
+mod diagnosis;
 mod direct;
 mod exit;
 #[cfg(test)]
@@ -17,6 +18,7 @@ mod login;
 mod mutate;
 mod output;
 mod quorum;
+mod records;
 mod session;
 #[cfg(test)]
 mod tests;

@@ -5,8 +5,7 @@ use schemars::{JsonSchema, Schema};
 
 use super::{
     bundle, cert, check, cluster, config, consume, context, doctor, explain, group, journal,
-    leaders, migrate, node, partition, produce, raft, rebalance, snapshot, status, storage, topic,
-    version,
+    leaders, migrate, node, partition, raft, rebalance, snapshot, status, storage, topic, version,
 };
 use crate::exit::ErrorBody;
 use crate::mutate::Plan;
@@ -259,7 +258,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("PartitionList", schema::<partition::PartitionList>),
     ("PartitionRecovery", schema::<partition::PartitionRecovery>),
     ("Plan", schema::<Plan>),
-    ("Produced", schema::<produce::Produced>),
+    ("Produced", schema::<crate::records::Produced>),
     ("QuotaChanged", schema::<chronik_admin::v1::QuotaChanged>),
     ("QuotaList", schema::<chronik_admin::v1::QuotaList>),
     ("RaftHistory", schema::<chronik_admin::v1::RaftHistory>),

@@ -1,8 +1,5 @@
 //! `chronikctl consume`: prints records as they arrive, up to the current end or indefinitely.
 
-mod assignor;
-mod isolation;
-mod member;
 mod reader;
 mod render;
 
@@ -11,19 +8,15 @@ use regex_lite::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-pub(crate) use self::isolation::Isolation;
-pub(crate) use self::member::Member;
 use self::reader::Reader;
-pub(crate) use self::reader::{FETCH, fetch_request};
 pub(crate) use self::render::Record;
 use self::render::{Renderer, Template};
-use super::position::LogPosition;
-use super::suggest::find_or_suggest;
 use super::topic::Offsets;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
 use crate::mutate;
 use crate::output::note;
+use crate::records::{Isolation, LogPosition, Member, find_or_suggest};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]

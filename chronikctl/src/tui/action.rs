@@ -7,7 +7,7 @@ use super::form::{Form, Purpose};
 use super::screens::Screen;
 use super::state::{Scope, State};
 use crate::commands::config::readable_value;
-use crate::commands::raft;
+use crate::diagnosis::raft;
 use crate::output::quoted;
 
 /// A change that the user can request.

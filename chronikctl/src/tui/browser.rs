@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use super::data::Status;
 use super::grid::{Cell, Grid, Row};
 use super::message::{Excerpt, Message, ValueFormat};
-use crate::commands::position::LogPosition;
 use crate::output::{Tone, bytes, plural};
+use crate::records::LogPosition;
 
 /// What is read.
 #[derive(Clone, Debug, PartialEq)]

@@ -6,9 +6,9 @@ use ratatui::text::Span;
 use serde::de::IgnoredAny;
 
 use crate::clock;
-use crate::commands::field::encode_hex;
 use crate::kafka::RecordRef;
 use crate::output::{Tone, bytes, escape};
+use crate::records::encode_hex;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Message {

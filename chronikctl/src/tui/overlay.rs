@@ -14,9 +14,9 @@ use super::prompt::{self, Target};
 use super::screens::Screen;
 use super::state::{Click, Effect, Page, Scope, State};
 use super::{topics, verdict};
-use crate::commands::position::LogPosition;
-use crate::commands::raft;
+use crate::diagnosis::raft;
 use crate::output::Tone;
+use crate::records::LogPosition;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Overlay {

@@ -5,8 +5,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use chronik_admin::Code;
-use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::fetch_response::PartitionData;
 use tokio::sync::mpsc::Sender;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -15,13 +13,11 @@ use tokio::time::{sleep, timeout};
 use super::browser::{MessagePage, PageRequest, Query};
 use super::message::Message;
 use super::state::Event;
-use crate::commands::consume::{FETCH, fetch_request};
-use crate::commands::field::encode_hex;
-use crate::commands::position::LogPosition;
 use crate::commands::topic::{Offsets, find, leaders, offset_bounds};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, RecordRef, check, visit_records};
 use crate::output::plural;
+use crate::records::{Fetch, Fetched, Isolation, LogPosition, encode_hex};
 use crate::session::Session;
 
 /// Bounds of a page. A broker returns at least one batch, whatever its size.
@@ -211,15 +207,16 @@ impl Cursor {
                     return;
                 }
 
-                let fetch = fetch_request(
-                    &query.topic,
-                    &offsets.iter().copied().collect(),
-                    Duration::ZERO,
-                    FETCH_BYTES,
-                );
+                let fetch = Fetch {
+                    topic: &query.topic,
+                    offsets: offsets.iter().copied().collect(),
+                    wait: Duration::ZERO,
+                    partition_bytes: FETCH_BYTES,
+                    isolation: Isolation::ReadUncommitted,
+                };
 
                 // The positions have advanced over the messages in the page, so the page must be delivered.
-                let response = match kafka.call(leader, FETCH, &fetch).await {
+                let response = match fetch.send(kafka, leader).await {
                     Ok(response) => response,
                     Err(failure) => {
                         (page.warning, self.is_cautious) = (Some(failure.error.message), true);
@@ -227,13 +224,9 @@ impl Cursor {
                     }
                 };
 
-                for data in response
-                    .responses
-                    .into_iter()
-                    .flat_map(|topic| topic.partitions)
-                {
+                for data in response {
                     // A batch that exceeds the limit is returned only for the first partition of a fetch.
-                    let size = data.records.as_ref().map_or(0, |records| records.len());
+                    let size = data.batches.len();
                     self.is_cautious |= size == 0 || size > FETCH_BYTES as usize;
                     self.scan(data, &filter, share, page).await;
                 }
@@ -314,17 +307,11 @@ impl Cursor {
     }
 
     /// Adds up to `share` of a partition's matching records to the page.
-    async fn scan(
-        &mut self,
-        data: PartitionData,
-        filter: &Filter,
-        share: usize,
-        page: &mut MessagePage,
-    ) {
-        let partition = data.partition_index;
+    async fn scan(&mut self, data: Fetched, filter: &Filter, share: usize, page: &mut MessagePage) {
+        let partition = data.partition;
         if let Err(failure) = check(data.error_code, &format!("partition {partition}"), None) {
             // The next page corrects the position.
-            if data.error_code != ResponseError::OffsetOutOfRange.code() {
+            if !data.is_out_of_range() {
                 page.warning = Some(failure.error.message);
             }
             return;
@@ -341,7 +328,7 @@ impl Cursor {
         let scanned = spawn_blocking(move || {
             let mut messages = Vec::new();
             let mut scanned = 0;
-            let outcome = visit_records(&data.records.unwrap_or_default(), &mut next, |record| {
+            let outcome = visit_records(&data.batches, &mut next, |record| {
                 let has_space = messages.len() < share && space > 0;
                 scanned += u64::from(has_space);
                 if has_space && filter.matches(record) {

@@ -10,8 +10,8 @@ use super::series::{Metric, Unit};
 use super::state::{Scope, State};
 use super::{metrics, topics};
 use crate::clock;
-use crate::commands::raft::leader;
 use crate::commands::{events, txn};
+use crate::diagnosis::raft::leader;
 use crate::output::{Tone, bytes, duration_ms};
 
 /// One kind of page.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use chronik_admin::v1::{LatencyBucket, NodeRow, NodeStatus};
 
 use super::data::Data;
-use crate::commands::raft;
+use crate::diagnosis::raft;
 use crate::output::bytes;
 
 /// What is measured.

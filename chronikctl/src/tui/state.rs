@@ -21,11 +21,11 @@ use super::replay::ReplayControl;
 use super::screens::{self, Screen};
 use super::series::History;
 use super::trend::Trends;
-use crate::commands::position::LogPosition;
 use crate::commands::rebalance::status;
 use crate::commands::rebalance::tracker::RateTracker;
 use crate::mutate::Proposal;
 use crate::output::Tone;
+use crate::records::LogPosition;
 
 /// Settings that are fixed until the context is switched.
 #[derive(Clone, Debug, Default)]

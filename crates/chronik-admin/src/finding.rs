@@ -69,6 +69,7 @@ finding_codes! {
     NodeNotReady = "NODE_NOT_READY", Warning, "if it stays so, see docs/runbooks/cold-start.md";
     NodesMissing = "NODES_MISSING", Warning;
     PeerUnreachable = "PEER_UNREACHABLE", Warning;
+    UnreachableFromHere = "UNREACHABLE_FROM_HERE", Warning, "if the broker is running, check its advertised listener, and the network and the firewall on the way to it";
     ThreadFrozen = "THREAD_FROZEN", Critical, "restart the node, and report a bug unless its machine was swapping (docs/half-failed-nodes.md)";
     LargePacketsLost = "LARGE_PACKETS_LOST", Critical, "make the MTU of these machines fit the network between them (docs/half-failed-nodes.md)";
     NameNotResolved = "NAME_NOT_RESOLVED", Critical, "check the host name and the name servers in /etc/resolv.conf (docs/half-failed-nodes.md)";
@@ -103,6 +104,7 @@ finding_codes! {
     LowReplicationFactor = "LOW_REPLICATION_FACTOR", Note;
     Reassigning = "REASSIGNING", Note;
     ReassignmentStalled = "REASSIGNMENT_STALLED", Warning;
+    LeftoverThrottle = "LEFTOVER_THROTTLE", Warning, "remove these settings: they slow down every replica that has to catch up";
 
     // Zones.
     ZoneLossNotTolerated = "ZONE_LOSS_NOT_TOLERATED", Warning;
@@ -115,6 +117,7 @@ finding_codes! {
     DiskFull = "DISK_FULL", Critical, "free space or grow the disk; see docs/runbooks/disk-full.md";
     DiskUsageHigh = "DISK_USAGE_HIGH", Warning, "reduce the retention of large topics, or add disk space";
     DiskStalled = "DISK_STALLED", Critical, "check the disk and the kernel's log on that machine (docs/half-failed-nodes.md)";
+    LogDirOffline = "LOG_DIR_OFFLINE", Critical, "check the disk and the broker's log, and restart the broker when the disk works again";
     DiskSlow = "DISK_SLOW", Warning, "check what else uses that disk";
     IoTimeouts = "IO_TIMEOUTS", Warning, "check its disk; see docs/runbooks/high-latency.md";
     Damaged = "DAMAGED", Critical;
@@ -146,6 +149,9 @@ finding_codes! {
     NoActiveMembers = "NO_ACTIVE_MEMBERS", Note;
     ConsumerStalled = "CONSUMER_STALLED", Warning;
     OffsetOutOfRange = "OFFSET_OUT_OF_RANGE", Critical;
+
+    // Transactions.
+    HangingTransaction = "HANGING_TRANSACTION", Critical, "consumers that read only committed records cannot get past it until it is aborted";
 
     // Security.
     InsecurePort = "INSECURE_PORT", Warning, "secure the cluster as in docs/security.md, then remove `security.insecure`";

@@ -89,29 +89,6 @@ pub(super) fn stop(pids: &[u32]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Finds the server binary: the given one, else next to this program, else on the PATH.
-pub(crate) fn server_program(session: &Session, named: Option<&Path>) -> Result<PathBuf, Failure> {
-    if let Some(program) = named {
-        // Nodes start in their own working directories.
-        return std::path::absolute(program).map_err(|error| {
-            Failure::usage(format!("cannot find {}: {error}", program.display()))
-        });
-    }
-
-    let own = std::env::current_exe().ok();
-    let beside = own.as_deref().and_then(Path::parent).map(Path::to_path_buf);
-    let places = beside
-        .into_iter()
-        .chain(session.settings.paths.programs.iter().cloned());
-    let mut found = places
-        .map(|place| place.join("chronik-server"))
-        .filter(|file| file.is_file());
-    found.next().ok_or_else(|| {
-        Failure::usage("chronik-server was not found next to chronikctl or on the PATH")
-            .hint("pass its path with --program FILE")
-    })
-}
-
 impl ClusterArgs {
     pub(super) fn directory(&self, session: &Session) -> PathBuf {
         self.dir

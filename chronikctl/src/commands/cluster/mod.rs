@@ -15,7 +15,7 @@ use crate::commands::{CommandOutput, health, status};
 use crate::exit::Failure;
 use crate::session::Session;
 
-pub(crate) use local::{LocalCluster, server_program};
+pub(crate) use local::LocalCluster;
 pub(crate) use rolling_restart::RollingRestart;
 
 #[derive(Debug, Subcommand)]

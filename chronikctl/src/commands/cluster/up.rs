@@ -80,7 +80,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         Some(known) => known.nodes.iter().map(LocalNode::listeners).collect(),
         None => free_listeners(args.nodes)?,
     };
-    let program = local::server_program(session, args.program.as_deref())?;
+    let program = config::server_program(&session.settings.paths, args.program.as_deref())?;
     let mut options = ChronikOptions::with_server_defaults(program, &directory);
     let security = if is_secure {
         Some(secure::open(&directory).map_err(start_failure)?)

@@ -4,25 +4,20 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
-use chronik_client::{AbortedBatches, complete_batches, millis, requests};
+use chronik_client::complete_batches;
 use chronik_records::RecordsError;
-use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::FetchRequest;
-use kafka_protocol::messages::fetch_response::PartitionData;
 use tokio::time::sleep;
 
 use super::Args;
-use super::isolation::Isolation;
 use super::render::{Renderer, readable};
-use crate::commands::position::{LogPosition, ResolvedOffset};
 use crate::commands::topic::{
     EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, require_offsets,
 };
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{FetchedRecord, Kafka, check, decode_records, is_retriable};
 use crate::output::{note, plural, print_bytes};
+use crate::records::{Fetch, Fetched, Isolation, LogPosition, ResolvedOffset};
 
-pub(crate) const FETCH: i16 = 11;
 const FETCH_BYTES: i32 = 1 << 20;
 /// Maximum fetch wait when only one broker is polled.
 const WAIT: Duration = Duration::from_millis(500);
@@ -30,19 +25,6 @@ const WAIT: Duration = Duration::from_millis(500);
 const SHORT_WAIT: Duration = Duration::from_millis(50);
 /// Retry interval while no partition has a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Builds a fetch of up to `partition_bytes` from each of these offsets.
-pub(crate) fn fetch_request(
-    topic: &str,
-    offsets: &Offsets,
-    wait: Duration,
-    partition_bytes: i32,
-) -> FetchRequest {
-    requests::fetch(topic, offsets.clone(), partition_bytes)
-        .with_max_wait_ms(millis(wait))
-        .with_min_bytes(1)
-        .with_max_bytes(partition_bytes * 16)
-}
 
 pub(super) struct Reader<'a> {
     args: &'a Args,
@@ -242,22 +224,25 @@ impl<'a> Reader<'a> {
             let wanted = partitions
                 .iter()
                 .map(|partition| (*partition, self.next[partition]));
-            let request = fetch_request(&args.topic, &wanted.collect(), wait, FETCH_BYTES)
-                .with_isolation_level(args.isolation as i8);
-            let response = match kafka.call(leader, FETCH, &request).await {
-                Err(failure) if failure.error.retryable => continue,
-                response => response?,
+            let fetch = Fetch {
+                topic: &args.topic,
+                offsets: wanted.collect(),
+                wait,
+                partition_bytes: FETCH_BYTES,
+                isolation: args.isolation,
             };
-            check(response.error_code, &args.topic, None)?;
+            let fetched = match fetch.send(kafka, leader).await {
+                Err(failure) if failure.error.retryable => continue,
+                fetched => fetched?,
+            };
 
-            let topics = response.responses.into_iter();
-            for data in topics.flat_map(|topic| topic.partitions) {
-                let partition = data.partition_index;
+            for data in fetched {
+                let partition = data.partition;
                 let code = data.error_code;
                 if !partitions.contains(&partition) {
                     continue;
                 }
-                if code == ResponseError::OffsetOutOfRange.code() {
+                if data.is_out_of_range() {
                     self.skip_deleted(kafka, partition).await?;
                 } else if !is_retriable(code) {
                     self.print_records(data)?;
@@ -297,20 +282,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Prints a partition's fetched records one batch at a time: a whole fetch can decompress to gigabytes.
-    fn print_records(&mut self, data: PartitionData) -> Result<(), Failure> {
-        let partition = data.partition_index;
+    fn print_records(&mut self, data: Fetched) -> Result<(), Failure> {
+        let partition = data.partition;
         let what = format!("{}/{partition}", self.args.topic);
         check(data.error_code, &what, None)?;
         let invalid =
             |error: RecordsError| Failure::new(Code::Internal, format!("{what}: {error}"));
-        let mut aborted = Vec::new();
         if self.args.isolation == Isolation::ReadCommitted {
             self.stop_at_open_transaction(partition, data.last_stable_offset);
-            aborted = data.aborted_transactions.unwrap_or_default();
         }
 
-        let mut aborted = AbortedBatches::new(aborted);
-        let batches = data.records.unwrap_or_default();
+        let mut aborted = data.aborted;
+        let batches = data.batches;
         for batch in complete_batches(&batches) {
             if self.is_satisfied() {
                 break;

@@ -8,10 +8,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::clock;
-use crate::commands::field::{Field, encode_hex};
 use crate::exit::Failure;
 use crate::kafka::FetchedRecord;
 use crate::output::{Format, LAYOUT, escape};
+use crate::records::{Field, encode_hex};
 
 /// One record in JSON, as `produce --json` reads it.
 #[derive(Serialize, JsonSchema)]

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_admin::v1::{LeaderChanged, LogSummary, RaftGroup, RaftView};
 use chronik_admin::{FindingCode, LogCode, Persistence};
 
-use super::Problem;
 use super::evidence::{Evidence, NodeEvidence};
 use super::outage::Outage;
 use super::security::check_security;
 use crate::clock;
 use crate::commands::check;
-use crate::commands::explain::{self, Cause, Subject};
-use crate::commands::raft::{evidence, leader};
+use crate::commands::explain::{self, Subject};
+use crate::diagnosis::Finding;
+use crate::diagnosis::raft::{evidence, leader};
 use crate::direct;
 use crate::output::{bytes, duration_ms, operand, plural};
 
@@ -42,13 +42,13 @@ const MANY_EVENTS: u64 = 5;
 const TIMEOUTS: &str = "chronik_io_timeouts_total";
 
 /// Returns all problems and informational findings.
-pub(super) fn examine(evidence: &Evidence) -> Vec<Problem> {
+pub(super) fn examine(evidence: &Evidence) -> Vec<Finding> {
     let mut outage = Outage::of(&evidence.view, &evidence.direct);
     let mut causes = check_raft_groups(evidence, &mut outage);
     causes.extend(check_nodes(evidence, &mut outage));
     causes.extend(check_reassignments(evidence, &mut outage));
 
-    let checks: [fn(&Evidence) -> Vec<Cause>; _] = [
+    let checks: [fn(&Evidence) -> Vec<Finding>; _] = [
         find_separate_clusters,
         find_two_replica_partitions,
         check_memory_limits,
@@ -68,12 +68,12 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Problem> {
     }
 
     let mut problems = outage.into_problems();
-    problems.extend(causes.into_iter().map(Problem::from));
+    problems.extend(causes);
     problems
 }
 
 /// Reports the same causes as `explain node`, except those that the outage and the Raft groups report.
-fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
+fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Finding> {
     let view = &evidence.view;
     let mut causes = Vec::new();
     let all = view
@@ -107,10 +107,10 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     ];
 
     for reason in all.filter(|reason| from_health.contains(&FindingCode::from_name(&reason.code))) {
-        causes.push(Cause::from(reason).with(reason.items.clone()));
+        causes.push(Finding::from(reason).with(reason.items.clone()));
     }
     if view.cluster_id.is_empty() {
-        let cause = Cause::new(
+        let cause = Finding::new(
             FindingCode::NoCluster,
             "the queried node has not joined a cluster",
         );
@@ -139,13 +139,13 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         causes.extend(fills.map(|disk| {
             let free = bytes(disk.available_bytes);
             let message = format!("node {}: disk is {} % full", row.node_id, disk.used_percent);
-            Cause::new(FindingCode::DiskUsageHigh, message)
+            Finding::new(FindingCode::DiskUsageHigh, message)
                 .with([format!("{free} free in {}", disk.path)])
         }));
     }
 
     if outage.stops_the_cluster() {
-        let is_symptom = |cause: &mut Cause| {
+        let is_symptom = |cause: &mut Finding| {
             [FindingCode::NodeNotReady, FindingCode::NoCluster].contains(&cause.kind())
         };
         causes
@@ -157,7 +157,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Cause> {
 }
 
 /// A WAL without space is evidence of the node's full disk, or a finding if the disk's usage does not show it.
-fn add_full_wal(of: &Evidence, node: u64, causes: &mut Vec<Cause>) {
+fn add_full_wal(of: &Evidence, node: u64, causes: &mut Vec<Finding>) {
     let own = of.nodes.get(&node);
     if own.is_none_or(|own| own.metric("chronik_wal_disk_full") <= 0.0) {
         return;
@@ -170,14 +170,14 @@ fn add_full_wal(of: &Evidence, node: u64, causes: &mut Vec<Cause>) {
     {
         Some(full) => full.evidence.push(message),
         None => causes.push(
-            Cause::new(FindingCode::DiskFull, message)
+            Finding::new(FindingCode::DiskFull, message)
                 .next(format!("chronikctl node describe {node}")),
         ),
     }
 }
 
 /// Returns one finding per kind of problem that the outage does not explain, regardless of the number of groups.
-fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
+fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Finding> {
     let mut own: BTreeMap<&str, Vec<&RaftGroup>> = BTreeMap::new();
     let mut explained = own.clone();
     for group in &of.raft.groups {
@@ -221,7 +221,7 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             lines.map(move |line| format!("{}: {line}", group.name))
         });
         let first = &groups[0].name;
-        let cause = Cause::reported(problem, format!("{count} {what}")).with(shown);
+        let cause = Finding::reported(problem, format!("{count} {what}")).with(shown);
         let next = format!("chronikctl explain partition {}", operand(first));
         match code {
             FindingCode::MajorityLost => explain::remedy_for_lost_majority(cause, first),
@@ -237,18 +237,18 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     own.into_iter().map(cause).collect()
 }
 
-fn find_separate_clusters(of: &Evidence) -> Vec<Cause> {
+fn find_separate_clusters(of: &Evidence) -> Vec<Finding> {
     let Some(health) = &of.view.health else {
         return Vec::new();
     };
     let Some(reason) = direct::find_separate_clusters(&of.direct, health) else {
         return Vec::new();
     };
-    vec![Cause::from(&reason).with(reason.items)]
+    vec![Finding::from(&reason).with(reason.items)]
 }
 
 /// Finds processes that are close to the limit of their cgroup, however much memory their machine has left.
-fn check_memory_limits(of: &Evidence) -> Vec<Cause> {
+fn check_memory_limits(of: &Evidence) -> Vec<Finding> {
     let mut causes = Vec::new();
     for status in of.view.nodes.iter().filter_map(|row| row.status.as_ref()) {
         let node = status.node_id;
@@ -268,7 +268,7 @@ fn check_memory_limits(of: &Evidence) -> Vec<Cause> {
             "node {node} uses {used} of its memory limit of {}",
             bytes(limit)
         );
-        let cause = Cause::new(FindingCode::MemoryLow, message);
+        let cause = Finding::new(FindingCode::MemoryLow, message);
         causes.push(cause.advise("raise the limit; see docs/runbooks/out-of-memory.md"));
     }
 
@@ -276,7 +276,7 @@ fn check_memory_limits(of: &Evidence) -> Vec<Cause> {
 }
 
 /// Partitions that stop when either of their two nodes does, although the cluster has a node for a third replica.
-fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
+fn find_two_replica_partitions(of: &Evidence) -> Vec<Finding> {
     // A group has one view for each of its replicas; only the names of partitions contain a slash.
     let found: Vec<&RaftGroup> = of
         .raft
@@ -311,14 +311,14 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
     });
 
     vec![
-        Cause::new(FindingCode::TwoReplicas, message)
+        Finding::new(FindingCode::TwoReplicas, message)
             .with(examples)
             .next(next.unwrap_or_default()),
     ]
 }
 
 /// Finds states that are inconsistent, whichever node is right.
-fn check_invariants(of: &Evidence) -> Vec<Cause> {
+fn check_invariants(of: &Evidence) -> Vec<Finding> {
     let later: BTreeMap<u64, &RaftGroup> = of
         .later
         .groups
@@ -345,7 +345,7 @@ fn check_invariants(of: &Evidence) -> Vec<Cause> {
 }
 
 /// Finds a reachable replica that has not seen a term that began long ago.
-fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
+fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Finding> {
     let since_ms = leader.since_ms?;
     let newest_term = leader.term?;
     if since_ms < TERM_PROPAGATION_MS {
@@ -367,12 +367,12 @@ fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
         leader.node_id,
         duration_ms(since_ms)
     );
-    let cause = Cause::new(FindingCode::StaleTerm, message).with([newest, known]);
+    let cause = Finding::new(FindingCode::StaleTerm, message).with([newest, known]);
     Some(cause.next(format!("chronikctl raft status --group={name}")))
 }
 
 /// Checks that entries committed in the first sample are in the leader's log in the second, if the leader is unchanged.
-fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Cause> {
+fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Finding> {
     let old = leader(before)?;
     let new = leader(now)?;
     if (old.node_id, old.term) != (new.node_id, new.term) {
@@ -392,13 +392,13 @@ fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Caus
         "node {} is leader in term {term} and its log ends at {last}",
         new.node_id
     );
-    let cause = Cause::new(FindingCode::CommitBeyondLeader, message).with([detail, has]);
+    let cause = Finding::new(FindingCode::CommitBeyondLeader, message).with([detail, has]);
 
     Some(cause.next("chronikctl bundle create"))
 }
 
 /// Finds a leader that still counts a stale incarnation of a node as a member.
-fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
+fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -> Option<Finding> {
     let incarnations = of.view.nodes.iter().filter_map(|row| row.status.as_ref());
     let incarnations: BTreeMap<u64, u64> = incarnations
         .map(|status| (status.node_id, status.incarnation))
@@ -417,11 +417,11 @@ fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -
         "the replica belongs to incarnation {} of node {node}, which is now at incarnation {}",
         stale.incarnation, incarnations[&node]
     );
-    let cause = Cause::new(FindingCode::StaleIncarnation, message).with([detail]);
+    let cause = Finding::new(FindingCode::StaleIncarnation, message).with([detail]);
     Some(cause.next(format!("chronikctl wait caught-up {}", operand(name))))
 }
 
-fn check_elections(of: &Evidence) -> Vec<Cause> {
+fn check_elections(of: &Evidence) -> Vec<Finding> {
     let changes = &of.history.changes;
     let statuses = || of.view.nodes.iter().filter_map(|row| row.status.as_ref());
     let times = changes.iter().map(|change| change.at_ms);
@@ -464,20 +464,20 @@ fn check_elections(of: &Evidence) -> Vec<Cause> {
         )
     });
     debug_assert!(!times.is_empty());
-    let cause = Cause::new(FindingCode::ElectionStorm, message).with(shown);
+    let cause = Finding::new(FindingCode::ElectionStorm, message).with(shown);
     vec![cause.next(format!("chronikctl raft history --group={first}"))]
 }
 
-fn check_clocks(of: &Evidence) -> Vec<Cause> {
+fn check_clocks(of: &Evidence) -> Vec<Finding> {
     let (skew_ms, message) = check::max_clock_skew(&of.clocks);
     if skew_ms < MAX_CLOCK_SKEW_MS {
         return Vec::new();
     }
-    let cause = Cause::new(FindingCode::ClockSkew, message);
+    let cause = Finding::new(FindingCode::ClockSkew, message);
     vec![cause.next("chronikctl status --extra")]
 }
 
-fn check_configs(of: &Evidence) -> Vec<Cause> {
+fn check_configs(of: &Evidence) -> Vec<Finding> {
     let differs = of.configs.settings.iter().filter(|setting| setting.differs);
     let differs: Vec<_> = differs.collect();
     if differs.is_empty() {
@@ -493,7 +493,7 @@ fn check_configs(of: &Evidence) -> Vec<Cause> {
         format!("{}: {}", setting.name, values.join(", "))
     });
 
-    let cause = Cause::new(
+    let cause = Finding::new(
         FindingCode::ConfigsDiffer,
         format!("{count} should be the same on all nodes"),
     );
@@ -501,7 +501,7 @@ fn check_configs(of: &Evidence) -> Vec<Cause> {
 }
 
 /// Members that would form a cluster of their own if they were started with an empty data directory.
-fn find_nodes_without_join_address(of: &Evidence) -> Vec<Cause> {
+fn find_nodes_without_join_address(of: &Evidence) -> Vec<Finding> {
     let setting = |name: &str, node: u64| {
         let mut settings = of.configs.settings.iter();
         let setting = settings.find(|setting| setting.name == name)?;
@@ -518,7 +518,7 @@ fn find_nodes_without_join_address(of: &Evidence) -> Vec<Cause> {
             let message = format!(
                 "node {node} would form a new, empty cluster if it lost its data directory"
             );
-            Some(Cause::new(FindingCode::NoJoinAddress, message)
+            Some(Finding::new(FindingCode::NoJoinAddress, message)
                 .with(["its configuration names no other node".to_owned()])
                 .advise(format!("add to the [cluster] section of node {node} and restart it: join = {addresses:?}")))
         } else {
@@ -529,7 +529,7 @@ fn find_nodes_without_join_address(of: &Evidence) -> Vec<Cause> {
     nodes.filter_map(cause).collect()
 }
 
-fn check_versions(of: &Evidence) -> Vec<Cause> {
+fn check_versions(of: &Evidence) -> Vec<Finding> {
     let statuses = of.view.nodes.iter().filter_map(|row| row.status.as_ref());
     let versions: BTreeMap<u64, &str> = statuses
         .map(|status| (status.node_id, status.version.as_str()))
@@ -541,14 +541,14 @@ fn check_versions(of: &Evidence) -> Vec<Cause> {
 
     let shown = versions.iter();
     let shown = shown.map(|(node, version)| format!("node {node} runs {version}"));
-    let cause = Cause::new(
+    let cause = Finding::new(
         FindingCode::VersionsDiffer,
         "the nodes run different versions",
     );
     vec![cause.with(shown).next("chronikctl version --nodes")]
 }
 
-fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
+fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Finding> {
     let mut causes = Vec::new();
     for operation in &of.operations.operations {
         let id = operation.operation_id;
@@ -561,7 +561,7 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
         let all = operation.partitions;
         if stuck.is_empty() {
             let message = format!("operation {id} is in progress: {done}/{all} partitions");
-            let cause = Cause::new(FindingCode::Reassigning, message);
+            let cause = Finding::new(FindingCode::Reassigning, message);
             causes.push(cause.next(format!("chronikctl rebalance wait {id}")));
             continue;
         }
@@ -573,7 +573,7 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
             "{} of operation {id} stalled",
             plural(stuck.len() as u64, "reassignment")
         );
-        let cause = Cause::new(FindingCode::ReassignmentStalled, message).with(shown);
+        let cause = Finding::new(FindingCode::ReassignmentStalled, message).with(shown);
         if stuck
             .iter()
             .all(|reassignment| outage.explains_wait(reassignment))
@@ -587,7 +587,7 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Cause> {
     causes
 }
 
-fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
+fn check_consumer_groups(of: &Evidence) -> Vec<Finding> {
     let mut causes = Vec::new();
     for group in &of.lags.groups {
         let name = &group.group;
@@ -597,7 +597,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
             let message = format!(
                 "consumer group {name} missed records: they were deleted from {partitions} before it consumed them"
             );
-            causes.push(Cause::new(FindingCode::OffsetOutOfRange, message).next(next.clone()));
+            causes.push(Finding::new(FindingCode::OffsetOutOfRange, message).next(next.clone()));
         }
 
         if group.beyond_end > 0 {
@@ -605,7 +605,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
             let message = format!(
                 "consumer group {name} may skip records: its committed offsets are beyond the end of {partitions}"
             );
-            causes.push(Cause::new(FindingCode::OffsetOutOfRange, message).next(next.clone()));
+            causes.push(Finding::new(FindingCode::OffsetOutOfRange, message).next(next.clone()));
         }
 
         if group.members == 0 && group.lag > 0 {
@@ -613,7 +613,7 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
                 "consumer group {name} has no active members and lags by {} records",
                 group.lag
             );
-            causes.push(Cause::new(FindingCode::NoActiveMembers, message).next(next));
+            causes.push(Finding::new(FindingCode::NoActiveMembers, message).next(next));
         }
     }
 
@@ -621,14 +621,14 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
 }
 
 /// Checks the processes and their machines, using their own metrics and logs.
-fn check_processes(of: &Evidence) -> Vec<Cause> {
+fn check_processes(of: &Evidence) -> Vec<Finding> {
     let nodes = of.nodes.iter();
     nodes
         .flat_map(|(node, own)| check_process(*node, own))
         .collect()
 }
 
-fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
+fn check_process(node: u64, own: &NodeEvidence) -> Vec<Finding> {
     let mut causes = Vec::new();
     let system = &own.system;
     if percent(system.open_files, system.open_files_limit) >= FILES_NEAR_LIMIT_PERCENT {
@@ -636,7 +636,7 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
             "node {node} has {} of {} files open",
             system.open_files, system.open_files_limit
         );
-        let cause = Cause::new(FindingCode::FilesNearLimit, message);
+        let cause = Finding::new(FindingCode::FilesNearLimit, message);
         causes.push(cause);
     }
 
@@ -645,7 +645,7 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
         let left = bytes(system.memory_available_bytes);
         let message = format!("the machine of node {node} has {left} of memory left");
         causes.push(
-            Cause::new(FindingCode::MemoryLow, message)
+            Finding::new(FindingCode::MemoryLow, message)
                 .next(format!("chronikctl node describe {node}")),
         );
     }
@@ -656,14 +656,14 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
     if slow_s >= WRITES_SLOW_S && (writes >= WRITES_MIN || total_s >= WRITES_TOTAL_MIN_S) {
         let slow = duration_ms((slow_s * 1e3) as u64);
         let message = format!("node {node} has a p99 fsync latency of {slow} since it started");
-        let cause = Cause::new(FindingCode::DiskSlow, message);
+        let cause = Finding::new(FindingCode::DiskSlow, message);
         causes.push(cause.next("chronikctl status"));
     }
 
     let timeouts = count_disk_timeouts(own);
     if timeouts > 0.0 {
         let message = format!("node {node} had {timeouts} disk timeouts since it started");
-        let cause = Cause::new(FindingCode::IoTimeouts, message);
+        let cause = Finding::new(FindingCode::IoTimeouts, message);
         causes.push(cause);
     }
 
@@ -687,7 +687,7 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
         }
 
         let shown = summaries.into_iter().take(MAX_EXAMPLES).map(describe_log);
-        let cause = Cause::new(code, message).with(shown);
+        let cause = Finding::new(code, message).with(shown);
         let cause = cause.advise(advice.join("; "));
         causes.push(cause.next(format!("chronikctl api get node/log-digest node_id={node}")));
     }
@@ -696,7 +696,7 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
 }
 
 /// Returns one note for the traces that failovers and restarts leave in logs and counters.
-fn summarize_past_events(of: &Evidence) -> Option<Cause> {
+fn summarize_past_events(of: &Evidence) -> Option<Finding> {
     let mut lines = Vec::new();
     for (node, own) in &of.nodes {
         // The digest lists the most recent message first.
@@ -718,7 +718,7 @@ fn summarize_past_events(of: &Evidence) -> Option<Cause> {
         return None;
     }
 
-    let cause = Cause::new(
+    let cause = Finding::new(
         FindingCode::PastEvents,
         "the nodes recorded earlier failovers, warnings or timeouts",
     );

@@ -17,8 +17,8 @@ use serde::Serialize;
 
 use crate::args::duration;
 use crate::commands::bundle;
-use crate::commands::explain::Cause;
 use crate::config::Settings;
+use crate::diagnosis::{Consequence, Finding};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Rows, Tone, plural};
 use crate::session::Session;
@@ -40,40 +40,17 @@ pub(crate) struct Diagnosis {
     /// When the data was collected.
     taken_at: String,
     /// Most severe first.
-    findings: Vec<Finding>,
+    findings: Vec<NumberedFinding>,
     /// Data that could not be examined, and why.
     gaps: Vec<Gap>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Finding {
+struct NumberedFinding {
     number: usize,
     severity: Severity,
     #[serde(flatten)]
-    problem: Problem,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct Problem {
-    #[serde(flatten)]
-    cause: Cause,
-    /// The symptoms that this cause explains; they are not findings of their own.
-    consequences: Vec<Consequence>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct Consequence {
-    code: String,
-    message: String,
-}
-
-impl From<Cause> for Problem {
-    fn from(cause: Cause) -> Problem {
-        Problem {
-            cause,
-            consequences: Vec::new(),
-        }
-    }
+    problem: Finding,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -109,13 +86,13 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 /// Builds the diagnosis from the collected evidence.
 pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> Report {
     let mut problems = examine::examine(evidence);
-    problems.sort_by_key(|problem| problem.cause.kind().severity());
+    problems.sort_by_key(|problem| problem.severity());
     let numbered = problems.into_iter().zip(1..);
     let findings = numbered.map(|(mut problem, number)| {
-        problem.cause.next = settings.with_cluster_flags(&problem.cause.next);
-        Finding {
+        problem.next = settings.with_cluster_flags(&problem.next);
+        NumberedFinding {
             number,
-            severity: problem.cause.kind().severity(),
+            severity: problem.severity(),
             problem,
         }
     });
@@ -164,14 +141,11 @@ pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> 
     report
 }
 
-fn lines(finding: &Finding) -> Vec<(Tone, String)> {
-    let Finding {
+fn lines(finding: &NumberedFinding) -> Vec<(Tone, String)> {
+    let NumberedFinding {
         number,
         severity,
-        problem: Problem {
-            cause,
-            consequences,
-        },
+        problem: cause,
     } = finding;
 
     let (tone, word) = match severity {
@@ -182,9 +156,12 @@ fn lines(finding: &Finding) -> Vec<(Tone, String)> {
     let first = format!("{number}. {word} {}: {}", cause.code, cause.message);
     let evidence = cause.evidence.iter();
     let evidence = evidence.map(|line| (Tone::Plain, format!("     {line}")));
-    let consequences = consequences.iter().map(|Consequence { code, message }| {
-        (Tone::Plain, format!("     causes {code}: {message}"))
-    });
+    let consequences = cause
+        .consequences
+        .iter()
+        .map(|Consequence { code, message }| {
+            (Tone::Plain, format!("     causes {code}: {message}"))
+        });
     let lines = std::iter::once((tone, first))
         .chain(evidence)
         .chain(consequences);

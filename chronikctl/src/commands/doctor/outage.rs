@@ -6,9 +6,9 @@ use chronik_admin::FindingCode;
 use chronik_admin::WaitCode;
 use chronik_admin::v1::{ClusterView, RaftGroup, ReassignmentProgress};
 
-use super::{Consequence, Problem};
-use crate::commands::explain::{self, Cause};
-use crate::commands::raft::leader;
+use crate::commands::explain;
+use crate::diagnosis::raft::leader;
+use crate::diagnosis::{Consequence, Finding, MAX_LAG_MS};
 use crate::direct::Statuses;
 use crate::output::nodes_are;
 use crate::quorum::{self, NO_QUORUM};
@@ -20,8 +20,8 @@ pub(super) struct Outage {
     /// A majority has lost its data, which explains every unavailable node and Raft group.
     has_only_copy: bool,
     /// The last cause receives the consequences.
-    causes: Vec<Cause>,
-    symptoms: Vec<Cause>,
+    causes: Vec<Finding>,
+    symptoms: Vec<Finding>,
 }
 
 impl Outage {
@@ -29,7 +29,7 @@ impl Outage {
         let rows = view.nodes.iter().filter(|row| row.status.is_none());
         let unreachable = rows.map(|row| row.node_id).collect();
         let has_lost_quorum = quorum::reported_loss(view).is_some();
-        let reported = |code| explain::find_reason(view, code).map(Cause::from);
+        let reported = |code| explain::find_reason(view, code).map(Finding::from);
         let only_copy = reported(FindingCode::OnlyCopy);
         let has_only_copy = only_copy.is_some();
         let foreign = only_copy.or_else(|| reported(FindingCode::OtherCluster));
@@ -70,7 +70,7 @@ impl Outage {
             FindingCode::UnderReplicated | FindingCode::UnderMinIsr => {
                 others.all(|peer| peer.in_sync)
             }
-            FindingCode::Lagging => others.all(|peer| peer.lag_ms <= explain::MAX_LAG_MS),
+            FindingCode::Lagging => others.all(|peer| peer.lag_ms <= MAX_LAG_MS),
             _ => return false,
         };
         self.has_only_copy || (is_affected && is_explained)
@@ -86,17 +86,13 @@ impl Outage {
     }
 
     /// Records a symptom that this outage explains.
-    pub(super) fn attribute(&mut self, symptom: Cause) {
+    pub(super) fn attribute(&mut self, symptom: Finding) {
         self.symptoms.push(symptom);
     }
 
-    pub(super) fn into_problems(self) -> Vec<Problem> {
-        let mut problems: Vec<Problem> = self.causes.into_iter().map(Problem::from).collect();
-        let Some(Problem {
-            cause,
-            consequences,
-        }) = problems.last_mut()
-        else {
+    pub(super) fn into_problems(self) -> Vec<Finding> {
+        let mut problems = self.causes;
+        let Some(cause) = problems.last_mut() else {
             return problems;
         };
 
@@ -110,7 +106,7 @@ impl Outage {
                     cause.next = symptom.next;
                 }
             }
-            consequences.push(Consequence {
+            cause.consequences.push(Consequence {
                 code: symptom.code,
                 message: symptom.message,
             });
@@ -121,7 +117,7 @@ impl Outage {
 }
 
 /// Returns a cause for each node that does not respond for a reason that its peers know.
-fn describe_half_failed_nodes(view: &ClusterView) -> Vec<Cause> {
+fn describe_half_failed_nodes(view: &ClusterView) -> Vec<Finding> {
     let rows = view.nodes.iter().filter(|row| row.status.is_none());
     rows.map(|row| explain::unreachable_cause(row, view))
         .filter(|cause| explain::HALF_FAILED.contains(&cause.kind()))
@@ -129,7 +125,12 @@ fn describe_half_failed_nodes(view: &ClusterView) -> Vec<Cause> {
 }
 
 /// Adds to the cause of an unreachable node that it is running, if it has responded to this machine.
-fn add_direct_response(cause: Cause, node: u64, view: &ClusterView, direct: &Statuses) -> Cause {
+fn add_direct_response(
+    cause: Finding,
+    node: u64,
+    view: &ClusterView,
+    direct: &Statuses,
+) -> Finding {
     let mut responses = direct.iter();
     let Some((address, status)) = responses.find(|(_, status)| {
         status.node_id == node
@@ -158,9 +159,9 @@ fn describe_down_nodes(
     view: &ClusterView,
     direct: &Statuses,
     is_quorum_lost: bool,
-) -> Option<Cause> {
+) -> Option<Finding> {
     let rows = view.nodes.iter().filter(|row| row.status.is_none());
-    let mut down: Vec<(u64, Cause)> = rows
+    let mut down: Vec<(u64, Finding)> = rows
         .map(|row| (row.node_id, explain::unreachable_cause(row, view)))
         .filter(|(_, cause)| cause.kind() == FindingCode::NodeUnreachable)
         .map(|(node, cause)| (node, add_direct_response(cause, node, view, direct)))
@@ -175,10 +176,10 @@ fn describe_down_nodes(
             let evidence = down.iter();
             let evidence =
                 evidence.map(|(node, own)| format!("node {node}: {}", own.evidence.join("; ")));
-            Cause::new(FindingCode::NodeUnreachable, "")
+            Finding::new(FindingCode::NodeUnreachable, "")
                 .with(evidence)
                 .advise("check the processes and the logs of these nodes")
         }
     };
-    Some(Cause { message, ..cause }.next(next))
+    Some(Finding { message, ..cause }.next(next))
 }

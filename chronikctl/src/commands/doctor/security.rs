@@ -6,13 +6,13 @@ use chronik_admin::v1::PortSecurity;
 use super::Evidence;
 use super::examine::MAX_EXAMPLES;
 use crate::clock;
-use crate::commands::explain::Cause;
+use crate::diagnosis::Finding;
 use crate::output::plural;
 
 const EXPIRY_WARNING_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 const STATUS: &str = "chronikctl security status";
 
-pub(super) fn check_security(of: &Evidence) -> Vec<Cause> {
+pub(super) fn check_security(of: &Evidence) -> Vec<Finding> {
     // The time of collection, so that a bundle gives the same findings later.
     let now_ms = clock::parse_rfc3339(&of.taken_at).unwrap_or_default();
     let expiry_within = |port: &PortSecurity, from_ms: u64, until_ms: u64| {
@@ -72,7 +72,7 @@ fn report_ports(
     code: FindingCode,
     problem: &str,
     describe: impl Fn(&PortSecurity) -> Option<String>,
-) -> Option<Cause> {
+) -> Option<Finding> {
     let mut lines = Vec::new();
     for node in &of.security.nodes {
         for port in &node.ports {
@@ -86,12 +86,12 @@ fn report_ports(
     if lines.is_empty() {
         None
     } else {
-        Some(Cause::new(code, message).with(lines.into_iter().take(MAX_EXAMPLES)))
+        Some(Finding::new(code, message).with(lines.into_iter().take(MAX_EXAMPLES)))
     }
 }
 
 /// ACLs are of use only where a Kafka listener authenticates its clients.
-fn check_authorization_mode(of: &Evidence) -> Option<Cause> {
+fn check_authorization_mode(of: &Evidence) -> Option<Finding> {
     // The mode is chosen when the cluster is formed.
     if of.view.cluster_id.is_empty() {
         return None;
@@ -104,7 +104,7 @@ fn check_authorization_mode(of: &Evidence) -> Option<Cause> {
             "the authorization mode is {mode}: every Kafka client that logs in may do everything"
         );
         Some(
-            Cause::new(FindingCode::AclsNotEnforced, message)
+            Finding::new(FindingCode::AclsNotEnforced, message)
                 .next("chronikctl security mode enforce --dry-run"),
         )
     } else {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use chronik_admin::FindingCode;
 use tokio::time::sleep;
 
-use super::{Cause, Explanation, render};
+use super::{Explanation, render};
 use crate::commands::group::describe::{self, GroupDescription, PartitionOffset};
+use crate::diagnosis::Finding;
 use crate::exit::Failure;
 use crate::output::{Report, plural};
 use crate::session::Session;
@@ -51,7 +52,7 @@ fn describe_lag(group: &GroupDescription) -> String {
     }
 }
 
-fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
+fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Finding> {
     let mut causes = Vec::new();
     let lagging = |position: &&PartitionOffset| position.lag.is_some_and(|lag| lag > 0);
     let lagging: Vec<&PartitionOffset> = after.partitions.iter().filter(lagging).collect();
@@ -60,7 +61,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     if after.members.is_empty() && !lagging.is_empty() {
         let records = describe_lag(after);
         causes.push(
-            Cause::new(
+            Finding::new(
                 FindingCode::NoActiveMembers,
                 format!("the group has no active members and lags by {records}"),
             )
@@ -72,19 +73,19 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         let message =
             "the group has no active members and no committed offsets, so its lag is unknown";
         let advice = "start its consumers; one that hangs is removed from the group after its max.poll.interval.ms";
-        causes.push(Cause::new(FindingCode::NoActiveMembers, message.to_owned()).advise(advice));
+        causes.push(Finding::new(FindingCode::NoActiveMembers, message.to_owned()).advise(advice));
     }
 
     if before.state == PREPARING_REBALANCE && after.state == PREPARING_REBALANCE {
         let message = "the group was rebalancing in both samples, and waits for a member to rejoin";
         let advice = "look for a member that has stopped polling; it holds up the rebalance for its max.poll.interval.ms";
-        causes.push(Cause::new(FindingCode::ConsumerStalled, message.to_owned()).advise(advice));
+        causes.push(Finding::new(FindingCode::ConsumerStalled, message.to_owned()).advise(advice));
     }
 
     let leaderless = after.partitions.iter().filter(|item| item.end.is_none());
     causes.extend(leaderless.map(|position| {
         let name = name(position);
-        Cause::new(
+        Finding::new(
             FindingCode::Leaderless,
             format!("{name} has no leader to read from"),
         )
@@ -97,7 +98,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             "records of {} were deleted before they were consumed",
             name(position)
         );
-        Cause::new(FindingCode::OffsetOutOfRange, message)
+        Finding::new(FindingCode::OffsetOutOfRange, message)
             .with([format!(
                 "committed offset {} is below the log start offset",
                 position.committed.unwrap_or_default()
@@ -118,7 +119,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             name(position)
         );
         causes.push(
-            Cause::new(FindingCode::OffsetOutOfRange, message).next(format!(
+            Finding::new(FindingCode::OffsetOutOfRange, message).next(format!(
                 "chronikctl group seek {} --topic {} --partition {} --to {end}",
                 after.group, position.topic, position.partition
             )),
@@ -151,7 +152,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         let partitions = plural(stalled.len() as u64, "partition");
         let message =
             format!("committed offsets in {partitions} did not advance between two samples");
-        let cause = Cause::new(FindingCode::ConsumerStalled, message).with(evidence);
+        let cause = Finding::new(FindingCode::ConsumerStalled, message).with(evidence);
         causes.push(cause.next(format!("chronikctl group describe {}", after.group)));
     }
 

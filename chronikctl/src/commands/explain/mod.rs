@@ -13,13 +13,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::config::Settings;
+use crate::diagnosis::Finding;
 use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
-pub(crate) use node::{
-    DISK_FULL_PERCENT, HALF_FAILED, MAX_LAG_MS, Subject, node_causes, unreachable_cause,
-};
+pub(crate) use node::{DISK_FULL_PERCENT, HALF_FAILED, Subject, node_causes, unreachable_cause};
 pub(crate) use partition::{remedy_for_lost_data, remedy_for_lost_majority};
 
 #[derive(Debug, Subcommand)]
@@ -45,20 +44,7 @@ pub(crate) struct Explanation {
     /// The current state, as a sentence.
     state: String,
     /// Empty if there is no problem.
-    causes: Vec<Cause>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-pub(crate) struct Cause {
-    pub(crate) code: String,
-    /// The cause, as a sentence.
-    pub(crate) message: String,
-    /// The evidence, one sentence per item.
-    pub(crate) evidence: Vec<String>,
-    /// What to do that no command does; may be empty.
-    pub(crate) advice: String,
-    /// The next command to run; may be empty.
-    pub(crate) next: String,
+    causes: Vec<Finding>,
 }
 
 pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Report, Failure> {
@@ -67,63 +53,6 @@ pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Report, 
         Explain::Node(args) => node::run(session, args).await,
         Explain::Group(args) => group::run(session, args).await,
         Explain::Operation(args) => operation::run(session, args).await,
-    }
-}
-
-impl Cause {
-    /// Creates a finding with the advice of its code.
-    pub(crate) fn new(code: FindingCode, message: impl Into<String>) -> Cause {
-        Cause::reported(code.name(), message).advise(code.advice())
-    }
-
-    /// Creates a finding that a node has reported, whose code this version may not know.
-    pub(crate) fn reported(code: &str, message: impl Into<String>) -> Cause {
-        Cause {
-            code: code.to_owned(),
-            message: message.into(),
-            evidence: Vec::new(),
-            advice: String::new(),
-            next: String::new(),
-        }
-    }
-
-    pub(crate) fn kind(&self) -> FindingCode {
-        FindingCode::from_name(&self.code)
-    }
-
-    pub(crate) fn with(mut self, evidence: impl IntoIterator<Item = String>) -> Cause {
-        self.evidence.extend(evidence);
-        self
-    }
-
-    pub(crate) fn next(mut self, command: impl Into<String>) -> Cause {
-        self.next = command.into();
-        self
-    }
-
-    pub(crate) fn advise(mut self, advice: impl Into<String>) -> Cause {
-        self.advice = advice.into();
-        self
-    }
-
-    /// Returns the advice and then the command, each on its own line so that the command can be copied.
-    pub(crate) fn remedy_lines(&self, indent: &str) -> Vec<(Tone, String)> {
-        let lines = [("->  ", &self.advice), ("$ ", &self.next)].into_iter();
-        let lines = lines.filter(|(_, text)| !text.is_empty());
-        let lines = lines.map(|(mark, text)| (Tone::Dim, format!("{indent}{mark}{text}")));
-        lines.collect()
-    }
-}
-
-impl From<&Reason> for Cause {
-    /// A node's hint is either a command or advice.
-    fn from(reason: &Reason) -> Cause {
-        let cause = Cause::reported(&reason.code, &reason.message);
-        if reason.hint.starts_with("chronikctl ") {
-            cause.next(&reason.hint)
-        } else {
-            cause.advise(&reason.hint)
-        }
     }
 }
 

@@ -3,9 +3,12 @@
 use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, Progress, RaftStatus};
 
-use super::{Cause, Explanation, find_reason, render};
+use super::{Explanation, find_reason, render};
 use crate::commands::node;
-use crate::commands::raft::{leader, status};
+use crate::commands::raft::status;
+use crate::diagnosis::Finding;
+use crate::diagnosis::MAX_LAG_MS;
+use crate::diagnosis::raft::leader;
 use crate::exit::Failure;
 use crate::output::{Report, bytes, duration_ms, plural};
 use crate::session::Session;
@@ -18,8 +21,6 @@ pub(crate) struct Args {
 
 /// The same threshold as in the health check.
 pub(crate) const DISK_FULL_PERCENT: u32 = 90;
-/// The same threshold as in the health check.
-pub(crate) const MAX_LAG_MS: u64 = 5_000;
 /// The findings about a node that runs, but cannot do its work.
 pub(crate) const HALF_FAILED: [FindingCode; 4] = [
     FindingCode::ThreadFrozen,
@@ -73,7 +74,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Ok(render(&session.settings, &view.cluster_id, explanation))
 }
 
-fn causes(row: &NodeRow, view: &ClusterView, groups: &RaftStatus) -> Vec<Cause> {
+fn causes(row: &NodeRow, view: &ClusterView, groups: &RaftStatus) -> Vec<Finding> {
     let mut causes = node_causes(row, view, Subject::Implied);
     causes.extend(out_of_sync(row, groups));
     causes.extend(lagging(row, groups));
@@ -81,14 +82,14 @@ fn causes(row: &NodeRow, view: &ClusterView, groups: &RaftStatus) -> Vec<Cause> 
 }
 
 /// Returns the causes that concern the node itself, independent of its Raft groups.
-pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView, subject: Subject) -> Vec<Cause> {
+pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView, subject: Subject) -> Vec<Finding> {
     let mut causes = match &row.status {
         None => vec![unreachable_cause(row, view)],
         Some(status) => self_reported_causes(status, view, subject),
     };
     if row.drained {
         let name = subject.name(row.node_id);
-        let cause = Cause::new(
+        let cause = Finding::new(
             FindingCode::Drained,
             format!("{name} is drained and is assigned no replicas"),
         );
@@ -104,7 +105,7 @@ pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView, subject: Subject) -
 }
 
 /// Says why a node has no status: it does not respond, has half failed, or belongs to another cluster.
-pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
+pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Finding {
     let node = row.node_id;
     let foreign = find_reason(view, FindingCode::OtherCluster);
     if let Some(reason) = foreign.filter(|reason| reason.items.contains(&node.to_string())) {
@@ -142,7 +143,7 @@ pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
         }
     }
 
-    let cause = Cause::new(
+    let cause = Finding::new(
         FindingCode::NodeUnreachable,
         format!("node {node} is unreachable"),
     );
@@ -151,7 +152,7 @@ pub(crate) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
 }
 
 /// Returns what the health check has found about one node under these codes.
-fn find_health_causes(view: &ClusterView, node: u64, codes: &[FindingCode]) -> Vec<Cause> {
+fn find_health_causes(view: &ClusterView, node: u64, codes: &[FindingCode]) -> Vec<Finding> {
     let Some(health) = &view.health else {
         return Vec::new();
     };
@@ -160,24 +161,24 @@ fn find_health_causes(view: &ClusterView, node: u64, codes: &[FindingCode]) -> V
     findings
         .filter(|reason| codes.contains(&FindingCode::from_name(&reason.code)))
         .filter(|reason| reason.items.contains(&node.to_string()))
-        .map(Cause::from)
+        .map(Finding::from)
         .collect()
 }
 
-fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subject) -> Vec<Cause> {
+fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subject) -> Vec<Finding> {
     let node = status.node_id;
     let name = subject.name(node);
     let mut causes = find_health_causes(view, node, &HALF_FAILED);
     causes.extend(find_health_causes(view, node, &ADVERTISED));
     if !status.ready {
-        let cause = Cause::new(FindingCode::NodeNotReady, format!("{name} is not ready"));
+        let cause = Finding::new(FindingCode::NodeNotReady, format!("{name} is not ready"));
         let cause = cause.with(status.reasons.iter().cloned());
         causes.push(cause.next("chronikctl wait healthy"));
     }
 
     if status.leaderless > 0 {
         let groups = plural(status.leaderless, "Raft group");
-        let cause = Cause::new(
+        let cause = Finding::new(
             FindingCode::Leaderless,
             format!("{name} has replicas of {groups} without a leader"),
         );
@@ -193,7 +194,7 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subjec
             Subject::Implied => format!("disk is {} % full", disk.used_percent),
             Subject::Named => format!("{name}: disk is {} % full", disk.used_percent),
         };
-        Cause::new(FindingCode::DiskFull, message)
+        Finding::new(FindingCode::DiskFull, message)
             .with([format!("{free} of {total} free in {}", disk.path)])
             .next(format!("chronikctl node describe {node}"))
     }));
@@ -208,7 +209,7 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subjec
     let cut_off = cut_off.filter(|peer| !peer.alive && is_reachable(peer.node_id));
     causes.extend(cut_off.map(|peer| {
         let other = peer.node_id;
-        Cause::new(
+        Finding::new(
             FindingCode::PeerUnreachable,
             format!("{name} cannot reach node {other}"),
         )
@@ -219,14 +220,14 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView, subject: Subjec
 }
 
 /// Reports the Raft groups whose leaders see this node as out of sync.
-fn out_of_sync(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
+fn out_of_sync(row: &NodeRow, groups: &RaftStatus) -> Option<Finding> {
     replica_cause(row, groups, FindingCode::OutOfSync, "out of sync", |own| {
         !own.in_sync
     })
 }
 
 /// Reports the replicas that `health` calls lagging although they have not left the ISR yet.
-fn lagging(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
+fn lagging(row: &NodeRow, groups: &RaftStatus) -> Option<Finding> {
     let lags = |own: &Progress| row.reachable && own.in_sync && own.lag_ms > MAX_LAG_MS;
     replica_cause(row, groups, FindingCode::Lagging, "lagging", lags)
 }
@@ -237,7 +238,7 @@ fn replica_cause(
     code: FindingCode,
     state: &str,
     is_affected: impl Fn(&Progress) -> bool,
-) -> Option<Cause> {
+) -> Option<Finding> {
     let affected = groups.groups.iter().filter_map(|group| {
         let progress = leader(group)?.progress.iter();
         let mut own = progress.filter(|peer| peer.node_id == row.node_id && is_affected(peer));
@@ -251,7 +252,7 @@ fn replica_cause(
         format!("its replica of {name} is {entries} entries behind")
     });
     let count = plural(affected.len() as u64, "replica");
-    let cause = Cause::new(code, format!("it has {count} {state}")).with(evidence);
+    let cause = Finding::new(code, format!("it has {count} {state}")).with(evidence);
     Some(cause.next(format!("chronikctl explain partition {}", first.0.name)))
 }
 

@@ -4,8 +4,9 @@ use chronik_admin::FindingCode;
 use chronik_admin::WaitCode;
 use chronik_admin::v1::ReassignmentProgress;
 
-use super::{Cause, Explanation, render};
+use super::{Explanation, render};
 use crate::commands::rebalance::{self, listed};
+use crate::diagnosis::Finding;
 use crate::exit::Failure;
 use crate::output::{Report, plural};
 use crate::session::Session;
@@ -37,7 +38,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 }
 
 /// Explains why a partition's reassignment is still in progress.
-pub(super) fn reassignment_cause(operation: u64, reassignment: &ReassignmentProgress) -> Cause {
+pub(super) fn reassignment_cause(operation: u64, reassignment: &ReassignmentProgress) -> Finding {
     let from = listed(&reassignment.from);
     let to = listed(&reassignment.to);
     let mut evidence = Vec::new();
@@ -56,7 +57,7 @@ pub(super) fn reassignment_cause(operation: u64, reassignment: &ReassignmentProg
         "{} is being reassigned from {from} to {to}",
         reassignment.group
     );
-    let cause = Cause::new(FindingCode::Reassigning, message).with(evidence);
+    let cause = Finding::new(FindingCode::Reassigning, message).with(evidence);
     add_next_step(
         cause,
         operation,
@@ -65,7 +66,7 @@ pub(super) fn reassignment_cause(operation: u64, reassignment: &ReassignmentProg
 }
 
 /// Waiting does not end a pause, nor a throttle that is lower than the write rate.
-fn add_next_step(cause: Cause, operation: u64, wait: Option<WaitCode>) -> Cause {
+fn add_next_step(cause: Finding, operation: u64, wait: Option<WaitCode>) -> Finding {
     if wait == Some(WaitCode::Paused) {
         cause.next(format!("chronikctl rebalance resume {operation}"))
     } else if wait == Some(WaitCode::Throttled) {
@@ -83,7 +84,7 @@ mod tests {
 
     #[test]
     fn the_next_step_removes_the_cause() {
-        let step = |wait| add_next_step(Cause::new(FindingCode::Reassigning, ""), 7, wait);
+        let step = |wait| add_next_step(Finding::new(FindingCode::Reassigning, ""), 7, wait);
         assert!(
             step(Some(WaitCode::Paused))
                 .next

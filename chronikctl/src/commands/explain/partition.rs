@@ -6,9 +6,11 @@ use chronik_admin::Code;
 use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, Operation, RaftGroup};
 
-use super::{Cause, Explanation, operation, render};
-use crate::commands::raft::{self, in_term, status};
+use super::{Explanation, operation, render};
+use crate::commands::raft::status;
 use crate::commands::{node, rebalance};
+use crate::diagnosis::Finding;
+use crate::diagnosis::raft::{evidence, in_term};
 use crate::exit::Failure;
 use crate::output::{Report, duration_ms, operand};
 use crate::session::Session;
@@ -44,14 +46,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Ok(render(&session.settings, &status.cluster_id, explanation))
 }
 
-fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Vec<Cause> {
+fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Vec<Finding> {
     let next = |problem: &str| match FindingCode::from_name(problem) {
         FindingCode::Leaderless => "chronikctl raft history --group",
         _ => "chronikctl raft status --group",
     };
     let problems = group.problems.iter().map(|problem| {
-        let cause = Cause::reported(problem, describe_problem(problem, group));
-        let cause = cause.with(raft::evidence(problem, group));
+        let cause = Finding::reported(problem, describe_problem(problem, group));
+        let cause = cause.with(evidence(problem, group));
         match FindingCode::from_name(problem) {
             FindingCode::Damaged => cause
                 .advise("check the node's disk; see docs/runbooks/damaged-log.md")
@@ -75,7 +77,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
                 view.queried_node
             )
         });
-        let cause = Cause::new(
+        let cause = Finding::new(
             FindingCode::NodeUnreachable,
             format!("node {node} is unreachable"),
         );
@@ -104,7 +106,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
 }
 
 /// Adds the way to recover a Raft group to its cause.
-pub(crate) fn remedy_for_lost_majority(cause: Cause, group: &str) -> Cause {
+pub(crate) fn remedy_for_lost_majority(cause: Finding, group: &str) -> Finding {
     let start = "start the nodes that are down, and restart one whose data directory was emptied or exchanged with the one that it had before; if their data is gone";
     match group {
         META => cause.advise(format!(
@@ -120,18 +122,18 @@ pub(crate) fn remedy_for_lost_majority(cause: Cause, group: &str) -> Cause {
 }
 
 /// If the metadata log can elect no leader, its recovery also covers the partitions.
-fn lost_metadata_majority(view: &ClusterView) -> Option<Cause> {
+fn lost_metadata_majority(view: &ClusterView) -> Option<Finding> {
     let mut reasons = view.health.iter().flat_map(|health| &health.reasons);
     let lost = reasons.find(|reason| {
         reason.code == FindingCode::MajorityLost.name()
             && reason.items.iter().any(|group| group == META)
     })?;
-    let cause = Cause::new(FindingCode::MajorityLost, lost.message.clone());
+    let cause = Finding::new(FindingCode::MajorityLost, lost.message.clone());
     Some(remedy_for_lost_majority(cause, META))
 }
 
 /// Adds the way to go on without lost records to their cause.
-pub(crate) fn remedy_for_lost_data(cause: Cause, partition: &str) -> Cause {
+pub(crate) fn remedy_for_lost_data(cause: Finding, partition: &str) -> Finding {
     let command = format!("chronikctl storage skip --dry-run {}", operand(partition));
     cause
         .advise("consumers stop at these offsets; unless a backup has the file, give them up:")

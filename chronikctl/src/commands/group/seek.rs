@@ -12,12 +12,12 @@ use serde::Serialize;
 
 use super::describe::{committed, coordinator, describe};
 use crate::args::{Consent, integer};
-use crate::commands::position::{LogPosition, ResolvedOffset};
 use crate::commands::topic::{Item, Offsets, worst};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, text, topic_name};
 use crate::mutate::{self, Plan};
 use crate::output::{Cell, Column, Report, Rows, Table, Warning};
+use crate::records::{LogPosition, ResolvedOffset};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]

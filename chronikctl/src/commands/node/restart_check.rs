@@ -8,8 +8,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::list;
-use crate::commands::raft::{leader, status};
+use crate::commands::raft::status;
 use crate::commands::security;
+use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, plural};
 use crate::session::Session;

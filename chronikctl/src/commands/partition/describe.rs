@@ -6,8 +6,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::reassign;
-use crate::commands::raft::{in_term, status};
+use crate::commands::raft::status;
 use crate::commands::topic::offset_bounds;
+use crate::diagnosis::raft::in_term;
 use crate::exit::Failure;
 use crate::output::{Report, Tone};
 use crate::session::Session;

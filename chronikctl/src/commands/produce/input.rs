@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader, Read};
 use serde::Deserialize;
 
 use super::Args;
-use crate::commands::field::Field;
 use crate::exit::Failure;
 use crate::output::plural;
+use crate::records::Field;
 
 /// Far above the line of any record that a broker accepts uncompressed.
 const MAX_LINE_BYTES: u64 = 256 << 20;

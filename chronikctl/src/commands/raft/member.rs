@@ -10,9 +10,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::{leader, status};
+use super::status;
 use crate::args::Consent;
 use crate::commands::rebalance::{WaitOptions, execute, listed};
+use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone, note};

@@ -1,7 +1,6 @@
 //! `chronikctl raft`: inspects Raft groups and changes their leaders.
 
 mod change_leader;
-mod evidence;
 mod history;
 mod member;
 mod snapshot;
@@ -14,7 +13,6 @@ use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use change_leader::LeaderChange;
-pub(crate) use evidence::{evidence, in_term, leader};
 pub(crate) use member::MemberChange;
 
 #[derive(Debug, Subcommand)]

@@ -9,7 +9,7 @@ use chronik_admin::{AdminError, Code};
 use serde::de::DeserializeOwned;
 
 use super::name::{self, Name};
-use crate::commands::cluster;
+use crate::config::server_program;
 use crate::exit::Failure;
 use crate::session::Session;
 
@@ -66,7 +66,7 @@ impl Program {
         session: &Session,
         arguments: impl IntoIterator<Item = OsString>,
     ) -> Result<T, Failure> {
-        let program = cluster::server_program(session, self.program.as_deref())?;
+        let program = server_program(&session.settings.paths, self.program.as_deref())?;
         let mut command = Command::new(&program);
         command.args(arguments).stdin(Stdio::null());
         let ran = tokio::task::spawn_blocking(move || command.output()).await;

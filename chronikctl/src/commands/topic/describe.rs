@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::usage::{self, Sampling, Usage};
 use super::{lag, trim};
 use crate::commands::config::{readable_value, topic_settings};
-use crate::commands::explain::MAX_LAG_MS;
+use crate::diagnosis::MAX_LAG_MS;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, observers};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms};

@@ -7,9 +7,9 @@ use super::describe::offsets;
 use super::trim::{describe_deleted, estimate_bytes, sizes};
 use super::{Offsets, find, leaders, offset_bounds, unreachable_suffix};
 use crate::clock;
-use crate::commands::position::ResolvedOffset;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
+use crate::records::ResolvedOffset;
 
 /// The limits in effect for each partition; `u64::MAX` where there is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

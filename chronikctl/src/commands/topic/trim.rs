@@ -12,11 +12,11 @@ use serde::Serialize;
 
 use super::{Offsets, begin, find, leaders, offset_bounds, outcome, worst};
 use crate::args::Consent;
-use crate::commands::position::{LogPosition, ResolvedOffset};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, check, topic_name};
 use crate::mutate;
 use crate::output::{Cell, Column, Report, Rows, Table, bytes, plural};
+use crate::records::{LogPosition, ResolvedOffset};
 use crate::session::Session;
 use crate::verify::{VERIFY_TIMEOUT, poll_until};
 

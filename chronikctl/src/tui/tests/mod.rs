@@ -22,8 +22,8 @@ use super::screens::Screen;
 use super::state::{Effect, Event, State};
 use super::view::{self, Palette};
 use super::{form, snapshot, svg};
-use crate::commands::position::LogPosition;
 use crate::output::Tone;
+use crate::records::LogPosition;
 use fixture::{NOW_MS, Scenario, copied, data, deliver, frame, page, press, started, text, with};
 
 /// Returns the command of the one plan that was requested.

@@ -7,19 +7,17 @@ use std::time::Duration;
 use chronik_admin::Code;
 use chronik_admin::client::Timeouts;
 use chronik_records::{BatchBuilder, Header};
-use kafka_protocol::error::ResponseError;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::shop::{Stream, Subscriber, draw_number};
 use crate::clock;
 use crate::commands::cluster::LocalCluster;
-use crate::commands::consume::{FETCH, Member, fetch_request};
-use crate::commands::produce::send_batches;
 use crate::commands::topic::{EARLIEST, Offsets, find, leaders, require_offsets};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, decode_records, partition_for_key};
 use crate::login::Login;
 use crate::output::note;
+use crate::records::{Fetch, Isolation, Member, send_batches};
 use crate::session::Session;
 
 /// The interval between batches, and the shortest between two rounds of fetches.
@@ -171,20 +169,23 @@ async fn fetch_round(
 
     let mut count = 0;
     for (leader, wanted) in by_leader {
-        let request = fetch_request(topic, &wanted, Duration::ZERO, FETCH_BYTES);
-        let Ok(response) = kafka.call(leader, FETCH, &request).await else {
+        let fetch = Fetch {
+            topic,
+            offsets: wanted.clone(),
+            wait: Duration::ZERO,
+            partition_bytes: FETCH_BYTES,
+            isolation: Isolation::ReadUncommitted,
+        };
+        let Ok(fetched) = fetch.send(kafka, leader).await else {
             continue;
         };
-        for data in response
-            .responses
-            .into_iter()
-            .flat_map(|topic| topic.partitions)
-        {
-            let partition = data.partition_index;
-            if data.error_code == ResponseError::OffsetOutOfRange.code() {
+
+        for data in fetched {
+            let partition = data.partition;
+            if data.is_out_of_range() {
                 positions.extend(require_offsets(kafka, topic, &[partition], EARLIEST).await?);
             } else if let (0, Some(from)) = (data.error_code, wanted.get(&partition)) {
-                let (records, next) = decode_records(data.records.unwrap_or_default(), *from)
+                let (records, next) = decode_records(data.batches, *from)
                     .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
                 count += records.len();
                 positions.insert(partition, next);

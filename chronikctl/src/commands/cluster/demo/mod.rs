@@ -19,12 +19,12 @@ use tokio::time::{sleep, timeout};
 use self::clients::Target;
 use self::shop::{RETENTION, STREAMS, SUBSCRIBERS, Stream};
 use super::local::LocalCluster;
-use crate::commands::consume::Member;
 use crate::commands::topic::{CREATE_TOPICS, Offsets};
 use crate::config;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{outcome, text, topic_name};
 use crate::output::note;
+use crate::records::Member;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]

@@ -105,14 +105,14 @@ fn degraded() -> Evidence {
     evidence
 }
 
-fn consequences(problem: &Problem) -> Vec<&str> {
+fn consequences(problem: &Finding) -> Vec<&str> {
     let all = problem.consequences.iter();
     all.map(|cause| cause.code.as_str()).collect()
 }
 
 fn codes(evidence: &Evidence) -> Vec<String> {
     let causes = examine(evidence).into_iter();
-    causes.map(|problem| problem.cause.code).collect()
+    causes.map(|problem| problem.code).collect()
 }
 
 fn healthy() -> Evidence {
@@ -270,7 +270,7 @@ fn elections_clocks_settings_and_logs_are_checked() {
     assert_eq!(codes(&evidence), expected);
 
     let problems = examine(&evidence).into_iter();
-    let causes: Vec<Cause> = problems.map(|problem| problem.cause).collect();
+    let causes: Vec<Finding> = problems.collect();
     assert!(causes[5].message.contains("latency of 1.2s"), "{causes:?}");
     assert!(
         causes[6].message.contains("had 2 disk timeouts"),
@@ -334,9 +334,9 @@ fn a_lost_quorum_is_one_finding_and_another_cluster_is_not_an_unreachable_node()
     evidence.view.health.get_or_insert_default().quorum_lost = true;
     assert_eq!(codes(&evidence), ["NODE_UNREACHABLE"]);
     let found = examine(&evidence).remove(0);
-    assert_eq!(found.cause.message, message);
+    assert_eq!(found.message, message);
     assert_eq!(consequences(&found), ["MAJORITY_LOST", "NODE_NOT_READY"]);
-    assert!(found.cause.advice.contains("chronik-server recover plan"));
+    assert!(found.advice.contains("chronik-server recover plan"));
     assert_commands_parse(&evidence);
 
     let reasons = &mut evidence.view.health.get_or_insert_default().reasons;
@@ -346,7 +346,7 @@ fn a_lost_quorum_is_one_finding_and_another_cluster_is_not_an_unreachable_node()
         "2",
     ));
     assert_eq!(codes(&evidence), ["OTHER_CLUSTER", "NODE_UNREACHABLE"]);
-    assert_eq!(examine(&evidence)[1].cause.message, "node 3 is unreachable");
+    assert_eq!(examine(&evidence)[1].message, "node 3 is unreachable");
 
     evidence.view.health.get_or_insert_default().reasons[1] = reason("ONLY_COPY", "", "1");
     assert_eq!(codes(&evidence), ["ONLY_COPY"]);

@@ -6,18 +6,17 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
-use chronik_client::{AbortedBatches, complete_batches};
+use chronik_client::complete_batches;
 use chronik_records::RecordsError;
-use kafka_protocol::messages::fetch_response::PartitionData;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
 use super::compare::{Record, Records};
-use crate::commands::consume::{FETCH, Isolation, fetch_request};
 use crate::commands::topic::{Offsets, find, leaders};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, RecordRef, check, is_retriable, visit_records};
 use crate::output::{PROGRESS_DELAY, Progress};
+use crate::records::{Fetch, Fetched, Isolation};
 
 const FETCH_BYTES: i32 = 4 << 20;
 /// The first fetch is small, because the check of a group's offset needs only one record.
@@ -124,7 +123,7 @@ impl<'a> Log<'a> {
         }
     }
 
-    async fn fetch(&mut self) -> Result<Option<PartitionData>, Failure> {
+    async fn fetch(&mut self) -> Result<Option<Fetched>, Failure> {
         if self.leader.is_none() {
             let topic = find(self.kafka, self.topic).await?;
             self.leader = leaders(&topic).remove(&self.partition);
@@ -139,21 +138,22 @@ impl<'a> Log<'a> {
         } else {
             FETCH_BYTES
         };
-        let wanted = Offsets::from([(self.partition, self.next)]);
-        let request = fetch_request(self.topic, &wanted, WAIT, bytes)
-            .with_isolation_level(Isolation::ReadCommitted as i8);
-        let response = self.kafka.call(leader, FETCH, &request).await?;
-        check(response.error_code, self.topic, None)?;
-        let topics = response.responses.into_iter();
-        Ok(topics.flat_map(|topic| topic.partitions).next())
+        let fetch = Fetch {
+            topic: self.topic,
+            offsets: Offsets::from([(self.partition, self.next)]),
+            wait: WAIT,
+            partition_bytes: bytes,
+            isolation: Isolation::ReadCommitted,
+        };
+        Ok(fetch.send(self.kafka, leader).await?.pop())
     }
 
-    fn buffer(&mut self, data: PartitionData) -> Result<(), RecordsError> {
+    fn buffer(&mut self, data: Fetched) -> Result<(), RecordsError> {
         if (0..self.offsets.end).contains(&data.last_stable_offset) {
             self.offsets.end = data.last_stable_offset;
         }
-        let mut aborted = AbortedBatches::new(data.aborted_transactions.unwrap_or_default());
-        for batch in complete_batches(&data.records.unwrap_or_default()) {
+        let mut aborted = data.aborted;
+        for batch in complete_batches(&data.batches) {
             let (header, batch) = batch?;
             let is_aborted = aborted.is_aborted(&header, batch);
             visit_records(batch, &mut self.next, |record| {

@@ -3,12 +3,12 @@
 use chronik_admin::Code;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 
-use super::topic::find;
+use crate::commands::topic::find;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 
 /// Returns a topic's metadata. If there is no such topic, the hint is the nearest name, if any, and `next_step`.
-pub(super) async fn find_or_suggest(
+pub(crate) async fn find_or_suggest(
     kafka: &mut Kafka,
     name: &str,
     next_step: &str,

@@ -174,7 +174,7 @@ impl<'a> Member<'a> {
     }
 
     /// Commits the positions that have changed. Returns false if the group has moved on to another generation.
-    pub(super) async fn commit(
+    pub(crate) async fn commit(
         &mut self,
         kafka: &mut Kafka,
         positions: &Offsets,
