@@ -12,12 +12,13 @@ use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoa
 use crate::commands::{
     CommandOutput, api, backup, bundle, cert, check, cluster, completions, config, consume,
     context, doctor, events, explain, group, health, help_json, journal, leaders, man, migrate,
-    node, partition, produce, raft, rebalance, schema, snapshot, status, storage, topic, txn,
-    upgrade, version, wait,
+    node, partition, produce, raft, rebalance, schema, snapshot, storage, topic, txn, upgrade,
+    version, wait,
 };
 use crate::exit::{Failure, Verdict};
 use crate::output::print;
 use crate::session::Session;
+use crate::views::status;
 use crate::{quorum, tui};
 
 /// Inspects and manages a Chronik cluster from the command line.

@@ -12,8 +12,9 @@ use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use crate::cli::Cli;
+use crate::cluster::admin;
 use crate::commands::security::{token, user};
-use crate::commands::{group, node, rebalance};
+use crate::commands::{group, rebalance};
 use crate::config::{self, Environment, Settings};
 use crate::exit::Failure;
 use crate::login::{Access, Interaction, flag_name};
@@ -179,7 +180,7 @@ async fn fetch_names(session: &Session, noun: ArgKind) -> Result<Vec<String>, Fa
             Ok(groups.into_iter().map(|known| known.group).collect())
         }
         ArgKind::Node => {
-            let (_, view) = node::view(session).await?;
+            let (_, view) = admin::view(session).await?;
             Ok(view
                 .nodes
                 .iter()

@@ -8,9 +8,10 @@ use chronik_admin::v1::{
     Verification,
 };
 
-use crate::commands::{raft, rebalance, snapshot, status};
+use crate::commands::{rebalance, snapshot};
 use crate::exit::Verdict;
 use crate::output::{Printer, Report, Rows};
+use crate::views;
 
 fn printed(report: &Report) -> String {
     let printer = Printer {
@@ -88,7 +89,7 @@ NODE  STATE                  LEADERS  FOLLOWERS  LEADERLESS  DISK               
 ";
 
     assert_eq!(
-        squeezed(&printed(&status::render(&view))),
+        squeezed(&printed(&views::status::render(&view))),
         squeezed(expected)
     );
 }
@@ -177,14 +178,14 @@ orders/1       1  candidate       5       -      90   100    -  -         1.5s  
 orders/1       2  follower        4       -      90   100    -  -         1.5s   LEADERLESS
 orders/1       3  UNREACHABLE     -       -       -     -    -  -         -      LEADERLESS
 ";
-    assert_eq!(printed(&raft::status::render(&status)), expected);
+    assert_eq!(printed(&views::raft::render(&status)), expected);
 
     let healthy = RaftStatus {
         healthy_groups: 9,
         groups: Vec::new(),
         ..status
     };
-    let text = printed(&raft::status::render(&healthy));
+    let text = printed(&views::raft::render(&healthy));
     assert!(text.contains("NODE  STATE        LEADERS"), "{text}");
 }
 

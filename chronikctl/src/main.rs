@@ -3,6 +3,7 @@
 mod args;
 mod cli;
 mod clock;
+mod cluster;
 mod commands;
 mod complete;
 mod config;
@@ -25,6 +26,7 @@ mod tests;
 mod tui;
 mod usage;
 mod verify;
+mod views;
 mod watch;
 
 use std::process::ExitCode;

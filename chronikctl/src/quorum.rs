@@ -14,7 +14,8 @@ use futures_util::future::join_all;
 use kafka_protocol::messages::MetadataResponse;
 use tokio::time::timeout;
 
-use crate::commands::{CommandOutput, explain, node};
+use crate::cluster::admin;
+use crate::commands::{CommandOutput, explain};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
 use crate::login::Interaction;
@@ -93,7 +94,7 @@ async fn probe(session: &Session) -> Option<Failure> {
         .ok()?;
 
     let lookup = async {
-        let (message, hint) = match node::view(session).await {
+        let (message, hint) = match admin::view(session).await {
             Ok((_, view)) => (
                 reported_loss(&view)?.to_owned(),
                 settings.with_cluster_flags("chronikctl doctor"),

@@ -5,8 +5,8 @@ use chronik_admin::client::Client;
 use chronik_admin::{Impact, Method};
 use serde_json::{Map, Value};
 
-use super::node;
 use crate::args::Consent;
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Report, print_bytes};
@@ -72,7 +72,7 @@ async fn change(
     method: Option<&Method>,
     mut body: Value,
 ) -> Result<Verdict, Failure> {
-    let (client, view) = node::view(session).await?;
+    let (client, view) = admin::view(session).await?;
     let mut plan = Plan::new(session, &view.cluster_id, format!("post {path}"));
     plan.change(match method {
         Some(method) => method.summary.to_owned(),

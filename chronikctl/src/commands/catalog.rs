@@ -5,10 +5,11 @@ use schemars::{JsonSchema, Schema};
 
 use super::{
     bundle, cert, check, cluster, config, consume, context, doctor, explain, group, journal,
-    leaders, migrate, node, partition, raft, rebalance, snapshot, status, storage, topic, version,
+    leaders, migrate, node, partition, raft, rebalance, snapshot, storage, topic, version,
 };
 use crate::exit::ErrorBody;
 use crate::mutate::Plan;
+use crate::views::status;
 
 /// What a command may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]

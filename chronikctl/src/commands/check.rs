@@ -11,9 +11,9 @@ use clap::ValueEnum;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::raft::status;
+use super::CommandOutput;
 use super::rebalance::listed;
-use super::{CommandOutput, node};
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Format, Printer, Report, Tone, print};
 use crate::quorum;
@@ -216,7 +216,7 @@ fn thresholds(args: &Args) -> (u64, u64) {
 async fn measure(session: &Session, metric: Metric) -> Result<Measurement, Failure> {
     match metric {
         Metric::Nodes | Metric::Disk => {
-            let (_, view) = node::view(session).await?;
+            let (_, view) = admin::view(session).await?;
             let ((value, message), unreachable) = match metric {
                 Metric::Nodes => (count_unreachable(&view), Vec::new()),
                 _ => (fullest_disk(&view), without_disk(&view)),
@@ -231,7 +231,7 @@ async fn measure(session: &Session, metric: Metric) -> Result<Measurement, Failu
         Metric::Clock => measure_clock_skew(session).await,
         Metric::Groups => measure_consumer_lag(session).await,
         _ => {
-            let (_, status) = status::fetch(session, "", needs_all_groups(metric)).await?;
+            let (_, status) = admin::raft_status(session, "", needs_all_groups(metric)).await?;
             session.check_cluster(&status.cluster_id)?;
             let (value, message) = measure_raft_groups(metric, &status);
             Ok(Measurement {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use self::reader::Reader;
 pub(crate) use self::render::Record;
 use self::render::{Renderer, Template};
-use super::topic::Offsets;
+use crate::cluster::kafka::lookup::Offsets;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
 use crate::mutate;

@@ -1,11 +1,9 @@
 //! `chronikctl events`: streams cluster events, failing over to another node when the current one goes away.
 
-use std::cell::RefCell;
 use std::time::Duration;
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{ClusterEvent, EventsRequest, NodeStatus, NodeStatusRequest};
-use chronik_admin::{AdminError, Code, EVENT_KINDS};
+use chronik_admin::EVENT_KINDS;
+use chronik_admin::v1::{ClusterEvent, EventsRequest};
 use clap::builder::PossibleValuesParser;
 use futures_util::StreamExt;
 use serde_json::json;
@@ -13,9 +11,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::args::duration;
 use crate::clock;
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
-use crate::output::{BrokenPipe, Format, Printer, Tone, note, print};
+use crate::output::{BrokenPipe, Format, Printer, note, print};
 use crate::session::Session;
+use crate::views::events::tone;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -60,7 +60,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     let mut is_first = true;
 
     while left > 0 && Instant::now() < until {
-        let stream = match open(session, request).await {
+        let stream = match admin::open_events(session, request).await {
             Ok(stream) => stream,
             Err(failure) if is_first || !failure.error.retryable => return Err(failure),
             Err(failure) => {
@@ -114,43 +114,6 @@ impl Args {
     }
 }
 
-type Stream = chronik_admin::client::Events;
-
-/// Opens an event stream from a node that has retained the requested period, or else from the one that covers most of
-/// it: a node loses its event history when it restarts.
-pub(crate) async fn open(session: &Session, request: EventsRequest) -> Result<Stream, Failure> {
-    let partial = &RefCell::new(Vec::new());
-    let call = |client: Client| async move {
-        let own = NodeStatusRequest::default();
-        let status = client.with_timeout(client.node().status(own)).await?;
-        if status.uptime_ms >= wanted_ms(&status, request) {
-            return Ok(status);
-        }
-        let message = format!(
-            "node {} started after the beginning of the requested period",
-            status.node_id
-        );
-        partial.borrow_mut().push((client, status));
-        Err(AdminError::new(Code::NotReady, message))
-    };
-    let complete = session.query(call).await;
-    let longest = partial.take().into_iter();
-    let longest = longest.max_by_key(|(_, status): &(Client, NodeStatus)| status.uptime_ms);
-    let (client, status) = complete.or_else(|failure| longest.ok_or(failure))?;
-    session.check_cluster(&status.cluster_id)?;
-    Ok(client
-        .with_timeout(client.cluster().events(request))
-        .await?)
-}
-
-/// Returns how far back the requested events go, by the node's own clock.
-fn wanted_ms(status: &NodeStatus, request: EventsRequest) -> u64 {
-    match request.after_ms {
-        0 => request.within_ms,
-        after_ms => status.now_ms.saturating_sub(after_ms),
-    }
-}
-
 fn line(printer: &Printer, event: &ClusterEvent) -> String {
     let time = clock::rfc3339(event.at_ms);
     match printer.format {
@@ -162,15 +125,5 @@ fn line(printer: &Printer, event: &ClusterEvent) -> String {
                 .paint(tone(&event.kind), &format!("{:<22}", event.kind));
             format!("{time}  {kind} {}\n", event.message)
         }
-    }
-}
-
-/// Returns the severity of an event.
-pub(crate) fn tone(kind: &str) -> Tone {
-    match kind {
-        "LEADER_LOST" | "NODE_UNREACHABLE" => Tone::Bad,
-        "ISR_SHRUNK" | "NODE_LEFT" | "TOPIC_DELETED" => Tone::Warn,
-        "ISR_EXPANDED" | "NODE_REACHABLE" | "NODE_JOINED" | "REASSIGNMENT_COMPLETED" => Tone::Good,
-        _ => Tone::Plain,
     }
 }

@@ -29,7 +29,6 @@ pub(crate) mod rebalance;
 pub(crate) mod schema;
 pub(crate) mod security;
 pub(crate) mod snapshot;
-pub(crate) mod status;
 pub(crate) mod storage;
 pub(crate) mod topic;
 pub(crate) mod txn;

@@ -7,12 +7,13 @@ use chronik_admin::v1::RaftStatus;
 use clap::Subcommand;
 use tokio::time::sleep;
 
-use super::raft::status;
 use super::{health, rebalance};
 use crate::args::duration;
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::output::Report;
 use crate::session::Session;
+use crate::views;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Wait {
@@ -108,9 +109,9 @@ async fn poll(
     group: &str,
     is_satisfied: impl Fn(&RaftStatus) -> bool,
 ) -> Result<Report, Failure> {
-    let (_, status) = status::fetch(session, group, false).await?;
+    let (_, status) = admin::raft_status(session, group, false).await?;
     session.check_cluster(&status.cluster_id)?;
-    let mut report = status::render(&status);
+    let mut report = views::raft::render(&status);
     if !is_satisfied(&status) {
         report.verdict = Verdict::No;
     }

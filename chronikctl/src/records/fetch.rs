@@ -7,7 +7,7 @@ use chronik_client::{AbortedBatches, millis, requests};
 use kafka_protocol::error::ResponseError;
 
 use super::Isolation;
-use crate::commands::topic::Offsets;
+use crate::cluster::kafka::lookup::Offsets;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check};
 

@@ -16,9 +16,9 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use tokio::time::sleep;
 
 use super::assignor::{Subscriptions, assign_ranges, decode_versioned, encode_versioned};
+use crate::cluster::kafka::lookup::Offsets;
 use crate::commands::group::describe::{committed, coordinator};
 use crate::commands::group::{OFFSET_COMMIT, commit_request};
-use crate::commands::topic::Offsets;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, is_retriable, rejection, text};
 use crate::output::note;

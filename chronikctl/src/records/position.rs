@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chronik_admin::Code;
 
-use crate::commands::topic::{EARLIEST, LATEST, Offsets, find, require_offsets};
+use crate::cluster::kafka::lookup::{EARLIEST, LATEST, Offsets, find, require_offsets};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::{args, clock};

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::commands::topic::{find, leaders};
+use crate::cluster::kafka::lookup::{find, leaders};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, is_retriable};
 

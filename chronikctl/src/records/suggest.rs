@@ -3,7 +3,7 @@
 use chronik_admin::Code;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 
-use crate::commands::topic::find;
+use crate::cluster::kafka::lookup::find;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 

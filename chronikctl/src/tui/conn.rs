@@ -21,9 +21,10 @@ use super::data::{Data, Detail, OffsetRow, Subject, Update};
 use super::form;
 use super::state::Event;
 use crate::args::Consent;
+use crate::cluster::admin;
+use crate::cluster::kafka::lookup::offset_bounds;
 use crate::commands::config::topic_settings;
-use crate::commands::topic::offset_bounds;
-use crate::commands::{CommandOutput, events, rebalance, txn};
+use crate::commands::{CommandOutput, rebalance, txn};
 use crate::exit::Failure;
 use crate::login::Interaction;
 use crate::mutate::{Dashboard, Proposal};
@@ -274,7 +275,7 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
     };
     let mut newest: Vec<ClusterEvent> = Vec::new();
     loop {
-        if let Ok(mut stream) = events::open(&session, request).await {
+        if let Ok(mut stream) = admin::open_events(&session, request).await {
             // Another node has observed the last events at a slightly different time.
             let repeated = newest.clone();
             let is_repeated = |event: &ClusterEvent| {

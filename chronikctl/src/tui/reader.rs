@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::browser::{MessagePage, PageRequest, Query};
 use super::message::Message;
 use super::state::Event;
-use crate::commands::topic::{Offsets, find, leaders, offset_bounds};
+use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, RecordRef, check, visit_records};
 use crate::output::plural;

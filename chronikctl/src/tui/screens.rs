@@ -10,9 +10,10 @@ use super::series::{Metric, Unit};
 use super::state::{Scope, State};
 use super::{metrics, topics};
 use crate::clock;
-use crate::commands::{events, txn};
+use crate::commands::txn;
 use crate::diagnosis::raft::leader;
 use crate::output::{Tone, bytes, duration_ms};
+use crate::views::events;
 
 /// One kind of page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -13,7 +13,7 @@ use super::state::{Event, State};
 use super::view::{self, Palette};
 use super::{Args, conn, record, svg};
 use crate::clock;
-use crate::commands::events;
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::output;
 use crate::session::Session;
@@ -119,7 +119,7 @@ async fn poll(
         within_ms: u64::try_from(within_ms).unwrap_or(u64::MAX),
         after_ms: 0,
     };
-    let mut stream = events::open(session, request).await?;
+    let mut stream = admin::open_events(session, request).await?;
     let mut recent = Vec::new();
     while let Ok(Some(Ok(event))) = timeout(EVENTS_WITHIN, stream.next()).await {
         recent.push(event);

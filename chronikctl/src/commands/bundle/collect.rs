@@ -11,11 +11,12 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use crate::clock;
-use crate::commands::{events, node, status};
+use crate::cluster::admin;
 use crate::direct;
 use crate::exit::Failure;
 use crate::output::{Steps, Warning};
 use crate::session::Session;
+use crate::views::status;
 
 /// The data collected from a cluster at one time.
 pub(crate) struct Collected {
@@ -97,7 +98,7 @@ pub(crate) async fn collect(
     session: &Session,
     since: Option<Duration>,
 ) -> Result<Collected, Failure> {
-    let (client, view) = node::view(session).await?;
+    let (client, view) = admin::view(session).await?;
     let taken_at = clock::now();
     let since = since.unwrap_or(DEFAULT_SINCE).as_millis();
     let since_ms = u64::try_from(since).unwrap_or(u64::MAX);
@@ -205,7 +206,7 @@ async fn collect_events(session: &Session, since_ms: u64) -> Result<Vec<u8>, Str
         within_ms: since_ms,
         after_ms: 0,
     };
-    let stream = events::open(session, request).await;
+    let stream = admin::open_events(session, request).await;
     let mut stream = stream.map_err(|failure| failure.error.message)?;
     let mut lines = String::new();
     while let Ok(Some(Ok(event))) = timeout(EVENTS_IDLE_TIMEOUT, stream.next()).await {

@@ -5,7 +5,7 @@ use chronik_admin::v1::{CertificatesReloaded, Expect, ReloadCertificatesRequest}
 
 use crate::args::Consent;
 use crate::clock;
-use crate::commands::node;
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone};
@@ -29,12 +29,12 @@ const COLUMNS: [Column; 5] = [
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, view) = node::view(session).await?;
+    let (client, view) = admin::view(session).await?;
     let mut plan = Plan::new(session, &view.cluster_id, "reload the certificates");
     plan.change(match args.node {
         Some(id) => format!(
             "node {} reads its TLS files again",
-            node::find(&view, id)?.node_id
+            admin::find_node(&view, id)?.node_id
         ),
         None => "all nodes read their TLS files again".to_owned(),
     });

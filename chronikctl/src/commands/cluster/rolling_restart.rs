@@ -19,9 +19,8 @@ use tokio::time::sleep;
 
 use crate::args::{Checks, Consent, duration};
 use crate::clock;
-use crate::commands::node;
+use crate::cluster::admin;
 use crate::commands::node::restart_check::{self, RELOAD_FAILED};
-use crate::commands::raft::status;
 use crate::diagnosis::raft::leader;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
@@ -104,7 +103,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let now_ms = clock::wall_ms();
     args.resume.map_or(Ok(()), check_command_ended)?;
     let began_ms = args.resume.map_or(now_ms, |resume| resume.began_ms);
-    let (_, view) = node::view(session).await?;
+    let (_, view) = admin::view(session).await?;
     let (done, mut pending): (Vec<&NodeRow>, Vec<&NodeRow>) = view
         .nodes
         .iter()
@@ -123,7 +122,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     });
     plan.check("NODE_UNREACHABLE", is_allowed, message);
 
-    let (_, groups) = status::fetch(session, "", true).await?;
+    let (_, groups) = admin::raft_status(session, "", true).await?;
     let mut refused = restart_check::fetch_refused_files(session).await?;
     for row in &pending {
         if let Some(message) = refused.remove(&row.node_id) {
@@ -192,7 +191,7 @@ async fn restart_all(
     let mut restarted = Vec::new();
     while !pending.is_empty() {
         // The metadata leader may have changed since the plan.
-        if let Ok((_, view)) = node::view(session).await {
+        if let Ok((_, view)) = admin::view(session).await {
             pending.sort_by_key(|row| restart_order(&view, row));
         }
 
@@ -209,8 +208,8 @@ async fn restart_all(
                     "not safe to stop: {RELOAD_FAILED}: {message}"
                 )));
             }
-            let (_, view) = node::view(session).await?;
-            let (_, mut groups) = status::fetch(session, "", true).await?;
+            let (_, view) = admin::view(session).await?;
+            let (_, mut groups) = admin::raft_status(session, "", true).await?;
             restart_check::discount_stalled_nodes(id, &view, &mut groups);
             let risk = restart_check::find_passing_risk(id, &groups);
             let lasting = restart_check::find_lasting_risk(id, &groups);
@@ -368,8 +367,8 @@ async fn why_not_back(
 ) -> Result<Option<String>, Failure> {
     // Measured before the request, so that a slow response cannot make the old process look new.
     let elapsed_ms = since.map_or(u64::MAX, |since| since.elapsed().as_millis() as u64);
-    let (_, view) = node::view(session).await?;
-    let row = node::find(&view, id)?;
+    let (_, view) = admin::view(session).await?;
+    let row = admin::find_node(&view, id)?;
     let Some(own) = &row.status else {
         return Ok(Some("it is unreachable".to_owned()));
     };
@@ -380,7 +379,7 @@ async fn why_not_back(
         return Ok(Some(format!("it is not ready: {}", own.reasons.join("; "))));
     }
 
-    let (_, status) = status::fetch(session, "", true).await?;
+    let (_, status) = admin::raft_status(session, "", true).await?;
     let lagging = status.groups.iter().find(|group| {
         let mut peers = leader(group).into_iter().flat_map(|view| &view.progress);
         peers.any(|peer| peer.node_id == id && !peer.in_sync)

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{ResourceArgs, readable_value};
+use crate::cluster::admin;
 use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, text};
@@ -145,8 +146,8 @@ async fn node_settings(session: &Session, node: u64) -> Result<(String, Vec<Sett
         return Ok((kafka.cluster_id, settings));
     }
 
-    let (_, view) = crate::commands::node::view(session).await?;
-    crate::commands::node::find(&view, node)?;
+    let (_, view) = admin::view(session).await?;
+    admin::find_node(&view, node)?;
     let call = |client: Client| async move {
         let request = NodeConfigRequest {
             node_id: Some(node),

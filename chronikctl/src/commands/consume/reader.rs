@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::Args;
 use super::render::{Renderer, readable};
-use crate::commands::topic::{
+use crate::cluster::kafka::lookup::{
     EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, require_offsets,
 };
 use crate::exit::{Failure, Verdict};

@@ -4,8 +4,7 @@ use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, Progress, RaftStatus};
 
 use super::{Explanation, find_reason, render};
-use crate::commands::node;
-use crate::commands::raft::status;
+use crate::cluster::admin;
 use crate::diagnosis::Finding;
 use crate::diagnosis::MAX_LAG_MS;
 use crate::diagnosis::raft::leader;
@@ -55,9 +54,9 @@ impl Subject {
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (_, view) = node::view(session).await?;
-    let row = node::find(&view, args.node)?;
-    let (_, groups) = status::fetch(session, "", false).await?;
+    let (_, view) = admin::view(session).await?;
+    let row = admin::find_node(&view, args.node)?;
+    let (_, groups) = admin::raft_status(session, "", false).await?;
     let state = match &row.status {
         Some(status) => format!(
             "reachable, leader of {}",

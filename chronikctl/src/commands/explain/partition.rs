@@ -7,8 +7,8 @@ use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, Operation, RaftGroup};
 
 use super::{Explanation, operation, render};
-use crate::commands::raft::status;
-use crate::commands::{node, rebalance};
+use crate::cluster::admin;
+use crate::commands::rebalance;
 use crate::diagnosis::Finding;
 use crate::diagnosis::raft::{evidence, in_term};
 use crate::exit::Failure;
@@ -26,13 +26,13 @@ const META: &str = "meta";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let name = &args.partition;
-    let (_, status) = status::fetch(session, name, true).await?;
+    let (_, status) = admin::raft_status(session, name, true).await?;
     session.check_cluster(&status.cluster_id)?;
     let group = status.groups.first().ok_or_else(|| {
         Failure::new(Code::NotFound, format!("there is no partition {name}"))
             .hint("chronikctl partition list")
     })?;
-    let (_, view) = node::view(session).await?;
+    let (_, view) = admin::view(session).await?;
     let list = rebalance::status::operations(session, None).await?;
     let leader = match group.leader {
         Some(node) => format!("led by node {node}"),

@@ -13,7 +13,7 @@ use kafka_protocol::protocol::Decodable;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::commands::topic::offset_bounds;
+use crate::cluster::kafka::lookup::offset_bounds;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, rejection, text};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, duration_ms};

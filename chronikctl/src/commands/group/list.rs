@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{Order, describe};
-use crate::commands::topic::{Offsets, offset_bounds};
+use crate::cluster::kafka::lookup::{Offsets, offset_bounds};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, check};
 use crate::output::{Cell, Column, Report, Rows, Table, Warning, note};

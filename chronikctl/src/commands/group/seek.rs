@@ -12,7 +12,8 @@ use serde::Serialize;
 
 use super::describe::{committed, coordinator, describe};
 use crate::args::{Consent, integer};
-use crate::commands::topic::{Item, Offsets, worst};
+use crate::cluster::kafka::lookup::Offsets;
+use crate::commands::topic::{Item, worst};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, text, topic_name};
 use crate::mutate::{self, Plan};

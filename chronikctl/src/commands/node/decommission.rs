@@ -6,8 +6,8 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, RemoveNodeRequest};
 use chronik_admin::{AdminError, Code};
 
-use super::list;
 use crate::args::Consent;
+use crate::cluster::admin;
 use crate::commands::rebalance::{fetch, propagation};
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
@@ -29,8 +29,8 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let node = args.node;
-    let (client, view) = list::view(session).await?;
-    list::find(&view, node)?;
+    let (client, view) = admin::view(session).await?;
+    admin::find_node(&view, node)?;
     let (_, shares) = fetch(session, "balance", None).await?;
     let mut held = shares.nodes.iter().filter(|share| share.node_id == node);
     let replicas = held.next().map_or(0, |share| share.replicas_before);
@@ -119,7 +119,7 @@ async fn remove_node(
         }
 
         // A request that has timed out may still have been executed.
-        let (_, view) = list::view(session).await?;
+        let (_, view) = admin::view(session).await?;
         if view.nodes.iter().all(|row| row.node_id != node_id) {
             return Ok(NodeRemoved {
                 node_id,
@@ -169,7 +169,7 @@ async fn act(
     let removed = remove_node(session, client, &request).await?;
     let mut report = Report::of("NodeRemoved", cluster_id, &removed);
     let is_gone = |view: &ClusterView| view.nodes.iter().all(|row| row.node_id != node);
-    let fetch = async || Ok(list::view(session).await?.1);
+    let fetch = async || Ok(admin::view(session).await?.1);
     let view = poll_until(VERIFY_TIMEOUT, is_gone, fetch).await?;
     if !is_gone(&view) {
         let message = format!("node {node} is still listed");

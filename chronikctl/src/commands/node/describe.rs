@@ -3,7 +3,7 @@
 use chronik_admin::Code;
 use chronik_admin::v1::{NodeRow, NodeStatus};
 
-use super::list;
+use crate::cluster::admin;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Table, Tone, bytes, duration_ms};
 use crate::session::Session;
@@ -15,8 +15,8 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (_, view) = list::view(session).await?;
-    let row = list::find(&view, args.node)?;
+    let (_, view) = admin::view(session).await?;
+    let row = admin::find_node(&view, args.node)?;
     let Some(status) = &row.status else {
         let why = row.error.as_deref().unwrap_or("no response");
         let unreachable = row.unreachable_ms.map(duration_ms);

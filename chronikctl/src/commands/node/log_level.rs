@@ -4,8 +4,8 @@ use chronik_admin::Code;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, LogLevel, SetLogLevelRequest};
 
-use super::list;
 use crate::args::Consent;
+use crate::cluster::admin;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone};
@@ -32,8 +32,8 @@ pub(crate) async fn change(
     level: &str,
     consent: &Consent,
 ) -> Result<Report, Failure> {
-    let (client, view) = list::view(session).await?;
-    let row = list::find(&view, node)?;
+    let (client, view) = admin::view(session).await?;
+    let row = admin::find_node(&view, node)?;
     let status = row.status.as_ref().ok_or_else(|| {
         let message = format!("node {node} is unreachable");
         Failure::new(Code::Unreachable, message).hint(format!("chronikctl explain node {node}"))

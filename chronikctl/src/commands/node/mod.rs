@@ -13,7 +13,7 @@ use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use list::{NodeList, find, view};
+pub(crate) use list::NodeList;
 pub(crate) use restart_check::RestartCheck;
 
 #[derive(Debug, Subcommand)]

@@ -7,8 +7,7 @@ use chronik_admin::{Code, FindingCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::list;
-use crate::commands::raft::status;
+use crate::cluster::admin;
 use crate::commands::security;
 use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
@@ -48,9 +47,9 @@ const MAX_EXAMPLES: usize = 5;
 pub(crate) const RELOAD_FAILED: &str = "RELOAD_FAILED";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (_, view) = list::view(session).await?;
-    list::find(&view, args.node)?;
-    let (_, mut groups) = status::fetch(session, "", true).await?;
+    let (_, view) = admin::view(session).await?;
+    admin::find_node(&view, args.node)?;
+    let (_, mut groups) = admin::raft_status(session, "", true).await?;
     discount_stalled_nodes(args.node, &view, &mut groups);
     let mut checked = check(args.node, &view, &groups);
     if let Some(message) = fetch_refused_files(session).await?.remove(&args.node) {

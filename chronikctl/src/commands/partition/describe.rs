@@ -6,12 +6,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::reassign;
-use crate::commands::raft::status;
-use crate::commands::topic::offset_bounds;
+use crate::cluster::admin;
+use crate::cluster::kafka::lookup::offset_bounds;
 use crate::diagnosis::raft::in_term;
 use crate::exit::Failure;
 use crate::output::{Report, Tone};
 use crate::session::Session;
+use crate::views;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -35,7 +36,7 @@ pub(crate) struct PartitionDescription {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (topic, number) = &args.partition;
     let name = format!("{topic}/{number}");
-    let (_, status) = status::fetch(session, &name, true).await?;
+    let (_, status) = admin::raft_status(session, &name, true).await?;
     session.check_cluster(&status.cluster_id)?;
 
     let group = status.groups.into_iter().next().ok_or_else(|| {
@@ -58,7 +59,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     report.headlines.push(headline(&described));
 
     let groups = std::slice::from_ref(&described.group);
-    report.tables.push(status::groups(groups));
+    report.tables.push(views::raft::groups(groups));
     Ok(report)
 }
 

@@ -7,7 +7,7 @@ use kafka_protocol::messages::BrokerId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::commands::raft::status;
+use crate::cluster::admin;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
@@ -84,7 +84,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 /// Returns the partitions with a replica that lags by more than `most` entries. Only leaders know the lag, and only the
 /// admin API exposes it.
 async fn lagging(session: &Session, most: u64) -> Result<BTreeSet<String>, Failure> {
-    let (_, status) = status::fetch(session, "", true).await?;
+    let (_, status) = admin::raft_status(session, "", true).await?;
     let lags = |group: &&RaftGroup| {
         let views = group.views.iter().flat_map(|view| &view.progress);
         let mut behind = views.filter(|peer| peer.lag_entries > most);

@@ -12,8 +12,9 @@ use tokio::time::sleep;
 
 use super::reassignments;
 use crate::args::{Consent, duration};
+use crate::cluster::kafka::lookup::find;
 use crate::commands::rebalance::{self, WaitOptions, execute};
-use crate::commands::topic::{Item, find, items};
+use crate::commands::topic::{Item, items};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
 use crate::mutate::{self, Plan};

@@ -10,7 +10,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{Consent, duration};
-use crate::commands::raft::status;
+use crate::cluster::admin;
 use crate::commands::rebalance::listed;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
@@ -47,7 +47,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_WARNING: &str = "unreachable nodes must be stopped, and start again only without clients or with an empty data directory: until they learn of the recovery, they can acknowledge records that they then delete";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, status) = status::fetch(session, "meta", true).await?;
+    let (client, status) = admin::raft_status(session, "meta", true).await?;
     let cluster_id = &status.cluster_id;
     session.check_cluster(cluster_id)?;
     let mut request = RecoverRequest {
@@ -110,7 +110,7 @@ async fn await_leaders(
 ) -> Result<bool, Failure> {
     let deadline = Instant::now() + within;
     loop {
-        let is_done = match status::fetch(session, "", false).await {
+        let is_done = match admin::raft_status(session, "", false).await {
             Ok((_, status)) => {
                 let mut leaderless = status.groups.iter().filter(|group| group.leader.is_none());
                 !leaderless.any(|group| {

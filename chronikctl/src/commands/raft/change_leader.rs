@@ -11,8 +11,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::status;
 use crate::args::{Consent, duration};
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Cell, Column, Report, Table, Tone, duration_ms};
@@ -119,7 +119,7 @@ async fn change(
     to: Option<u64>,
     options: &TransferOptions,
 ) -> Result<Report, Failure> {
-    let (client, status) = status::fetch(session, group, true).await?;
+    let (client, status) = admin::raft_status(session, group, true).await?;
     session.check_cluster(&status.cluster_id)?;
     let now = only(&status.groups, group)?;
     let term = options.expect_term.or(now.term);
@@ -260,7 +260,7 @@ fn replicas_agree(group: &RaftGroup) -> bool {
 }
 
 async fn fetch_group(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
-    let (_, status) = status::fetch(session, group, true).await?;
+    let (_, status) = admin::raft_status(session, group, true).await?;
     only(&status.groups, group).cloned()
 }
 

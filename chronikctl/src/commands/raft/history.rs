@@ -10,6 +10,7 @@ use crate::clock;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, duration_ms, note};
 use crate::session::Session;
+use crate::views::raft::change_reason;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -74,22 +75,6 @@ fn warning(node: u64) -> Warning {
         message: format!(
             "node {node} is unreachable: leader changes that only it recorded are missing"
         ),
-    }
-}
-
-/// Returns the cause of a leader change.
-pub(super) fn change_reason(change: &LeaderChanged) -> Cell {
-    match (change.cause.as_str(), change.cause_node) {
-        ("", _) => Cell::none(),
-        ("operator", _) => "requested by an operator".into(),
-        ("preferred", _) => "preferred leader election".into(),
-        ("leaderless", _) => "no leader".into(),
-        ("suspected", Some(node)) => format!("node {node} was unreachable").into(),
-        ("reassigned", Some(node)) => format!("replica reassigned away from node {node}").into(),
-        ("cut_off", Some(node)) => format!("node {node} could not follow the metadata log").into(),
-        ("stopping", Some(node)) => format!("node {node} shut down").into(),
-        ("storage", Some(node)) => format!("node {node} could not write to disk").into(),
-        (other, _) => other.into(),
     }
 }
 

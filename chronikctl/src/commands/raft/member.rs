@@ -10,8 +10,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::status;
 use crate::args::Consent;
+use crate::cluster::admin;
 use crate::commands::rebalance::{WaitOptions, execute, listed};
 use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
@@ -67,7 +67,7 @@ pub(super) async fn run(session: &Session, member: &Member) -> Result<Report, Fa
 }
 
 async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Failure> {
-    let (client, status) = status::fetch(session, &args.group, true).await?;
+    let (client, status) = admin::raft_status(session, &args.group, true).await?;
     session.check_cluster(&status.cluster_id)?;
     let mut request = ChangeMemberRequest {
         group: args.group.clone(),
@@ -177,7 +177,7 @@ async fn is_complete(
 }
 
 async fn fetch_group(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
-    let (_, mut status) = status::fetch(session, group, true).await?;
+    let (_, mut status) = admin::raft_status(session, group, true).await?;
     let missing = || {
         Failure::new(
             Code::NotFound,

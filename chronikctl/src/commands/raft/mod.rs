@@ -4,7 +4,7 @@ mod change_leader;
 mod history;
 mod member;
 mod snapshot;
-pub(crate) mod status;
+mod status;
 
 use clap::Subcommand;
 

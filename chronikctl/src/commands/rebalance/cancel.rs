@@ -4,14 +4,14 @@ use chronik_admin::client::Client;
 
 use super::plan::listed;
 use super::{RevertArgs, execute, operation_request};
-use crate::commands::node;
+use crate::cluster::admin;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
 use crate::output::Report;
 use crate::session::Session;
 
 pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, Failure> {
-    let (client, view) = node::view(session).await?;
+    let (client, view) = admin::view(session).await?;
     let present = execute::fetch_operation(session, args.operation).await?;
     let action = format!("cancel operation {}", args.operation);
     let mut plan = Plan::new(session, &view.cluster_id, action);

@@ -14,7 +14,7 @@ use super::throttle::format_limit;
 use super::tracker::RateTracker;
 use super::{WaitOptions, fetch, propagation, render, status};
 use crate::args::Consent;
-use crate::commands::node;
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Progress, Report, Tone, note, plural};
@@ -49,7 +49,7 @@ pub(crate) async fn run(
         return Ok(render(wanted, session.settings.printer.is_human_readable()));
     }
 
-    let (client, view) = node::view(session).await?;
+    let (client, view) = admin::view(session).await?;
     let mut plan = Plan::new(session, &wanted.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
     describe(&mut plan, wanted, &view);

@@ -5,7 +5,7 @@ use chronik_admin::v1::{Operation, OperationRequest};
 
 use super::{execute, operation_request, propagation, status};
 use crate::args::Consent;
-use crate::commands::node;
+use crate::cluster::admin;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
 use crate::output::Report;
@@ -44,7 +44,7 @@ async fn set(
     changes: &[&str],
     wanted: TargetState,
 ) -> Result<Report, Failure> {
-    let (client, view) = node::view(session).await?;
+    let (client, view) = admin::view(session).await?;
     let present = execute::fetch_operation(session, args.operation).await?;
     let mut plan = Plan::new(session, &view.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();

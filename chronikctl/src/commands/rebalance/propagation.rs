@@ -3,7 +3,7 @@
 use chronik_admin::v1::{ClusterView, NodeRow};
 
 use super::plan::listed;
-use crate::commands::node;
+use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone};
 use crate::session::Session;
@@ -23,7 +23,7 @@ pub(crate) async fn await_catalog_version(
         let mut reachable = view.nodes.iter().filter(|row| row.reachable);
         reachable.all(|row| has_applied(&row))
     };
-    let fetch = async || Ok(node::view(session).await?.1);
+    let fetch = async || Ok(admin::view(session).await?.1);
     let view = poll_until(VERIFY_TIMEOUT, is_propagated, fetch).await?;
     let (reachable, unreachable): (Vec<&NodeRow>, Vec<&NodeRow>) =
         view.nodes.iter().partition(|row| row.reachable);

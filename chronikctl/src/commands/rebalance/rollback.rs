@@ -5,14 +5,14 @@ use chronik_admin::v1::{Operation, OperationRequest};
 
 use super::plan::listed;
 use super::{RevertArgs, execute, operation_request};
-use crate::commands::node;
+use crate::cluster::admin;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
 use crate::output::{Report, plural};
 use crate::session::Session;
 
 pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, Failure> {
-    let (client, view) = node::view(session).await?;
+    let (client, view) = admin::view(session).await?;
     let action = format!("roll back operation {}", args.operation);
     let mut plan = Plan::new(session, &view.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();

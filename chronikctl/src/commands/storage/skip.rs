@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{Consent, duration};
-use crate::commands::raft::status;
+use crate::cluster::admin;
 use crate::commands::rebalance::listed;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
@@ -43,7 +43,7 @@ pub(crate) struct SkippedRecords {
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, status) = status::fetch(session, "meta", true).await?;
+    let (client, status) = admin::raft_status(session, "meta", true).await?;
     let cluster_id = &status.cluster_id;
     session.check_cluster(cluster_id)?;
     let mut request = SkipRequest {
@@ -108,7 +108,7 @@ async fn send(client: &Client, request: SkipRequest) -> Result<Skipped, Failure>
 async fn await_intact(session: &Session, name: &str, within: Duration) -> Result<bool, Failure> {
     let deadline = Instant::now() + within;
     loop {
-        let is_intact = match status::fetch(session, name, true).await {
+        let is_intact = match admin::raft_status(session, name, true).await {
             Ok((_, status)) => {
                 let mut views = status.groups.iter().flat_map(|group| &group.views);
                 views.all(|view| view.damage.is_none())

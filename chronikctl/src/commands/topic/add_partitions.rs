@@ -3,8 +3,9 @@
 use kafka_protocol::messages::CreatePartitionsRequest;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 
-use super::{describe, items, verified};
+use super::{items, verified};
 use crate::args::Consent;
+use crate::cluster::kafka::lookup;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, topic_name};
 use crate::mutate::{self, Plan};
@@ -28,7 +29,7 @@ const CREATE_PARTITIONS: i16 = 1;
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
-    let topic = describe::find(&mut kafka, &args.topic).await?;
+    let topic = lookup::find(&mut kafka, &args.topic).await?;
     add(&mut kafka, args, true).await?;
 
     let name = &args.topic;

@@ -5,9 +5,10 @@ use chronik_client::requests;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use regex_lite::Regex;
 
-use super::describe::{self, EARLIEST, LATEST};
-use super::{Outcomes, begin, items, name_of, unreachable_suffix, verified};
+use super::{Outcomes, begin, items, unreachable_suffix, verified};
 use crate::args::Consent;
+use crate::cluster::kafka::lookup;
+use crate::cluster::kafka::lookup::{EARLIEST, LATEST, name_of};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome};
 use crate::mutate::{self, Plan};
@@ -114,10 +115,10 @@ fn hash(topics: &[String]) -> String {
 
 /// Describes the data that will be lost. Fails if the topic does not exist.
 async fn describe_loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure> {
-    let topic = describe::find(kafka, name).await?;
-    let leaders = describe::leaders(&topic);
-    let start = describe::offsets(kafka, name, &leaders, EARLIEST).await;
-    let end = describe::offsets(kafka, name, &leaders, LATEST).await;
+    let topic = lookup::find(kafka, name).await?;
+    let leaders = lookup::leaders(&topic);
+    let start = lookup::offsets(kafka, name, &leaders, EARLIEST).await;
+    let end = lookup::offsets(kafka, name, &leaders, LATEST).await;
     let records = end
         .iter()
         .map(|(partition, end)| end - start.get(partition).unwrap_or(&0));

@@ -4,21 +4,19 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
-use chronik_client::requests;
-pub(crate) use chronik_client::{EARLIEST, LATEST};
 use kafka_protocol::messages::BrokerId;
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
+use super::lag;
 use super::usage::{self, Sampling, Usage};
-use super::{lag, trim};
+use crate::cluster::kafka::lookup;
+use crate::cluster::kafka::lookup::{EARLIEST, LATEST, Offsets, find, leaders, offsets};
 use crate::commands::config::{readable_value, topic_settings};
 use crate::diagnosis::MAX_LAG_MS;
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, observers};
+use crate::kafka::{Kafka, observers};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms};
 use crate::session::Session;
 
@@ -77,13 +75,6 @@ struct Partition {
     lag_ms: Option<u64>,
 }
 
-/// Offsets by partition; partitions whose leader does not respond are missing.
-pub(crate) type Offsets = BTreeMap<i32, i64>;
-
-const LIST_OFFSETS: i16 = 5;
-/// Retry interval while a partition has no leader.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
 /// The default columns fit a terminal of 80 with three replicas and offsets of ten digits.
 const COLUMNS: [Column; 12] = [
     Column::number("partition"),
@@ -109,7 +100,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let topic = find(&mut kafka, &args.topic).await?;
     let leaders = leaders(&topic);
     let start = offsets(&mut kafka, &args.topic, &leaders, EARLIEST).await;
-    let sizes = trim::sizes(&mut kafka, &args.topic).await;
+    let sizes = lookup::sizes(&mut kafka, &args.topic).await;
     let needs_rates = args.sort == Order::Rate || session.settings.printer.shows(RATE);
     let sample = if needs_rates {
         Some(args.sampling.sample)
@@ -199,102 +190,6 @@ async fn sample_ends(
     });
     let rates = rates.collect();
     (after, rates)
-}
-
-/// Returns a topic's metadata, or an error if it does not exist.
-pub(crate) async fn find(kafka: &mut Kafka, name: &str) -> Result<MetadataResponseTopic, Failure> {
-    let metadata = kafka.metadata(Some(&[name.to_owned()])).await?;
-    let topic = metadata.topics.into_iter().next();
-    let topic = topic.ok_or_else(|| crate::kafka::rejection(3, &format!("topic {name}"), None))?;
-    check(topic.error_code, &format!("topic {name}"), None)?;
-    Ok(topic)
-}
-
-/// Returns the leader of each partition that has one.
-pub(crate) fn leaders(topic: &MetadataResponseTopic) -> BTreeMap<i32, i32> {
-    let led = topic
-        .partitions
-        .iter()
-        .filter(|partition| partition.leader_id.0 >= 0);
-    led.map(|partition| (partition.partition_index, partition.leader_id.0))
-        .collect()
-}
-
-/// Sends ListOffsets to each partition's leader; partitions whose leader does not respond are omitted.
-pub(super) async fn offsets(
-    kafka: &mut Kafka,
-    topic: &str,
-    leaders: &BTreeMap<i32, i32>,
-    timestamp: i64,
-) -> Offsets {
-    let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for (partition, leader) in leaders {
-        by_leader.entry(*leader).or_default().push(*partition);
-    }
-
-    let mut offsets = Offsets::new();
-    for (leader, partitions) in by_leader {
-        let request = requests::list_offsets(topic, partitions, timestamp);
-        let Ok(response) = kafka.call(leader, LIST_OFFSETS, &request).await else {
-            continue;
-        };
-
-        let responses = response
-            .topics
-            .into_iter()
-            .flat_map(|topic| topic.partitions);
-        let known = responses.filter(|partition| partition.error_code == 0);
-        offsets.extend(known.map(|partition| (partition.partition_index, partition.offset)));
-    }
-
-    offsets
-}
-
-/// Returns the offset of each of these partitions, or an error if one is missing.
-pub(crate) async fn require_offsets(
-    kafka: &mut Kafka,
-    topic: &str,
-    partitions: &[i32],
-    timestamp: i64,
-) -> Result<Offsets, Failure> {
-    let found = offsets_with_retry(kafka, topic, partitions, timestamp).await?;
-    match partitions
-        .iter()
-        .find(|partition| !found.contains_key(partition))
-    {
-        None => Ok(found),
-        Some(missing) => {
-            let message = format!("the leader of {topic}/{missing} is unreachable");
-            let hint = format!("chronikctl raft status --group {topic}/{missing}");
-            Err(Failure::new(Code::NoLeader, message).hint(hint))
-        }
-    }
-}
-
-/// Returns the offset of each of these partitions, waiting for leader changes in progress. Partitions still missing at
-/// the timeout have no reachable leader.
-pub(crate) async fn offsets_with_retry(
-    kafka: &mut Kafka,
-    topic: &str,
-    partitions: &[i32],
-    timestamp: i64,
-) -> Result<Offsets, Failure> {
-    let deadline = Instant::now() + kafka.timeout();
-    loop {
-        // A single attempt can use up the whole timeout, so always allow another one.
-        let is_last = Instant::now() >= deadline;
-        let mut leaders = leaders(&find(kafka, topic).await?);
-        leaders.retain(|partition, _| partitions.contains(partition));
-        let found = offsets(kafka, topic, &leaders, timestamp).await;
-        if is_last
-            || partitions
-                .iter()
-                .all(|partition| found.contains_key(partition))
-        {
-            return Ok(found);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 fn headlines(topic: &TopicDescription, sample: Duration) -> Vec<(Tone, String)> {

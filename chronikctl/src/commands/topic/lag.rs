@@ -2,7 +2,7 @@
 
 use chronik_admin::v1::{Progress, RaftGroup};
 
-use crate::commands::raft::status;
+use crate::cluster::admin;
 use crate::output::Warning;
 use crate::session::Session;
 
@@ -17,7 +17,7 @@ pub(super) async fn groups(
     if !columns.iter().any(|column| printer.shows(column)) {
         return Ok(None);
     }
-    match status::fetch(session, "", all).await {
+    match admin::raft_status(session, "", all).await {
         Ok((_, status)) => Ok(Some(status.groups)),
         Err(failure) => Err(Warning::columns_empty(columns, &failure)),
     }

@@ -7,8 +7,9 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::lag;
 use super::usage::{self, Sampling, Usage};
-use super::{lag, name_of};
+use crate::cluster::kafka::lookup::name_of;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, bytes, note};
 use crate::session::Session;

@@ -27,9 +27,7 @@ use crate::session::Session;
 use crate::verify::{self, Pending};
 
 pub(crate) use create::CREATE_TOPICS;
-pub(crate) use describe::{
-    EARLIEST, LATEST, Offsets, TopicDescription, find, leaders, offsets_with_retry, require_offsets,
-};
+pub(crate) use describe::TopicDescription;
 pub(crate) use list::TopicList;
 pub(crate) use trim::Trimmed;
 
@@ -178,17 +176,6 @@ async fn begin(session: &Session, verb: &str, topics: &[String]) -> Result<(Kafk
     Ok((kafka, plan))
 }
 
-/// Returns the start and end offsets of each partition of a topic whose leader responds.
-pub(crate) async fn offset_bounds(kafka: &mut Kafka, topic: &str) -> (Offsets, Offsets) {
-    let Ok(found) = describe::find(kafka, topic).await else {
-        return Default::default();
-    };
-    let leaders = describe::leaders(&found);
-    let start = describe::offsets(kafka, topic, &leaders, EARLIEST).await;
-    let end = describe::offsets(kafka, topic, &leaders, LATEST).await;
-    (start, end)
-}
-
 /// Completes a count of records that lacks this many partitions.
 fn unreachable_suffix(partitions: usize) -> String {
     match partitions as u64 {
@@ -253,12 +240,4 @@ pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=');
     let (name, value) = pair.ok_or_else(|| format!("{text:?} is not in the form NAME=VALUE"))?;
     Ok((name.to_owned(), plain_value(name, value)?))
-}
-
-fn name_of(topic: &MetadataResponseTopic) -> String {
-    topic
-        .name
-        .as_ref()
-        .map(|name| name.to_string())
-        .unwrap_or_default()
 }

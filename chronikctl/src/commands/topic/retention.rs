@@ -3,10 +3,10 @@
 use chronik_admin::v1::Setting;
 
 use super::alter::Changes;
-use super::describe::offsets;
-use super::trim::{describe_deleted, estimate_bytes, sizes};
-use super::{Offsets, find, leaders, offset_bounds, unreachable_suffix};
+use super::trim::{describe_deleted, estimate_bytes};
+use super::unreachable_suffix;
 use crate::clock;
+use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds, offsets, sizes};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::records::ResolvedOffset;

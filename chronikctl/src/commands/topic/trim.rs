@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
-use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
-use kafka_protocol::messages::{DeleteRecordsRequest, DescribeLogDirsRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Offsets, begin, find, leaders, offset_bounds, outcome, worst};
+use super::{begin, outcome, worst};
 use crate::args::Consent;
+use crate::cluster::kafka::lookup::sizes;
+use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, check, topic_name};
 use crate::mutate;
@@ -56,7 +57,6 @@ struct Partition {
 }
 
 const DELETE_RECORDS: i16 = 1;
-const DESCRIBE_LOG_DIRS: i16 = 1;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (mut kafka, mut plan) = begin(session, "trim", std::slice::from_ref(&args.topic)).await?;
@@ -140,39 +140,6 @@ async fn trim(kafka: &mut Kafka, topic: &str, partition: i32, at: i64) -> Result
     let result = results.next();
     let result = result.ok_or_else(|| crate::kafka::rejection(-1, &what, None))?;
     check(result.error_code, &what, None)
-}
-
-/// Returns each partition's size in bytes according to its leader; unreported partitions are omitted.
-pub(super) async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
-    let mut sizes = BTreeMap::new();
-    let Ok(found) = find(kafka, topic).await else {
-        return sizes;
-    };
-
-    let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for (partition, leader) in leaders(&found) {
-        by_leader.entry(leader).or_default().push(partition);
-    }
-
-    for (leader, partitions) in by_leader {
-        let wanted = DescribableLogDirTopic::default()
-            .with_topic(topic_name(topic))
-            .with_partitions(partitions);
-        let request = DescribeLogDirsRequest::default().with_topics(Some(vec![wanted]));
-        let Ok(response) = kafka.call(leader, DESCRIBE_LOG_DIRS, &request).await else {
-            continue;
-        };
-        let topics = response.results.into_iter().flat_map(|dir| dir.topics);
-        let known = topics.flat_map(|topic| topic.partitions);
-        sizes.extend(known.map(|partition| {
-            (
-                partition.partition_index,
-                partition.partition_size.unsigned_abs(),
-            )
-        }));
-    }
-
-    sizes
 }
 
 /// `20 records, about 19.5 KiB`.

@@ -5,7 +5,7 @@ use chronik_admin::v1::{Expect, Transaction, TransactionAbortRequest};
 
 use super::describe;
 use crate::args::Consent;
-use crate::commands::raft::status;
+use crate::cluster::admin;
 use crate::commands::topic::{Item, items};
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
@@ -22,7 +22,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, status) = status::fetch(session, "meta", true).await?;
+    let (client, status) = admin::raft_status(session, "meta", true).await?;
     let cluster_id = &status.cluster_id;
     session.check_cluster(cluster_id)?;
     let mut request = TransactionAbortRequest {

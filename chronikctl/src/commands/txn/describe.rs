@@ -4,7 +4,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Transaction, TransactionDescribeRequest};
 
 use super::{is_old, time_left_ms};
-use crate::commands::raft::status;
+use crate::cluster::admin;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms, escape};
 use crate::session::Session;
@@ -24,7 +24,7 @@ const COLUMNS: [Column; 5] = [
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, status) = status::fetch(session, "meta", true).await?;
+    let (client, status) = admin::raft_status(session, "meta", true).await?;
     session.check_cluster(&status.cluster_id)?;
     let transaction = fetch(&client, &args.id).await?;
     let mut report = Report::of("Transaction", &status.cluster_id, &transaction);

@@ -8,7 +8,6 @@ use super::canvas::{Canvas, Piece, border};
 use super::chart::{self, Chart};
 use super::table::{self, Table};
 use crate::clock;
-use crate::commands::events;
 use crate::output::{Tone, plural};
 use crate::tui::data::{Polled, Status};
 use crate::tui::grid::Grid;
@@ -17,6 +16,7 @@ use crate::tui::screens::Screen;
 use crate::tui::series::Unit;
 use crate::tui::state::{Click, Scope, State};
 use crate::tui::{metrics, topics};
+use crate::views::events;
 
 pub(super) const NO_TOPICS: &str = "No topics yet; press a to create one";
 pub(super) const NO_GROUPS: &str = "No consumer groups";

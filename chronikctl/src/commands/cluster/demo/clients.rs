@@ -11,8 +11,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::shop::{Stream, Subscriber, draw_number};
 use crate::clock;
+use crate::cluster::kafka::lookup::{EARLIEST, Offsets, find, leaders, require_offsets};
 use crate::commands::cluster::LocalCluster;
-use crate::commands::topic::{EARLIEST, Offsets, find, leaders, require_offsets};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, decode_records, partition_for_key};
 use crate::login::Login;

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
 use super::compare::{Record, Records};
-use crate::commands::topic::{Offsets, find, leaders};
+use crate::cluster::kafka::lookup::{Offsets, find, leaders};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, RecordRef, check, is_retriable, visit_records};
 use crate::output::{PROGRESS_DELAY, Progress};

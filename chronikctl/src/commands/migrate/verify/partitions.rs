@@ -6,10 +6,10 @@ use std::ops::Range;
 use super::compare::{self, Difference, Records, Retention};
 use super::log::{Log, Meter};
 use crate::clock;
+use crate::cluster::kafka::lookup::{EARLIEST, LATEST, Offsets, require_offsets};
 use crate::commands::migrate::findings::Severity::{Error, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
 use crate::commands::migrate::{Cluster, Configs, value};
-use crate::commands::topic::{EARLIEST, LATEST, Offsets, require_offsets};
 use crate::exit::Failure;
 
 /// The committed offsets in one topic, by group.

@@ -1,4 +1,4 @@
-//! `chronikctl status`: shows every node, including unreachable ones, and the overall health.
+//! The report of `status` and `cluster status`: every node, including unreachable ones, and the overall health.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
@@ -300,7 +300,11 @@ fn reasons(view: &ClusterView) -> Vec<(Tone, String)> {
                 format!("! {}  {}{next}", reason.code, reason.message),
             )
         })
-        .chain(view.health.iter().flat_map(super::health::warning_lines))
+        .chain(
+            view.health
+                .iter()
+                .flat_map(crate::commands::health::warning_lines),
+        )
         .collect()
 }
 

@@ -1,0 +1,173 @@
+//! Looks up one topic's leaders, offsets and sizes, for commands that read or change its records.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use chronik_admin::Code;
+use chronik_client::requests;
+pub(crate) use chronik_client::{EARLIEST, LATEST};
+use kafka_protocol::messages::DescribeLogDirsRequest;
+use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+use tokio::time::sleep;
+
+use crate::exit::Failure;
+use crate::kafka::{Kafka, check, topic_name};
+
+/// Offsets by partition; partitions whose leader does not respond are missing.
+pub(crate) type Offsets = BTreeMap<i32, i64>;
+
+const LIST_OFFSETS: i16 = 5;
+
+/// Retry interval while a partition has no leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const DESCRIBE_LOG_DIRS: i16 = 1;
+
+/// Returns a topic's metadata, or an error if it does not exist.
+pub(crate) async fn find(kafka: &mut Kafka, name: &str) -> Result<MetadataResponseTopic, Failure> {
+    let metadata = kafka.metadata(Some(&[name.to_owned()])).await?;
+    let topic = metadata.topics.into_iter().next();
+    let topic = topic.ok_or_else(|| crate::kafka::rejection(3, &format!("topic {name}"), None))?;
+    check(topic.error_code, &format!("topic {name}"), None)?;
+    Ok(topic)
+}
+
+/// Returns the leader of each partition that has one.
+pub(crate) fn leaders(topic: &MetadataResponseTopic) -> BTreeMap<i32, i32> {
+    let led = topic
+        .partitions
+        .iter()
+        .filter(|partition| partition.leader_id.0 >= 0);
+    led.map(|partition| (partition.partition_index, partition.leader_id.0))
+        .collect()
+}
+
+/// Sends ListOffsets to each partition's leader; partitions whose leader does not respond are omitted.
+pub(crate) async fn offsets(
+    kafka: &mut Kafka,
+    topic: &str,
+    leaders: &BTreeMap<i32, i32>,
+    timestamp: i64,
+) -> Offsets {
+    let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for (partition, leader) in leaders {
+        by_leader.entry(*leader).or_default().push(*partition);
+    }
+
+    let mut offsets = Offsets::new();
+    for (leader, partitions) in by_leader {
+        let request = requests::list_offsets(topic, partitions, timestamp);
+        let Ok(response) = kafka.call(leader, LIST_OFFSETS, &request).await else {
+            continue;
+        };
+
+        let responses = response
+            .topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
+        let known = responses.filter(|partition| partition.error_code == 0);
+        offsets.extend(known.map(|partition| (partition.partition_index, partition.offset)));
+    }
+
+    offsets
+}
+
+/// Returns the offset of each of these partitions, or an error if one is missing.
+pub(crate) async fn require_offsets(
+    kafka: &mut Kafka,
+    topic: &str,
+    partitions: &[i32],
+    timestamp: i64,
+) -> Result<Offsets, Failure> {
+    let found = offsets_with_retry(kafka, topic, partitions, timestamp).await?;
+    match partitions
+        .iter()
+        .find(|partition| !found.contains_key(partition))
+    {
+        None => Ok(found),
+        Some(missing) => {
+            let message = format!("the leader of {topic}/{missing} is unreachable");
+            let hint = format!("chronikctl raft status --group {topic}/{missing}");
+            Err(Failure::new(Code::NoLeader, message).hint(hint))
+        }
+    }
+}
+
+/// Returns the offset of each of these partitions, waiting for leader changes in progress. Partitions still missing at
+/// the timeout have no reachable leader.
+pub(crate) async fn offsets_with_retry(
+    kafka: &mut Kafka,
+    topic: &str,
+    partitions: &[i32],
+    timestamp: i64,
+) -> Result<Offsets, Failure> {
+    let deadline = Instant::now() + kafka.timeout();
+    loop {
+        // A single attempt can use up the whole timeout, so always allow another one.
+        let is_last = Instant::now() >= deadline;
+        let mut leaders = leaders(&find(kafka, topic).await?);
+        leaders.retain(|partition, _| partitions.contains(partition));
+        let found = offsets(kafka, topic, &leaders, timestamp).await;
+        if is_last
+            || partitions
+                .iter()
+                .all(|partition| found.contains_key(partition))
+        {
+            return Ok(found);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the start and end offsets of each partition of a topic whose leader responds.
+pub(crate) async fn offset_bounds(kafka: &mut Kafka, topic: &str) -> (Offsets, Offsets) {
+    let Ok(found) = find(kafka, topic).await else {
+        return Default::default();
+    };
+    let leaders = leaders(&found);
+    let start = offsets(kafka, topic, &leaders, EARLIEST).await;
+    let end = offsets(kafka, topic, &leaders, LATEST).await;
+    (start, end)
+}
+
+pub(crate) fn name_of(topic: &MetadataResponseTopic) -> String {
+    topic
+        .name
+        .as_ref()
+        .map(|name| name.to_string())
+        .unwrap_or_default()
+}
+
+/// Returns each partition's size in bytes according to its leader; unreported partitions are omitted.
+pub(crate) async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
+    let mut sizes = BTreeMap::new();
+    let Ok(found) = find(kafka, topic).await else {
+        return sizes;
+    };
+
+    let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for (partition, leader) in leaders(&found) {
+        by_leader.entry(leader).or_default().push(partition);
+    }
+
+    for (leader, partitions) in by_leader {
+        let wanted = DescribableLogDirTopic::default()
+            .with_topic(topic_name(topic))
+            .with_partitions(partitions);
+        let request = DescribeLogDirsRequest::default().with_topics(Some(vec![wanted]));
+        let Ok(response) = kafka.call(leader, DESCRIBE_LOG_DIRS, &request).await else {
+            continue;
+        };
+        let topics = response.results.into_iter().flat_map(|dir| dir.topics);
+        let known = topics.flat_map(|topic| topic.partitions);
+        sizes.extend(known.map(|partition| {
+            (
+                partition.partition_index,
+                partition.partition_size.unsigned_abs(),
+            )
+        }));
+    }
+
+    sizes
+}

@@ -1,0 +1,325 @@
+//! What is known about a cluster, as plain serializable values that do not depend on their source.
+
+use std::collections::BTreeMap;
+
+use chronik_admin::v1::{ClusterView, NodeRow, OperationList, RaftStatus, TransactionList};
+use serde::{Deserialize, Serialize};
+
+use super::groups::Group;
+use super::{Part, Reading, Unavailable};
+
+pub(crate) type NodeId = u64;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Cluster {
+    pub(crate) id: String,
+    /// When the newest poll ended, in milliseconds since 1970. The times of one poller never go back.
+    pub(crate) at_ms: u64,
+    pub(crate) is_chronik: bool,
+    /// By id. Includes the brokers that only a replica list names.
+    pub(crate) nodes: Vec<Node>,
+    /// Unknown with KRaft unless the quorum can be described, since Metadata then names a random broker.
+    pub(crate) controller: Reading<NodeId>,
+    pub(crate) quorum: Reading<Quorum>,
+    /// By name, including internal topics. A user sees only the topics that it may describe.
+    pub(crate) topics: Vec<Topic>,
+    /// By name.
+    pub(crate) groups: Vec<Group>,
+    pub(crate) reassignments: Reading<Vec<Reassignment>>,
+    pub(crate) transactions: Reading<TransactionList>,
+    /// What only Chronik's admin API tells; absent without it.
+    pub(crate) admin: Option<Admin>,
+    /// When each part was last loaded. The lists above mean nothing until their part is here.
+    pub(crate) loaded_at_ms: BTreeMap<Part, u64>,
+    /// At most one entry for each part.
+    pub(crate) unavailable: Vec<Unavailable>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Admin {
+    /// The address of the node that was queried.
+    pub(crate) address: String,
+    /// With `Part::Nodes`. It has each node's own status, and Chronik's health findings.
+    pub(crate) view: ClusterView,
+    /// All Raft groups with `Part::Raft`, and those with a problem with `Part::ReplicaLag`.
+    pub(crate) raft: RaftStatus,
+    /// With `Part::Reassignments`.
+    pub(crate) operations: OperationList,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Node {
+    pub(crate) id: NodeId,
+    pub(crate) state: NodeState,
+    /// Why it is not up.
+    pub(crate) error: Option<String>,
+    /// Its Kafka address; absent for a broker that was down whenever we looked.
+    pub(crate) address: Option<String>,
+    pub(crate) rack: Option<String>,
+    /// The partitions that it leads, and those of which it has a replica.
+    pub(crate) leaders: Reading<u64>,
+    pub(crate) replicas: Reading<u64>,
+    /// The size of all its replicas.
+    pub(crate) size_bytes: Reading<u64>,
+    pub(crate) disks: Reading<Vec<Disk>>,
+    /// Into the partitions that it leads.
+    pub(crate) records_per_second: Reading<f64>,
+    /// Its dynamic settings, with `Part::NodeConfigs`.
+    pub(crate) overrides: Reading<BTreeMap<String, String>>,
+}
+
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum NodeState {
+    #[default]
+    Up,
+    /// It responds, but does not serve clients yet.
+    NotReady,
+    /// The cluster lists it as alive, but it does not respond to this machine.
+    UnreachableFromHere,
+    /// The cluster itself has lost it.
+    Down,
+}
+
+/// A log directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Disk {
+    pub(crate) path: String,
+    /// The broker has stopped using it after an I/O error.
+    pub(crate) is_offline: bool,
+    pub(crate) total_bytes: Reading<u64>,
+    pub(crate) available_bytes: Reading<u64>,
+}
+
+/// The Raft group that holds the cluster's metadata. Kafka's controllers need not be brokers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Quorum {
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) epoch: u64,
+    pub(crate) high_watermark: Option<u64>,
+    pub(crate) voters: Vec<QuorumMember>,
+    pub(crate) observers: Vec<QuorumMember>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct QuorumMember {
+    pub(crate) id: NodeId,
+    pub(crate) end_offset: Option<u64>,
+    /// How long it has been behind the leader.
+    pub(crate) lag_ms: Option<u64>,
+    /// It has followed the leader in the last few seconds.
+    pub(crate) is_in_sync: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Topic {
+    pub(crate) name: String,
+    /// Changes when the topic is created again. Empty if the broker has no topic ids.
+    pub(crate) id: String,
+    pub(crate) is_internal: bool,
+    /// By index.
+    pub(crate) partitions: Vec<Partition>,
+    pub(crate) config: Reading<TopicConfig>,
+    /// The size of all replicas on the nodes that responded.
+    pub(crate) size_bytes: Reading<u64>,
+    /// The size of its objects in the bucket.
+    pub(crate) remote_bytes: Reading<u64>,
+    pub(crate) rates: Rates,
+}
+
+/// Per second, between the last two samples.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Rates {
+    pub(crate) records_in: Reading<f64>,
+    pub(crate) bytes_in: Reading<f64>,
+    pub(crate) bytes_out: Reading<f64>,
+}
+
+/// A topic's overrides, and the effective values that a diagnosis needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TopicConfig {
+    pub(crate) overrides: BTreeMap<String, String>,
+    pub(crate) min_insync_replicas: usize,
+    /// `cleanup.policy` includes `compact`.
+    pub(crate) compacts: bool,
+    /// `cleanup.policy` includes `delete`.
+    pub(crate) deletes: bool,
+    pub(crate) is_tiered: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Partition {
+    pub(crate) index: i32,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) leader_epoch: i32,
+    /// The preferred leader comes first. Observers are not included.
+    pub(crate) replicas: Vec<NodeId>,
+    pub(crate) in_sync: Vec<NodeId>,
+    pub(crate) observers: Vec<NodeId>,
+    pub(crate) start_offset: Reading<i64>,
+    /// The high watermark.
+    pub(crate) end_offset: Reading<i64>,
+    /// When the offsets were last requested.
+    pub(crate) offsets_at_ms: u64,
+    /// The size of the leader's replica.
+    pub(crate) size_bytes: Reading<u64>,
+    /// The growth of the end offset.
+    pub(crate) records_per_second: Reading<f64>,
+    /// The replicas that are behind the leader. Kafka tells this only about replicas outside the ISR.
+    pub(crate) lagging: Vec<ReplicaLag>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReplicaLag {
+    pub(crate) node: NodeId,
+    /// Raft entries on Chronik, and records on Kafka.
+    pub(crate) entries: Reading<u64>,
+    /// The age of the oldest entry that it lacks, which only Chronik's admin API offers.
+    pub(crate) ms: Reading<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Reassignment {
+    pub(crate) topic: String,
+    pub(crate) partition: i32,
+    pub(crate) adding: Vec<NodeId>,
+    pub(crate) removing: Vec<NodeId>,
+}
+
+impl Cluster {
+    /// Names the broker and the sources in use.
+    pub(crate) fn describe_broker(&self) -> &'static str {
+        if self.admin.is_some() {
+            "Chronik"
+        } else if self.is_chronik {
+            "Chronik, Kafka port only"
+        } else {
+            "Kafka"
+        }
+    }
+
+    pub(crate) fn node(&self, id: NodeId) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// What Chronik's admin API says about a node.
+    pub(crate) fn node_row(&self, id: NodeId) -> Option<&NodeRow> {
+        let rows = &self.admin.as_ref()?.view.nodes;
+        rows.iter().find(|row| row.node_id == id)
+    }
+
+    pub(crate) fn topic(&self, name: &str) -> Option<&Topic> {
+        Some(&self.topics[self.topic_position(name)?])
+    }
+
+    pub(crate) fn topic_mut(&mut self, name: &str) -> Option<&mut Topic> {
+        let position = self.topic_position(name)?;
+        Some(&mut self.topics[position])
+    }
+
+    pub(crate) fn partition(&self, topic: &str, index: i32) -> Option<&Partition> {
+        self.topic(topic)?.partition(index)
+    }
+
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = (&Topic, &Partition)> + Clone {
+        self.topics.iter().flat_map(|topic| {
+            topic
+                .partitions
+                .iter()
+                .map(move |partition| (topic, partition))
+        })
+    }
+
+    /// Whether a part has been loaded, even if not completely or not at the last attempt.
+    pub(crate) fn has(&self, part: Part) -> bool {
+        self.loaded_at_ms.contains_key(&part)
+    }
+
+    /// Why the last attempt to load a part failed, wholly or in part.
+    pub(crate) fn why_unavailable(&self, part: Part) -> Option<&Unavailable> {
+        self.unavailable.iter().find(|missing| missing.part == part)
+    }
+
+    fn topic_position(&self, name: &str) -> Option<usize> {
+        self.topics
+            .binary_search_by(|topic| topic.name.as_str().cmp(name))
+            .ok()
+    }
+}
+
+impl Disk {
+    pub(crate) fn used_percent(&self) -> Option<u64> {
+        let total = self.total_bytes.get()?;
+        let used = total.saturating_sub(self.available_bytes.get()?);
+        used.saturating_mul(100).checked_div(total)
+    }
+}
+
+impl Topic {
+    pub(crate) fn partition(&self, index: i32) -> Option<&Partition> {
+        Some(&self.partitions[self.partition_position(index)?])
+    }
+
+    pub(crate) fn partition_mut(&mut self, index: i32) -> Option<&mut Partition> {
+        let position = self.partition_position(index)?;
+        Some(&mut self.partitions[position])
+    }
+
+    pub(crate) fn replication_factor(&self) -> usize {
+        let factors = self
+            .partitions
+            .iter()
+            .map(|partition| partition.replicas.len());
+        factors.max().unwrap_or(0)
+    }
+
+    pub(crate) fn leaderless(&self) -> usize {
+        self.partitions
+            .iter()
+            .filter(|partition| partition.leader.is_none())
+            .count()
+    }
+
+    pub(crate) fn under_replicated(&self) -> usize {
+        self.partitions
+            .iter()
+            .filter(|partition| partition.is_under_replicated())
+            .count()
+    }
+
+    fn partition_position(&self, index: i32) -> Option<usize> {
+        self.partitions
+            .binary_search_by_key(&index, |partition| partition.index)
+            .ok()
+    }
+}
+
+impl Partition {
+    pub(crate) fn is_under_replicated(&self) -> bool {
+        self.in_sync.len() < self.replicas.len()
+    }
+
+    /// The number of offsets in the log. Compaction and transaction markers make it more than the number of records.
+    pub(crate) fn records(&self) -> Option<i64> {
+        Some(
+            self.end_offset
+                .get()?
+                .saturating_sub(self.start_offset.get()?)
+                .max(0),
+        )
+    }
+}
