@@ -12,9 +12,9 @@ use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use crate::cli::Cli;
-use crate::cluster::admin;
-use crate::commands::security::{token, user};
-use crate::commands::{group, rebalance};
+use crate::cluster::{access, admin, placement};
+use crate::commands::group;
+use crate::commands::security::token;
 use crate::config::{self, Environment, Settings};
 use crate::exit::Failure;
 use crate::login::{Access, Interaction, flag_name};
@@ -188,12 +188,12 @@ async fn fetch_names(session: &Session, noun: ArgKind) -> Result<Vec<String>, Fa
                 .collect())
         }
         ArgKind::Operation => {
-            let list = rebalance::status::operations(session, None).await?;
+            let list = placement::operations(session, None).await?;
             let numbers = list.operations.iter().map(|known| known.operation_id);
             Ok(numbers.map(|id| id.to_string()).collect())
         }
         ArgKind::User => {
-            let (_, list) = user::fetch(session).await?;
+            let (_, list) = access::users(session).await?;
             Ok(list.users.into_iter().map(|known| known.name).collect())
         }
         ArgKind::Token => {

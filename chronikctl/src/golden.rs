@@ -8,7 +8,7 @@ use chronik_admin::v1::{
     Verification,
 };
 
-use crate::commands::{rebalance, snapshot};
+use crate::commands::rebalance;
 use crate::exit::Verdict;
 use crate::output::{Printer, Report, Rows};
 use crate::views;
@@ -247,7 +247,7 @@ OPERATION  PARTITION  FROM   TO     ADDING  COPIED            WAITING FOR
        77  orders/5   1,2,3  4,2,3  4       0 B/100 MiB       -
        81  pay/0      1,2,3  4,2,3  4       0 B/100 MiB       operation 81 is paused
 ";
-    assert_eq!(printed(&rebalance::status::render(&list)), expected);
+    assert_eq!(printed(&views::operations::render(&list)), expected);
 }
 
 #[test]
@@ -380,7 +380,7 @@ fn snapshot_list_has_a_row_for_an_unreachable_node() {
         ],
         ..SnapshotList::default()
     };
-    let report = snapshot::listed(&list, 62_000);
+    let report = views::snapshots::render(&list, 62_000);
     let expected = "\
 SNAPSHOT STATE SCOPE TRIGGER AGE RAFT GROUPS INDEX TERM SIZE
 1/1000 complete node operator 1m01s 10 77 4 2.0 KiB

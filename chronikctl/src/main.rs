@@ -1,6 +1,7 @@
 //! Parses the command line, runs the command, prints the result and maps it to an exit code.
 
 mod args;
+mod change;
 mod cli;
 mod clock;
 mod cluster;
@@ -13,10 +14,8 @@ mod direct;
 mod exit;
 #[cfg(test)]
 mod golden;
-mod journal;
 mod kafka;
 mod login;
-mod mutate;
 mod output;
 mod quorum;
 mod records;
@@ -25,7 +24,6 @@ mod session;
 mod tests;
 mod tui;
 mod usage;
-mod verify;
 mod views;
 mod watch;
 

@@ -9,12 +9,12 @@ use chronik_admin::{AdminError, Code};
 use chronik_security::credentials::Credentials;
 use chronik_security::tls::names_refusal;
 
+use crate::change::Dashboard;
 use crate::config::{self, Settings};
 use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::login::{Login, Port};
-use crate::mutate::Dashboard;
 
 /// Settings, and access to the cluster.
 pub(crate) struct Session {

@@ -6,9 +6,9 @@ use chronik_admin::{Impact, Method};
 use serde_json::{Map, Value};
 
 use crate::args::Consent;
+use crate::change::{self, Plan};
 use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{Report, print_bytes};
 use crate::session::Session;
 
@@ -101,7 +101,7 @@ async fn change(
             ..Report::default()
         })
     };
-    let report = mutate::execute(session, &args.consent, plan, act).await?;
+    let report = change::execute(session, &args.consent, plan, act).await?;
     if args.consent.dry_run {
         session.settings.printer.report(&report)?;
     }

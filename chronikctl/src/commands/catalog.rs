@@ -4,12 +4,12 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 
 use super::{
-    bundle, cert, check, cluster, config, consume, context, doctor, explain, group, journal,
-    leaders, migrate, node, partition, raft, rebalance, snapshot, storage, topic, version,
+    bundle, cert, check, cluster, consume, context, doctor, explain, group, journal, leaders,
+    migrate, node, partition, raft, rebalance, snapshot, storage, topic, version,
 };
+use crate::change::{self, Plan};
 use crate::exit::ErrorBody;
-use crate::mutate::Plan;
-use crate::views::status;
+use crate::views::{self, status};
 
 /// What a command may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
@@ -239,7 +239,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("GroupList", schema::<group::GroupList>),
     ("Health", schema::<chronik_admin::v1::Health>),
     ("Identity", schema::<chronik_admin::v1::Identity>),
-    ("ItemList", schema::<topic::ItemList>),
+    ("ItemList", schema::<change::items::ItemList>),
     ("Journal", schema::<journal::Journal>),
     ("LeaderChange", schema::<raft::LeaderChange>),
     ("LeaderDistribution", schema::<leaders::LeaderDistribution>),
@@ -280,7 +280,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
         "SecurityStatus",
         schema::<chronik_admin::v1::SecurityStatus>,
     ),
-    ("Settings", schema::<config::Settings>),
+    ("Settings", schema::<views::settings::Settings>),
     ("SkippedRecords", schema::<storage::SkippedRecords>),
     (
         "SnapshotContent",

@@ -12,10 +12,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::CommandOutput;
-use super::rebalance::listed;
 use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Format, Printer, Report, Tone, print};
+use crate::output::{Format, Printer, Report, Tone, listed, print};
 use crate::quorum;
 use crate::session::Session;
 

@@ -9,15 +9,16 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use self::reader::Reader;
-pub(crate) use self::render::Record;
 use self::render::{Renderer, Template};
+use crate::change;
 use crate::cluster::kafka::lookup::Offsets;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
-use crate::mutate;
 use crate::output::note;
 use crate::records::{Isolation, LogPosition, Member, find_or_suggest};
 use crate::session::Session;
+
+pub(crate) use self::render::Record;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -66,7 +67,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     let renderer = Renderer::new(session.settings.printer.format, args.format.clone())?;
     if let Some(group) = &args.group {
         let action = format!("commit offsets of group {group}");
-        mutate::confirm_stream(session, args.confirm.as_deref(), &action)?;
+        change::confirm_stream(session, args.confirm.as_deref(), &action)?;
     }
 
     let mut kafka = session.verified_kafka().await?;

@@ -13,6 +13,8 @@ use chronik_records::{BatchBuilder, Compression, Header};
 
 use self::input::{Input, InputRecord, Uncommitted};
 use super::CommandOutput;
+use crate::change;
+use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::kafka;
 use crate::output::{
@@ -20,7 +22,6 @@ use crate::output::{
 };
 use crate::records::{Produced, Unsent, find_or_suggest, send};
 use crate::session::Session;
-use crate::{clock, mutate};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -113,7 +114,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
         };
 
     let action = format!("produce to {}", args.topic);
-    mutate::confirm_stream(session, args.confirm.as_deref(), &action)?;
+    change::confirm_stream(session, args.confirm.as_deref(), &action)?;
     let mut kafka = session.verified_kafka().await?;
     let create = format!("chronikctl topic create {}", args.topic);
     let topic = find_or_suggest(&mut kafka, &args.topic, &create).await?;

@@ -7,8 +7,9 @@ use chronik_admin::v1::RaftStatus;
 use clap::Subcommand;
 use tokio::time::sleep;
 
-use super::{health, rebalance};
+use super::health;
 use crate::args::duration;
+use crate::change::operation;
 use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::output::Report;
@@ -30,7 +31,7 @@ pub(crate) enum Wait {
     Healthy(Within),
     /// Waits until all reassignments of an operation are complete
     #[command(after_help = "Examples:\n  chronikctl wait operation 4711 --within 1h")]
-    Operation(rebalance::wait::Args),
+    Operation(operation::WaitArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -83,7 +84,7 @@ pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Report, Failur
             let args = health::Args::waiting(args.within);
             health::run(session, &args).await
         }
-        Wait::Operation(args) => rebalance::wait::run(session, args).await,
+        Wait::Operation(args) => operation::wait(session, args).await,
     }
 }
 

@@ -85,3 +85,9 @@ pub(crate) fn operand(name: &str) -> String {
     let separator = if name.starts_with('-') { "-- " } else { "" };
     format!("{separator}{}", quoted(name))
 }
+
+/// `1,2,3`.
+pub(crate) fn listed(nodes: &[impl Display]) -> String {
+    let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    numbers.join(",")
+}

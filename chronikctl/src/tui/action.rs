@@ -6,9 +6,8 @@ use chronik_admin::v1::Operation;
 use super::form::{Form, Purpose};
 use super::screens::Screen;
 use super::state::{Scope, State};
-use crate::commands::config::readable_value;
 use crate::diagnosis::raft;
-use crate::output::quoted;
+use crate::output::{quoted, readable_value};
 
 /// A change that the user can request.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,16 +21,17 @@ use super::data::{Data, Detail, OffsetRow, Subject, Update};
 use super::form;
 use super::state::Event;
 use crate::args::Consent;
+use crate::change::{Dashboard, Proposal, operation};
+use crate::cli;
+use crate::clock;
 use crate::cluster::admin;
+use crate::cluster::configs::topic_settings;
 use crate::cluster::kafka::lookup::offset_bounds;
-use crate::commands::config::topic_settings;
-use crate::commands::{CommandOutput, rebalance, txn};
+use crate::commands::{CommandOutput, txn};
 use crate::exit::Failure;
 use crate::login::Interaction;
-use crate::mutate::{Dashboard, Proposal};
 use crate::output::{Printer, Report};
 use crate::session::Session;
-use crate::{cli, clock};
 
 /// Maximum backoff after a failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
@@ -326,7 +327,7 @@ pub(super) async fn run_action(session: Rc<Session>, action: Action, out: Sender
 
     let mut command = pin!(async {
         match &action {
-            Action::Rebalance => rebalance::balance_now(&session, Consent::default()).await,
+            Action::Rebalance => operation::balance_now(&session, Consent::default()).await,
             Action::Command { .. } => run_command(&session, action.arguments()).await,
         }
     });

@@ -10,7 +10,7 @@ use super::series::{Metric, Unit};
 use super::state::{Scope, State};
 use super::{metrics, topics};
 use crate::clock;
-use crate::commands::txn;
+use crate::cluster::transactions;
 use crate::diagnosis::raft::leader;
 use crate::output::{Tone, bytes, duration_ms};
 use crate::views::events;
@@ -370,7 +370,7 @@ fn transactions(state: &State) -> Grid {
     ]);
 
     for transaction in state.transactions() {
-        let is_problem = txn::is_old(transaction);
+        let is_problem = transactions::is_old(transaction);
         let age = duration_cell(transaction.age_ms);
         let cells = vec![
             Cell::text(&transaction.transactional_id),
@@ -380,7 +380,7 @@ fn transactions(state: &State) -> Grid {
             } else {
                 age
             },
-            duration_cell(txn::time_left_ms(transaction)),
+            duration_cell(transactions::time_left_ms(transaction)),
             Cell::number(transaction.coordinator),
             Cell::number(transaction.producer_id.unsigned_abs()),
             Cell::number(u64::from(transaction.producer_epoch.unsigned_abs())),

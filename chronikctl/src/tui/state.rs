@@ -21,11 +21,11 @@ use super::replay::ReplayControl;
 use super::screens::{self, Screen};
 use super::series::History;
 use super::trend::Trends;
-use crate::commands::rebalance::status;
-use crate::commands::rebalance::tracker::RateTracker;
-use crate::mutate::Proposal;
+use crate::change::Proposal;
 use crate::output::Tone;
 use crate::records::LogPosition;
+use crate::views;
+use crate::views::tracker::RateTracker;
 
 /// Settings that are fixed until the context is switched.
 #[derive(Clone, Debug, Default)]
@@ -441,7 +441,7 @@ impl State {
             };
             Some((tone, tracker.line(operation)))
         });
-        lines.chain(status::speed(list)).collect()
+        lines.chain(views::operations::speed(list)).collect()
     }
 
     /// Returns what is displayed: the newest, or the frozen copy.

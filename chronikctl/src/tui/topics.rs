@@ -10,8 +10,7 @@ use super::screens::{duration_cell, group_row, partition_cells};
 use super::series::Unit;
 use super::state::{Observed, State};
 use super::trend::{GroupTrend, TopicTrend};
-use crate::commands::config::readable_value;
-use crate::output::Tone;
+use crate::output::{Tone, readable_value};
 
 /// Lag that changes by less than this per second is steady.
 const STEADY_PER_SECOND: f64 = 0.5;

@@ -1,5 +1,10 @@
 //! Renderings of the model that several commands share.
 
 pub(crate) mod events;
+pub(crate) mod operations;
+pub(crate) mod placement;
 pub(crate) mod raft;
+pub(crate) mod settings;
+pub(crate) mod snapshots;
 pub(crate) mod status;
+pub(crate) mod tracker;

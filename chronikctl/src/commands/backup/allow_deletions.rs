@@ -8,9 +8,8 @@ use chronik_admin::{AdminError, Code};
 
 use super::status;
 use crate::args::Consent;
-use crate::commands::rebalance::propagation;
+use crate::change::{self, Plan, propagation};
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Progress, Report, Tone};
 use crate::session::Session;
 
@@ -57,7 +56,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         report.headlines.push((Tone::Strong, line));
         propagation::await_catalog_version(session, allowed.catalog_version, report).await
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 /// Repeats the request while the node waits for a running copy of the cluster to show itself.

@@ -7,8 +7,8 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{BackupCreateRequest, BackupProgressRequest, BackupRun, Expect};
 
 use crate::args::{Consent, duration};
+use crate::change::{self, Plan};
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{Progress, Report, Tone, bytes, plural};
 use crate::session::Session;
 
@@ -55,7 +55,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let ended = Box::pin(follow(session, request, args.within)).await?;
         Ok(render(&ended))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 /// Starts the backup and waits for its end. A new metadata leader does not know it, and is asked to start it again.

@@ -4,8 +4,8 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{BackupDeleteRequest, Expect};
 
 use crate::args::Consent;
+use crate::change::{self, Plan};
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
@@ -62,5 +62,5 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .push((Tone::Good, format!("deleted backup {backup_id}")));
         Ok(report)
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }

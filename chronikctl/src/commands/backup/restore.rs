@@ -11,9 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use super::restore_status::{self, COPYING, DOWNLOADING, PLANNED, RESTORED};
 use crate::args::{Consent, duration};
-use crate::commands::rebalance::propagation;
+use crate::change::{self, Plan, propagation};
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{Progress, Report, Tone, bytes, plural};
 use crate::session::Session;
 
@@ -86,7 +85,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let report = render_result(&started, &status);
         propagation::await_catalog_version(session, status.catalog_version, report).await
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn send_start(

@@ -4,9 +4,8 @@ use chronik_admin::v1::{Expect, ResumeRetentionRequest, ResumedTopic};
 
 use super::restore_status;
 use crate::args::Consent;
-use crate::commands::rebalance::propagation;
+use crate::change::{self, Plan, propagation};
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone, bytes, duration_ms, plural};
 use crate::session::Session;
 
@@ -61,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         report.headlines.push((Tone::Strong, line));
         propagation::await_catalog_version(session, resumed.catalog_version, report).await
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 fn describe_limits(topic: &ResumedTopic) -> String {

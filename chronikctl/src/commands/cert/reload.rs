@@ -4,10 +4,10 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{CertificatesReloaded, Expect, ReloadCertificatesRequest};
 
 use crate::args::Consent;
+use crate::change::{self, Plan};
 use crate::clock;
 use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone};
 use crate::session::Session;
 
@@ -61,7 +61,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             &client.send_to_leader(reload).await?,
         ))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 fn render(cluster_id: &str, reloaded: &CertificatesReloaded) -> Report {

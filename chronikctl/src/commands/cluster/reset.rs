@@ -6,10 +6,10 @@ use chronik_admin::Code;
 
 use super::local::ClusterArgs;
 use crate::args::Consent;
+use crate::change::{self, Plan};
 use crate::config;
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
@@ -69,7 +69,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         report.headlines.push((Tone::Good, line));
         Ok(report)
     };
-    mutate::execute(&own, &args.consent, plan, act).await
+    change::execute(&own, &args.consent, plan, act).await
 }
 
 /// Removes a folder; a missing one is not an error.

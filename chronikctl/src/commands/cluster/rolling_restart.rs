@@ -18,12 +18,12 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{Checks, Consent, duration};
+use crate::change::{self, Plan};
 use crate::clock;
 use crate::cluster::admin;
 use crate::commands::node::restart_check::{self, RELOAD_FAILED};
 use crate::diagnosis::raft::leader;
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Progress, Report, Tone, note, plural};
 use crate::session::Session;
 
@@ -167,7 +167,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         report.headlines.push((Tone::Good, line));
         Ok(report)
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn restart_all(

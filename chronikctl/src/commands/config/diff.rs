@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_admin::client::Client;
 use chronik_admin::v1::{ConfigDiff, ConfigDiffRequest, SettingDiff};
 
-use super::get::broker_settings;
+use crate::cluster::configs::broker_settings;
 use crate::context::Kind;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, plural};

@@ -3,19 +3,13 @@
 mod diff;
 mod get;
 mod set;
-mod units;
 
 use clap::Subcommand;
 
+use crate::cluster::configs::Resource;
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
-
-pub(crate) use get::{
-    Resource, Settings, broker_settings, cluster_defaults, render, topic_settings,
-    topic_settings_at,
-};
-pub(crate) use units::{plain_value, readable_value};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {

@@ -2,8 +2,9 @@
 
 use chronik_admin::Code;
 
-use super::{Resource, ResourceArgs};
+use super::ResourceArgs;
 use crate::args::Consent;
+use crate::cluster::configs::Resource;
 use crate::commands::node::log_level;
 use crate::commands::topic::alter::{self, Changes};
 use crate::commands::topic::setting;

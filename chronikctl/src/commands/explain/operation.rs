@@ -1,14 +1,13 @@
 //! `chronikctl explain operation`: what each unfinished partition reassignment is waiting for.
 
-use chronik_admin::FindingCode;
-use chronik_admin::WaitCode;
 use chronik_admin::v1::ReassignmentProgress;
+use chronik_admin::{FindingCode, WaitCode};
 
 use super::{Explanation, render};
-use crate::commands::rebalance::{self, listed};
+use crate::cluster::placement;
 use crate::diagnosis::Finding;
 use crate::exit::Failure;
-use crate::output::{Report, plural};
+use crate::output::{Report, listed, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -19,7 +18,7 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let id = args.operation;
-    let list = rebalance::status::operations(session, Some(id)).await?;
+    let list = placement::operations(session, Some(id)).await?;
     let operation = list.operations.first().cloned().unwrap_or_default();
     let explanation = Explanation {
         subject: format!("operation {id}"),

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use chronik_admin::Code;
-use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, Operation, RaftGroup};
+use chronik_admin::{Code, FindingCode};
 
 use super::{Explanation, operation, render};
-use crate::cluster::admin;
-use crate::commands::rebalance;
+use crate::cluster::{admin, placement};
 use crate::diagnosis::Finding;
 use crate::diagnosis::raft::{evidence, in_term};
 use crate::exit::Failure;
@@ -33,7 +31,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .hint("chronikctl partition list")
     })?;
     let (_, view) = admin::view(session).await?;
-    let list = rebalance::status::operations(session, None).await?;
+    let list = placement::operations(session, None).await?;
     let leader = match group.leader {
         Some(node) => format!("led by node {node}"),
         None => "no leader".to_owned(),

@@ -5,13 +5,13 @@ use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
 use super::describe::{committed, coordinator, describe};
 use super::list;
 use crate::args::Consent;
-use crate::commands::topic::{Item, items};
+use crate::change::items::{Item, items};
+use crate::change::verify::{self, VERIFY_TIMEOUT};
+use crate::change::{self, Plan};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, rejection, text};
-use crate::mutate::{self, Plan};
 use crate::output::{Report, plural};
 use crate::session::Session;
-use crate::verify::{self, VERIFY_TIMEOUT};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -68,5 +68,5 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let item = Item::accepted(group, late.await?.remove(group));
         Ok(items(&cluster_id, "group", "deleted", vec![item]))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }

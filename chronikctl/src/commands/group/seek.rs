@@ -12,11 +12,11 @@ use serde::Serialize;
 
 use super::describe::{committed, coordinator, describe};
 use crate::args::{Consent, integer};
+use crate::change::items::{Item, worst};
+use crate::change::{self, Plan};
 use crate::cluster::kafka::lookup::Offsets;
-use crate::commands::topic::{Item, worst};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, text, topic_name};
-use crate::mutate::{self, Plan};
 use crate::output::{Cell, Column, Report, Rows, Table, Warning};
 use crate::records::{LogPosition, ResolvedOffset};
 use crate::session::Session;
@@ -124,7 +124,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let after = committed(&mut kafka, coordinator, &args.group).await?;
         Ok(report(&cluster_id, seek, &after))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 impl Target {

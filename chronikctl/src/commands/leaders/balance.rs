@@ -7,13 +7,12 @@ use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::{ElectLeadersRequest, MetadataResponse};
 
 use crate::args::{Consent, duration};
-use crate::commands::topic::{Item, items};
+use crate::change::items::{Item, items};
+use crate::change::{self, Plan, verify};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
-use crate::mutate::{self, Plan};
 use crate::output::{Report, note, plural};
 use crate::session::Session;
-use crate::verify;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -89,7 +88,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let outcomes = verified(&mut kafka, args, &eligible, &errors).await?;
         Ok(items(&cluster_id, "partition", "elected", outcomes))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 fn not_preferred(metadata: &MetadataResponse) -> Vec<ElectionTarget> {

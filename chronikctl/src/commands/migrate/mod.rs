@@ -16,6 +16,7 @@ use regex_lite::Regex;
 
 use self::findings::{Findings, Rule, Severity};
 use super::group::list::{self, GroupSummary};
+use crate::cluster::configs::topic_settings;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::Report;
@@ -168,7 +169,7 @@ impl Cluster {
     }
 
     async fn topic_configs(&mut self, topic: &str) -> Result<Configs, Failure> {
-        let settings = super::config::topic_settings(&mut self.kafka, topic).await?;
+        let settings = topic_settings(&mut self.kafka, topic).await?;
         Ok(by_name(settings))
     }
 

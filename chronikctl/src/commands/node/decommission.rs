@@ -7,13 +7,12 @@ use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, RemoveNodeRequest};
 use chronik_admin::{AdminError, Code};
 
 use crate::args::Consent;
-use crate::cluster::admin;
-use crate::commands::rebalance::{fetch, propagation};
+use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
+use crate::change::{self, Plan, propagation};
+use crate::cluster::{admin, placement};
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone};
 use crate::session::Session;
-use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
 /// How long the command waits for the metadata log to take the vote from the node.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +30,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let node = args.node;
     let (client, view) = admin::view(session).await?;
     admin::find_node(&view, node)?;
-    let (_, shares) = fetch(session, "balance", None).await?;
+    let (_, shares) = placement::plan(session, "balance", None).await?;
     let mut held = shares.nodes.iter().filter(|share| share.node_id == node);
     let replicas = held.next().map_or(0, |share| share.replicas_before);
     let cluster_id = &view.cluster_id;
@@ -67,7 +66,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let others = without(session, &view, node);
     let act = act(&others, &client, request, cluster_id);
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 /// Asks the cluster whether the metadata log has a reachable majority without the node.

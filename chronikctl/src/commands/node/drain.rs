@@ -4,8 +4,8 @@
 use chronik_admin::v1::{DrainMark, ReassignmentProgress};
 
 use crate::args::Consent;
-use crate::commands::rebalance::execute::{self, Request};
-use crate::commands::rebalance::{ThrottleArgs, WaitOptions, fetch, status};
+use crate::change::operation::{self, Request, ThrottleArgs, WaitOptions};
+use crate::cluster::placement;
 use crate::exit::{Failure, Verdict};
 use crate::output::Report;
 use crate::session::Session;
@@ -32,7 +32,7 @@ pub(super) async fn undrain(session: &Session, args: &Args) -> Result<Report, Fa
 
 /// Submits the reassignments and the change of the drain mark as one request.
 async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, Failure> {
-    let (_, wanted) = fetch(session, goal, Some(args.node)).await?;
+    let (_, wanted) = placement::plan(session, goal, Some(args.node)).await?;
     let drained = goal == "drain";
     let mut shares = wanted.nodes.iter();
     let is_marked = shares.any(|share| share.node_id == args.node && share.drained == drained);
@@ -48,13 +48,13 @@ async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, F
             drained && reassignment.removing.contains(&args.node)
         };
         loop {
-            let running = status::operations(session, None).await?.operations;
+            let running = placement::operations(session, None).await?.operations;
             let mut running = running.into_iter();
             let Some(operation) = running.find(|known| known.reassignments.iter().any(leaves))
             else {
                 break;
             };
-            let report = execute::wait_for_operation(session, operation, &args.max_wait).await?;
+            let report = operation::wait_for_operation(session, operation, &args.max_wait).await?;
             if args.max_wait.no_wait || report.verdict != Verdict::Yes {
                 return Ok(report);
             }
@@ -76,5 +76,5 @@ async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, F
         mark: needs_mark.then_some(mark),
         throttle: args.speed.limit(),
     };
-    execute::run(session, request, &action, &args.max_wait, &args.consent).await
+    operation::run(session, request, &action, &args.max_wait, &args.consent).await
 }

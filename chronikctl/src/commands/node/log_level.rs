@@ -5,9 +5,9 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, LogLevel, SetLogLevelRequest};
 
 use crate::args::Consent;
+use crate::change::{self, Plan};
 use crate::cluster::admin;
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone};
 use crate::session::Session;
 
@@ -66,7 +66,7 @@ pub(crate) async fn change(
         .with_timeout(client.node().set_log_level(dry_run))
         .await?;
     let act = act(&client, request, &view.cluster_id);
-    mutate::execute(session, consent, plan, act).await
+    change::execute(session, consent, plan, act).await
 }
 
 async fn act(

@@ -7,8 +7,7 @@ use chronik_admin::{Code, FindingCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::admin;
-use crate::commands::security;
+use crate::cluster::{access, admin};
 use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, plural};
@@ -94,7 +93,7 @@ pub(crate) fn discount_stalled_nodes(node: u64, view: &ClusterView, groups: &mut
 pub(crate) async fn fetch_refused_files(
     session: &Session,
 ) -> Result<BTreeMap<u64, String>, Failure> {
-    let nodes = match security::status::fetch(session).await {
+    let nodes = match access::status(session).await {
         Ok((_, status)) => status.nodes,
         // A version without this method has no TLS either.
         Err(failure) if matches!(failure.error.code, Code::InvalidArgument | Code::NotFound) => {

@@ -10,17 +10,16 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId};
 use tokio::time::sleep;
 
-use super::reassignments;
 use crate::args::{Consent, duration};
+use crate::change::items::{Item, items};
+use crate::change::operation::{self, WaitOptions};
+use crate::change::{self, Plan, verify};
 use crate::cluster::kafka::lookup::find;
-use crate::commands::rebalance::{self, WaitOptions, execute};
-use crate::commands::topic::{Item, items};
+use crate::cluster::placement;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
-use crate::mutate::{self, Plan};
 use crate::output::{Progress, Report};
 use crate::session::Session;
-use crate::verify;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -79,7 +78,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         majority(after)
     ));
     let act = act(session, &mut kafka, args, &cluster_id);
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn act(
@@ -97,7 +96,7 @@ async fn act(
     let error = loop {
         let left = deadline.saturating_duration_since(Instant::now());
         let now = replicas(kafka, topic, *number).await?;
-        let mut in_progress = reassignments::read(kafka).await?.into_iter();
+        let mut in_progress = placement::reassignments(kafka).await?.into_iter();
         let reassignments = in_progress
             .any(|reassignment| reassignment.topic == *topic && reassignment.partition == *number);
         if now == args.to && !reassignments {
@@ -119,7 +118,7 @@ async fn act(
                     no_wait: false,
                 };
                 progress.end();
-                execute::wait_for_operation(session, operation, &max_wait).await?;
+                operation::wait_for_operation(session, operation, &max_wait).await?;
             }
             other => {
                 // Any Kafka cluster can reassign partitions; only some track them as operations.
@@ -164,7 +163,7 @@ async fn operation_of(
     group: &str,
     to: &[i32],
 ) -> Result<Option<Operation>, Failure> {
-    let list = rebalance::status::operations(session, None).await?;
+    let list = placement::operations(session, None).await?;
     let to: Vec<u64> = to
         .iter()
         .map(|node| i64::from(*node).unsigned_abs())

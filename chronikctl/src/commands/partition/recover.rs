@@ -10,11 +10,10 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{Consent, duration};
+use crate::change::{self, Plan};
 use crate::cluster::admin;
-use crate::commands::rebalance::listed;
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
-use crate::output::{Report, Tone, note, plural};
+use crate::output::{Report, Tone, listed, note, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -95,7 +94,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let verified = await_leaders(session, &recovered, args.within).await?;
         Ok(render(cluster_id, recovered, verified))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn send(client: &Client, request: RecoverRequest) -> Result<Recovery, Failure> {

@@ -12,9 +12,9 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{Consent, duration};
+use crate::change::{self, Plan};
 use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{Cell, Column, Report, Table, Tone, duration_ms};
 use crate::session::Session;
 
@@ -168,7 +168,7 @@ async fn change(
         planned.group, planned.from, planned.to
     ));
     let act = act(session, &client, &spec, options, &planned);
-    mutate::execute(session, &options.consent, plan, act).await
+    change::execute(session, &options.consent, plan, act).await
 }
 
 async fn act(

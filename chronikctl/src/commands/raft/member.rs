@@ -11,12 +11,12 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::Consent;
-use crate::cluster::admin;
-use crate::commands::rebalance::{WaitOptions, execute, listed};
+use crate::change::operation::WaitOptions;
+use crate::change::{self, Plan};
+use crate::cluster::{admin, placement};
 use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
-use crate::output::{Report, Tone, note};
+use crate::output::{Report, Tone, listed, note};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -109,7 +109,7 @@ async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Fa
     request.dry_run = false;
     request.request_id.clone_from(&plan.request_id);
     let act = act(session, &client, request, &args.max_wait);
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn send(client: &Client, request: ChangeMemberRequest) -> Result<v1::MemberChange, Failure> {
@@ -168,7 +168,7 @@ async fn is_complete(
     let group = fetch_group(session, &change.group).await?;
     match (has_voters(&group, wanted), change.operation_id) {
         // The catalog is updated last.
-        (true, Some(id)) => Ok(execute::fetch_operation(session, id)
+        (true, Some(id)) => Ok(placement::fetch_operation(session, id)
             .await?
             .reassignments
             .is_empty()),

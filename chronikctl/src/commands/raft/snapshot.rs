@@ -1,6 +1,6 @@
 //! `chronikctl raft snapshot`: snapshots one Raft group's state on its leader or on a given node.
 
-use crate::commands::snapshot::{self, WaitOptions};
+use crate::change::snapshot::{self, WaitOptions};
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;

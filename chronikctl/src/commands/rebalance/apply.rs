@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use super::execute::{self, Request};
-use super::{ThrottleArgs, WaitOptions, file};
+use super::file;
 use crate::args::Consent;
+use crate::change::operation::{self, Request, ThrottleArgs, WaitOptions};
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
@@ -29,5 +29,5 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         mark: None,
         throttle: args.speed.limit(),
     };
-    execute::run(session, request, &action, &args.max_wait, &args.consent).await
+    operation::run(session, request, &action, &args.max_wait, &args.consent).await
 }

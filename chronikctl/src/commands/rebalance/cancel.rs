@@ -2,21 +2,20 @@
 
 use chronik_admin::client::Client;
 
-use super::plan::listed;
-use super::{RevertArgs, execute, operation_request};
-use crate::cluster::admin;
+use super::{RevertArgs, operation_request};
+use crate::change::{self, Plan, operation};
+use crate::cluster::{admin, placement};
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
-use crate::output::Report;
+use crate::output::{Report, listed};
 use crate::session::Session;
 
 pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, Failure> {
     let (client, view) = admin::view(session).await?;
-    let present = execute::fetch_operation(session, args.operation).await?;
+    let present = placement::fetch_operation(session, args.operation).await?;
     let action = format!("cancel operation {}", args.operation);
     let mut plan = Plan::new(session, &view.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
-    execute::check_in_progress(&mut plan, &present);
+    operation::check_in_progress(&mut plan, &present);
     plan.change(format!(
         "{} partitions that are already reassigned keep their new replicas",
         present.done
@@ -36,7 +35,7 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
                 .await
         };
         let back = client.send_to_leader(cancel).await?;
-        execute::wait_for_operation(session, back, &args.max_wait).await
+        operation::wait_for_operation(session, back, &args.max_wait).await
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }

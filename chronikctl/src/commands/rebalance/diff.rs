@@ -7,10 +7,10 @@ use chronik_admin::v1::{PlacementPlan, Reassignment, ReassignmentCheck, Verifica
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::plan::listed;
-use super::{fetch_request, file, verify};
+use super::{file, verify};
+use crate::cluster::placement;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, listed, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -75,7 +75,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         replication_factor: plan.replication_factor,
         topic: plan.topic.clone(),
     };
-    let again = fetch_request(session, request).await;
+    let again = placement::request_plan(session, request).await;
     let (fresh, warning) = match again {
         Ok((_, fresh)) => (Some(fresh), None),
         // A fresh plan can no longer be made, which is worth reporting too.

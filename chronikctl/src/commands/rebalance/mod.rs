@@ -3,30 +3,23 @@
 mod apply;
 mod cancel;
 pub(crate) mod diff;
-pub(crate) mod execute;
 mod file;
 mod pause;
 mod plan;
-pub(crate) mod propagation;
 mod rollback;
-pub(crate) mod status;
-pub(crate) mod throttle;
-pub(crate) mod tracker;
+mod status;
+mod throttle;
 pub(crate) mod verify;
-pub(crate) mod wait;
 
-use std::time::Duration;
-
-use chronik_admin::v1::{Expect, Limit, OperationRequest};
+use chronik_admin::v1::{Expect, OperationRequest};
 use clap::Subcommand;
 
-use crate::args::{Consent, Rate, duration, rate};
+use crate::args::Consent;
+use crate::change::Plan;
+use crate::change::operation::{self, WaitOptions};
 use crate::exit::Failure;
-use crate::mutate::Plan;
 use crate::output::Report;
 use crate::session::Session;
-
-pub(crate) use plan::{fetch, fetch_request, listed, render, replication_request};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rebalance {
@@ -47,7 +40,7 @@ pub(crate) enum Rebalance {
     Status(status::Args),
     /// Waits for an operation to complete; exits 10 on timeout
     #[command(after_help = "Examples:\n  chronikctl rebalance wait 4711 --within 1h")]
-    Wait(wait::Args),
+    Wait(operation::WaitArgs),
     /// Limits the replication rate of reassignments, including those in progress
     #[command(
         after_help = "Examples:\n  chronikctl rebalance throttle 50MiB/s --yes\n  chronikctl rebalance throttle none"
@@ -75,27 +68,6 @@ pub(crate) enum Rebalance {
     Diff(diff::Args),
 }
 
-/// How long a command waits for the operation that it started.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct WaitOptions {
-    /// Maximum time to wait for completion
-    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration)]
-    pub(crate) within: Duration,
-    /// Do not wait: print the operation ID
-    #[arg(long)]
-    pub(crate) no_wait: bool,
-}
-
-impl WaitOptions {
-    /// Submits the request without waiting.
-    pub(crate) fn none() -> WaitOptions {
-        WaitOptions {
-            within: Duration::ZERO,
-            no_wait: true,
-        }
-    }
-}
-
 /// An operation to revert, in part or in full.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RevertArgs {
@@ -105,34 +77,6 @@ pub(crate) struct RevertArgs {
     max_wait: WaitOptions,
     #[command(flatten)]
     consent: Consent,
-}
-
-/// Throttle for the reassignments that a command starts.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub(crate) struct ThrottleArgs {
-    /// Maximum bytes per second that each node sends, such as 50MiB/s, or none; unchanged if not given
-    #[arg(long, value_name = "RATE", value_parser = rate)]
-    throttle: Option<Rate>,
-}
-
-impl ThrottleArgs {
-    /// The throttle to set together with the reassignments.
-    pub(crate) fn limit(self) -> Option<Limit> {
-        self.throttle
-            .map(|Rate(bytes_per_second)| Limit { bytes_per_second })
-    }
-}
-
-/// Plans and applies in one step, for the dashboard, which shows the plan before asking for confirmation.
-pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<Report, Failure> {
-    let (_, wanted) = fetch(session, "balance", None).await?;
-    let request = execute::Request {
-        wanted,
-        mark: None,
-        throttle: None,
-    };
-    let action = "rebalance replicas and leaders";
-    execute::run(session, request, action, &WaitOptions::none(), &consent).await
 }
 
 /// Builds the request for a plan that acts on an operation.
@@ -153,7 +97,7 @@ pub(crate) async fn run(session: &Session, rebalance: &Rebalance) -> Result<Repo
         Rebalance::Plan(args) => plan::run(session, args).await,
         Rebalance::Apply(args) => apply::run(session, args).await,
         Rebalance::Status(args) => status::run(session, args).await,
-        Rebalance::Wait(args) => wait::run(session, args).await,
+        Rebalance::Wait(args) => operation::wait(session, args).await,
         Rebalance::Throttle(args) => throttle::run(session, args).await,
         Rebalance::Pause(args) => pause::pause(session, args).await,
         Rebalance::Resume(args) => pause::resume(session, args).await,

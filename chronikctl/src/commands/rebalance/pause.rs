@@ -3,11 +3,11 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Operation, OperationRequest};
 
-use super::{execute, operation_request, propagation, status};
+use super::operation_request;
 use crate::args::Consent;
-use crate::cluster::admin;
+use crate::change::{self, Plan, operation, propagation};
+use crate::cluster::{admin, placement};
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::Report;
 use crate::session::Session;
 
@@ -45,10 +45,10 @@ async fn set(
     wanted: TargetState,
 ) -> Result<Report, Failure> {
     let (client, view) = admin::view(session).await?;
-    let present = execute::fetch_operation(session, args.operation).await?;
+    let present = placement::fetch_operation(session, args.operation).await?;
     let mut plan = Plan::new(session, &view.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
-    execute::check_in_progress(&mut plan, &present);
+    operation::check_in_progress(&mut plan, &present);
     changes.iter().for_each(|change| plan.change(*change));
     if present.paused == (wanted == TargetState::Paused) {
         plan.change("the operation is already in this state");
@@ -58,10 +58,10 @@ async fn set(
     let act = async {
         let set = submit(&client, request, wanted).await?;
         let version = set.catalog_version;
-        let report = status::only(session, vec![set]).await?;
+        let report = operation::render_operations(session, vec![set]).await?;
         propagation::await_catalog_version(session, version, report).await
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn submit(

@@ -3,12 +3,11 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Operation, OperationRequest};
 
-use super::plan::listed;
-use super::{RevertArgs, execute, operation_request};
+use super::{RevertArgs, operation_request};
+use crate::change::{self, Plan, operation};
 use crate::cluster::admin;
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
-use crate::output::{Report, plural};
+use crate::output::{Report, listed, plural};
 use crate::session::Session;
 
 pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, Failure> {
@@ -35,17 +34,17 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
     let mut targets: Vec<u64> = targets.copied().collect();
     targets.sort_unstable();
     targets.dedup();
-    execute::check_targets(&mut plan, &targets, &view);
+    operation::check_targets(&mut plan, &targets, &view);
 
     let count = plural(wanted.partitions, "partition");
     plan.change(format!("restore the previous replicas of {count}"));
     let pairs = wanted.reassignments.iter();
-    execute::list(
+    operation::list(
         &mut plan,
         pairs.map(|reassignment| (&reassignment.group, &reassignment.from, &reassignment.to)),
     );
     if let Some(mark) = wanted.mark {
-        plan.changes.push(execute::describe_mark(mark, &view));
+        plan.changes.push(operation::describe_mark(mark, &view));
     }
     if !targets.is_empty() {
         plan.change(format!("node {} gets replicas back", listed(&targets)));
@@ -53,9 +52,9 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
 
     let act = async {
         let back = submit(&client, request).await?;
-        execute::wait_for_operation(session, back, &args.max_wait).await
+        operation::wait_for_operation(session, back, &args.max_wait).await
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn submit(client: &Client, request: OperationRequest) -> Result<Operation, Failure> {

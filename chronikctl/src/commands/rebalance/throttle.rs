@@ -3,12 +3,13 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, Limit, Throttle, ThrottleRequest};
 
-use super::{propagation, status};
 use crate::args::{Consent, Rate, rate};
+use crate::change::{self, Plan, propagation};
+use crate::cluster::placement;
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
-use crate::output::{Report, Tone, bytes};
+use crate::output::{Report, Tone};
 use crate::session::Session;
+use crate::views::operations::format_limit;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -20,7 +21,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, list) = status::fetch(session, None).await?;
+    let (client, list) = placement::operations_with_client(session, None).await?;
     let current = list.throttle_bytes_per_second;
     let requested = args.rate.0;
     let action = format!(
@@ -62,7 +63,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         propagation::await_catalog_version(session, set.catalog_version, report).await
     };
     let consent = &args.consent;
-    mutate::execute(session, consent, plan.clone(), act).await
+    change::execute(session, consent, plan.clone(), act).await
 }
 
 async fn set(client: &Client, request: ThrottleRequest) -> Result<Throttle, Failure> {
@@ -71,12 +72,4 @@ async fn set(client: &Client, request: ThrottleRequest) -> Result<Throttle, Fail
             .await
     };
     Ok(client.send_to_leader(throttle).await?)
-}
-
-/// Formats a limit for display.
-pub(crate) fn format_limit(limit: Option<u64>) -> String {
-    match limit {
-        Some(rate) => format!("{}/s from each node", bytes(rate)),
-        None => "no limit".to_owned(),
-    }
 }

@@ -6,9 +6,8 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{PlacementPlan, ReassignmentCheck, Verification, VerifyRequest};
 
 use super::file;
-use super::plan::listed;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, listed, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]

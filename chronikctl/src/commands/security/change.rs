@@ -5,11 +5,10 @@ use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use serde::Serialize;
 
-use super::status;
 use crate::args::Consent;
-use crate::commands::rebalance::propagation;
+use crate::change::{self, Plan, propagation};
+use crate::cluster::access;
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Warning};
 use crate::session::Session;
 
@@ -74,7 +73,7 @@ impl<'a> Change<'a> {
         action: &str,
         status_command: &str,
     ) -> Result<Change<'a>, Failure> {
-        let (client, status) = status::fetch(session).await?;
+        let (client, status) = access::status(session).await?;
         let mut plan = Plan::new(session, &status.cluster_id, action);
         status_command.clone_into(&mut plan.status_command);
         Ok(Change {
@@ -118,7 +117,7 @@ impl<'a> Change<'a> {
         request: &R,
         render: impl FnOnce(&R::Response, &mut Report),
     ) -> Result<Report, Failure> {
-        mutate::execute(
+        change::execute(
             self.session,
             consent,
             self.plan.clone(),

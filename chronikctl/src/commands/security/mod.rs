@@ -11,9 +11,6 @@ pub(crate) mod token;
 pub(crate) mod user;
 pub(crate) mod whoami;
 
-use chronik_admin::AdminError;
-use chronik_admin::client::Client;
-use chronik_admin::v1::NodeStatusRequest;
 use clap::Subcommand;
 
 use crate::exit::Failure;
@@ -42,23 +39,6 @@ pub(crate) async fn run(session: &Session, security: &Security) -> Result<Report
         Security::Status => status::run(session).await,
         Security::Mode(args) => mode::run(session, args).await,
     }
-}
-
-/// Returns the response of the first node that has one, and the cluster's id, which the service's lists lack.
-async fn query<T>(
-    session: &Session,
-    call: impl AsyncFn(&Client) -> Result<T, AdminError>,
-) -> Result<(String, T), Failure> {
-    let call = &call;
-    let both = |client: Client| async move {
-        let status = client
-            .with_timeout(client.node().status(NodeStatusRequest {}))
-            .await?;
-        Ok((status.cluster_id, Box::pin(call(&client)).await?))
-    };
-    let (_, (cluster_id, response)) = session.query(both).await?;
-    session.check_cluster(&cluster_id)?;
-    Ok((cluster_id, response))
 }
 
 /// Adds the table of a list whose items are in `field`.

@@ -8,8 +8,9 @@ use chronik_admin::v1::{AlterQuotaRequest, QuotaChanged, QuotaEntityPart, QuotaL
 use clap::{ArgGroup, Subcommand};
 
 use super::change::Change;
-use super::{query, user_name, with_table};
+use super::{user_name, with_table};
 use crate::args::{Consent, rate};
+use crate::cluster::access::query;
 use crate::exit::Failure;
 use crate::output::{Column, Report, Table, Tone, bytes};
 use crate::session::Session;

@@ -9,8 +9,9 @@ use chronik_admin::v1::{
 use clap::Subcommand;
 
 use super::change::{Change, Request};
-use super::{name_of, principal, query, with_table};
+use super::{name_of, principal, with_table};
 use crate::args::Consent;
+use crate::cluster::access::query;
 use crate::exit::Failure;
 use crate::output::{Column, Report, Table, Tone};
 use crate::session::Session;

@@ -1,9 +1,9 @@
 //! `chronikctl security status`: shows how far a cluster is secured.
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{PortSecurity, SecurityStatus, SecurityStatusRequest};
+use chronik_admin::v1::PortSecurity;
 
 use crate::clock;
+use crate::cluster::access;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
@@ -26,7 +26,7 @@ const CLIENTS: [Column; 4] = [
 ];
 
 pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
-    let (_, status) = fetch(session).await?;
+    let (_, status) = access::status(session).await?;
     let mut report = Report::of("SecurityStatus", &status.cluster_id, &status);
     let mode = &status.authorization_mode;
     let tone = if mode == "enforce" {
@@ -108,15 +108,4 @@ fn port_row(node_id: u64, port: &PortSecurity) -> Vec<Cell> {
         Cell::maybe(port.certificate_expires_at_ms.map(clock::rfc3339)),
         Cell::maybe(port.certificate_subject.as_ref()),
     ]
-}
-
-pub(crate) async fn fetch(session: &Session) -> Result<(Client, SecurityStatus), Failure> {
-    let query = |client: Client| async move {
-        client
-            .with_timeout(client.security().status(SecurityStatusRequest {}))
-            .await
-    };
-    let (client, status) = session.query(query).await?;
-    session.check_cluster(&status.cluster_id)?;
-    Ok((client, status))
 }

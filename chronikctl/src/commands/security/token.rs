@@ -8,9 +8,10 @@ use chronik_security::api_token;
 use clap::Subcommand;
 
 use super::change::Change;
-use super::{principal, query, role, with_table};
+use super::{principal, role, with_table};
 use crate::args::{Consent, interval};
 use crate::clock;
+use crate::cluster::access::query;
 use crate::exit::Failure;
 use crate::output::{
     Cell, Column, Format, Report, Table, Tone, Warning, duration_ms, note, quoted,

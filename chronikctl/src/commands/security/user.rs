@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 
 use chronik_admin::Code;
-use chronik_admin::client::Client;
-use chronik_admin::v1::{self, DeleteUserRequest, SetUserRequest, UserList, UserListRequest};
+use chronik_admin::v1::{self, DeleteUserRequest, SetUserRequest};
 use chronik_security::Secret;
 use chronik_security::scram::{DEFAULT_ITERATIONS, Hash, SaltedPassword};
 use clap::Subcommand;
 
 use super::change::Change;
-use super::{USER_PREFIX, query, user_name, with_table};
+use super::{USER_PREFIX, user_name, with_table};
 use crate::args::Consent;
+use crate::cluster::access;
 use crate::exit::Failure;
 use crate::login::read_new_password;
 use crate::output::{Cell, Column, Report, Table, Tone, operand};
@@ -80,16 +80,8 @@ pub(crate) async fn run(session: &Session, user: &User) -> Result<Report, Failur
     }
 }
 
-pub(crate) async fn fetch(session: &Session) -> Result<(String, UserList), Failure> {
-    query(session, async |to: &Client| {
-        to.with_timeout(to.security().list_users(UserListRequest {}))
-            .await
-    })
-    .await
-}
-
 async fn list(session: &Session) -> Result<Report, Failure> {
-    let (cluster_id, list) = fetch(session).await?;
+    let (cluster_id, list) = access::users(session).await?;
     let mut table = Table::new(&COLUMNS);
     for user in &list.users {
         table.row(vec![
@@ -109,7 +101,7 @@ async fn list(session: &Session) -> Result<Report, Failure> {
 
 async fn set(session: &Session, args: &SetArgs, is_new: bool) -> Result<Report, Failure> {
     let name = &args.user;
-    let (_, list) = fetch(session).await?;
+    let (_, list) = access::users(session).await?;
     let before = list.users.iter().find(|user| user.name == *name);
     let (action, done) = match (is_new, before) {
         (true, None) => ("create user", "was created"),

@@ -3,8 +3,8 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::Identity;
 
-use super::query;
 use crate::clock;
+use crate::cluster::access::query;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Table, Tone};
 use crate::session::Session;

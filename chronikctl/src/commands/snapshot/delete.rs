@@ -3,14 +3,14 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, SnapshotDeleteRequest, SnapshotDeleted};
 
-use super::list;
 use super::name::{self, Name, Stored};
 use crate::args::Consent;
+use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
+use crate::change::{self, Plan};
+use crate::cluster::snapshots;
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone, Warning, bytes};
 use crate::session::Session;
-use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -109,13 +109,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         report.headlines.push(headline);
         Ok(report)
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 /// Whether the file and the copy that were to be deleted are no longer listed.
 async fn is_gone(session: &Session, stored: &Stored) -> Result<bool, Failure> {
     let exists = async || {
-        let (client, list) = list::fetch_with_bucket(session, None).await?;
+        let (client, list) = snapshots::fetch_with_bucket(session, None).await?;
         let now = Stored::select(client, &list, stored.node, stored.id);
         Ok(now.file.is_some() || (stored.copy.is_some() && now.copy.is_some()))
     };

@@ -16,10 +16,7 @@ use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use create::{WaitOptions, create};
 pub(crate) use download::Downloaded;
-#[cfg(test)]
-pub(crate) use list::render as listed;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {

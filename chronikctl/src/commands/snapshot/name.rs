@@ -7,7 +7,7 @@ use chronik_admin::Code;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{BucketSnapshot, SnapshotFile, SnapshotList};
 
-use super::list;
+use crate::cluster::snapshots;
 use crate::exit::Failure;
 use crate::session::Session;
 
@@ -54,7 +54,7 @@ pub(super) fn parse_stored(text: &str) -> Result<Name, String> {
 
 /// Resolves a snapshot ID, with an optional node, to a snapshot.
 pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Result<Stored, Failure> {
-    let (client, list) = list::fetch_with_bucket(session, node).await?;
+    let (client, list) = snapshots::fetch_with_bucket(session, node).await?;
     let hint = "chronikctl snapshot list";
     let mut owners = BTreeSet::new();
     for row in &list.nodes {

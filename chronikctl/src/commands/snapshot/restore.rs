@@ -8,8 +8,8 @@ use chronik_admin::v1::Restoration;
 
 use super::server;
 use crate::args::Consent;
+use crate::change::{self, Plan};
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone, bytes};
 use crate::session::Session;
 
@@ -66,7 +66,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     plan.check("DIRECTORY_NOT_EMPTY", true, format!("{directory} is empty"));
     plan.changes.extend(planned.changes.iter().cloned());
     let act = async { Ok(render(&args.restore(session, None).await?)) };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 impl Args {

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use super::status;
 use crate::args::{Consent, duration};
+use crate::change::{self, Plan};
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
 use crate::output::{PROGRESS_DELAY, Progress, Report, Tone, bytes, nodes_are, plural};
 use crate::session::Session;
 
@@ -70,7 +70,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             None => Ok(confirm(&begun, args.cancel)),
         }
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 fn plan(session: &Session, args: &Args, planned: &StorageStatus) -> Plan {

@@ -9,11 +9,10 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{Consent, duration};
+use crate::change::{self, Plan};
 use crate::cluster::admin;
-use crate::commands::rebalance::listed;
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
-use crate::output::{Report, Tone};
+use crate::output::{Report, Tone, listed};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -97,7 +96,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
         Ok(report)
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn send(client: &Client, request: SkipRequest) -> Result<Skipped, Failure> {

@@ -3,15 +3,16 @@
 use kafka_protocol::messages::CreatePartitionsRequest;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 
-use super::{items, verified};
+use super::verified;
 use crate::args::Consent;
+use crate::change::items::items;
+use crate::change::verify::topic_unready_reason;
+use crate::change::{self, Plan};
 use crate::cluster::kafka::lookup;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, topic_name};
-use crate::mutate::{self, Plan};
 use crate::output::Report;
 use crate::session::Session;
-use crate::verify::topic_unready_reason;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -49,7 +50,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let extended = verified(&mut kafka, outcomes, unready_reason).await?;
         Ok(items(&cluster_id, "topic", "extended", extended))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn add(kafka: &mut Kafka, args: &Args, is_dry_run: bool) -> Result<(), Failure> {

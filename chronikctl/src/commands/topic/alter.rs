@@ -8,15 +8,14 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 
 use super::{retention, setting};
 use crate::args::Consent;
-use crate::commands::config::{
-    Resource, cluster_defaults, readable_value, render, topic_settings, topic_settings_at,
-};
+use crate::change::verify::{self, VERIFY_TIMEOUT};
+use crate::change::{self, Plan};
+use crate::cluster::configs::{Resource, cluster_defaults, topic_settings, topic_settings_at};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, outcome, text};
-use crate::mutate::{self, Plan};
-use crate::output::{Report, Warning};
+use crate::output::{Report, Warning, readable_value};
 use crate::session::Session;
-use crate::verify::{self, VERIFY_TIMEOUT};
+use crate::views::settings::render;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -93,7 +92,7 @@ pub(crate) async fn change(
         alter(&mut kafka, changes, false).await?;
         verified(&mut kafka, changes).await
     };
-    mutate::execute(session, consent, plan, act).await
+    change::execute(session, consent, plan, act).await
 }
 
 /// The change reaches the nodes at different times, so each is queried for its current settings.

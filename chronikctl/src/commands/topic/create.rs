@@ -3,15 +3,15 @@
 use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 
-use super::{Outcomes, begin, items, setting, verified};
+use super::{Outcomes, begin, setting, verified};
 use crate::args::Consent;
-use crate::commands::config::readable_value;
+use crate::change;
+use crate::change::items::items;
+use crate::change::verify::topic_unready_reason;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, text, topic_name};
-use crate::mutate;
-use crate::output::{Report, Tone, plural};
+use crate::output::{Report, Tone, plural, readable_value};
 use crate::session::Session;
-use crate::verify::topic_unready_reason;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .extend(notices.into_iter().map(|notice| (Tone::Warn, notice)));
         Ok(report)
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 /// Also returns a line for each topic that gets a different replication factor than requested.

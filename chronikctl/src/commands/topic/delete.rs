@@ -5,13 +5,13 @@ use chronik_client::requests;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use regex_lite::Regex;
 
-use super::{Outcomes, begin, items, unreachable_suffix, verified};
+use super::{Outcomes, begin, unreachable_suffix, verified};
 use crate::args::Consent;
-use crate::cluster::kafka::lookup;
-use crate::cluster::kafka::lookup::{EARLIEST, LATEST, name_of};
+use crate::change::items::items;
+use crate::change::{self, Plan};
+use crate::cluster::kafka::lookup::{self, EARLIEST, LATEST, name_of};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome};
-use crate::mutate::{self, Plan};
 use crate::output::{Report, plural};
 use crate::session::Session;
 
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let deleted = verified(&mut kafka, outcomes, still_exists).await?;
         Ok(items(&cluster_id, "topic", "deleted", deleted))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 /// Returns all matching topics, except internal ones.

@@ -11,13 +11,12 @@ use tokio::time::sleep;
 
 use super::lag;
 use super::usage::{self, Sampling, Usage};
-use crate::cluster::kafka::lookup;
-use crate::cluster::kafka::lookup::{EARLIEST, LATEST, Offsets, find, leaders, offsets};
-use crate::commands::config::{readable_value, topic_settings};
+use crate::cluster::configs::topic_settings;
+use crate::cluster::kafka::lookup::{self, EARLIEST, LATEST, Offsets, find, leaders, offsets};
 use crate::diagnosis::MAX_LAG_MS;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, observers};
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms, readable_value};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]

@@ -3,10 +3,8 @@
 use chronik_admin::v1::Limit;
 
 use crate::args::Consent;
-use crate::commands::rebalance::execute::{self, Request};
-use crate::commands::rebalance::{
-    ThrottleArgs, WaitOptions, fetch_request, replication_request, status,
-};
+use crate::change::operation::{self, Request, ThrottleArgs, WaitOptions};
+use crate::cluster::placement;
 use crate::exit::Failure;
 use crate::output::{Report, note};
 use crate::session::Session;
@@ -38,15 +36,18 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let replicas = args.replicas;
-    let (_, wanted) =
-        fetch_request(session, replication_request(replicas, args.topic.clone())).await?;
+    let (_, wanted) = placement::request_plan(
+        session,
+        placement::replication_request(replicas, args.topic.clone()),
+    )
+    .await?;
     if replicas < 3 {
         note("warning: under Raft, fewer than 3 replicas tolerate no node failure");
     }
 
     let mut throttle = args.speed.limit();
     if throttle.is_none() && wanted.copies > 0 {
-        let current = status::operations(session, None)
+        let current = placement::operations(session, None)
             .await?
             .throttle_bytes_per_second;
         throttle = if current.is_none() {
@@ -73,5 +74,5 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         mark: None,
         throttle,
     };
-    execute::run(session, request, &action, &args.max_wait, &args.consent).await
+    operation::run(session, request, &action, &args.max_wait, &args.consent).await
 }

@@ -9,17 +9,17 @@ use kafka_protocol::messages::delete_records_request::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{begin, outcome, worst};
+use super::begin;
 use crate::args::Consent;
-use crate::cluster::kafka::lookup::sizes;
-use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds};
+use crate::change;
+use crate::change::items::{outcome_cell, worst};
+use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
+use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds, sizes};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, check, topic_name};
-use crate::mutate;
 use crate::output::{Cell, Column, Report, Rows, Table, bytes, plural};
 use crate::records::{LogPosition, ResolvedOffset};
 use crate::session::Session;
-use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -117,7 +117,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         });
         Ok(render(&cluster_id, &args.topic, partitions.collect()))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 /// Sends DeleteRecords to move a partition's log start offset here.
@@ -214,7 +214,7 @@ fn render(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Report {
                     .bytes
                     .map(|size_text| format!("about {}", bytes(size_text))),
             ),
-            outcome(partition.verdict, "trimmed", partition.error.as_ref()),
+            outcome_cell(partition.verdict, "trimmed", partition.error.as_ref()),
         ]);
     }
 

@@ -5,13 +5,13 @@ use chronik_admin::v1::{Expect, Transaction, TransactionAbortRequest};
 
 use super::describe;
 use crate::args::Consent;
+use crate::change::items::{Item, items};
+use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
+use crate::change::{self, Plan};
 use crate::cluster::admin;
-use crate::commands::topic::{Item, items};
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Report, duration_ms, escape, operand, plural};
 use crate::session::Session;
-use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -72,7 +72,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             vec![Item::accepted(&args.id, mismatch)],
         ))
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn send(client: &Client, request: TransactionAbortRequest) -> Result<Transaction, Failure> {

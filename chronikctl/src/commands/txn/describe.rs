@@ -3,8 +3,8 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Transaction, TransactionDescribeRequest};
 
-use super::{is_old, time_left_ms};
 use crate::cluster::admin;
+use crate::cluster::transactions::{is_old, time_left_ms};
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms, escape};
 use crate::session::Session;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{TransactionList, TransactionListRequest};
 
-use super::{is_old, time_left_ms};
 use crate::args::duration;
+use crate::cluster::transactions::{is_old, time_left_ms};
 use crate::exit::{Failure, Verdict};
 use crate::output::{
     Cell, Column, Report, Rows, Table, Tone, Warning, duration_ms, nodes_are, note,

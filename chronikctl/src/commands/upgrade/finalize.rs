@@ -5,9 +5,8 @@ use chronik_admin::v1::{Expect, FinalizeUpgradeRequest, UpgradeFinalized};
 
 use super::status;
 use crate::args::Consent;
-use crate::commands::rebalance::propagation;
+use crate::change::{self, Plan, propagation};
 use crate::exit::Failure;
-use crate::mutate::{self, Plan};
 use crate::output::{Report, Tone};
 use crate::session::Session;
 
@@ -66,7 +65,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         report.headlines.push((Tone::Strong, line));
         propagation::await_catalog_version(session, finalized.catalog_version, report).await
     };
-    mutate::execute(session, &args.consent, plan, act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn finalize(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use chronik_security::Mechanism;
 use chronik_security::principal::Rules;
 
-use crate::commands::config::broker_settings;
+use crate::cluster::configs::broker_settings;
 use crate::commands::migrate::findings::Severity::{Error, Info, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
 use crate::commands::migrate::{Cluster, Configs, by_name, is_same_value, value};

@@ -7,10 +7,10 @@ use kafka_protocol::messages::{
     AlterClientQuotasRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
 };
 
+use crate::cluster::access;
 use crate::commands::migrate::findings::Severity::{Error, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
 use crate::commands::migrate::{Cluster, Selection, acls};
-use crate::commands::security::status;
 use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::{check, rejection};
@@ -66,7 +66,10 @@ pub(super) async fn check_acls(
     }
 
     if !wanted.is_empty() && session.settings.context.kind == Kind::Chronik {
-        let mode = Box::pin(status::fetch(session)).await?.1.authorization_mode;
+        let mode = Box::pin(access::status(session))
+            .await?
+            .1
+            .authorization_mode;
         if mode != "enforce" {
             let message = format!("the source has ACLs, and the target's mode is {mode}");
             findings.add(NOT_ENFORCED, "cluster", message);

@@ -8,7 +8,6 @@ use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 
-use crate::commands::config::readable_value;
 use crate::commands::migrate::findings::Severity::{Error, Info, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
 use crate::commands::migrate::{
@@ -18,7 +17,7 @@ use crate::commands::migrate::{
 use crate::commands::topic::CREATE_TOPICS;
 use crate::exit::Failure;
 use crate::kafka::{rejection, text, topic_name};
-use crate::output::plural;
+use crate::output::{plural, readable_value};
 
 /// By config: whether it has an effect on the target.
 pub(super) type Effects = BTreeMap<String, bool>;

@@ -17,11 +17,10 @@ use super::{
     Cluster, Configs, Selection, Topic, acls, is_same_value, is_unused_segment_config,
     loses_records,
 };
-use crate::commands::config::readable_value;
 use crate::commands::group::describe::committed;
 use crate::exit::Failure;
 use crate::kafka::text;
-use crate::output::Report;
+use crate::output::{Report, readable_value};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]

@@ -10,13 +10,15 @@ use chronik_admin::v1::{self, AclList, AclsChanged, CreateAclsRequest, DeleteAcl
 use clap::Subcommand;
 
 use super::change::Change;
-use super::{query, warn_unless_enforced, with_table};
+use super::{warn_unless_enforced, with_table};
 use crate::args::Consent;
+use crate::change;
+use crate::cluster::access::query;
 use crate::exit::Failure;
-use crate::mutate;
 use crate::output::{Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
 use selection::{Filter, Selection};
+
 pub(super) use selection::{Operation, ResourceType};
 
 const LIST: &str = "chronikctl acl list";
@@ -166,7 +168,7 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
             })
             .await
     });
-    mutate::execute(session, &args.consent, change.plan.clone(), act).await
+    change::execute(session, &args.consent, change.plan.clone(), act).await
 }
 
 fn render(verb: &str, changed: &AclsChanged, report: &mut Report) {

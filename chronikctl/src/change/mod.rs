@@ -1,5 +1,12 @@
 //! The single path for every change: checks, plan, confirmation, execution, wait, verification, journal.
 
+pub(crate) mod items;
+pub(crate) mod journal;
+pub(crate) mod operation;
+pub(crate) mod propagation;
+pub(crate) mod snapshot;
+pub(crate) mod verify;
+
 use std::future::Future;
 
 use chronik_admin::Code;
@@ -9,7 +16,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::args::{Checks, Consent};
 use crate::exit::Failure;
-use crate::journal;
 use crate::output::{self, Report, Tone, note};
 use crate::session::Session;
 

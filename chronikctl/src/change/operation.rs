@@ -5,27 +5,73 @@ use std::time::{Duration, Instant};
 use chronik_admin::Code;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
-    ApplyRequest, ClusterView, DrainMark, Expect, Limit, Operation, PlacementPlan,
+    ApplyRequest, ClusterView, DrainMark, Expect, Limit, Operation, OperationList, PlacementPlan,
 };
 use tokio::time::sleep;
 
-use super::plan::{listed, summary};
-use super::throttle::format_limit;
-use super::tracker::RateTracker;
-use super::{WaitOptions, fetch, propagation, render, status};
-use crate::args::Consent;
-use crate::cluster::admin;
+use crate::args::{Consent, Rate, duration, rate};
+use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
+use crate::change::{Plan, propagation};
+use crate::cluster::{admin, placement};
 use crate::exit::{Failure, Verdict};
-use crate::mutate::{self, Plan};
-use crate::output::{Progress, Report, Tone, note, plural};
+use crate::output::{Progress, Report, Tone, listed, note, plural};
 use crate::session::Session;
-use crate::verify::{VERIFY_TIMEOUT, poll_until};
+use crate::views;
+use crate::views::operations::format_limit;
+use crate::views::placement::{render, summary};
+use crate::views::tracker::RateTracker;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node whose disk is fuller than this gets no new replicas, since copying would fill it further.
 const DISK_TOO_FULL_PERCENT: u32 = 95;
 /// Maximum number of reassignments shown before the confirmation prompt.
 const MAX_LINES: usize = 12;
+
+/// How long a command waits for the operation that it started.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct WaitOptions {
+    /// Maximum time to wait for completion
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration)]
+    pub(crate) within: Duration,
+    /// Do not wait: print the operation ID
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+impl WaitOptions {
+    /// Submits the request without waiting.
+    pub(crate) fn none() -> WaitOptions {
+        WaitOptions {
+            within: Duration::ZERO,
+            no_wait: true,
+        }
+    }
+}
+
+/// Throttle for the reassignments that a command starts.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct ThrottleArgs {
+    /// Maximum bytes per second that each node sends, such as 50MiB/s, or none; unchanged if not given
+    #[arg(long, value_name = "RATE", value_parser = rate)]
+    throttle: Option<Rate>,
+}
+
+impl ThrottleArgs {
+    /// The throttle to set together with the reassignments.
+    pub(crate) fn limit(self) -> Option<Limit> {
+        self.throttle
+            .map(|Rate(bytes_per_second)| Limit { bytes_per_second })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct WaitArgs {
+    /// Operation ID
+    operation: u64,
+    /// How long to wait
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration)]
+    within: Duration,
+}
 
 /// Changes that are submitted together and applied atomically.
 pub(crate) struct Request {
@@ -66,7 +112,7 @@ pub(crate) async fn run(
     let act = async {
         let operation = submit(&client, &change, &request, false).await?;
         let report = if wanted.reassignments.is_empty() {
-            let report = status::only(session, Vec::new()).await?;
+            let report = render_operations(session, Vec::new()).await?;
             if max_wait.no_wait {
                 report
             } else {
@@ -84,11 +130,11 @@ pub(crate) async fn run(
             _ => Ok(report),
         }
     };
-    mutate::execute(session, consent, plan, act).await
+    super::execute(session, consent, plan, act).await
 }
 
 /// Describes the effect of a drain mark.
-pub(super) fn describe_mark(mark: DrainMark, view: &ClusterView) -> String {
+pub(crate) fn describe_mark(mark: DrainMark, view: &ClusterView) -> String {
     let node = mark.node_id;
     let others = view
         .nodes
@@ -112,7 +158,7 @@ async fn verify_mark(
 ) -> Result<Report, Failure> {
     let node = mark.node_id;
     let fetch_state = async || {
-        let (_, plan) = fetch(session, "balance", None).await?;
+        let (_, plan) = placement::plan(session, "balance", None).await?;
         let share = plan.nodes.iter().find(|share| share.node_id == node);
         let holds = share.map_or(0, |share| share.replicas_before);
         Ok((share.is_some_and(|share| share.drained), holds))
@@ -157,7 +203,7 @@ pub(crate) async fn wait_for_operation(
     let id = operation.operation_id;
     if max_wait.no_wait {
         note(&format!("chronikctl rebalance wait {id}"));
-        return status::only(session, vec![operation]).await;
+        return render_operations(session, vec![operation]).await;
     }
 
     if !operation.reassignments.is_empty() {
@@ -197,7 +243,7 @@ pub(crate) async fn watch(
         if is_done || begun.elapsed() >= within {
             progress.end();
             let catalog_version = newest.catalog_version;
-            let mut report = status::only(session, vec![newest]).await?;
+            let mut report = render_operations(session, vec![newest]).await?;
             if is_done {
                 return propagation::await_catalog_version(session, catalog_version, report).await;
             }
@@ -206,7 +252,7 @@ pub(crate) async fn watch(
         }
 
         sleep(POLL_INTERVAL).await;
-        match fetch_operation(session, id).await {
+        match placement::fetch_operation(session, id).await {
             Ok(operation) => newest = operation,
             Err(failure) if failure.error.retryable => {}
             // All its partitions have since been reassigned elsewhere.
@@ -220,15 +266,6 @@ pub(crate) async fn watch(
             Err(failure) => return Err(failure),
         }
     }
-}
-
-/// Fetches the current state of one operation.
-pub(crate) async fn fetch_operation(session: &Session, id: u64) -> Result<Operation, Failure> {
-    let mut found = status::operations(session, Some(id)).await?;
-    found.operations.pop().ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("there is no operation {id}"))
-            .hint("chronikctl rebalance status")
-    })
 }
 
 async fn submit(
@@ -284,7 +321,7 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
 }
 
 /// Lists partitions with their source and target replicas, truncated to a readable length.
-pub(super) fn list<'a>(
+pub(crate) fn list<'a>(
     plan: &mut Plan,
     reassignments: impl ExactSizeIterator<Item = (&'a String, &'a Vec<u64>, &'a Vec<u64>)>,
 ) {
@@ -298,7 +335,7 @@ pub(super) fn list<'a>(
 }
 
 /// Checks that the operation has unfinished reassignments.
-pub(super) fn check_in_progress(plan: &mut Plan, present: &Operation) {
+pub(crate) fn check_in_progress(plan: &mut Plan, present: &Operation) {
     plan.check(
         "OPERATION_COMPLETE",
         !present.reassignments.is_empty(),
@@ -310,7 +347,7 @@ pub(super) fn check_in_progress(plan: &mut Plan, present: &Operation) {
 }
 
 /// Checks that every node that gains replicas is reachable and has disk space.
-pub(super) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView) {
+pub(crate) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView) {
     let rows = view
         .nodes
         .iter()
@@ -349,4 +386,38 @@ pub(super) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView
         full.is_empty(),
         render("all target nodes have disk space", &full, "has a full disk"),
     );
+}
+
+/// Builds the output for only these operations, possibly none, plus the state common to all reassignments.
+pub(crate) async fn render_operations(
+    session: &Session,
+    wanted: Vec<Operation>,
+) -> Result<Report, Failure> {
+    let all = placement::operations(session, None).await?;
+    Ok(views::operations::render(&OperationList {
+        operations: wanted,
+        ..all
+    }))
+}
+
+/// Plans and applies in one step, for the dashboard, which shows the plan before asking for confirmation.
+pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<Report, Failure> {
+    let (_, wanted) = placement::plan(session, "balance", None).await?;
+    let request = Request {
+        wanted,
+        mark: None,
+        throttle: None,
+    };
+    let action = "rebalance replicas and leaders";
+    run(session, request, action, &WaitOptions::none(), &consent).await
+}
+
+/// Waits for an operation that is already running.
+pub(crate) async fn wait(session: &Session, args: &WaitArgs) -> Result<Report, Failure> {
+    let operation = placement::fetch_operation(session, args.operation).await?;
+    let max_wait = WaitOptions {
+        within: args.within,
+        no_wait: false,
+    };
+    wait_for_operation(session, operation, &max_wait).await
 }

@@ -2,12 +2,11 @@
 
 use chronik_admin::v1::{ClusterView, NodeRow};
 
-use super::plan::listed;
+use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
 use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Report, Tone};
+use crate::output::{Report, Tone, listed};
 use crate::session::Session;
-use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
 /// Polls until all reachable nodes have applied this catalog (cluster metadata) version, and reports the result.
 pub(crate) async fn await_catalog_version(
