@@ -129,6 +129,7 @@ const MAY_BE_REJECTED: &[&str] = &[
 fn valid_request(path: &str) -> (&'static str, &'static str) {
     match path {
         "/v1/topics/describe" => ("?name=orders", ""),
+        "/v1/topics/partitions" => ("", r#"{"topics":["orders"],"offsets":true}"#),
         "/v1/topics/producers" => ("?group=orders/0", ""),
         "/v1/configs" => ("?topic=orders", ""),
         "/v1/groups/describe" => ("?group=billing", ""),

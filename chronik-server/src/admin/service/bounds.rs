@@ -50,11 +50,13 @@ pub(super) async fn bounds_local(broker: &Broker, request: &OffsetBoundsRequest)
         .into_iter()
         .zip(descriptions)
         .filter_map(|(id, description)| {
-            let bounds = description.filter(|description| description.leads)?.bounds;
+            let description = description.filter(|description| description.leads)?;
+            let bounds = description.bounds;
             let bounds = PartitionBounds {
                 group_id: id.0,
                 start: bounds.start_offset,
                 end: bounds.high_watermark,
+                size_bytes: description.bytes,
                 last_stable_offset: Some(bounds.last_stable_offset),
             };
             Some((id.0, bounds))

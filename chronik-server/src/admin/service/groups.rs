@@ -552,6 +552,7 @@ mod tests {
             group_id: 1024,
             start: 40,
             end: 100,
+            size_bytes: 0,
             last_stable_offset: None,
         };
 

@@ -10,6 +10,7 @@ mod cluster;
 mod configs;
 mod groups;
 mod node;
+mod partitions;
 mod placement;
 mod raft;
 mod rebalancer;

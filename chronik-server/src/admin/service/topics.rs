@@ -78,6 +78,13 @@ impl TopicService {
         Ok(describe_topic(&view, topic))
     }
 
+    pub(in crate::admin) async fn partitions(
+        &self,
+        request: PartitionStatesRequest,
+    ) -> Result<PartitionStates, AdminError> {
+        Ok(super::partitions::describe_all(&self.fanout, &self.broker, &request).await)
+    }
+
     pub(in crate::admin) async fn producers(
         &self,
         request: ProducersRequest,

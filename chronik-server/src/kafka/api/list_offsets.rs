@@ -32,6 +32,8 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 /// The isolation level that sees only offsets below the last stable offset.
 const READ_COMMITTED: i8 = 1;
+/// The replica id with which tools ask for what a broker has, whether or not it is still the leader.
+const DEBUGGING_REPLICA: i32 = -2;
 /// Earlier responses carry no leader epoch.
 const EPOCH_FROM: i16 = 4;
 /// Before this version a leader without a committed entry of its own is "not available".
@@ -58,6 +60,7 @@ pub(in crate::kafka) async fn handle(
 ) -> ListOffsetsResponse {
     let access = Access::of(context);
     let read_committed = request.isolation_level == READ_COMMITTED;
+    let may_be_stale = request.replica_id.0 == DEBUGGING_REPLICA;
 
     // From version 10 on, the client limits the wait for the bucket.
     let limit = if request.timeout_ms > 0 {
@@ -84,7 +87,7 @@ pub(in crate::kafka) async fn handle(
                     context,
                     deadline,
                     partition.partition_index,
-                    find(context, topic, partition, read_committed),
+                    find(context, topic, partition, read_committed, may_be_stale),
                 )
             })
             .buffered(CONCURRENT_PARTITIONS);
@@ -130,10 +133,11 @@ async fn find(
     topic: Result<&Topic, ErrorCode>,
     requested: ListOffsetsPartition,
     read_committed: bool,
+    may_be_stale: bool,
 ) -> ListOffsetsPartitionResponse {
     let index = requested.partition_index;
     let position = match topic.and_then(|topic| group_of(topic, index)) {
-        Ok(group) => locate(context, group, &requested, read_committed).await,
+        Ok(group) => locate(context, group, &requested, read_committed, may_be_stale).await,
         Err(error) => Err(error),
     };
     row(context.version(), index, position)
@@ -144,6 +148,7 @@ async fn locate(
     group: GroupUid,
     requested: &ListOffsetsPartition,
     read_committed: bool,
+    may_be_stale: bool,
 ) -> Result<Position, ErrorCode> {
     let broker = context.broker();
     let expected_epoch = if requested.current_leader_epoch >= 0 {
@@ -164,11 +169,13 @@ async fn locate(
 
     match requested.timestamp {
         LATEST => {
-            let bounds = broker
-                .offsets()
-                .log_end(group, expected_epoch)
-                .await
-                .map_err(error)?;
+            // Confirming the leadership takes a round of heartbeats, which wakes a hibernating partition.
+            let bounds = if may_be_stale {
+                broker.offsets().bounds(group, expected_epoch).await
+            } else {
+                broker.offsets().log_end(group, expected_epoch).await
+            };
+            let bounds = bounds.map_err(error)?;
             Ok(Position {
                 offset: bounds.visible_end(read_committed),
                 timestamp_ms: -1,

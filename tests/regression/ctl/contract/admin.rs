@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tokio::net::TcpListener;
 
-use super::cluster::{FIXED_TIME_MS, FakeCluster, NODES};
+use super::cluster::{FIXED_TIME_MS, FakeCluster, NODES, PARTITIONS};
 use super::environment::CLUSTER;
 use super::{placement, security, snapshots, storage};
 
@@ -107,6 +107,7 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Raft.ChangeMember" => change_member(cluster, request.read()),
         "Raft.Recover" => recover(cluster, request.read()),
         "Topics.List" => respond(topic_list(cluster, request.read())),
+        "Topics.Partitions" => respond(partition_states(cluster, &request.read())),
         "Configs.Diff" => respond(config_diff(cluster, request.read())),
         "Groups.Describe" => respond(group()),
         "Groups.Lag" => respond(group_lags()),
@@ -536,6 +537,43 @@ fn config_diff(cluster: &FakeCluster, request: ConfigDiffRequest) -> ConfigDiff 
             .collect(),
         nodes,
         settings,
+    }
+}
+
+fn partition_states(cluster: &FakeCluster, request: &PartitionStatesRequest) -> PartitionStates {
+    let mut topics = Vec::new();
+    for partitions in PARTITIONS.chunk_by(|first, second| first.topic == second.topic) {
+        let mut topic = TopicState {
+            name: partitions[0].topic.to_owned(),
+            min_insync_replicas: 2,
+            deletes: true,
+            ..TopicState::default()
+        };
+        for partition in partitions {
+            let mut state = PartitionState {
+                leader: cluster.leader(partition),
+                leader_epoch: 7,
+                replicas: partition.replicas.to_vec(),
+                in_sync: partition.replicas.to_vec(),
+                ..PartitionState::default()
+            };
+            state.in_sync.retain(|node| cluster.is_reachable(*node));
+            if request.offsets && state.leader.is_some() {
+                state.start_offset = Some(partition.start);
+                state.end_offset = Some(partition.end);
+                state.size_bytes = Some(partition.end.abs_diff(partition.start) * 1000);
+            }
+            topic.partitions.push(state);
+        }
+
+        if request.topics.is_empty() || request.topics.contains(&topic.name) {
+            topics.push(topic);
+        }
+    }
+
+    PartitionStates {
+        cluster_id: CLUSTER.to_owned(),
+        topics,
     }
 }
 

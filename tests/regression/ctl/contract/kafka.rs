@@ -539,7 +539,13 @@ fn log_dirs(
     _: u64,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
-    let topics = request.topics.unwrap_or_default().into_iter().map(|topic| {
+    let all = PARTITIONS.iter().map(|partition| {
+        describe_log_dirs_request::DescribableLogDirTopic::default()
+            .with_topic(topic_name(partition.topic))
+            .with_partitions(vec![partition.number as i32])
+    });
+    let requested = request.topics.unwrap_or_else(|| all.collect());
+    let topics = requested.into_iter().map(|topic| {
         let rows = topic.partitions.iter().filter_map(|number| {
             let known = find(cluster, &topic.topic, *number)?;
             let size = (known.end - known.start) * 1000;
