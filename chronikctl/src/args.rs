@@ -5,9 +5,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use chronik_context::Access;
 use clap::Args;
 
-use crate::login::Access;
 use crate::output::{Colour, Format};
 
 /// Flags that every command takes.
@@ -17,11 +17,18 @@ pub(crate) struct Global {
     /// Named cluster to connect to
     #[arg(short = 'c', long, global = true, value_name = "NAME")]
     pub(crate) context: Option<String>,
-    /// Admin addresses, instead of the context's
+    /// Chronik's admin addresses, instead of the context's; `none` uses only the Kafka port
     #[arg(long, global = true, value_name = "HOST:PORT,..")]
     pub(crate) admin: Option<String>,
     /// Kafka addresses, instead of the context's
-    #[arg(short = 's', long, global = true, value_name = "HOST:PORT,..")]
+    #[arg(
+        short = 'b',
+        long = "bootstrap-server",
+        short_alias = 's',
+        alias = "server",
+        global = true,
+        value_name = "HOST:PORT,.."
+    )]
     pub(crate) server: Option<String>,
     /// Output format
     #[arg(

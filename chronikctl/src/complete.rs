@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use chronik_admin::client::Timeouts;
+use chronik_context::{Access, ContextFile, Interaction, flag_name};
 use clap::{Arg, CommandFactory, Parser};
 use clap_complete::env::CompleteEnv;
 use clap_complete::{ArgValueCandidates, CompletionCandidate};
@@ -15,9 +16,8 @@ use crate::cli::Cli;
 use crate::cluster::{access, admin, placement};
 use crate::commands::group;
 use crate::commands::security::token;
-use crate::config::{self, Environment, Settings};
+use crate::config::{Environment, Settings};
 use crate::exit::Failure;
-use crate::login::{Access, Interaction, flag_name};
 use crate::session::Session;
 
 /// The kind of object that an argument names.
@@ -38,7 +38,16 @@ const VARIABLE: &str = "CHRONIKCTL_COMPLETE";
 /// Timeout for fetching completion candidates.
 const MAX_WAIT: Duration = Duration::from_millis(800);
 /// Flags that select the cluster.
-const CLUSTER_FLAGS: [&str; 6] = ["-c", "--context", "--admin", "-s", "--server", "--tls"];
+const CLUSTER_FLAGS: [&str; 8] = [
+    "-c",
+    "--context",
+    "--admin",
+    "-b",
+    "--bootstrap-server",
+    "-s",
+    "--server",
+    "--tls",
+];
 
 /// Prints completions and exits if invoked by a shell for completion; returns otherwise.
 pub(crate) fn complete_if_requested() {
@@ -114,7 +123,7 @@ fn candidates(noun: ArgKind) -> Vec<CompletionCandidate> {
 fn names(noun: ArgKind) -> Result<Vec<String>, Failure> {
     let environment = Environment::from_process();
     if noun == ArgKind::Context {
-        let known = config::read_contexts(&environment.paths().contexts)?;
+        let known = ContextFile::read(&environment.paths().contexts)?;
         return Ok(known.contexts.into_keys().collect());
     }
 

@@ -1,25 +1,26 @@
 //! Resolves settings in order of precedence: flag, environment, context, default. This is the only reader of the
 //! environment.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_admin::client::Timeouts;
-use chronik_security::Secret;
+use chronik_context::{Access, Context, ContextFile, Login, NO_ADMIN, contexts_path, flag_name};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::args::Global;
-use crate::context::{Context, ContextFile, Kind, Sources};
 use crate::exit::Failure;
-use crate::login::{Access, Login, flag_name};
 use crate::output::{Colour, Format, Paint, Printer, note, quoted};
 
 /// The environment variables that this program reads, with their meanings.
 pub(crate) const VARIABLES: &[(&str, &str)] = &[
     ("CHRONIKCTL_CONTEXT", "the context, as -c"),
     ("CHRONIKCTL_ADMIN", "admin addresses, as --admin"),
-    ("CHRONIKCTL_SERVER", "Kafka addresses, as --server"),
+    ("CHRONIKCTL_SERVER", "Kafka addresses, as -b"),
     ("CHRONIKCTL_OUTPUT", "the output format, as -o"),
     ("CHRONIKCTL_TLS", "set to anything but 0: use TLS, as --tls"),
     ("CHRONIKCTL_TLS_CA", "the CAs to trust, as --tls-ca"),
@@ -63,7 +64,7 @@ pub(crate) struct Environment {
     no_color: bool,
     force_color: bool,
     is_dumb: bool,
-    config_dir: PathBuf,
+    contexts: PathBuf,
     state_dir: PathBuf,
     data_dir: PathBuf,
     path: Vec<PathBuf>,
@@ -89,6 +90,20 @@ pub(crate) struct Settings {
     pub(crate) plain: bool,
     pub(crate) paths: Paths,
     pub(crate) user: String,
+}
+
+/// Where the values of a context come from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+pub(crate) struct Sources {
+    /// What selected the context.
+    pub(crate) context: String,
+    pub(crate) admin: String,
+    pub(crate) bootstrap: String,
+    /// By key, for the TLS and login settings that are set.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) access: BTreeMap<&'static str, String>,
+    /// The file in which contexts are stored.
+    pub(crate) file: String,
 }
 
 /// Files that outlive a command.
@@ -136,7 +151,7 @@ impl Environment {
             no_color: text("NO_COLOR").is_some(),
             force_color: text("CLICOLOR_FORCE").is_some_and(|force| force != "0"),
             is_dumb: text("TERM").is_some_and(|terminal| terminal == "dumb"),
-            config_dir: directory("XDG_CONFIG_HOME", ".config"),
+            contexts: contexts_path(),
             state_dir: directory("XDG_STATE_HOME", ".local/state"),
             data_dir: directory("XDG_DATA_HOME", ".local/share"),
             path: std::env::split_paths(&path).collect(),
@@ -146,24 +161,12 @@ impl Environment {
 
     pub(crate) fn paths(&self) -> Paths {
         Paths {
-            contexts: self.config_dir.join("config.toml"),
+            contexts: self.contexts.clone(),
             journal: self.state_dir.join("journal.jsonl"),
             clusters: self.data_dir.join("clusters"),
             programs: self.path.clone(),
         }
     }
-}
-
-/// Reads the variable that a context names as the source of a password or token.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this is the one reader of the environment"
-)]
-pub(crate) fn read_secret_variable(name: &str) -> Option<Secret> {
-    std::env::var(name)
-        .ok()
-        .filter(|text| !text.is_empty())
-        .map(Secret::new)
 }
 
 fn variable_name(key: &str) -> String {
@@ -184,8 +187,8 @@ impl Settings {
         }
 
         // Before anything can print a secret that was given in place of its source.
-        exported.source()?;
-        typed.source()?;
+        exported.check_sources()?;
+        typed.check_sources()?;
         let given_access = exported.clone().overridden_by(&typed);
         context.access = context.access.overridden_by(&given_access);
 
@@ -200,10 +203,7 @@ impl Settings {
         }
 
         let is_server_given = global.server.is_some() || sources.bootstrap == "CHRONIKCTL_SERVER";
-        if given_access.kafka_listener.is_some()
-            && context.kind == Kind::Chronik
-            && !is_server_given
-        {
+        if given_access.kafka_listener.is_some() && !context.admin.is_empty() && !is_server_given {
             // The context's Kafka addresses may be those of another listener.
             context.bootstrap.clear();
             sources.bootstrap.clear();
@@ -242,32 +242,28 @@ impl Settings {
         let sources = &self.sources;
         let flags = [
             ("-c", &sources.context, context.name.clone()),
-            ("--admin", &sources.admin, context.admin.join(",")),
-            ("--server", &sources.bootstrap, context.bootstrap.join(",")),
+            ("--admin", &sources.admin, context.written_admin().join(",")),
+            ("-b", &sources.bootstrap, context.bootstrap.join(",")),
         ];
-        let typed = flags.iter().filter(|(flag, source, _)| source == flag);
-        let typed = typed.map(|(flag, _, value)| format!("{flag} {} ", quoted(value)));
-        let typed = typed.collect::<String>();
-        let access = self.typed_access.flags();
-        format!("chronikctl {typed}{access}{arguments}")
+        let mut words = Vec::new();
+        for (flag, source, value) in flags {
+            if source == flag {
+                words.extend([flag.to_owned(), value]);
+            }
+        }
+        words.extend(self.typed_access.arguments());
+
+        format!("chronikctl {}{arguments}", shell_words(&words))
     }
 
     /// Returns these settings for another stored context, as if it had been chosen with `-c`.
     pub(crate) fn with_context(&self, name: &str) -> Result<Settings, Failure> {
-        let mut known = read_contexts(&self.paths.contexts)?;
-        let context = known.contexts.remove(name);
-        let mut context =
-            context.ok_or_else(|| Failure::usage(format!("there is no context {name:?}")))?;
-        context.access.tls |= context.strip_schemes();
-
+        let context = ContextFile::read(&self.paths.contexts)?.get(name)?;
         Ok(Settings {
             login: Login::new(context.access.clone()),
             given_access: Access::default(),
             typed_access: Access::default(),
-            context: Context {
-                name: name.to_owned(),
-                ..context
-            },
+            context,
             sources: Sources {
                 context: "-c".to_owned(),
                 ..Sources::default()
@@ -275,6 +271,11 @@ impl Settings {
             ..self.clone()
         })
     }
+}
+
+/// Quotes the words for a shell, and puts a space after each.
+pub(crate) fn shell_words(words: &[String]) -> String {
+    words.iter().map(|word| quoted(word) + " ").collect()
 }
 
 /// Builds the printer, which also reports failures that occur before the settings are complete.
@@ -327,7 +328,9 @@ fn context(
         ("CHRONIKCTL_ADMIN", &environment.admin),
         ("CHRONIKCTL_SERVER", &environment.server),
     ];
-    let forgotten = exported.iter().find(|(_, value)| value.is_some());
+    let forgotten = exported
+        .iter()
+        .find(|(_, value)| value.as_ref().is_some_and(|value| value != NO_ADMIN));
     if let (Some(name), Some((variable, _))) = (&global.context, forgotten) {
         // Otherwise a forgotten export would send the command to a different cluster than the one on the command line.
         return Err(
@@ -336,7 +339,7 @@ fn context(
         );
     }
 
-    let known = read_contexts(file)?;
+    let known = ContextFile::read(file)?;
     warn_of_unknown(&known, file);
     let is_chosen = global.context.is_some() || environment.context.is_some();
     let project = if is_chosen { None } else { project_context()? };
@@ -357,20 +360,14 @@ fn context(
         None => Context::named("default"),
         Some((place, name)) => {
             sources.context = place.to_owned();
-            let found = known.contexts.get(name).cloned();
-            let mut context = found.ok_or_else(|| {
-                Failure::usage(format!(
-                    "there is no context {name:?} in {}",
-                    file.display()
-                ))
-                .hint("chronikctl context list")
+            let context = known.get(name).map_err(|mut error| {
+                error.message = format!("{} in {}", error.message, file.display());
+                error
             })?;
-            context.name.clone_from(name);
-            context.access.tls |= context.strip_schemes();
 
             let own = format!("context {name}");
             for (source, addresses) in [
-                (&mut sources.admin, &context.admin),
+                (&mut sources.admin, &context.written_admin()),
                 (&mut sources.bootstrap, &context.bootstrap),
             ] {
                 if !addresses.is_empty() {
@@ -382,47 +379,7 @@ fn context(
         }
     };
     let own_addresses = [context.admin.as_slice(), &context.bootstrap].concat();
-
-    // An address flag disables both exported addresses, which may belong to another cluster.
-    let exported_admin = if global.server.is_none() {
-        environment.admin.as_ref()
-    } else {
-        None
-    };
-    let exported_server = if global.admin.is_none() {
-        environment.server.as_ref()
-    } else {
-        None
-    };
-    let list = |text: &String| text.split(',').map(|part| part.trim().to_owned()).collect();
-    let typed = |flag: &Option<String>, name: &str, variable: &str| match flag {
-        Some(_) => name.to_owned(),
-        None => variable.to_owned(),
-    };
-
-    if let Some(admin) = global.admin.as_ref().or(exported_admin) {
-        sources.admin = typed(&global.admin, "--admin", "CHRONIKCTL_ADMIN");
-        context.admin = list(admin);
-        context.kind = Kind::Chronik;
-        context.is_ad_hoc = true;
-        context.cluster_id = None;
-        // The context's bootstrap addresses may belong to another cluster; this cluster reports its own.
-        context.bootstrap.clear();
-        sources.bootstrap.clear();
-    }
-
-    if let Some(server) = global.server.as_ref().or(exported_server) {
-        // With nothing but Kafka addresses the admin API is unknown.
-        if !context.is_ad_hoc {
-            context.kind = Kind::Kafka;
-            context.admin.clear();
-            context.cluster_id = None;
-            sources.admin.clear();
-        }
-        sources.bootstrap = typed(&global.server, "--server", "CHRONIKCTL_SERVER");
-        context.bootstrap = list(server);
-        context.is_ad_hoc = true;
-    }
+    override_addresses(&mut context, &mut sources, global, environment);
 
     let mut stripped = context.clone();
     stripped.strip_schemes();
@@ -433,47 +390,73 @@ fn context(
         context.access = Access::default();
     }
 
-    if context.admin.is_empty() && context.kind == Kind::Chronik {
+    if context.admin.is_empty() && context.bootstrap.is_empty() && !context.is_admin_off {
         context.admin = vec![DEFAULT_ADMIN.to_owned()];
         sources.admin = "default".to_owned();
     }
 
-    if chosen.is_none() && context.bootstrap.is_empty() && context.admin == [DEFAULT_ADMIN] {
+    let is_default_cluster = context.is_admin_off || context.admin == [DEFAULT_ADMIN];
+    if chosen.is_none() && context.bootstrap.is_empty() && is_default_cluster {
         context.bootstrap = vec![DEFAULT_BOOTSTRAP.to_owned()];
         sources.bootstrap = "default".to_owned();
     }
     Ok((context, sources))
 }
 
-/// Reads the stored contexts; a missing file is not an error.
-pub(crate) fn read_contexts(file: &Path) -> Result<ContextFile, Failure> {
-    let text = match fs::read_to_string(file) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ContextFile::default()),
-        Err(error) => {
-            return Err(Failure::usage(format!(
-                "cannot read {}: {error}",
-                file.display()
-            )));
-        }
+/// Addresses that take the place of a context's.
+#[derive(Default)]
+struct GivenAddresses {
+    list: Vec<String>,
+    /// The flag or variable that holds them.
+    source: String,
+}
+
+impl GivenAddresses {
+    /// `none` is not an address: it selects no cluster.
+    fn parse(text: Option<&str>, source: &str) -> Option<GivenAddresses> {
+        let text = text.filter(|text| *text != NO_ADMIN)?;
+        Some(GivenAddresses {
+            list: text.split(',').map(|part| part.trim().to_owned()).collect(),
+            source: source.to_owned(),
+        })
+    }
+}
+
+fn override_addresses(
+    context: &mut Context,
+    sources: &mut Sources,
+    global: &Global,
+    environment: &Environment,
+) {
+    let mut admin = GivenAddresses::parse(global.admin.as_deref(), "--admin");
+    let mut bootstrap = GivenAddresses::parse(global.server.as_deref(), "-b");
+    // An address flag disables both exported addresses, which may belong to another cluster.
+    if admin.is_none() && bootstrap.is_none() {
+        admin = GivenAddresses::parse(environment.admin.as_deref(), "CHRONIKCTL_ADMIN");
+        bootstrap = GivenAddresses::parse(environment.server.as_deref(), "CHRONIKCTL_SERVER");
+    }
+
+    // The same holds for the context's addresses. Either port of the given cluster reports the address of the other.
+    if admin.is_some() || bootstrap.is_some() {
+        let admin = admin.unwrap_or_default();
+        let bootstrap = bootstrap.unwrap_or_default();
+        context.admin = admin.list;
+        sources.admin = admin.source;
+        context.bootstrap = bootstrap.list;
+        sources.bootstrap = bootstrap.source;
+        context.is_admin_off = false;
+        context.is_ad_hoc = true;
+        context.cluster_id = None;
+    }
+
+    let source = match (global.admin.as_deref(), environment.admin.as_deref()) {
+        (Some(NO_ADMIN), _) => "--admin",
+        (None, Some(NO_ADMIN)) => "CHRONIKCTL_ADMIN",
+        _ => return,
     };
-
-    let known: ContextFile = toml::from_str(&text).map_err(|error: toml::de::Error| {
-        // The whole error would quote the line, which may have a password in it.
-        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-        let line = 1 + before.filter(|byte| *byte == b'\n').count();
-        Failure::usage(format!(
-            "cannot parse {}, line {line}: {}",
-            file.display(),
-            error.message()
-        ))
-    })?;
-
-    known.check_no_secrets().map_err(|mut failure| {
-        failure.error.message = format!("{}: {}", file.display(), failure.error.message);
-        failure
-    })?;
-    Ok(known)
+    context.admin.clear();
+    context.is_admin_off = true;
+    sources.admin = source.to_owned();
 }
 
 /// Warns about keys that this version does not know.

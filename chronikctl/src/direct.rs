@@ -9,9 +9,9 @@ use std::time::Duration;
 use chronik_admin::FindingCode;
 use chronik_admin::client::{Client, Timeouts};
 use chronik_admin::v1::{Health, NodeStatus, NodeStatusRequest, Reason};
+use chronik_context::Port;
 use futures_util::future::join_all;
 
-use crate::login::Port;
 use crate::session::Session;
 
 /// The status of each node that responded, by the admin address at which it did.

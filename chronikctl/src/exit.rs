@@ -1,6 +1,7 @@
 //! Maps command outcomes to exit codes, the same for every output format.
 
 use chronik_admin::{AdminError, Code};
+use chronik_context::{ErrorKind, Login, Port};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -26,6 +27,7 @@ pub(crate) struct Failure {
     pub(crate) error: AdminError,
     /// Overrides the error's exit code.
     exit: Option<u8>,
+    is_not_offered: bool,
     /// If a request failed on several nodes, their errors without the sentence that introduces them.
     pub(crate) node_errors: Option<Box<str>>,
 }
@@ -91,6 +93,7 @@ impl Failure {
         Failure {
             error: AdminError::new(Code::Blocked, message),
             exit: Some(DECLINED),
+            is_not_offered: false,
             node_errors: None,
         }
     }
@@ -100,8 +103,30 @@ impl Failure {
         Failure {
             error: AdminError::new(Code::Deadline, message),
             exit: Some(INTERRUPTED),
+            is_not_offered: false,
             node_errors: None,
         }
+    }
+
+    /// The cluster lacks what was asked for: a Kafka API, a version of one, or Chronik's admin API.
+    pub(crate) fn not_offered(message: impl Into<String>) -> Failure {
+        Failure {
+            is_not_offered: true,
+            ..Failure::usage(message)
+        }
+    }
+
+    pub(crate) fn is_not_offered(&self) -> bool {
+        self.is_not_offered
+    }
+
+    /// If this is a refusal of the credentials, reports it to the login, which adds the next step.
+    #[must_use]
+    pub(crate) fn report_refusal(self, login: &Login, port: Port) -> Failure {
+        if self.error.code != Code::Unauthenticated {
+            return self;
+        }
+        login.record_refusal(port, &self.error.message).into()
     }
 
     #[must_use]
@@ -129,7 +154,20 @@ impl From<AdminError> for Failure {
         Failure {
             error,
             exit: None,
+            is_not_offered: false,
             node_errors: None,
         }
+    }
+}
+
+impl From<chronik_context::Error> for Failure {
+    fn from(error: chronik_context::Error) -> Failure {
+        let failure = match error.kind {
+            ErrorKind::Usage => Failure::usage(error.message),
+            ErrorKind::Unauthenticated => Failure::new(Code::Unauthenticated, error.message),
+            ErrorKind::WrongCluster => Failure::new(Code::WrongCluster, error.message),
+            ErrorKind::Interrupted => Failure::interrupted(error.message),
+        };
+        failure.hint(error.hint)
     }
 }

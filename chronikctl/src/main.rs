@@ -8,14 +8,12 @@ mod cluster;
 mod commands;
 mod complete;
 mod config;
-mod context;
 mod diagnosis;
 mod direct;
 mod exit;
 #[cfg(test)]
 mod golden;
 mod kafka;
-mod login;
 mod output;
 mod quorum;
 mod records;

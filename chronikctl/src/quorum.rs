@@ -10,6 +10,7 @@ use chronik_admin::Code;
 use chronik_admin::FindingCode;
 use chronik_admin::client::Timeouts;
 use chronik_admin::v1::ClusterView;
+use chronik_context::Interaction;
 use futures_util::future::join_all;
 use kafka_protocol::messages::MetadataResponse;
 use tokio::time::timeout;
@@ -18,7 +19,6 @@ use crate::cluster::admin;
 use crate::commands::{CommandOutput, explain};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
-use crate::login::Interaction;
 use crate::output::{Warning, nodes_are, note};
 use crate::session::Session;
 

@@ -145,7 +145,7 @@ mod tests {
             cert,
             key,
             ca,
-            crl: None,
+            ..TlsFiles::default()
         };
 
         let name = node_name(Some(1), "default");

@@ -256,6 +256,7 @@ impl Config {
             key: Some(key.clone()?),
             ca: ca.clone().or_else(|| self.tls.ca.clone()),
             crl: self.tls.crl.clone(),
+            ..TlsFiles::default()
         })
     }
 }

@@ -177,6 +177,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("context show", "Context", Needs::Nothing),
     write("context add", "Context", Needs::Nothing),
     write("context use", "Context", Needs::Nothing),
+    write("context delete", "Context", Needs::Nothing),
     read("context validate", "ContextCheck", Needs::Nothing),
     read("context prompt", "Context", Needs::Nothing),
     Entry {

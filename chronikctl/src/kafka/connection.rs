@@ -1,52 +1,80 @@
 //! A connection to one broker whose errors are failures that name the broker's address.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
-use chronik_client::{AsyncConnection, ClientError};
+use chronik_admin::client::Timeouts;
+use chronik_admin::{CTL_CLIENT_ID, Code};
+use chronik_client::{AsyncConnection, BrokerVersions, ClientError, Versioned};
+use chronik_context::{Login, Port};
 use chronik_security::credentials::Connector;
 use chronik_security::tls::names_refusal;
-use kafka_protocol::protocol::Request;
+use kafka_protocol::messages::ApiKey;
 
 use crate::exit::Failure;
-use crate::login::{Login, Port};
+
+/// The longest pause that a broker can ask for.
+const MAX_THROTTLE: Duration = Duration::from_secs(300);
 
 pub(super) struct Connection {
     address: String,
     inner: AsyncConnection,
+    versions: BrokerVersions,
+    timeouts: Timeouts,
     login: Login,
     /// The credentials with which it was opened.
     connector: Connector,
+    /// A request has failed or was cancelled, so the next bytes may be its late response.
+    is_broken: bool,
+    throttled_until: Option<Instant>,
 }
 
 impl Connection {
+    /// Connects, logs in, and asks the broker for its versions.
     pub(super) async fn open(
         address: &str,
-        timeout: Duration,
+        timeouts: Timeouts,
         login: &Login,
     ) -> Result<Connection, Failure> {
         let connector = login.connector(Port::Kafka)?;
         let opened = Box::pin(AsyncConnection::open_with(
             address,
-            chronik_admin::CTL_CLIENT_ID,
-            timeout,
+            CTL_CLIENT_ID,
+            timeouts.connect,
             &connector,
         ))
         .await;
+        let mut inner = opened.map_err(|error| {
+            failure(&error, address, timeouts.connect).report_refusal(login, Port::Kafka)
+        })?;
+
+        let request = BrokerVersions::request(CTL_CLIENT_ID);
+        let response = inner
+            .call(BrokerVersions::REQUEST_VERSION, &request, timeouts.call)
+            .await;
+        let versions = response.and_then(|response| BrokerVersions::from_response(&response));
+        let versions = versions.map_err(|error| {
+            let mut failure = failure(&error, address, timeouts.call);
+            if matches!(error, ClientError::InvalidResponse(_)) {
+                failure.error.message +=
+                    " (this is not a Kafka port, or the broker is older than Kafka 2.8)";
+            }
+            failure
+        })?;
 
         Ok(Connection {
             address: address.to_owned(),
-            inner: opened.map_err(|error| {
-                login.record_refusal(Port::Kafka, failure(&error, address, timeout))
-            })?,
+            inner,
+            versions,
+            timeouts,
             login: login.clone(),
             connector,
+            is_broken: false,
+            throttled_until: None,
         })
     }
 
-    pub(super) async fn call<R: Request>(
+    pub(super) async fn send<R: Versioned>(
         &mut self,
-        version: i16,
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, Failure> {
@@ -54,14 +82,44 @@ impl Connection {
         if self.login.connector(Port::Kafka)?.credentials().sasl
             != self.connector.credentials().sasl
         {
-            *self = Box::pin(Connection::open(&self.address, timeout, &self.login)).await?;
+            *self = Box::pin(Connection::open(&self.address, self.timeouts, &self.login)).await?;
         }
+        let Some(version) = self.versions.choose(request) else {
+            let api = ApiKey::try_from(R::KEY).expect("every request has an API key");
+            return Err(Failure::not_offered(format!(
+                "the broker at {} does not offer {api:?}",
+                self.address
+            )));
+        };
 
+        self.is_broken = true;
         let response = self.inner.call(version, request, timeout).await;
-        response.map_err(|error| {
-            self.login
-                .record_refusal(Port::Kafka, failure(&error, &self.address, timeout))
-        })
+        let response = response.map_err(|error| {
+            failure(&error, &self.address, timeout).report_refusal(&self.login, Port::Kafka)
+        })?;
+        self.is_broken = false;
+
+        if let Ok(throttle_ms @ 1..) = u64::try_from(R::throttle_time_ms(&response)) {
+            let pause = Duration::from_millis(throttle_ms).min(MAX_THROTTLE);
+            self.throttled_until = Some(Instant::now() + pause);
+        }
+        Ok(response)
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.address
+    }
+
+    pub(super) fn versions(&self) -> &BrokerVersions {
+        &self.versions
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        self.is_broken
+    }
+
+    pub(super) fn throttled_until(&self) -> Option<Instant> {
+        self.throttled_until
     }
 
     /// A SASL listener closes a connection that has not logged in, and gives no reason.

@@ -41,6 +41,9 @@ pub(crate) fn rejection(error_code: i16, what: &str, message: Option<&str>) -> F
         Some(message) if !message.is_empty() => format!("{what}: {message} ({name})"),
         _ => format!("{what}: {name}"),
     };
+    if error_code == ResponseError::UnsupportedVersion.code() {
+        return Failure::not_offered(text);
+    }
     Failure::new(code, text).hint(hint)
 }
 
@@ -69,6 +72,10 @@ fn classify(error_code: i16) -> (Code, &'static str) {
         31 => (
             Code::PermissionDenied,
             "an ACL on the cluster is missing or denies this; see chronikctl can-i --help, and chronikctl acl create --help",
+        ),
+        53 => (
+            Code::PermissionDenied,
+            "an ACL on the transactional id is missing or denies this; see chronikctl can-i --help, and chronikctl acl create --help",
         ),
         68 => (Code::Blocked, "stop its members first"),
         _ => (Code::Internal, ""),

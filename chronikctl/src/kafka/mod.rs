@@ -1,28 +1,30 @@
 //! The Kafka client of the commands: it keeps one connection of `chronik-client` per broker, logs in with the context's
-//! credentials, and turns errors into failures with hints. It sends one request at a time and never retries.
+//! credentials, and turns errors into failures with hints. It negotiates versions with each broker, has at most one
+//! request in flight to it, and never retries. Every call may be cancelled.
 
 mod connection;
 mod errors;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_admin::client::Timeouts;
-use chronik_admin::{Code, OBSERVERS_TAG};
+use chronik_admin::{ADMIN_ADDRESS_TAG, Code, FEATURE_NAME, OBSERVERS_TAG};
 use chronik_client::{metadata_request, millis};
+use chronik_context::{Login, Port};
 use chronik_security::tls::names_refusal;
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
-use kafka_protocol::protocol::Request;
 use tokio::time::sleep;
 
 use crate::exit::Failure;
-use crate::login::{Login, Port};
 use connection::Connection;
 
 pub(crate) use chronik_client::{
-    FetchedRecord, RecordRef, decode_records, partition_for_key, text, topic_name, visit_records,
+    FetchedRecord, RecordRef, Versioned, decode_records, partition_for_key, text, topic_name,
+    visit_records,
 };
 pub(crate) use errors::{check, is_retriable, outcome, rejection};
 
@@ -31,16 +33,22 @@ pub(crate) struct Kafka {
     timeouts: Timeouts,
     login: Login,
     /// Connection to the broker that responded first.
-    any: Connection,
+    any: Box<Connection>,
+    /// The admin address that this broker advertises, if it is Chronik.
+    admin_address: Option<String>,
+    bootstrap: Vec<String>,
     connections: BTreeMap<i32, Connection>,
     addresses: BTreeMap<i32, String>,
     controller: i32,
     pub(crate) cluster_id: String,
 }
 
-/// Versions that Chronik and Kafka from 2.4 to 4 understand alike.
-mod versions {
-    pub(super) const METADATA: i16 = 9;
+/// The requests of [`Kafka::send_each`] for one broker and their results, both by position.
+struct Queue<R: Versioned> {
+    node: i32,
+    connection: Option<Connection>,
+    requests: BTreeMap<usize, R>,
+    results: BTreeMap<usize, Result<R::Response, Failure>>,
 }
 
 /// Delay before the next address is tried while one has not responded.
@@ -61,11 +69,9 @@ impl Kafka {
             let address = address.clone();
             async move {
                 sleep(STAGGER * u32::try_from(index).unwrap_or(u32::MAX)).await;
-                let mut connection = Connection::open(&address, timeouts.connect, login).await?;
+                let mut connection = Connection::open(&address, timeouts, login).await?;
                 let no_topics = MetadataRequest::default().with_topics(Some(Vec::new()));
-                let metadata = connection
-                    .call(versions::METADATA, &no_topics, timeouts.call)
-                    .await;
+                let metadata = connection.send(&no_topics, timeouts.call).await;
                 let metadata =
                     metadata.map_err(|failure| connection.explain_first_failure(failure))?;
                 Ok::<_, Failure>((connection, metadata))
@@ -80,7 +86,9 @@ impl Kafka {
                     let mut kafka = Kafka {
                         timeouts,
                         login: login.clone(),
-                        any,
+                        any: Box::new(any),
+                        admin_address: advertised_admin_address(&metadata),
+                        bootstrap: bootstrap.to_vec(),
                         connections: BTreeMap::new(),
                         addresses: BTreeMap::new(),
                         controller: -1,
@@ -98,7 +106,7 @@ impl Kafka {
         if let [first, ..] = failures.as_slice()
             && failures.iter().all(|message| names_refusal(message))
         {
-            return Err(login.tls_failure(first));
+            return Err(login.tls_failure(first).into());
         }
 
         let message = if failures.is_empty() {
@@ -114,9 +122,7 @@ impl Kafka {
         &mut self,
         topics: Option<&[String]>,
     ) -> Result<MetadataResponse, Failure> {
-        let metadata = self
-            .call_any(versions::METADATA, &metadata_request(topics))
-            .await?;
+        let metadata = self.send_any(&metadata_request(topics)).await?;
         self.update_brokers(&metadata);
         Ok(without_observers(metadata))
     }
@@ -127,93 +133,214 @@ impl Kafka {
         broker: i32,
         topics: Option<&[String]>,
     ) -> Result<MetadataResponse, Failure> {
-        self.call(broker, versions::METADATA, &metadata_request(topics))
+        self.send(broker, &metadata_request(topics))
             .await
             .map(without_observers)
     }
 
-    /// Sends a request to any broker.
-    pub(crate) async fn call_any<R: Request>(
+    /// Sends a request to any broker. After a failure, the next request goes to the first broker that responds.
+    pub(crate) async fn send_any<R: Versioned>(
         &mut self,
-        version: i16,
         request: &R,
     ) -> Result<R::Response, Failure> {
-        let timeout = self.timeouts.call + GRACE;
-        let response = self.any.call(version, request, timeout).await;
-        if response.is_err() {
-            // Send the next request to a reachable broker, if there is one.
-            for address in self.addresses.values() {
-                if let Ok(connection) =
-                    Connection::open(address, self.timeouts.connect, &self.login).await
-                {
-                    self.any = connection;
-                    break;
-                }
-            }
+        if self.any.is_broken() {
+            Box::pin(self.reconnect_any()).await?;
         }
-
-        response
+        self.any.send(request, self.timeouts.call + GRACE).await
     }
 
     /// Sends a request to a specific broker, such as a leader.
-    pub(crate) async fn call<R: Request>(
+    pub(crate) async fn send<R: Versioned>(
         &mut self,
         node: i32,
-        version: i16,
         request: &R,
     ) -> Result<R::Response, Failure> {
-        self.call_within(node, version, request, self.timeouts.call)
-            .await
+        self.send_within(node, request, self.timeouts.call).await
     }
 
-    /// Like [`Kafka::call`], for a request that the broker may hold for this long.
-    pub(crate) async fn call_within<R: Request>(
+    /// Like [`Kafka::send`], for a request that the broker may hold for this long.
+    pub(crate) async fn send_within<R: Versioned>(
         &mut self,
         node: i32,
-        version: i16,
         request: &R,
         wait: Duration,
     ) -> Result<R::Response, Failure> {
-        self.ensure_connected(node).await?;
-        let timeout = wait + GRACE;
-        let connection = self.connections.get_mut(&node).expect("it was just opened");
-        let response = connection.call(version, request, timeout).await;
-        if response.is_err() {
-            // Anything else on this connection would be the response to an earlier request.
-            self.connections.remove(&node);
-        }
-        response
+        self.connection(node)
+            .await?
+            .send(request, wait + GRACE)
+            .await
     }
 
     /// Sends a request to the controller or, if it is unreachable, to another broker, which forwards it.
-    pub(crate) async fn call_controller<R: Request>(
+    pub(crate) async fn send_controller<R: Versioned>(
         &mut self,
-        version: i16,
         request: &R,
     ) -> Result<R::Response, Failure> {
         let controller = self.controller;
         let mut nodes = self.nodes();
         nodes.sort_by_key(|node| *node != controller);
         for node in nodes {
-            if self.ensure_connected(node).await.is_ok() {
-                return self.call(node, version, request).await;
+            if self.connection(node).await.is_ok() {
+                return self.send(node, request).await;
             }
         }
-        self.call(controller, version, request).await
+        self.send(controller, request).await
     }
 
-    /// Connects to a broker, unless already connected.
-    async fn ensure_connected(&mut self, node: i32) -> Result<(), Failure> {
-        if self.connections.contains_key(&node) {
-            return Ok(());
+    /// Sends each request to its broker, and returns the results in the same order. The brokers are asked in parallel.
+    pub(crate) async fn send_each<R: Versioned>(
+        &mut self,
+        requests: impl IntoIterator<Item = (i32, R)>,
+    ) -> Vec<(i32, Result<R::Response, Failure>)> {
+        let mut queues: BTreeMap<i32, Queue<R>> = BTreeMap::new();
+        for (position, (node, request)) in requests.into_iter().enumerate() {
+            let queue = queues.entry(node).or_insert_with(|| Queue {
+                node,
+                connection: self.connections.remove(&node),
+                requests: BTreeMap::new(),
+                results: BTreeMap::new(),
+            });
+            queue.requests.insert(position, request);
         }
-        let address = self.addresses.get(&node).ok_or_else(|| {
+
+        let kafka = &*self;
+        join_all(queues.values_mut().map(|queue| kafka.send_queue(queue))).await;
+
+        let mut results = BTreeMap::new();
+        for (node, queue) in queues {
+            if let Some(connection) = queue.connection {
+                self.connections.insert(node, connection);
+            }
+            for (position, result) in queue.results {
+                results.insert(position, (node, result));
+            }
+        }
+        results.into_values().collect()
+    }
+
+    /// Once the connection fails, the remaining requests fail with it, so that a silent broker costs only one timeout.
+    async fn send_queue<R: Versioned>(&self, queue: &mut Queue<R>) {
+        let mut connection = self
+            .reuse_or_open(queue.node, queue.connection.take())
+            .await;
+        for (position, request) in &queue.requests {
+            let result = match &mut connection {
+                Ok(connection) => connection.send(request, self.timeouts.call + GRACE).await,
+                Err(failure) => Err(failure.clone()),
+            };
+            if let Err(failure) = &result
+                && connection.as_ref().is_ok_and(Connection::is_broken)
+            {
+                connection = Err(failure.clone());
+            }
+            queue.results.insert(*position, result);
+        }
+        queue.connection = connection.ok();
+    }
+
+    // BEGIN OLD
+    pub(crate) async fn call_any<R: Versioned>(
+        &mut self,
+        _: i16,
+        request: &R,
+    ) -> Result<R::Response, Failure> {
+        self.send_any(request).await
+    }
+    pub(crate) async fn call_controller<R: Versioned>(
+        &mut self,
+        _: i16,
+        request: &R,
+    ) -> Result<R::Response, Failure> {
+        self.send_controller(request).await
+    }
+    pub(crate) async fn call<R: Versioned>(
+        &mut self,
+        node: i32,
+        _: i16,
+        request: &R,
+    ) -> Result<R::Response, Failure> {
+        self.send(node, request).await
+    }
+    pub(crate) async fn call_within<R: Versioned>(
+        &mut self,
+        node: i32,
+        _: i16,
+        request: &R,
+        wait: Duration,
+    ) -> Result<R::Response, Failure> {
+        self.send_within(node, request, wait).await
+    }
+
+    /// Returns the connection to a broker, which it opens if necessary.
+    async fn connection(&mut self, node: i32) -> Result<&mut Connection, Failure> {
+        let present = self.connections.remove(&node);
+        let connection = Box::pin(self.reuse_or_open(node, present)).await?;
+        Ok(self.connections.entry(node).or_insert(connection))
+    }
+
+    async fn reuse_or_open(
+        &self,
+        node: i32,
+        present: Option<Connection>,
+    ) -> Result<Connection, Failure> {
+        if let Some(connection) = present
+            && !connection.is_broken()
+        {
+            return Ok(connection);
+        }
+        let address = self.address(node).ok_or_else(|| {
             let message = format!("broker {node} is not in the cluster's metadata");
             Failure::new(Code::Unreachable, message)
         })?;
-        let connection = Connection::open(address, self.timeouts.connect, &self.login).await?;
-        self.connections.insert(node, connection);
+        Connection::open(address, self.timeouts, &self.login).await
+    }
+
+    /// Tries the bootstrap addresses last. They still lead to a cluster whose brokers have all moved.
+    async fn reconnect_any(&mut self) -> Result<(), Failure> {
+        let mut addresses = self.addresses();
+        addresses.retain(|address| !self.bootstrap.contains(address));
+        addresses.extend_from_slice(&self.bootstrap);
+
+        let reconnected = Kafka::connect(&addresses, self.timeouts, &self.login).await?;
+        self.any = reconnected.any;
+        self.admin_address = reconnected.admin_address;
         Ok(())
+    }
+
+    pub(crate) fn is_chronik(&self) -> bool {
+        self.any.versions().has_feature(FEATURE_NAME)
+    }
+
+    /// Whether the broker that responded first offers this request. During an upgrade, another one may not.
+    pub(crate) fn offers<R: Versioned>(&self, request: &R) -> bool {
+        self.any.versions().choose(request).is_some()
+    }
+
+    /// The end of the longest pause that a broker has asked for, unless it is over.
+    pub(crate) fn throttled_until(&self) -> Option<Instant> {
+        let connections = self.connections.values().chain([&*self.any]);
+        let latest = connections.filter_map(Connection::throttled_until).max();
+        latest.filter(|until| *until > Instant::now())
+    }
+
+    /// The address of the broker that responded first.
+    pub(crate) fn connected_address(&self) -> &str {
+        self.any.address()
+    }
+
+    /// The admin address of the broker that responded first.
+    pub(crate) fn admin_address(&self) -> Option<&str> {
+        self.admin_address.as_deref()
+    }
+
+    /// The advertised address of a broker.
+    pub(crate) fn address(&self, node: i32) -> Option<&str> {
+        self.addresses.get(&node).map(String::as_str)
+    }
+
+    /// The advertised addresses of all brokers in the metadata.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.addresses.values().cloned().collect()
     }
 
     /// The timeout sent to the broker, in milliseconds.
@@ -240,6 +367,11 @@ impl Kafka {
         let id = metadata.cluster_id.as_ref();
         self.cluster_id = id.map(ToString::to_string).unwrap_or_default();
     }
+}
+
+fn advertised_admin_address(metadata: &MetadataResponse) -> Option<String> {
+    let field = metadata.unknown_tagged_fields.get(&ADMIN_ADDRESS_TAG)?;
+    String::from_utf8(field.to_vec()).ok()
 }
 
 /// The nodes of a partition's observers.

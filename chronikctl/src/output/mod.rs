@@ -3,7 +3,6 @@
 
 mod human;
 mod progress;
-mod prompt;
 mod style;
 mod table;
 mod units;
@@ -18,11 +17,11 @@ use serde_json::{Value, json};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 
+pub(crate) use chronik_context::prompt;
 pub(crate) use human::{
     LAYOUT, bytes, duration_ms, escape, listed, nodes_are, operand, plural, quoted,
 };
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
-pub(crate) use prompt::{prompt, prompt_secret};
 pub(crate) use style::{Paint, Tone};
 pub(crate) use table::{Cell, Column, Table};
 pub(crate) use units::{plain_value, readable_value};

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
     ConsumerProtocolAssignment, ConsumerProtocolSubscription, GroupId, HeartbeatRequest,
     JoinGroupRequest, LeaveGroupRequest, OffsetCommitResponse, SyncGroupRequest,
 };
-use kafka_protocol::protocol::{Request, StrBytes};
+use kafka_protocol::protocol::StrBytes;
 use tokio::time::sleep;
 
 use super::assignor::{Subscriptions, assign_ranges, decode_versioned, encode_versioned};
@@ -20,7 +20,7 @@ use crate::cluster::kafka::lookup::Offsets;
 use crate::commands::group::describe::{committed, coordinator};
 use crate::commands::group::{OFFSET_COMMIT, commit_request};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, is_retriable, rejection, text};
+use crate::kafka::{Kafka, Versioned, check, is_retriable, rejection, text};
 use crate::output::note;
 
 const JOIN_GROUP: i16 = 5;
@@ -250,7 +250,7 @@ impl<'a> Member<'a> {
     }
 
     /// Returns the first response of the coordinator that has no retriable error.
-    async fn call<R: Request>(
+    async fn call<R: Versioned>(
         &mut self,
         kafka: &mut Kafka,
         version: i16,

@@ -11,6 +11,7 @@ use chronik_admin::v1::{
     Identity, OperationsRequest, RaftStatusRequest, TopicListRequest, TransactionListRequest,
 };
 use chronik_admin::{AdminError, Code};
+use chronik_context::Interaction;
 use futures_util::StreamExt;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::sync::{oneshot, watch};
@@ -29,7 +30,6 @@ use crate::cluster::configs::topic_settings;
 use crate::cluster::kafka::lookup::offset_bounds;
 use crate::commands::{CommandOutput, txn};
 use crate::exit::Failure;
-use crate::login::Interaction;
 use crate::output::{Printer, Report};
 use crate::session::Session;
 
@@ -317,13 +317,11 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
 pub(super) async fn run_action(session: Rc<Session>, action: Action, out: Sender<Event>) {
     let (proposals, mut proposed) = channel(1);
     let command_line = action.arguments();
-    let session = Session {
-        settings: session.settings.clone(),
-        dashboard: Some(Dashboard {
-            command_line,
-            proposals,
-        }),
-    };
+    let mut session = Session::new(session.settings.clone());
+    session.dashboard = Some(Dashboard {
+        command_line,
+        proposals,
+    });
 
     let mut command = pin!(async {
         match &action {

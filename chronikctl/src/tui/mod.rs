@@ -35,6 +35,7 @@ use std::rc::Rc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+use chronik_context::{ContextFile, UNATTENDED};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{oneshot, watch};
@@ -43,9 +44,8 @@ use tokio::time::{interval, sleep_until};
 
 use crate::args::duration;
 use crate::clock;
-use crate::config::{self, Settings};
+use crate::config::Settings;
 use crate::exit::{Failure, Verdict};
-use crate::login::UNATTENDED;
 use crate::session::Session;
 use browser::PageRequest;
 use data::Subject;
@@ -168,7 +168,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
 
 fn create_state(settings: &Settings, args: &Args) -> State {
     let context = &settings.context;
-    let known = config::read_contexts(&settings.paths.contexts).unwrap_or_default();
+    let known = ContextFile::read(&settings.paths.contexts).unwrap_or_default();
     let options = Options {
         context: context.name.clone(),
         program: settings
@@ -197,7 +197,7 @@ fn open_context(settings: &Settings, name: &str) -> Result<Settings, Failure> {
     settings.login.load(UNATTENDED).map_err(|failure| {
         Failure::usage(format!(
             "{}; start chronikctl -c {name} tui instead",
-            failure.error.message
+            failure.message
         ))
     })?;
     Ok(settings)

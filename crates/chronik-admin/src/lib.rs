@@ -72,6 +72,13 @@ pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.bi
 /// ids, as big-endian 32-bit numbers. Only `chronikctl` gets it. The client's decoder accepts tags of one byte.
 pub const OBSERVERS_TAG: i32 = 120;
 
+/// The tagged field of Kafka's Metadata response that holds the admin address of the responding node, as `HOST:PORT`. Only
+/// `chronikctl` gets it.
+pub const ADMIN_ADDRESS_TAG: i32 = 121;
+
+/// The name of the feature level in Kafka's ApiVersions response, by which a client recognises Chronik.
+pub const FEATURE_NAME: &str = "chronik.version";
+
 /// The Kafka client id of `chronikctl`. Only this client is told about unset configs that Kafka does not have.
 pub const CTL_CLIENT_ID: &str = "chronikctl";
 

@@ -119,7 +119,7 @@ impl Connection {
             return Ok(());
         };
 
-        let mut login = Login::start(sasl)?;
+        let mut login = Login::start(sasl, self.connector.sasl_extensions())?;
         let in_flight = self.send(login::VERSION, &login.handshake(), deadline)?;
         login.accept_handshake(&self.receive(in_flight, deadline)?)?;
         while let Some(request) = login.next_request() {
@@ -203,7 +203,7 @@ impl AsyncConnection {
             return Ok(());
         };
 
-        let mut login = Login::start(sasl)?;
+        let mut login = Login::start(sasl, self.connector.sasl_extensions())?;
         // Boxed, so that it does not add to the future of every call.
         let exchanges = Box::pin(async move {
             let response = self.exchange(login::VERSION, &login.handshake()).await?;

@@ -1,7 +1,8 @@
 //! A Kafka client without retries, for the tools and the tests: each request is sent once, and its outcome is reported.
 //!
 //! Requests and responses are the types of `kafka-protocol`, in the version that the caller names. [`Connection`]
-//! blocks and [`AsyncConnection`] runs on tokio; they share framing, correlation and decoding.
+//! blocks and [`AsyncConnection`] runs on tokio; they share framing, correlation and decoding. [`BrokerVersions`]
+//! chooses a version for a caller that must work with every broker from Kafka 2.8 on.
 //!
 //! [`requests`] builds the common requests for either connection. The blocking operations, such as [`produce`], [`fetch`]
 //! and [`join_group`], also send the request and read its response. They use the last version without tagged fields,
@@ -21,6 +22,7 @@ mod partitions;
 mod records;
 pub mod requests;
 mod topics;
+mod versions;
 
 use std::time::Duration;
 
@@ -48,6 +50,7 @@ pub use requests::{EARLIEST, LATEST};
 pub use topics::{
     Broker, Metadata, Partition, Topic, create_topic, delete_topic, metadata, metadata_request,
 };
+pub use versions::{BrokerVersions, Versioned};
 
 /// Converts a string for use in a request.
 pub fn text(text: &str) -> StrBytes {

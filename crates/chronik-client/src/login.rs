@@ -27,12 +27,15 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    pub(crate) fn start(sasl: &Sasl) -> Result<Self, ClientError> {
-        let (user, secret) = match sasl {
-            Sasl::Password { user, password, .. } => (user.as_str(), password),
-            Sasl::Token(token) => ("", token),
+    pub(crate) fn start(sasl: &Sasl, extensions: &[(String, String)]) -> Result<Self, ClientError> {
+        let (client, message) = match sasl {
+            Sasl::Password {
+                mechanism,
+                user,
+                password,
+            } => sasl::Client::start(*mechanism, user, password)?,
+            Sasl::Token(token) => sasl::Client::start_with_token(token, extensions)?,
         };
-        let (client, message) = sasl::Client::start(sasl.mechanism(), user, secret)?;
 
         Ok(Self {
             mechanism: sasl.mechanism(),

@@ -204,7 +204,7 @@ impl Security {
             cert: Some(cert),
             key: Some(key),
             ca: Some(self.ca()),
-            crl: None,
+            ..TlsFiles::default()
         }
     }
 

@@ -65,6 +65,18 @@ impl Client {
         Ok((Self(state), message))
     }
 
+    /// Starts OAUTHBEARER with SASL extensions (KIP-342), by which hosted services select a cluster or an identity pool.
+    pub fn start_with_token(
+        token: &Secret,
+        extensions: &[(String, String)],
+    ) -> Result<(Self, Vec<u8>), Error> {
+        let extensions: Vec<(&str, &str)> = extensions
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
+        Ok((Self(State::Token), oauth::encode(token, &extensions)?))
+    }
+
     /// For SCRAM, the first call takes some milliseconds of CPU time.
     pub fn next(&mut self, answer: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         match std::mem::replace(&mut self.0, State::Finished) {

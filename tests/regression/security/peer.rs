@@ -227,7 +227,7 @@ fn save(security: &Security, name: &str, issued: &Issued) -> Credentials {
         cert: Some(path.clone()),
         key: Some(path),
         ca: Some(security.ca()),
-        crl: None,
+        ..TlsFiles::default()
     });
     Credentials { tls, sasl: None }
 }

@@ -2,6 +2,7 @@
 
 use std::iter::once;
 
+use chronik_admin::FEATURE_NAME;
 use chronik_core::catalog::Catalog;
 use chronik_core::feature::FeatureLevel;
 use kafka_protocol::messages::api_versions_response::{
@@ -17,8 +18,6 @@ use crate::kafka::versions::{self, SupportedApi};
 const NAMED_SOFTWARE_FROM: i16 = 3;
 /// From this version on, the response lists features (KIP-584).
 const FEATURES_FROM: i16 = 3;
-/// The name under which `kafka-features describe` shows the feature level.
-const FEATURE_NAME: &str = "chronik.version";
 /// Kafka's features, each with its level.
 const KAFKA_FEATURES: [(&str, i16); 3] = [
     ("group.version", 1),

@@ -5,6 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{self, Path, PathBuf};
 
 use chronik_admin::Code;
+use chronik_context::Access;
 use chronik_security::certificate::{
     Authority, Description, Issued, Validity, write_private, write_public,
 };
@@ -14,8 +15,8 @@ use serde::Serialize;
 
 use super::Directory;
 use crate::clock;
+use crate::config::shell_words;
 use crate::exit::Failure;
-use crate::login::Access;
 use crate::output::{Report, Tone, quoted};
 
 #[derive(Debug, clap::Args)]
@@ -211,7 +212,7 @@ pub(super) fn create_client(args: &ClientArgs) -> Result<Report, Failure> {
         ),
         format!(
             "chronikctl context add NAME {}--admin HOST:9292",
-            access.flags()
+            shell_words(&access.arguments())
         ),
     ];
     Ok(render(&issued, &files[0], &files[1], next))

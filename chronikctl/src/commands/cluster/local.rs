@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_admin::Code;
+use chronik_context::Access;
 use chronik_local::{Listeners, process_exists, terminate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::demo;
 use super::secure::SecurityFiles;
 use crate::exit::Failure;
-use crate::login::Access;
 use crate::output::{Cell, Column, Report, Table, Tone, quoted};
 use crate::session::Session;
 

@@ -3,12 +3,11 @@
 use std::fs;
 
 use chronik_admin::Code;
+use chronik_context::{Context, ContextFile};
 
 use super::local::ClusterArgs;
 use crate::args::Consent;
 use crate::change::{self, Plan};
-use crate::config;
-use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
@@ -25,7 +24,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut cluster = args.target.cluster(session)?;
     // The target is this cluster, regardless of the current context, so its own protection settings apply.
     let mut settings = session.settings.clone();
-    let mut known = config::read_contexts(&settings.paths.contexts)?;
+    let mut known = ContextFile::read(&settings.paths.contexts)?;
     settings.context = Context {
         name: cluster.name.clone(),
         ..known.contexts.remove(&cluster.name).unwrap_or_default()
@@ -83,10 +82,10 @@ fn remove_dir_if_exists(folder: &std::path::Path) -> std::io::Result<()> {
 /// Unpins the context's cluster id: the next cluster at these addresses will have a different one.
 fn unpin(session: &Session, name: &str) -> Result<(), Failure> {
     let file = &session.settings.paths.contexts;
-    let mut known = config::read_contexts(file)?;
+    let mut known = ContextFile::read(file)?;
     let context = known.contexts.get_mut(name);
     match context.and_then(|context| context.cluster_id.take()) {
-        Some(_) => known.write(file),
+        Some(_) => Ok(known.write(file)?),
         None => Ok(()),
     }
 }

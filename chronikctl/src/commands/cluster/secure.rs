@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use chronik_admin::Code;
+use chronik_context::Access;
 use chronik_local::{LocalError, Security, SecurityLevel};
 use chronik_security::Secret;
 use chronik_security::certificate::write_private;
@@ -11,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::local::LocalCluster;
 use crate::exit::Failure;
-use crate::login::Access;
 use crate::output::quoted;
 
 /// The files with which clients reach a secured local cluster as its administrator.

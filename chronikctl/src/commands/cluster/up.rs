@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
+use chronik_context::{Context, ContextFile, Login, Port};
 use chronik_local::probe::Endpoint;
 use chronik_local::{ChronikOptions, Launch, Listeners, LocalError, probe, process_exists};
 use chronik_security::credentials::Connector;
@@ -18,9 +19,7 @@ use super::local::{self, ClusterArgs, LocalCluster, LocalNode};
 use super::secure::{self, SecurityFiles};
 use crate::args::duration;
 use crate::config;
-use crate::context::Context;
 use crate::exit::Failure;
-use crate::login::{Login, Port};
 use crate::output::{Report, Tone, note, plural};
 use crate::session::Session;
 
@@ -275,7 +274,7 @@ async fn await_ready(
 /// Creates a context for the cluster; one that the user wrote is left alone.
 fn save_context(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
     let file = &session.settings.paths.contexts;
-    let mut known = config::read_contexts(file)?;
+    let mut known = ContextFile::read(file)?;
     let name = &cluster.name;
     let present = known.contexts.get(name).cloned().unwrap_or_default();
 
@@ -304,7 +303,7 @@ fn save_context(session: &Session, cluster: &LocalCluster) -> Result<(), Failure
     }
 
     known.current.get_or_insert_with(|| cluster.name.clone());
-    known.write(file)
+    Ok(known.write(file)?)
 }
 
 fn render(cluster: &LocalCluster, place: &ClusterArgs, started: usize) -> Report {

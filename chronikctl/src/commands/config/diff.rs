@@ -6,7 +6,6 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{ConfigDiff, ConfigDiffRequest, SettingDiff};
 
 use crate::cluster::configs::broker_settings;
-use crate::context::Kind;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, plural};
 use crate::session::Session;
@@ -30,9 +29,10 @@ const PER_NODE_SETTINGS: [&str; 5] = [
 type Values = BTreeMap<String, String>;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let diff = match session.settings.context.kind {
-        Kind::Chronik => by_admin(session, args.all).await?,
-        Kind::Kafka => by_kafka(session, args.all).await?,
+    let diff = if session.has_admin().await {
+        by_admin(session, args.all).await?
+    } else {
+        by_kafka(session, args.all).await?
     };
     let unreachable = diff.unreachable_nodes.iter();
     let warnings = unreachable.map(|node| Warning {

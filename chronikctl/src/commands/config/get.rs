@@ -6,7 +6,6 @@ use chronik_admin::v1::{NodeConfigRequest, Setting};
 use super::ResourceArgs;
 use crate::cluster::admin;
 use crate::cluster::configs::{Resource, broker_settings, cluster_defaults, topic_settings};
-use crate::context::Kind;
 use crate::exit::Failure;
 use crate::output::{Report, note};
 use crate::session::Session;
@@ -66,7 +65,7 @@ fn chosen(settings: Vec<Setting>, args: &Args) -> Result<Vec<Setting>, Failure> 
 /// Returns a node's configuration: all of it through the admin API, or without that API, what the Kafka protocol
 /// exposes.
 async fn node_settings(session: &Session, node: u64) -> Result<(String, Vec<Setting>), Failure> {
-    if session.settings.context.kind == Kind::Kafka {
+    if !session.has_admin().await {
         let mut kafka = session.verified_kafka().await?;
         let broker = i32::try_from(node).unwrap_or(i32::MAX);
         let settings = broker_settings(&mut kafka, broker).await?;

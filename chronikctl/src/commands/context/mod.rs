@@ -2,14 +2,13 @@
 
 mod validate;
 
+use chronik_context::{Access, ContextFile};
 use clap::Subcommand;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::config;
-use crate::context::{self, Kind, Sources};
+use crate::config::Sources;
 use crate::exit::Failure;
-use crate::login::Access;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
 
@@ -34,12 +33,18 @@ pub(crate) enum Context {
     },
     /// Saves a context, replacing any with the same name
     #[command(
-        after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add secure --admin kafka-1:9292 --tls-ca ca.crt --sasl-user alice --password-from 'command:pass show kafka'\n  chronikctl context add legacy --kafka --server kafka:9092"
+        after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add secure --admin kafka-1:9292 --tls-ca ca.crt --sasl-user alice --password-from 'command:pass show kafka'\n  chronikctl context add legacy -b kafka:9092"
     )]
     Add(Add),
     /// Selects the context for all later commands
     #[command(after_help = "Examples:\n  chronikctl context use production")]
     Use {
+        /// Name of the context
+        name: String,
+    },
+    /// Removes a context from this machine; the cluster is not touched
+    #[command(after_help = "Examples:\n  chronikctl context delete staging")]
+    Delete {
         /// Name of the context
         name: String,
     },
@@ -59,9 +64,6 @@ pub(crate) enum Context {
 pub(crate) struct Add {
     /// Name of the context
     name: String,
-    /// A Kafka cluster without the admin API
-    #[arg(long)]
-    kafka: bool,
     /// Require typing the context's name to confirm changes
     #[arg(long)]
     protect: bool,
@@ -77,7 +79,7 @@ pub(crate) struct NamedContext {
     /// Used when no other is chosen.
     current: bool,
     #[serde(flatten)]
-    context: context::Context,
+    context: chronik_context::Context,
     #[serde(skip_serializing_if = "Option::is_none")]
     sources: Option<Sources>,
 }
@@ -87,9 +89,8 @@ pub(crate) struct ContextList {
     contexts: Vec<NamedContext>,
 }
 
-const COLUMNS: [Column; 7] = [
+const COLUMNS: [Column; 6] = [
     Column::text("context"),
-    Column::text("type"),
     Column::text("admin"),
     Column::text("kafka"),
     Column::text("cluster"),
@@ -104,13 +105,14 @@ pub(crate) async fn run(session: &Session, command: &Context) -> Result<Report, 
         Context::Show { name, .. } => show(session, name.as_deref()),
         Context::Add(add) => add_context(session, add),
         Context::Use { name } => use_context(session, name),
+        Context::Delete { name } => delete_context(session, name),
         Context::Validate => Ok(validate::run(session).await),
         Context::Prompt => Ok(prompt(session)),
     }
 }
 
 fn list(session: &Session) -> Result<Report, Failure> {
-    let known = config::read_contexts(&session.settings.paths.contexts)?;
+    let known = ContextFile::read(&session.settings.paths.contexts)?;
     let described = known.contexts.iter().map(|(name, context)| NamedContext {
         name: name.clone(),
         current: known.current.as_ref() == Some(name),
@@ -131,7 +133,7 @@ fn list(session: &Session) -> Result<Report, Failure> {
 }
 
 fn show(session: &Session, name: Option<&str>) -> Result<Report, Failure> {
-    let known = config::read_contexts(&session.settings.paths.contexts)?;
+    let known = ContextFile::read(&session.settings.paths.contexts)?;
     let context = match name {
         None => session.settings.context.clone(),
         Some(name) => {
@@ -146,7 +148,7 @@ fn show(session: &Session, name: Option<&str>) -> Result<Report, Failure> {
 
 /// Shows the context that commands would use now, with the source of each value.
 fn show_sources(session: &Session) -> Result<Report, Failure> {
-    let known = config::read_contexts(&session.settings.paths.contexts)?;
+    let known = ContextFile::read(&session.settings.paths.contexts)?;
     let context = &session.settings.context;
     let sources = &session.settings.sources;
     let mut report = described(context.clone(), &known);
@@ -159,7 +161,7 @@ fn show_sources(session: &Session) -> Result<Report, Failure> {
     ]);
     for (what, value, from) in [
         ("context", context.name.clone(), &sources.context),
-        ("admin", context.admin.join(","), &sources.admin),
+        ("admin", context.written_admin().join(","), &sources.admin),
         ("kafka", context.bootstrap.join(","), &sources.bootstrap),
         ("contexts", "-".to_owned(), &sources.file),
     ] {
@@ -190,7 +192,7 @@ fn prompt(session: &Session) -> Report {
         (false, true) => (Tone::Warn, "!"),
         (false, false) => (Tone::Plain, ""),
     };
-    let mut report = described(context.clone(), &context::ContextFile::default());
+    let mut report = described(context.clone(), &ContextFile::default());
     report.tables.clear();
     report.headlines = vec![(tone, format!("{}{protection}", context.name))];
     report
@@ -198,33 +200,24 @@ fn prompt(session: &Session) -> Report {
 
 fn add_context(session: &Session, add: &Add) -> Result<Report, Failure> {
     let file = &session.settings.paths.contexts;
-    let mut known = config::read_contexts(file)?;
+    let mut known = ContextFile::read(file)?;
     let given = &session.settings.context;
-    let kind = if add.kafka {
-        Kind::Kafka
-    } else {
-        Kind::Chronik
-    };
     if !given.is_ad_hoc {
         return Err(Failure::usage("a context needs addresses")
-            .hint("add --admin HOST:PORT, or --kafka --server HOST:PORT"));
+            .hint("add -b HOST:PORT or --admin HOST:PORT"));
     }
 
     // The new context inherits no credentials from the current one.
     let access = session.settings.given_access.clone().with_absolute_paths();
     access.mechanism()?;
-    let context = context::Context {
+    let context = chronik_context::Context {
         access,
         name: add.name.clone(),
-        kind,
-        admin: match kind {
-            Kind::Chronik => given.admin.clone(),
-            Kind::Kafka => Vec::new(),
-        },
+        admin: given.written_admin(),
         bootstrap: given.bootstrap.clone(),
         protect: add.protect,
         read_only: add.read_only,
-        ..context::Context::default()
+        ..chronik_context::Context::default()
     };
     known.contexts.insert(add.name.clone(), context.clone());
     known.current.get_or_insert_with(|| add.name.clone());
@@ -234,7 +227,7 @@ fn add_context(session: &Session, add: &Add) -> Result<Report, Failure> {
 
 fn use_context(session: &Session, name: &str) -> Result<Report, Failure> {
     let file = &session.settings.paths.contexts;
-    let mut known = config::read_contexts(file)?;
+    let mut known = ContextFile::read(file)?;
     let mut context = known
         .contexts
         .get(name)
@@ -246,7 +239,28 @@ fn use_context(session: &Session, name: &str) -> Result<Report, Failure> {
     Ok(described(context, &known))
 }
 
-fn described(context: context::Context, known: &context::ContextFile) -> Report {
+/// Prints the deleted context, so that it can be added again.
+fn delete_context(session: &Session, name: &str) -> Result<Report, Failure> {
+    let file = &session.settings.paths.contexts;
+    let mut known = ContextFile::read(file)?;
+    let mut context = known.contexts.remove(name).ok_or_else(|| unknown(name))?;
+    context.name = name.to_owned();
+    // No other context takes its place: the next command would reach a cluster that the user has not chosen.
+    let was_current = known.current.take_if(|current| *current == name).is_some();
+    known.write(file)?;
+
+    let mut report = described(context, &known);
+    report
+        .headlines
+        .push((Tone::Good, format!("deleted context {name}")));
+    if was_current {
+        let line = "no context is current now; choose one with chronikctl context use NAME";
+        report.footers.push((Tone::Dim, line.to_owned()));
+    }
+    Ok(report)
+}
+
+fn described(context: chronik_context::Context, known: &ContextFile) -> Report {
     let named = NamedContext {
         name: context.name.clone(),
         current: known.current.as_ref() == Some(&context.name),
@@ -276,10 +290,6 @@ fn row(named: &NamedContext) -> Vec<Cell> {
         }
     };
 
-    let kind = match context.kind {
-        Kind::Chronik => "chronik",
-        Kind::Kafka => "kafka",
-    };
     let protection = match (context.protect, context.read_only) {
         (_, true) => Cell::toned(Tone::Warn, "read-only"),
         (true, false) => Cell::toned(Tone::Warn, "PROTECTED"),
@@ -288,8 +298,7 @@ fn row(named: &NamedContext) -> Vec<Cell> {
 
     vec![
         name,
-        kind.into(),
-        list(&context.admin),
+        list(&context.written_admin()),
         list(&context.bootstrap),
         Cell::maybe(context.cluster_id.as_ref()),
         protection,

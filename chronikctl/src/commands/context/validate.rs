@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 
 use chronik_admin::v1::{Identity, NodeStatusRequest};
 use chronik_admin::{AdminError, Code};
+use chronik_context::Port;
 use chronik_security::tls::names_refusal;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::context::Kind;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
-use crate::login::Port;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone};
-use crate::session::Session;
+use crate::session::{Broker, Session};
 
 /// Every address of a context, and the result of probing it.
 #[derive(Serialize, JsonSchema)]
@@ -53,7 +52,9 @@ pub(super) async fn run(session: &Session) -> Report {
     )
     .await;
     let mut addresses: Vec<Address> = admin.into_iter().chain(kafka).collect();
-    let has_admin_tls = context.kind == Kind::Chronik && context.access.tls_files().is_some();
+    let broker = session.broker().await.ok();
+    let has_admin_tls =
+        broker.is_some_and(Broker::has_admin) && context.access.tls_files().is_some();
     let identity = if has_admin_tls {
         session.identify().await.ok()
     } else {
@@ -82,7 +83,15 @@ pub(super) async fn run(session: &Session) -> Report {
         addresses,
         identity,
     };
-    render(&checked, context.kind)
+    let mut report = render(&checked);
+    if let Some(broker) = broker
+        && context.admin.is_empty()
+    {
+        report
+            .footers
+            .push((Tone::Dim, format!("the cluster is {broker}")));
+    }
+    report
 }
 
 impl Address {
@@ -125,9 +134,9 @@ async fn admin(session: &Session, address: &str) -> Address {
     let login = &session.settings.login;
     let found = probe.await.map_err(|failure| {
         if names_refusal(&failure.error.message) {
-            login.tls_failure(&failure.error.message)
+            Failure::from(login.tls_failure(&failure.error.message))
         } else {
-            login.record_refusal(Port::Admin, failure)
+            failure.report_refusal(login, Port::Admin)
         }
     });
     Address::new("admin", address, found)
@@ -140,7 +149,7 @@ async fn kafka(session: &Session, address: &str) -> Address {
     Address::new("kafka", address, connected.map(|kafka| kafka.cluster_id))
 }
 
-fn render(checked: &ContextCheck, kind: Kind) -> Report {
+fn render(checked: &ContextCheck) -> Report {
     let columns = [
         Column::text("listener"),
         Column::text("address"),
@@ -212,11 +221,6 @@ fn render(checked: &ContextCheck, kind: Kind) -> Report {
             .iter()
             .map(|hint| (Tone::Dim, format!("next: {hint}"))),
     );
-    if kind == Kind::Kafka {
-        let line =
-            "this context has no admin API: only topic, group, produce and consume work".to_owned();
-        report.footers.push((Tone::Dim, line));
-    }
 
     report.tables.push(table);
     report

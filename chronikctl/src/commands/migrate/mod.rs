@@ -87,9 +87,9 @@ impl Selection {
     async fn connect(&self, session: &Session) -> Result<(Cluster, Cluster), Failure> {
         let settings = &session.settings;
         let name = &self.source_context;
-        let source = settings.with_context(name).map_err(|failure| {
-            failure.hint("chronikctl context add NAME --kafka --server HOST:PORT")
-        })?;
+        let source = settings
+            .with_context(name)
+            .map_err(|failure| failure.hint("chronikctl context add NAME -b HOST:PORT"))?;
 
         // A cluster always matches itself.
         if settings.context.name == *name && !settings.context.is_ad_hoc {

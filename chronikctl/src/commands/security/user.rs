@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use chronik_admin::Code;
 use chronik_admin::v1::{self, DeleteUserRequest, SetUserRequest};
+use chronik_context::read_new_password;
 use chronik_security::Secret;
 use chronik_security::scram::{DEFAULT_ITERATIONS, Hash, SaltedPassword};
 use clap::Subcommand;
@@ -13,7 +14,6 @@ use super::{USER_PREFIX, user_name, with_table};
 use crate::args::Consent;
 use crate::cluster::access;
 use crate::exit::Failure;
-use crate::login::read_new_password;
 use crate::output::{Cell, Column, Report, Table, Tone, operand};
 use crate::session::Session;
 

@@ -23,6 +23,7 @@ pub struct Connector {
     /// The last files that were usable.
     loaded: Option<Arc<Mutex<Loaded>>>,
     authorization: Option<HeaderValue>,
+    sasl_extensions: Arc<Vec<(String, String)>>,
 }
 
 #[derive(Clone, Debug)]
@@ -58,7 +59,19 @@ impl Connector {
             credentials: Arc::new(credentials),
             loaded: loaded.map(|loaded| Arc::new(Mutex::new(loaded))),
             authorization,
+            sasl_extensions: Arc::default(),
         })
+    }
+
+    /// Sets the names and values that accompany an OAUTHBEARER token.
+    #[must_use]
+    pub fn with_sasl_extensions(mut self, extensions: Vec<(String, String)>) -> Self {
+        self.sasl_extensions = Arc::new(extensions);
+        self
+    }
+
+    pub fn sasl_extensions(&self) -> &[(String, String)] {
+        &self.sasl_extensions
     }
 
     pub fn credentials(&self) -> &Credentials {
@@ -79,6 +92,7 @@ impl Connector {
             }),
             loaded: self.loaded.clone(),
             authorization: None,
+            sasl_extensions: Arc::default(),
         }
     }
 

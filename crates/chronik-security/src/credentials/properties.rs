@@ -4,17 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::{Credentials, Sasl};
-use crate::tls::{TlsFiles, read_pem};
+use crate::tls::{InlinePem, TlsFiles};
 use crate::{Mechanism, Secret};
 
-/// Ways to give librdkafka a certificate, a key or a CA that our own clients lack.
-const UNSUPPORTED: [&str; 5] = [
-    "ssl.ca.pem",
-    "ssl.certificate.pem",
-    "ssl.key.pem",
-    "ssl.key.password",
-    "ssl.keystore.location",
-];
+/// Ways to give librdkafka a key that our own clients lack.
+const UNSUPPORTED: [&str; 2] = ["ssl.key.password", "ssl.keystore.location"];
 
 /// Why credentials and properties do not convert. It quotes no value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,6 +80,13 @@ impl Credentials {
         ] {
             properties.extend(path.map(|path| (name, Secret::new(path.to_string_lossy()))));
         }
+        for (name, text) in [
+            ("ssl.ca.pem", tls.inline.ca),
+            ("ssl.certificate.pem", tls.inline.cert),
+            ("ssl.key.pem", tls.inline.key),
+        ] {
+            properties.extend(text.map(|text| (name, text)));
+        }
 
         if let Some(sasl) = &self.sasl {
             properties.push(("sasl.mechanism", sasl.mechanism().name().into()));
@@ -107,21 +108,18 @@ impl Credentials {
         if let Some(ca) = &tls.ca {
             add("ssl.truststore.type", "PEM");
             add("ssl.truststore.location", &ca.to_string_lossy());
+        } else if let Some(ca) = &tls.inline.ca {
+            add("ssl.truststore.type", "PEM");
+            add("ssl.truststore.certificates", ca.expose());
         }
 
-        if let (Some(cert), Some(key)) = (&tls.cert, &tls.key) {
+        let [cert, key, ..] = tls.read();
+        let cert = cert.map_err(|error| refuse(error.to_string()))?;
+        let key = key.map_err(|error| refuse(error.to_string()))?;
+        if let (Some(cert), Some(key)) = (cert, key) {
             add("ssl.keystore.type", "PEM");
-            for (name, path) in [
-                ("ssl.keystore.certificate.chain", cert),
-                ("ssl.keystore.key", key),
-            ] {
-                add(
-                    name,
-                    read_pem(path)
-                        .map_err(|error| refuse(error.to_string()))?
-                        .text(),
-                );
-            }
+            add("ssl.keystore.certificate.chain", cert.text());
+            add("ssl.keystore.key", key.text());
         }
 
         match &self.sasl {
@@ -164,13 +162,34 @@ fn parse_tls(values: &BTreeMap<&str, &str>) -> Result<TlsFiles, PropertyError> {
     }
 
     let path = |name: &str| values.get(name).map(PathBuf::from);
+    let pem = |name: &str| values.get(name).map(|text| restore_line_breaks(text));
     Ok(TlsFiles {
         cert: path("ssl.certificate.location"),
         key: path("ssl.key.location"),
         // For librdkafka, `probe` means the system's CAs.
         ca: path("ssl.ca.location").filter(|path| path.as_os_str() != "probe"),
         crl: path("ssl.crl.location"),
+        inline: InlinePem {
+            cert: pem("ssl.certificate.pem"),
+            key: pem("ssl.key.pem"),
+            ca: pem("ssl.ca.pem"),
+        },
     })
+}
+
+/// PEM that continues over several lines of a properties file arrives as one line.
+fn restore_line_breaks(pem: &str) -> Secret {
+    const DASHES: &str = "-----";
+
+    let mut text = String::with_capacity(2 * pem.len());
+    for part in pem.split(DASHES) {
+        if part.starts_with("BEGIN ") || part.starts_with("END ") {
+            text.extend([DASHES, part, DASHES, "\n"]);
+        } else {
+            text.extend(part.split_whitespace().flat_map(|line| [line, "\n"]));
+        }
+    }
+    Secret::new(text)
 }
 
 fn parse_sasl(values: &BTreeMap<&str, &str>, token: Option<Secret>) -> Result<Sasl, PropertyError> {

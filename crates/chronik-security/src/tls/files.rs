@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use super::set::CertifiedKeyPair;
 use super::{TlsSet, provider};
+use crate::Secret;
 use crate::certificate::Description;
 use crate::secret::read_bounded;
 
@@ -35,6 +36,15 @@ pub struct TlsFiles {
     pub ca: Option<PathBuf>,
     /// At most one revocation list per CA. A CA without a list has revoked nothing.
     pub crl: Option<PathBuf>,
+    pub inline: InlinePem,
+}
+
+/// PEM text from a client's properties. Each part is used if [`TlsFiles`] has no path for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct InlinePem {
+    pub cert: Option<Secret>,
+    pub key: Option<Secret>,
+    pub ca: Option<Secret>,
 }
 
 /// A hash of the content of a set of files.
@@ -96,10 +106,28 @@ impl TlsFiles {
         fingerprint(&self.read())
     }
 
-    fn read(&self) -> [Result<Option<Pem<'_>>, TlsError>; 4] {
-        [&self.cert, &self.key, &self.ca, &self.crl]
-            .map(|path| path.as_deref().map(read_pem).transpose())
+    /// Returns the certificate, the key, the CAs and the CRLs.
+    pub(crate) fn read(&self) -> [Result<Option<Pem<'_>>, TlsError>; 4] {
+        [
+            read_part(self.cert.as_deref(), self.inline.cert.as_ref()),
+            read_part(self.key.as_deref(), self.inline.key.as_ref()),
+            read_part(self.ca.as_deref(), self.inline.ca.as_ref()),
+            read_part(self.crl.as_deref(), None),
+        ]
     }
+}
+
+fn read_part<'a>(
+    path: Option<&'a Path>,
+    inline: Option<&Secret>,
+) -> Result<Option<Pem<'a>>, TlsError> {
+    if let Some(path) = path {
+        return read_pem(path).map(Some);
+    }
+    Ok(inline.map(|text| Pem {
+        path: Path::new("the client properties"),
+        bytes: Zeroizing::new(text.expose().as_bytes().to_vec()),
+    }))
 }
 
 impl Pem<'_> {

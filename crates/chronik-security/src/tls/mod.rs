@@ -16,7 +16,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 
 pub use explain::{EXPECTS_TLS, explain, names_refusal, starts_tls_record};
-pub use files::{Fingerprint, TlsError, TlsFiles};
+pub use files::{Fingerprint, InlinePem, TlsError, TlsFiles};
 pub(crate) use files::{parse_pem, read_pem};
 pub use rustls::pki_types::CertificateDer;
 pub use set::{ClientAuth, TlsSet};

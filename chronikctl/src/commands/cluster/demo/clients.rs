@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chronik_admin::Code;
 use chronik_admin::client::Timeouts;
+use chronik_context::Login;
 use chronik_records::{BatchBuilder, Header};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
@@ -15,7 +16,6 @@ use crate::cluster::kafka::lookup::{EARLIEST, Offsets, find, leaders, require_of
 use crate::commands::cluster::LocalCluster;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, decode_records, partition_for_key};
-use crate::login::Login;
 use crate::output::note;
 use crate::records::{Fetch, Isolation, Member, send_batches};
 use crate::session::Session;

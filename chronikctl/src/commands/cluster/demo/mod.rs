@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
+use chronik_context::ContextFile;
 use chronik_local::Launch;
 use futures_util::future::join_all;
 use kafka_protocol::error::ResponseError;
@@ -21,7 +22,6 @@ use self::shop::{RETENTION, STREAMS, SUBSCRIBERS, Stream};
 use super::local::LocalCluster;
 use crate::cluster::kafka::lookup::Offsets;
 use crate::commands::topic::CREATE_TOPICS;
-use crate::config;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{outcome, text, topic_name};
 use crate::output::note;
@@ -45,7 +45,7 @@ const NODE_CHECKS: usize = 3;
 
 /// Rejects a cluster whose own context restricts changes; the current context does not matter.
 pub(super) fn check_context(session: &Session, name: &str) -> Result<(), Failure> {
-    let known = config::read_contexts(&session.settings.paths.contexts)?;
+    let known = ContextFile::read(&session.settings.paths.contexts)?;
     let (code, state) = match known.contexts.get(name) {
         Some(context) if context.read_only => ("READ_ONLY", "read-only"),
         Some(context) if context.protect => ("PROTECTED", "protected"),

@@ -11,7 +11,6 @@ use crate::cluster::access;
 use crate::commands::migrate::findings::Severity::{Error, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
 use crate::commands::migrate::{Cluster, Selection, acls};
-use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::{check, rejection};
 use crate::session::Session;
@@ -65,7 +64,7 @@ pub(super) async fn check_acls(
         }
     }
 
-    if !wanted.is_empty() && session.settings.context.kind == Kind::Chronik {
+    if !wanted.is_empty() && session.has_admin().await {
         let mode = Box::pin(access::status(session))
             .await?
             .1

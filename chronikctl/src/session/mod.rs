@@ -1,26 +1,34 @@
 //! One command's session with a cluster: finds a responsive node and checks the cluster ID.
 
+mod broker;
+
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::Future;
 
 use chronik_admin::client::{self, Client};
 use chronik_admin::v1::{ClusterView, Identity, KafkaListener, WhoAmIRequest};
 use chronik_admin::{AdminError, Code};
+use chronik_context::{Login, Port};
 use chronik_security::credentials::Credentials;
 use chronik_security::tls::names_refusal;
 
 use crate::change::Dashboard;
-use crate::config::{self, Settings};
-use crate::context::Kind;
+use crate::config::Settings;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
-use crate::login::{Login, Port};
+use broker::Discovery;
+
+pub(crate) use broker::Broker;
 
 /// Settings, and access to the cluster.
 pub(crate) struct Session {
     pub(crate) settings: Settings,
     /// Set if the command is an action of the dashboard.
     pub(crate) dashboard: Option<Dashboard>,
+    discovery: RefCell<Option<Discovery>>,
+    /// The brokers that the cluster has listed, through which a session outlives its bootstrap broker.
+    known_brokers: RefCell<Vec<String>>,
 }
 
 impl Session {
@@ -28,7 +36,71 @@ impl Session {
         Session {
             settings,
             dashboard: None,
+            discovery: RefCell::default(),
+            known_brokers: RefCell::default(),
         }
+    }
+
+    /// Says what the cluster is. Admin addresses that were given are taken on trust, also while they are down.
+    pub(crate) async fn broker(&self) -> Result<Broker, Failure> {
+        if !self.settings.context.admin.is_empty() {
+            return Ok(Broker::Chronik);
+        }
+        Ok(self.discovery().await?.broker)
+    }
+
+    /// Whether the cluster has an admin API that this session uses.
+    pub(crate) async fn has_admin(&self) -> bool {
+        self.require_admin().await.is_ok()
+    }
+
+    /// The admin addresses that were given or discovered; none without an admin API.
+    pub(crate) async fn admin_addresses(&self) -> Vec<String> {
+        self.require_admin().await.unwrap_or_default()
+    }
+
+    /// Returns the admin addresses, or fails with the one sentence of a command that needs Chronik.
+    pub(crate) async fn require_admin(&self) -> Result<Vec<String>, Failure> {
+        let context = &self.settings.context;
+        if context.is_admin_off {
+            return Err(broker::admin_port_off());
+        }
+        if !context.admin.is_empty() {
+            return Ok(context.admin.clone());
+        }
+        Ok(vec![self.discovery().await?.admin?])
+    }
+
+    async fn discovery(&self) -> Result<Discovery, Failure> {
+        let known = self.discovery.borrow().clone();
+        if let Some(known) = known.filter(Discovery::is_current) {
+            return Ok(known);
+        }
+
+        let discovery = Box::pin(self.discover()).await?;
+        self.discovery.replace(Some(discovery.clone()));
+        Ok(discovery)
+    }
+
+    async fn discover(&self) -> Result<Discovery, Failure> {
+        let kafka = self.connect_to_bootstrap().await?;
+        self.check_cluster(&kafka.cluster_id)?;
+        Ok(Discovery::run(&self.settings, &kafka).await)
+    }
+
+    /// Looks for another node, after the one whose admin address was discovered has failed.
+    async fn rediscover_admin(&self, failed: &[String]) -> Option<String> {
+        if !self.settings.context.admin.is_empty() {
+            return None;
+        }
+
+        let discovery = Box::pin(self.discover()).await.ok()?;
+        let address = discovery.admin.clone().ok()?;
+        if failed.contains(&address) {
+            return None;
+        }
+        self.discovery.replace(Some(discovery));
+        Some(address)
     }
 
     /// Queries the context's nodes until one responds; an unreachable node adds little delay if others are up.
@@ -39,28 +111,25 @@ impl Session {
     where
         F: Future<Output = Result<T, AdminError>>,
     {
-        let context = &self.settings.context;
-        if context.kind == Kind::Kafka {
-            let message = format!(
-                "context {} has no admin API: its type is kafka",
-                context.name
-            );
-            return Err(
-                Failure::usage(message).hint("chronikctl context add NAME --admin HOST:PORT")
-            );
-        }
-
+        let mut addresses = self.require_admin().await?;
         let login = &self.settings.login;
         let connector = login.connector(Port::Admin)?;
-        let response =
-            client::first_response(&context.admin, self.settings.timeouts, &connector, request)
-                .await;
+        let timeouts = self.settings.timeouts;
+
+        let mut response = client::first_response(&addresses, timeouts, &connector, &request).await;
+        let is_node_lost = response
+            .as_ref()
+            .is_err_and(|errors| errors.iter().all(|error| error.retryable));
+        if is_node_lost && let Some(other) = self.rediscover_admin(&addresses).await {
+            addresses = vec![other];
+            response = client::first_response(&addresses, timeouts, &connector, &request).await;
+        }
 
         response.map_err(|errors| match errors.first() {
             Some(first) if errors.iter().all(|error| names_refusal(&error.message)) => {
-                login.tls_failure(&first.message)
+                Failure::from(login.tls_failure(&first.message))
             }
-            _ => login.record_refusal(Port::Admin, combine(errors, &context.admin)),
+            _ => combine(errors, &addresses).report_refusal(login, Port::Admin),
         })
     }
 
@@ -82,31 +151,35 @@ impl Session {
 
     /// Rejects a response from a cluster other than the context's, and pins the cluster ID on first contact.
     pub(crate) fn check_cluster(&self, cluster_id: &str) -> Result<(), Failure> {
-        let context = &self.settings.context;
-        match &context.cluster_id {
-            Some(pinned) if pinned != cluster_id && !cluster_id.is_empty() => {
-                let name = &context.name;
-                let message = format!(
-                    "context {name} is for cluster {pinned}, but its address belongs to cluster {cluster_id}"
-                );
-                Err(Failure::new(Code::WrongCluster, message)
-                    .hint(format!("chronikctl context show {name}")))
-            }
-            None if !context.is_ad_hoc && !cluster_id.is_empty() => self.pin(cluster_id),
-            _ => Ok(()),
-        }
+        let file = &self.settings.paths.contexts;
+        Ok(self.settings.context.check_cluster(cluster_id, file)?)
     }
 
     /// Connects a Kafka client to the context's addresses, or to the Kafka listeners that the admin API reports.
     pub(crate) async fn kafka(&self) -> Result<Kafka, Failure> {
         let context = &self.settings.context;
-        let (bootstrap, login) = if context.bootstrap.is_empty() {
-            Box::pin(self.discover_kafka()).await?
-        } else {
-            (context.bootstrap.clone(), self.settings.login.clone())
-        };
+        if !context.bootstrap.is_empty() || context.admin.is_empty() {
+            return Box::pin(self.connect_to_bootstrap()).await;
+        }
+
+        let (bootstrap, login) = Box::pin(self.discover_kafka()).await?;
         let connected = Kafka::connect(&bootstrap, self.settings.timeouts, &login).await;
         connected.map_err(|failure| self.name_context(failure))
+    }
+
+    async fn connect_to_bootstrap(&self) -> Result<Kafka, Failure> {
+        let settings = &self.settings;
+        let mut addresses = settings.context.bootstrap.clone();
+        for known in self.known_brokers.borrow().iter() {
+            if !addresses.contains(known) {
+                addresses.push(known.clone());
+            }
+        }
+
+        let connected = Kafka::connect(&addresses, settings.timeouts, &settings.login).await;
+        let kafka = connected.map_err(|failure| self.name_context(failure))?;
+        self.known_brokers.replace(kafka.addresses());
+        Ok(kafka)
     }
 
     /// Connects a Kafka client and checks that the cluster is the context's.
@@ -151,18 +224,6 @@ impl Session {
             error.hint = self.settings.with_cluster_flags(&error.hint);
         }
         failure
-    }
-
-    fn pin(&self, cluster_id: &str) -> Result<(), Failure> {
-        let file = &self.settings.paths.contexts;
-        let mut contexts = config::read_contexts(file)?;
-        match contexts.contexts.get_mut(&self.settings.context.name) {
-            Some(context) if context.cluster_id.is_none() => {
-                context.cluster_id = Some(cluster_id.to_owned());
-                contexts.write(file)
-            }
-            _ => Ok(()),
-        }
     }
 }
 

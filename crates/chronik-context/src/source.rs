@@ -11,9 +11,9 @@ use std::time::Duration;
 use chronik_security::Secret;
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use crate::Error;
 use crate::config;
-use crate::exit::Failure;
-use crate::output::prompt_secret;
+use crate::prompt::prompt_secret;
 
 /// As much as fits into a SASL message.
 const MAX_SECRET_BYTES: usize = 64 << 10;
@@ -29,14 +29,14 @@ pub(crate) enum Source {
 
 /// Whether reading a secret may involve the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Interaction {
+pub enum Interaction {
     Allowed,
     /// The terminal is in use: there is no prompt, and a command is killed after this time.
     Forbidden(Duration),
 }
 
 impl Source {
-    pub(super) fn parse(text: &str) -> Option<Source> {
+    pub(crate) fn parse(text: &str) -> Option<Source> {
         match text.split_once(':')? {
             (_, "") => None,
             ("file", path) => Some(Source::File(path.into())),
@@ -47,30 +47,31 @@ impl Source {
     }
 
     /// `what` is `password` or `token`.
-    pub(super) fn read(&self, what: &str, interaction: Interaction) -> Result<Secret, Failure> {
+    pub(crate) fn read(&self, what: &str, interaction: Interaction) -> Result<Secret, Error> {
         let read = match self {
             Source::File(path) => Secret::read(path).map_err(|error| error.to_string()),
             // The name is not quoted: `env:$NAME` is an easy mistake, and puts the secret there.
-            Source::Variable(name) => config::read_secret_variable(name)
+            Source::Variable(name) => config::read_variable(name)
+                .map(Secret::new)
                 .ok_or_else(|| "its environment variable is not set".to_owned()),
             Source::Command(line) => run_command(line, interaction)
                 .map_err(|error| format!("its command failed: {error}")),
         };
         read.map_err(|cause| {
-            Failure::usage(format!("no {what}: {cause}")).hint("chronikctl context show --explain")
+            Error::usage(format!("no {what}: {cause}")).hint("chronikctl context show --explain")
         })
     }
 }
 
 /// Reads the password that a user is to get: from a file, from standard input if that is `-`, or else from two prompts.
-pub(crate) fn read_new_password(user: &str, file: Option<&Path>) -> Result<Secret, Failure> {
+pub fn read_new_password(user: &str, file: Option<&Path>) -> Result<Secret, Error> {
     let read = match file {
         Some(file) if file == Path::new("-") => read_first_line(io::stdin()),
         Some(file) => Secret::read(file),
         None => {
             let ask = |question: &str| {
                 prompt_secret(question)?.ok_or_else(|| {
-                    Failure::usage("there is no terminal for the password prompt")
+                    Error::usage("there is no terminal for the password prompt")
                         .hint("add --password-file FILE, or --password-file - for standard input")
                 })
             };
@@ -82,7 +83,7 @@ pub(crate) fn read_new_password(user: &str, file: Option<&Path>) -> Result<Secre
             }
         }
     };
-    read.map_err(|error| Failure::usage(format!("no password: {error}")))
+    read.map_err(|error| Error::usage(format!("no password: {error}")))
 }
 
 fn run_command(line: &str, interaction: Interaction) -> io::Result<Secret> {
@@ -153,7 +154,7 @@ mod tests {
                 Interaction::Forbidden(Duration::ZERO),
             ),
         ] {
-            let message = read(line, interaction).unwrap_err().error.message;
+            let message = read(line, interaction).unwrap_err().message;
             assert!(!message.contains("hunter2"), "{message}");
         }
     }

@@ -7,56 +7,55 @@ use chronik_security::tls::TlsFiles;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::source::Source;
-use crate::exit::Failure;
-use crate::output::quoted;
+use crate::Error;
+use crate::source::Source;
 
 /// How to connect and log in. It says where a password or token is, and never holds one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Serialize, Deserialize, JsonSchema)]
 #[command(next_help_heading = "TLS and login")]
 #[serde(default)]
-pub(crate) struct Access {
+pub struct Access {
     /// Use TLS; implied by the other --tls flags and by an https:// admin address
     #[arg(long, global = true)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) tls: bool,
+    pub tls: bool,
     /// CAs to trust, instead of the system's
     #[arg(long, global = true, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) tls_ca: Option<String>,
+    pub tls_ca: Option<String>,
     /// Client certificate
     #[arg(long, global = true, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) tls_cert: Option<String>,
+    pub tls_cert: Option<String>,
     /// Key of the client certificate, unless it is in the same file
     #[arg(long, global = true, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) tls_key: Option<String>,
+    pub tls_key: Option<String>,
     /// User to log in as, on the Kafka and the admin port
     #[arg(long, global = true, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) sasl_user: Option<String>,
+    pub sasl_user: Option<String>,
     /// SCRAM-SHA-256 (default), SCRAM-SHA-512, PLAIN or OAUTHBEARER
     #[arg(long, global = true, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) sasl_mechanism: Option<String>,
+    pub sasl_mechanism: Option<String>,
     /// Where the user's password is, instead of a prompt: file:PATH, env:NAME or command:LINE
     #[arg(long, global = true, value_name = "SOURCE")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) password_from: Option<String>,
+    pub password_from: Option<String>,
     /// Where a JWT or an API token is: file:PATH, env:NAME or command:LINE
     #[arg(long, global = true, value_name = "SOURCE")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) token_from: Option<String>,
+    pub token_from: Option<String>,
     /// Kafka listener whose addresses the admin API is asked for
     #[arg(long, global = true, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) kafka_listener: Option<String>,
+    pub kafka_listener: Option<String>,
 }
 
 impl Access {
     /// The settings with a value, by their keys in a context.
-    pub(crate) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 8] {
+    pub fn fields(&mut self) -> [(&'static str, &mut Option<String>); 8] {
         [
             ("tls_ca", &mut self.tls_ca),
             ("tls_cert", &mut self.tls_cert),
@@ -70,7 +69,7 @@ impl Access {
     }
 
     /// The keys that are set, with their values.
-    pub(crate) fn entries(&self) -> Vec<(&'static str, String)> {
+    pub fn entries(&self) -> Vec<(&'static str, String)> {
         let mut copy = self.clone();
         let fields = copy.fields().into_iter();
         let set = fields.filter_map(|(key, value)| Some((key, value.take()?)));
@@ -82,19 +81,21 @@ impl Access {
         tls.into_iter().chain(set).collect()
     }
 
-    /// The flags that give these settings, each followed by a space.
-    pub(crate) fn flags(&self) -> String {
-        let entries = self.entries().into_iter();
-        let words = entries.map(|(key, value)| match key {
-            "tls" => "--tls ".to_owned(),
-            _ => format!("{} {} ", flag_name(key), quoted(&value)),
-        });
-        words.collect()
+    /// The words of a command line that gives these settings.
+    pub fn arguments(&self) -> Vec<String> {
+        let mut words = Vec::new();
+        for (key, value) in self.entries() {
+            words.push(flag_name(key));
+            if key != "tls" {
+                words.push(value);
+            }
+        }
+        words
     }
 
     /// Applies settings of higher precedence. What belonged to a replaced user or certificate is dropped.
     #[must_use]
-    pub(crate) fn overridden_by(mut self, other: &Access) -> Access {
+    pub fn overridden_by(mut self, other: &Access) -> Access {
         let is_other_user = other.sasl_user.is_some()
             && self.sasl_user.is_some()
             && other.sasl_user != self.sasl_user;
@@ -130,7 +131,7 @@ impl Access {
 
     /// Makes the paths independent of the working directory, for a context.
     #[must_use]
-    pub(crate) fn with_absolute_paths(mut self) -> Access {
+    pub fn with_absolute_paths(mut self) -> Access {
         for (key, value) in self.fields() {
             let prefix = match key {
                 "tls_ca" | "tls_cert" | "tls_key" => "",
@@ -146,13 +147,13 @@ impl Access {
     }
 
     /// `None` for plaintext.
-    pub(crate) fn tls_files(&self) -> Option<TlsFiles> {
+    pub fn tls_files(&self) -> Option<TlsFiles> {
         let file = |name: &Option<String>| name.as_ref().map(PathBuf::from);
         let files = TlsFiles {
             ca: file(&self.tls_ca),
             cert: file(&self.tls_cert),
             key: file(&self.tls_key).or(file(&self.tls_cert)),
-            crl: None,
+            ..TlsFiles::default()
         };
         if self.tls || files != TlsFiles::default() {
             Some(files)
@@ -161,13 +162,18 @@ impl Access {
         }
     }
 
+    /// Fails if a secret was given in place of its source.
+    pub fn check_sources(&self) -> Result<(), Error> {
+        self.source().map(drop)
+    }
+
     /// The source of the token, or else of the password.
-    pub(crate) fn source(&self) -> Result<Option<Source>, Failure> {
+    pub(crate) fn source(&self) -> Result<Option<Source>, Error> {
         let parse = |key: &str, text: &Option<String>| {
             // The value is not quoted: it may be the secret itself.
             let invalid = || {
                 let flag = flag_name(key);
-                Failure::usage(format!(
+                Error::usage(format!(
                     "{flag} (or the key {key}) says where a secret is, and never holds one"
                 ))
                 .hint(format!("use {flag} file:PATH, env:NAME or command:LINE"))
@@ -180,11 +186,11 @@ impl Access {
     }
 
     /// The mechanism, if there is a login. Fails if the settings contradict each other.
-    pub(crate) fn mechanism(&self) -> Result<Option<Mechanism>, Failure> {
+    pub fn mechanism(&self) -> Result<Option<Mechanism>, Error> {
         let named = self.sasl_mechanism.as_deref().map(str::parse::<Mechanism>);
         let named = named
             .transpose()
-            .map_err(|error| Failure::usage(error.to_string()))?;
+            .map_err(|error| Error::usage(error.to_string()))?;
         let has_user = self.sasl_user.is_some();
         let has_password = self.password_from.is_some();
         let has_token = self.token_from.is_some();
@@ -201,12 +207,12 @@ impl Access {
             None if !has_password => return Ok(None),
             _ => "a password or a mechanism needs a user; add --sasl-user NAME",
         };
-        Err(Failure::usage(problem).hint("chronikctl context show --explain"))
+        Err(Error::usage(problem).hint("chronikctl context show --explain"))
     }
 }
 
 /// `tls_ca` as `--tls-ca`.
-pub(crate) fn flag_name(key: &str) -> String {
+pub fn flag_name(key: &str) -> String {
     format!("--{}", key.replace('_', "-"))
 }
 
@@ -215,14 +221,16 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::Cli;
+
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        access: Access,
+    }
 
     fn access(flags: &str) -> Access {
-        let line = format!("chronikctl status {flags}");
-        Cli::try_parse_from(line.split_whitespace())
-            .unwrap()
-            .global
-            .access
+        let line = format!("chronikctl {flags}");
+        Cli::try_parse_from(line.split_whitespace()).unwrap().access
     }
 
     #[test]
@@ -250,7 +258,7 @@ mod tests {
             ),
         ] {
             let merged = access(base).overridden_by(&access(over));
-            assert_eq!(merged.flags().trim_end(), expected);
+            assert_eq!(merged.arguments().join(" "), expected);
         }
     }
 

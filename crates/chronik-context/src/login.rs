@@ -1,26 +1,18 @@
 //! The credentials with which a command opens its connections: read at first use, and renewed while it runs.
 
-mod access;
-mod source;
-
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
 use chronik_security::credentials::{Connector, Credentials, Sasl};
 use chronik_security::{Mechanism, Secret, api_token, jwt};
 
-use self::source::Source;
-use crate::clock;
-use crate::exit::Failure;
-use crate::output::prompt_secret;
-
-pub(crate) use access::{Access, flag_name};
-pub(crate) use source::{Interaction, read_new_password};
+use crate::prompt::prompt_secret;
+use crate::source::Source;
+use crate::{Access, Error, ErrorKind, Interaction, config};
 
 /// For a command that runs while the terminal is in use.
-pub(crate) const UNATTENDED: Interaction = Interaction::Forbidden(Duration::from_secs(10));
+pub const UNATTENDED: Interaction = Interaction::Forbidden(Duration::from_secs(10));
 /// The shortest time between two reads of a source.
 const MIN_RENEWAL: Duration = Duration::from_secs(1);
 /// The pause after a command has failed to renew a token.
@@ -32,10 +24,10 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
 
 /// Clones share what was read, so a prompt or a password command runs once.
 #[derive(Clone, Debug)]
-pub(crate) struct Login {
+pub struct Login {
     access: Rc<Access>,
     /// A failure is kept too, so that no prompt is repeated.
-    loaded: Rc<RefCell<Option<Result<Loaded, Failure>>>>,
+    loaded: Rc<RefCell<Option<Result<Loaded, Error>>>>,
     /// The security protocol of the Kafka listener, if the admin API has reported it.
     kafka_protocol: Option<String>,
     /// The current context, if it has TLS settings that do not apply to the given addresses.
@@ -44,7 +36,7 @@ pub(crate) struct Login {
 
 /// The two ports judge credentials separately.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Port {
+pub enum Port {
     Admin,
     Kafka,
 }
@@ -55,11 +47,11 @@ struct Loaded {
     /// When to read the source again.
     renewal: Option<Instant>,
     /// By port.
-    refusals: [Option<(Instant, Failure)>; 2],
+    refusals: [Option<(Instant, Error)>; 2],
 }
 
 impl Login {
-    pub(crate) fn new(access: Access) -> Login {
+    pub fn new(access: Access) -> Login {
         Login {
             access: Rc::new(access),
             loaded: Rc::default(),
@@ -68,7 +60,7 @@ impl Login {
         }
     }
 
-    pub(crate) fn skipping(self, skipped_context: Option<String>) -> Login {
+    pub fn skipping(self, skipped_context: Option<String>) -> Login {
         Login {
             skipped_context,
             ..self
@@ -76,7 +68,7 @@ impl Login {
     }
 
     /// The same login for a Kafka listener, which may take only a part of the credentials.
-    pub(crate) fn for_listener(&self, protocol: &str) -> Login {
+    pub fn for_listener(&self, protocol: &str) -> Login {
         Login {
             kafka_protocol: Some(protocol.to_owned()),
             ..self.clone()
@@ -84,14 +76,14 @@ impl Login {
     }
 
     /// Reads the credentials, unless that was done before.
-    pub(crate) fn load(&self, interaction: Interaction) -> Result<(), Failure> {
+    pub fn load(&self, interaction: Interaction) -> Result<(), Error> {
         let mut loaded = self.loaded.borrow_mut();
         let loaded = loaded.get_or_insert_with(|| Loaded::read(&self.access, interaction));
-        loaded.as_ref().map(drop).map_err(Failure::clone)
+        loaded.as_ref().map(drop).map_err(Error::clone)
     }
 
     /// The credentials for a connection that is opened now.
-    pub(crate) fn connector(&self, port: Port) -> Result<Connector, Failure> {
+    pub fn connector(&self, port: Port) -> Result<Connector, Error> {
         let mut loaded = self.loaded.borrow_mut();
         let loaded = loaded.get_or_insert_with(|| Loaded::read(&self.access, Interaction::Allowed));
         let loaded = loaded.as_mut().map_err(|failure| failure.clone())?;
@@ -107,11 +99,8 @@ impl Login {
     }
 
     /// Adds the next step to a refusal of the credentials, and keeps them from being sent again at once.
-    pub(crate) fn record_refusal(&self, port: Port, failure: Failure) -> Failure {
-        if failure.error.code != Code::Unauthenticated {
-            return failure;
-        }
-
+    pub fn record_refusal(&self, port: Port, message: &str) -> Error {
+        let failure = Error::new(ErrorKind::Unauthenticated, message);
         let access = &self.access;
         let failure = failure.hint(match (&access.sasl_user, &access.token_from, &access.tls_cert) {
             (Some(user), ..) => format!("check the password of {user}; chronikctl context show --explain says where it comes from"),
@@ -127,8 +116,8 @@ impl Login {
     }
 
     /// The failure for TLS handshakes that no node has accepted: a setting must change, so a retry is useless.
-    pub(crate) fn tls_failure(&self, explanation: &str) -> Failure {
-        let failure = Failure::new(Code::Unauthenticated, explanation);
+    pub fn tls_failure(&self, explanation: &str) -> Error {
+        let failure = Error::new(ErrorKind::Unauthenticated, explanation);
         if let (Some(name), None) = (&self.skipped_context, self.access.tls_files()) {
             return failure.hint(format!(
                 "context {name} was skipped, because it does not list this address; add -c {name} for its TLS and login settings, or --tls-ca FILE"
@@ -140,7 +129,7 @@ impl Login {
         })
     }
 
-    fn narrow_for_kafka(&self, connector: &Connector) -> Result<Connector, Failure> {
+    fn narrow_for_kafka(&self, connector: &Connector) -> Result<Connector, Error> {
         let Credentials { tls, sasl } = connector.credentials();
         let protocol = self.kafka_protocol.as_deref().unwrap_or("sasl_ssl");
         // An API token is valid only on the admin port.
@@ -162,7 +151,7 @@ impl Login {
 }
 
 impl Loaded {
-    fn read(access: &Access, interaction: Interaction) -> Result<Loaded, Failure> {
+    fn read(access: &Access, interaction: Interaction) -> Result<Loaded, Error> {
         let (sasl, pause) = read_sasl(access, interaction)?.unzip();
         let tls = access.tls_files();
         Ok(Loaded {
@@ -190,7 +179,7 @@ impl Loaded {
 fn read_sasl(
     access: &Access,
     interaction: Interaction,
-) -> Result<Option<(Sasl, Option<Duration>)>, Failure> {
+) -> Result<Option<(Sasl, Option<Duration>)>, Error> {
     let Some(mechanism) = access.mechanism()? else {
         return Ok(None);
     };
@@ -207,7 +196,7 @@ fn read_sasl(
     };
 
     let secret = secret.ok_or_else(|| {
-        Failure::usage(format!(
+        Error::usage(format!(
             "no password for user {user}, and no terminal for a prompt"
         ))
         .hint("add --password-from file:PATH, env:NAME or command:LINE")
@@ -216,7 +205,7 @@ fn read_sasl(
     let pause = match source {
         // A pipe can be read only once.
         Some(Source::File(path)) if path.is_file() => Some(MIN_RENEWAL),
-        Some(Source::Command(_)) if is_token => Some(renewal_pause(&secret, clock::wall_ms())),
+        Some(Source::Command(_)) if is_token => Some(renewal_pause(&secret, config::wall_ms())),
         _ => None,
     };
 
@@ -241,10 +230,9 @@ fn renewal_pause(token: &Secret, now_ms: u64) -> Duration {
     }
 }
 
-fn new_connector(credentials: Credentials) -> Result<Connector, Failure> {
-    Connector::new(credentials).map_err(|error| {
-        Failure::usage(error.to_string()).hint("chronikctl context show --explain")
-    })
+fn new_connector(credentials: Credentials) -> Result<Connector, Error> {
+    Connector::new(credentials)
+        .map_err(|error| Error::usage(error.to_string()).hint("chronikctl context show --explain"))
 }
 
 #[cfg(test)]
@@ -299,7 +287,7 @@ mod tests {
         };
         assert_eq!(token(Port::Kafka), Some(Sasl::Token("secret-1".into())));
 
-        login.record_refusal(Port::Kafka, Failure::new(Code::Unauthenticated, "expired"));
+        login.record_refusal(Port::Kafka, "expired");
         assert!(token(Port::Kafka).is_none() && token(Port::Admin).is_some());
         make_renewal_due(&login);
         assert_eq!(token(Port::Kafka), Some(Sasl::Token("secret-2".into())));

@@ -7,10 +7,10 @@ use std::os::fd::AsFd;
 use chronik_security::Secret;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
-use crate::exit::Failure;
+use crate::{Error, ErrorKind};
 
 /// Prompts on the terminal; returns none if there is no terminal.
-pub(crate) fn prompt(call: &str) -> Option<String> {
+pub fn prompt(call: &str) -> Option<String> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return None;
     }
@@ -22,7 +22,7 @@ pub(crate) fn prompt(call: &str) -> Option<String> {
 }
 
 /// Prompts without echo; returns none if there is no terminal. Standard input may be a pipe, as for `produce`.
-pub(crate) fn prompt_secret(question: &str) -> Result<Option<Secret>, Failure> {
+pub(crate) fn prompt_secret(question: &str) -> Result<Option<Secret>, Error> {
     let terminal = match (io::stderr().is_terminal(), io::stdin().is_terminal()) {
         (false, _) => return Ok(None),
         (true, true) => io::stdin().as_fd().try_clone_to_owned().map(File::from),
@@ -33,8 +33,11 @@ pub(crate) fn prompt_secret(question: &str) -> Result<Option<Secret>, Failure> {
     };
 
     match line.expose().strip_suffix('\n') {
-        None => Err(Failure::interrupted("interrupted at the password prompt")),
-        Some("") => Err(Failure::usage("no password: the entry is empty")),
+        None => Err(Error::new(
+            ErrorKind::Interrupted,
+            "interrupted at the password prompt",
+        )),
+        Some("") => Err(Error::usage("no password: the entry is empty")),
         Some(secret) => Ok(Some(secret.into())),
     }
 }
