@@ -115,7 +115,7 @@ fn a_cold_file_and_its_checkpoint_have_their_golden_bytes() {
     let open_files = Arc::new(OpenFiles::new(4));
     let store = Arc::new(ColdDirectory::new(directory.path(), open_files, false));
 
-    let mut writer = ColdWriter::create(&store, GROUP, 7, 1).unwrap();
+    let mut writer = ColdWriter::create(&store, &Arc::default(), GROUP, 7, 1).unwrap();
     writer.set_salt(SALT);
     for index in [7, 8] {
         writer

@@ -51,8 +51,19 @@ pub(crate) const ROUND_MAX_BYTES: u64 = 4 << 30;
 /// The budget for the buffers of all groups in a round.
 pub(crate) const MOVE_BUFFER_BYTES: usize = 64 << 20;
 
-/// The mover's pace while the log is idle, and what the fsyncs of one group count as.
+/// The mover's pace while the log is idle.
+pub(crate) const MOVE_IDLE_BYTES_PER_S: u64 = 4 << 20;
+
+/// The same for a round that other work waits for.
 pub(crate) const MOVE_BYTES_PER_S: u64 = 64 << 20;
+
+/// How many writes of a round may be in flight.
+pub(crate) const MOVE_WRITES_IN_FLIGHT: usize = 8;
+
+/// Writes of cold files are followed by an fsync every this many bytes.
+pub(crate) const MOVE_SYNC_BYTES: u64 = 8 << 20;
+
+/// What the fsyncs of one group count as in the mover's pace.
 pub(crate) const MOVE_SYNC_COST_BYTES: u64 = 16 << 10;
 
 /// Pause after a round that failed or had no space.
@@ -67,11 +78,14 @@ pub(crate) const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// How long a repair waits for the mover to reach the damage.
 pub(crate) const LEASE_WAIT: Duration = Duration::from_secs(30);
 
-/// The mover and the scrubber read this much of a segment at once, and this many rows of each group. They read single
-/// records if the segment is larger than the wanted entries by this ratio.
+/// The mover and the scrubber read this much of a segment at once, and this many rows of each group. They skip all
+/// dead bytes if the segment is larger than the wanted entries by this ratio.
 pub(crate) const LIVE_READ_BYTES: usize = 1 << 20;
 pub(crate) const LIVE_CHUNK_ROWS: u64 = 128;
 pub(crate) const LIVE_SPARSE_RATIO: u64 = 8;
+
+/// Such a read ends before dead bytes if they, or the live bytes before them, are at least this long.
+pub(crate) const LIVE_RUN_BYTES: u64 = 64 << 10;
 
 /// Entries that are this close in one segment are read together: a disk reads whole sectors anyway.
 pub(crate) const READ_GAP_BYTES: u64 = BLOCK_BYTES as u64;
@@ -101,8 +115,11 @@ pub(crate) const WINDOW_BYTES: usize = 2 << 20;
 /// Maximum length of a block of a cold file, unless it has a single entry.
 pub(crate) const COLD_BLOCK_BYTES: usize = 256 << 10;
 
-/// A cold file with this many blocks is full.
-pub(crate) const COLD_FILE_BLOCKS: u16 = 256;
+/// A cold file of this length is full.
+pub(crate) const COLD_FILE_BYTES: u64 = 64 << 20;
+
+/// So is one with this many blocks. An open file has no footer, and its first reader has to visit every block header.
+pub(crate) const COLD_FILE_MAX_BLOCKS: u16 = 2048;
 
 /// A group's policy cannot end a cold file that holds less than this for its size.
 pub(crate) const COLD_FILE_MIN_BYTES: u64 = 64 << 10;

@@ -217,6 +217,13 @@ impl BlockInfo {
         self.position + u64::from(self.len)
     }
 
+    /// Sets the length from the body as it is stored.
+    pub(super) fn with_body(mut self, stored: &[u8]) -> Self {
+        let len = HEADER_BYTES + stored.len();
+        self.len = len.try_into().expect("an entry fits into a segment");
+        self
+    }
+
     pub(super) fn is_missing(&self) -> bool {
         self.len == 0
     }
@@ -322,11 +329,10 @@ struct Previous {
     max_ts: i64,
 }
 
-/// A block that is being filled.
+/// A block that is being filled. The caller owns the memory, and passes the vector that ends with the body so far.
 #[derive(Debug)]
 pub(super) struct BlockBuilder {
     info: BlockInfo,
-    body: Vec<u8>,
     previous: Previous,
     /// The gap at the end, which is not encoded while it may grow.
     gap: Option<Gap>,
@@ -344,7 +350,6 @@ impl BlockBuilder {
                 max_ts: i64::MIN,
                 len: 0,
             },
-            body: Vec::new(),
             previous: Previous {
                 next_offset: first_offset,
                 ..Previous::default()
@@ -353,86 +358,66 @@ impl BlockBuilder {
         }
     }
 
-    /// Upper bound of the block's length after one more entry of `stored_len` bytes.
-    pub(super) fn len_with(&self, stored_len: usize) -> usize {
-        HEADER_BYTES + self.body.len() + 2 * FRAMING_MAX_BYTES + stored_len
+    /// Upper bound of a block's length after one more entry of `stored_len` bytes.
+    pub(super) fn len_with(body_len: usize, stored_len: usize) -> usize {
+        HEADER_BYTES + body_len + 2 * FRAMING_MAX_BYTES + stored_len
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
-        self.body.capacity()
+    pub(super) fn position(&self) -> u64 {
+        self.info.position
     }
 
-    pub(super) fn push_entry(&mut self, row: &Row, bytes: &[u8]) {
-        self.end_gap();
-        self.put_columns(0, row, [row.flags, row.version]);
-        self.put_change(row.max_ts.wrapping_sub(self.previous.max_ts));
-        self.put_varint(bytes.len() as u64);
-        self.body.extend_from_slice(bytes);
+    pub(super) fn push_entry(&mut self, body: &mut Vec<u8>, row: &Row, bytes: &[u8]) {
+        self.end_gap(body);
+        self.put_columns(body, 0, row, [row.flags, row.version]);
+        put_change(body, row.max_ts.wrapping_sub(self.previous.max_ts));
+        put_varint(body, bytes.len() as u64);
+        body.extend_from_slice(bytes);
         self.previous.max_ts = row.max_ts;
         self.info.max_ts = self.info.max_ts.max(row.max_ts);
     }
 
-    pub(super) fn push_gap(&mut self, gap: Gap) {
+    pub(super) fn push_gap(&mut self, body: &mut Vec<u8>, gap: Gap) {
         let joined = self.gap.and_then(|last| last.join(gap));
         if joined.is_none() {
-            self.end_gap();
+            self.end_gap(body);
         }
         self.gap = joined.or(Some(gap));
     }
 
-    /// Completes the body and returns it.
-    pub(super) fn end_body(&mut self) -> &[u8] {
-        self.end_gap();
-        &self.body
-    }
-
-    /// Appends the block to `out`, with `compressed` in place of its body if there is one.
-    pub(super) fn finish(
-        mut self,
-        group: GroupUid,
-        salt: u32,
-        compressed: Option<&[u8]>,
-        out: &mut Vec<u8>,
-    ) -> BlockInfo {
-        self.end_gap();
-        let (codec, stored) = match compressed {
-            Some(stored) => (CODEC_ZSTD, stored),
-            None => (CODEC_NONE, &self.body[..]),
-        };
-        let len = HEADER_BYTES + stored.len();
-        self.info.len = len.try_into().expect("an entry fits into a segment");
-        out.extend_from_slice(&self.info.header(group, salt, codec, stored));
-        out.extend_from_slice(stored);
+    /// Completes the body. The result still lacks its length, which [`BlockInfo::with_body`] adds.
+    pub(super) fn finish(mut self, body: &mut Vec<u8>) -> BlockInfo {
+        self.end_gap(body);
         self.info
     }
 
-    fn end_gap(&mut self) {
+    fn end_gap(&mut self, body: &mut Vec<u8>) {
         if let Some(gap) = self.gap.take() {
-            self.put_columns(IS_GAP, &gap.last_row(), self.previous.flags);
-            self.put_varint(gap.entries);
+            self.put_columns(body, IS_GAP, &gap.last_row(), self.previous.flags);
+            put_varint(body, gap.entries);
         }
     }
 
-    fn put_columns(&mut self, kind: u8, row: &Row, flags: [u8; 2]) {
-        let tag_at = self.body.len();
-        self.body.push(kind);
+    fn put_columns(&mut self, body: &mut Vec<u8>, kind: u8, row: &Row, flags: [u8; 2]) {
+        let tag_at = body.len();
+        body.push(kind);
         if row.term != self.previous.term {
-            self.body[tag_at] |= HAS_TERM;
-            self.put_varint(row.term);
+            body[tag_at] |= HAS_TERM;
+            put_varint(body, row.term);
         }
 
         if flags != self.previous.flags {
-            self.body[tag_at] |= HAS_FLAGS;
-            self.body.extend_from_slice(&flags);
+            body[tag_at] |= HAS_FLAGS;
+            body.extend_from_slice(&flags);
         }
 
         let skipped = row.base_offset.wrapping_sub(self.previous.next_offset);
         if skipped != 0 {
-            self.body[tag_at] |= HAS_OFFSET;
-            self.put_change(skipped.cast_signed());
+            body[tag_at] |= HAS_OFFSET;
+            put_change(body, skipped.cast_signed());
         }
 
-        self.put_varint(row.record_count.into());
+        put_varint(body, row.record_count.into());
         self.previous = Previous {
             term: row.term,
             flags,
@@ -442,18 +427,18 @@ impl BlockBuilder {
         self.info.last_index = row.index;
         self.info.next_offset = row.next_offset();
     }
+}
 
-    fn put_change(&mut self, change: i64) {
-        self.put_varint(((change << 1) ^ (change >> 63)).cast_unsigned());
-    }
+fn put_change(body: &mut Vec<u8>, change: i64) {
+    put_varint(body, ((change << 1) ^ (change >> 63)).cast_unsigned());
+}
 
-    fn put_varint(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.body.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        self.body.push(number as u8);
+fn put_varint(body: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        body.push(number as u8 | 0x80);
+        number >>= 7;
     }
+    body.push(number as u8);
 }
 
 /// A block that was read and verified.

@@ -32,6 +32,7 @@ mod source;
 mod store;
 #[cfg(test)]
 mod tests;
+mod write_pool;
 mod writer;
 mod zstd;
 
@@ -45,4 +46,5 @@ pub use object_builder::ObjectBuilder;
 pub(crate) use reader::{ColdReader, Verification};
 pub use search::{Search, SearchTarget};
 pub(crate) use store::ColdDirectory;
+pub(crate) use write_pool::WritePool;
 pub(crate) use writer::ColdWriter;

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::cold::block::{BlockBuilder, BlockInfo, Item};
+use crate::cold::block::{BlockBuilder, BlockInfo, CODEC_NONE, CODEC_ZSTD, Item};
 use crate::cold::object::{Footer, ObjectSummary, TermStart};
 use crate::cold::zstd;
 use crate::error::ObjectError;
@@ -33,6 +33,8 @@ pub struct ObjectBuilder {
     terms: Vec<TermStart>,
     entry_bytes: u64,
     current: Option<BlockBuilder>,
+    /// The body of the current block.
+    body: Vec<u8>,
     /// Of the entries in the current block.
     compressible_bytes: usize,
     /// How many more blocks are stored without trying to compress them.
@@ -66,6 +68,7 @@ impl ObjectBuilder {
             terms: Vec::new(),
             entry_bytes: 0,
             current: None,
+body: Vec::new(),
             compressible_bytes: 0,
             paused_blocks: 0,
         })
@@ -173,21 +176,13 @@ impl ObjectBuilder {
             None => return Ok(()),
         };
 
-        if self
-            .current
-            .as_ref()
-            .is_some_and(|block| block.len_with(stored_len) > COLD_BLOCK_BYTES)
-        {
+        if BlockBuilder::len_with(self.body.len(), stored_len) > COLD_BLOCK_BYTES {
             self.end_block();
         }
 
         let index = self.next_index();
         let offset = self.end.offset;
-        let begin_block = || BlockBuilder::new(self.object.len() as u64, index, offset);
-        let block_len = match &self.current {
-            Some(block) => block.len_with(stored_len),
-            None => begin_block().len_with(stored_len),
-        };
+        let block_len = BlockBuilder::len_with(self.body.len(), stored_len);
         let footer_len = Footer::len_for(self.blocks.len() + 1, self.terms.len() + 1);
         let fits = match self.terms.first() {
             None => true,
@@ -211,11 +206,12 @@ impl ObjectBuilder {
             });
         }
 
-        let block = self.current.get_or_insert_with(begin_block);
+        let position = self.object.len() as u64;
+let block = self.current.get_or_insert_with(|| BlockBuilder::new(position, index, offset));
         match item {
-            Item::Gap(gap) => block.push_gap(gap),
+            Item::Gap(gap) => block.push_gap(&mut self.body, gap),
             Item::Entry(entry) => {
-                block.push_entry(&entry.row, &entry.bytes);
+                block.push_entry(&mut self.body, &entry.row, &entry.bytes);
                 self.entry_bytes += stored_len as u64;
                 if (self.is_compressible)(&entry.row, &entry.bytes) {
                     self.compressible_bytes += stored_len;
@@ -227,11 +223,12 @@ impl ObjectBuilder {
     }
 
     fn end_block(&mut self) {
-        let Some(mut block) = self.current.take() else {
+        let Some(block) = self.current.take() else {
             return;
         };
 
-        let body = block.end_body();
+        let info = block.finish(&mut self.body);
+let body = &self.body[..];
         let body_len = u32::try_from(body.len()).expect("an entry fits into a segment");
         let mut compressed = None;
         if self.paused_blocks > 0 {
@@ -242,12 +239,17 @@ impl ObjectBuilder {
         }
 
         self.compressible_bytes = 0;
-        let info = block.finish(
-            self.group,
-            self.salt,
-            compressed.as_deref(),
-            &mut self.object,
-        );
+
+        let (codec, stored) = match &compressed {
+            Some(stored) => (CODEC_ZSTD, &stored[..]),
+            None => (CODEC_NONE, body),
+        };
+        let info = info.with_body(stored);
+        let header = info.header(self.group, self.salt, codec, stored);
+        self.object.extend_from_slice(&header);
+        self.object.extend_from_slice(stored);
+
+        self.body.clear();
         self.blocks.push(info);
         self.body_lens.push(body_len);
     }

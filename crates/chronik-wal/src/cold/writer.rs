@@ -3,19 +3,21 @@
 //! A round may write thousands of files, so a writer holds no descriptor between two calls. It writes whole sectors past
 //! the page cache where the file system allows that: the write itself then reports a disk error, and no mass of dirty
 //! pages delays the fsyncs of the WAL.
+//!
+//! A block is built in the buffer that it is written from. Each file has at most one write in flight.
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use crate::cold::block::{BlockBuilder, BlockInfo, Gap};
+use crate::cold::block::{BlockBuilder, BlockInfo, CODEC_NONE, Gap, HEADER_BYTES};
 use crate::cold::block_index::encode_footer;
 use crate::cold::descriptor::ColdFile;
 use crate::cold::error::ColdError;
 use crate::cold::store::ColdDirectory;
-use crate::io::{blocks_up, create, open_write, random_salt, sync_directory};
-use crate::limits::{BLOCK_BYTES, COLD_BLOCK_BYTES, COLD_FILE_BLOCKS};
+use crate::cold::write_pool::{PendingWrite, WriteBuffer, WritePool};
+use crate::io::{blocks_up, create, open_write, random_salt, sync_directory, usize_of};
+use crate::limits::{BLOCK_BYTES, COLD_BLOCK_BYTES, COLD_FILE_BYTES, COLD_FILE_MAX_BLOCKS};
 use crate::record::{GroupUid, Row};
 
 /// The only writer of its file. After an error it must be dropped; the file is then valid as of its last descriptor.
@@ -25,10 +27,12 @@ pub(crate) struct ColdWriter {
     group: GroupUid,
     /// The file before this round, unless it is new.
     resumed: Option<ColdFile>,
-    /// The file with all that was pushed. Its `len` is what has been written.
+    /// The file with all that was pushed. Its `len` is what has been submitted.
     file: ColdFile,
-    /// The bytes after those; less than a sector between two calls.
-    unwritten: Vec<u8>,
+    /// The bytes after those: less than a sector of complete blocks, and then the current block.
+    unwritten: WriteBuffer,
+    pool: Arc<WritePool>,
+    pending: Option<PendingWrite>,
     /// The complete blocks of this round.
     blocks: Vec<BlockInfo>,
     current: Option<BlockBuilder>,
@@ -39,6 +43,7 @@ impl ColdWriter {
     /// Begins a file. Its first write replaces any file of the same name.
     pub(crate) fn create(
         store: &Arc<ColdDirectory>,
+pool: &Arc<WritePool>,
         group: GroupUid,
         first_index: u64,
         generation: u64,
@@ -46,7 +51,7 @@ impl ColdWriter {
         let file = ColdFile::empty(first_index, generation, random_salt()?);
         Ok(Self {
             resumed: None,
-            ..Self::resume(store, group, file)
+            ..Self::resume(store, pool, group, file)
         })
     }
 
@@ -57,14 +62,16 @@ impl ColdWriter {
     }
 
     /// Continues an open file. The first write discards what an unfinished round left beyond `file.len`.
-    pub(crate) fn resume(store: &Arc<ColdDirectory>, group: GroupUid, file: ColdFile) -> Self {
+    pub(crate) fn resume(store: &Arc<ColdDirectory>, pool: &Arc<WritePool>, group: GroupUid, file: ColdFile) -> Self {
         assert!(!file.is_closed, "a closed file does not grow");
         Self {
             store: Arc::clone(store),
             group,
             resumed: Some(file),
             file,
-            unwritten: Vec::new(),
+            unwritten: WriteBuffer::default(),
+pool: Arc::clone(pool),
+pending: None,
             blocks: Vec::new(),
             current: None,
             has_opened: false,
@@ -78,12 +85,16 @@ impl ColdWriter {
 
     /// Whether the file should be closed.
     pub(crate) fn is_full(&self) -> bool {
-        self.file.blocks >= COLD_FILE_BLOCKS
+        self.end_position() >= COLD_FILE_BYTES || self.file.blocks >= COLD_FILE_MAX_BLOCKS
     }
 
     /// The memory that holds entries which are not written yet.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        self.unwritten.capacity() + self.current.as_ref().map_or(0, BlockBuilder::heap_bytes)
+        self.unwritten.heap_bytes()
+    }
+
+    fn end_position(&self) -> u64 {
+        self.file.len + self.unwritten.bytes().len() as u64
     }
 
     /// Appends the next entry. An erased one becomes part of a gap.
@@ -92,8 +103,10 @@ impl ColdWriter {
             return self.push_gap(Gap::of(row));
         }
 
-        self.advance(row.index, row, bytes.len())?
-            .push_entry(row, bytes);
+        let mut block = self.advance(row.index, row, bytes.len())?;
+        block.push_entry(self.unwritten.end(), row, bytes);
+        self.current = Some(block);
+
         self.file.bytes += bytes.len() as u64;
         self.file.max_ts = self.file.max_ts.max(row.max_ts);
         if self.file.first_ts < 0 && row.max_ts >= 0 {
@@ -106,26 +119,34 @@ impl ColdWriter {
     /// Appends the next entries, which are erased.
     pub(crate) fn push_gap(&mut self, gap: Gap) -> io::Result<()> {
         assert!(gap.entries > 0, "a gap has entries");
-        self.advance(gap.first_index, &gap.last_row(), 0)?
-            .push_gap(gap);
+        let mut block = self.advance(gap.first_index, &gap.last_row(), 0)?;
+        block.push_gap(self.unwritten.end(), gap);
+        self.current = Some(block);
         Ok(())
     }
 
-    /// Extends the descriptor by the entries from `first_index` to `last`, and returns a block with space for them.
+    /// Extends the descriptor by the entries from `first_index` to `last`, and takes a block with space for them.
     fn advance(
         &mut self,
         first_index: u64,
         last: &Row,
         stored_len: usize,
-    ) -> io::Result<&mut BlockBuilder> {
+    ) -> io::Result<BlockBuilder> {
         let next_index = self.file.last_index.wrapping_add(1);
         assert_eq!(first_index, next_index, "a file has consecutive entries");
-        if self
-            .current
-            .as_ref()
-            .is_some_and(|block| block.len_with(stored_len) > COLD_BLOCK_BYTES)
-        {
-            self.flush()?;
+
+        let mut room = BlockBuilder::len_with(0, stored_len);
+        if let Some(block) = &self.current {
+            let body_len = usize_of(self.end_position() - block.position()) - HEADER_BYTES;
+            if BlockBuilder::len_with(body_len, stored_len) > COLD_BLOCK_BYTES {
+                self.flush()?;
+                // A group that has filled one block will probably fill the next, which then never has to grow.
+                room = room.max(COLD_BLOCK_BYTES);
+            }
+        }
+        // Very many groups may have a few bytes each. Those are not worth an aligned buffer until they are written.
+        if self.unwritten.bytes().len() + room > BLOCK_BYTES {
+            self.pool.reserve(&mut self.unwritten, room);
         }
 
         if first_index == self.file.first_index {
@@ -135,33 +156,58 @@ impl ColdWriter {
         self.file.last_term = last.term;
         self.file.next_offset = last.next_offset();
 
-        let position = self.file.len + self.unwritten.len() as u64;
-        Ok(self.current.get_or_insert_with(|| {
-            self.file.blocks = self.file.blocks.saturating_add(1);
-            BlockBuilder::new(position, first_index, last.base_offset)
-        }))
+        if let Some(block) = self.current.take() {
+            return Ok(block);
+        }
+
+        let block = BlockBuilder::new(self.end_position(), first_index, last.base_offset);
+        self.file.blocks = self.file.blocks.saturating_add(1);
+        // The header has the checksum of the body, so it is filled in last.
+        self.unwritten.end().extend_from_slice(&[0; HEADER_BYTES]);
+        Ok(block)
     }
 
-    /// Ends the current block and writes all whole sectors, without an fsync.
+    /// Ends the current block and starts to write all whole sectors. A later call reports if that failed.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.end_block();
-        if self.unwritten.len() >= BLOCK_BYTES {
-            self.write_sectors()?;
+        if self.unwritten.bytes().len() >= BLOCK_BYTES {
+            return self.write_sectors();
         }
+
+        // The caller wants the memory back, and the buffer may be a large one.
+        self.unwritten = WriteBuffer::unaligned(self.unwritten.bytes());
         Ok(())
     }
 
-    /// Ends the round, with a footer if `close`. The caller syncs the file, and the directories of a new one.
+    /// Starts the last write of a file that stays open, so that those of many files overlap. Only [`Self::finish`] may
+    /// follow.
+    pub(crate) fn start_finish(&mut self) -> io::Result<()> {
+        self.end_block();
+        self.write_rest(&[])
+    }
+
+    /// Ends the round, with a footer if `close`, and waits for all writes. The caller syncs the file, and the
+    /// directories of a new one.
     pub(crate) fn finish(mut self, close: bool) -> io::Result<ColdFile> {
         assert!(self.file.blocks > 0, "a file has entries");
         self.end_block();
         let footer = if close { self.footer()? } else { Vec::new() };
-        let len = blocks_up(self.unwritten.len() + footer.len());
-        self.unwritten.resize(len - footer.len(), 0);
-        self.unwritten.extend(footer);
         self.file.is_closed = close;
-        self.write_sectors()?;
+        self.write_rest(&footer)?;
+        self.wait_for_write()?;
         Ok(self.file)
+    }
+
+    /// Pads the unwritten bytes so that `footer` ends a sector, and starts to write them.
+    fn write_rest(&mut self, footer: &[u8]) -> io::Result<()> {
+        let len = blocks_up(self.unwritten.bytes().len() + footer.len());
+        if len == 0 && self.has_opened {
+            return Ok(());
+        }
+
+        self.unwritten.resize(len - footer.len());
+        self.unwritten.end().extend_from_slice(footer);
+        self.write_sectors()
     }
 
     /// Returns no bytes if a block of an earlier round is missing: readers then keep searching for the headers.
@@ -184,24 +230,35 @@ impl ColdWriter {
     }
 
     fn end_block(&mut self) {
-        if let Some(block) = self.current.take() {
-            let info = block.finish(self.group, self.file.salt, None, &mut self.unwritten);
-            self.blocks.push(info);
-        }
+        let Some(block) = self.current.take() else {
+            return;
+        };
+
+        let info = block.finish(self.unwritten.end());
+        let start = usize_of(info.position - self.file.len);
+        let (header, body) = self.unwritten.bytes_mut()[start..].split_at_mut(HEADER_BYTES);
+        let info = info.with_body(body);
+        header.copy_from_slice(&info.header(self.group, self.file.salt, CODEC_NONE, body));
+        self.blocks.push(info);
     }
 
     fn write_sectors(&mut self) -> io::Result<()> {
+        self.wait_for_write()?;
         let file = self.open()?;
-        let len = self.unwritten.len() - self.unwritten.len() % BLOCK_BYTES;
-        // Direct I/O needs aligned memory.
-        let mut memory: Vec<u8> = Vec::with_capacity(len + BLOCK_BYTES);
-        let start = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
-        memory.resize(start, 0);
-        memory.extend_from_slice(&self.unwritten[..len]);
-        file.write_all_at(&memory[start..], self.file.len)?;
+
+        let bytes = self.unwritten.bytes();
+        let len = bytes.len() - bytes.len() % BLOCK_BYTES;
+        let rest = WriteBuffer::unaligned(&bytes[len..]);
+        let mut sectors = std::mem::replace(&mut self.unwritten, rest);
+        sectors.resize(len);
+
+        self.pending = Some(self.pool.submit(file, self.file.len, sectors));
         self.file.len += len as u64;
-        self.unwritten = self.unwritten[len..].to_vec();
         Ok(())
+    }
+
+    fn wait_for_write(&mut self) -> io::Result<()> {
+        self.pending.take().map_or(Ok(()), PendingWrite::wait)
     }
 
     fn open(&mut self) -> io::Result<File> {

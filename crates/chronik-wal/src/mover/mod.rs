@@ -1,4 +1,4 @@
-//! The mover: a low-priority thread that copies committed entries from sealed segments to cold files, a round at a time.
+//! The mover: a thread that copies committed entries from sealed segments to cold files, a round at a time.
 //!
 //! The WAL thread plans a round. The mover reads each segment once, writes all files, syncs them, and reports. The WAL
 //! thread then changes the manifest and asks for a checkpoint, and only that frees the segments. Compaction, repair and
@@ -7,6 +7,7 @@
 pub(crate) mod held;
 pub(crate) mod live;
 pub(crate) mod output;
+mod pace;
 pub(crate) mod prepend;
 pub(crate) mod replacement;
 pub(crate) mod scrub;
@@ -18,15 +19,15 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use crate::cold::ColdFile;
+use crate::cold::{ColdFile, WritePool};
 use crate::error::{Damage, WalError};
 use crate::io::is_disk_full;
-use crate::limits::{MOVE_BUFFER_BYTES, MOVE_BYTES_PER_S, MOVE_SYNC_COST_BYTES};
-use crate::maintenance::{Job, Report, failed, lower_priority, throttle_delay};
+use crate::limits::{MOVE_BUFFER_BYTES, MOVE_BYTES_PER_S, MOVE_IDLE_BYTES_PER_S, MOVE_SYNC_COST_BYTES, MOVE_WRITES_IN_FLIGHT};
+use crate::maintenance::{Job, Report, failed, lower_priority};
 use crate::options::Stage;
 use crate::record::{GroupUid, MovePolicy, Row};
 use crate::stats::Counters;
@@ -35,10 +36,11 @@ use crate::write::appender::AbortOnPanic;
 use self::held::{ColdContext, HeldFile};
 use self::live::{LiveEntries, Source};
 use self::output::{Output, Written, sync_root};
+use self::pace::Pace;
 use self::store::Reporter;
 
-/// Longest sleep before the mover looks at the log's growth again.
-const PACE_SLEEP_MAX: Duration = Duration::from_millis(10);
+/// A mover that has had no round for this long gives up its buffers and its writing threads.
+const POOL_IDLE_AFTER: Duration = Duration::from_secs(30);
 
 /// What one round moves.
 #[derive(Debug, Default)]
@@ -50,6 +52,8 @@ pub(crate) struct Round {
     pub(crate) disk_bytes: u64,
     /// The ballast file, if the round needs its space.
     pub(crate) ballast: Option<PathBuf>,
+    /// Whether other work waits for the round, which then runs faster.
+    pub(crate) is_awaited: bool,
 }
 
 /// Where a group's entries go.
@@ -88,15 +92,20 @@ pub(crate) fn run(
     reporter: &Reporter,
 ) {
     let _abort = AbortOnPanic;
-    lower_priority();
-    sweep::discard_unknown(context, known);
+    run_in_background(&context.counters, || sweep::discard_unknown(context, known));
     reporter.send(Report::Swept);
-    while let Ok(round) = rounds.recv() {
-        reporter.send(Report::Moved(move_round(context, round)));
+
+    while let Ok(first) = rounds.recv() {
+        let pool = Arc::new(WritePool::with_threads(MOVE_WRITES_IN_FLIGHT));
+        let mut next = Some(first);
+        while let Some(round) = next {
+            reporter.send(Report::Moved(move_round(context, &pool, round)));
+            next = rounds.recv_timeout(POOL_IDLE_AFTER).ok();
+        }
     }
 }
 
-fn move_round(context: &Arc<ColdContext>, round: Round) -> Moved {
+fn move_round(context: &Arc<ColdContext>, pool: &Arc<WritePool>, round: Round) -> Moved {
     if let Some(ballast) = &round.ballast {
         context.counters.lend_ballast(true);
         // It may be gone already.
@@ -107,9 +116,10 @@ fn move_round(context: &Arc<ColdContext>, round: Round) -> Moved {
     }
 
     let outputs = round.targets.iter().map(|(group, target)| {
-        let output = Output::new(context, *group, target.policy, target.resumed.clone());
+        let output = Output::new(context, pool, *group, target.policy, target.resumed.clone());
         (*group, output)
     });
+    let base_bytes_per_s = if round.is_awaited { MOVE_BYTES_PER_S } else { MOVE_IDLE_BYTES_PER_S };
     let mut copy = RoundCopy {
         context,
         outputs: outputs.collect(),
@@ -117,9 +127,12 @@ fn move_round(context: &Arc<ColdContext>, round: Round) -> Moved {
         buffered_bytes: 0,
         flush_at_bytes: MOVE_BUFFER_BYTES,
         error: None,
-        pace: Pace::new(&context.counters),
+        pace: Pace::new(&context.counters, base_bytes_per_s),
     };
     let mut written = copy.run(round.sources).unwrap_or_default();
+    // A round that stopped early still has writes in flight. They must complete before their files are cut back.
+    copy.outputs.clear();
+
     let is_abandoned = copy.is_abandoned();
     let mut groups = Vec::new();
 
@@ -161,11 +174,24 @@ struct RoundCopy<'a> {
 impl RoundCopy<'_> {
     /// Returns the durable files of each group; `None` if there are none at all.
     fn run(&mut self, sources: Vec<Source>) -> Option<FxHashMap<GroupUid, Written>> {
+        let context = self.context;
         for source in sources {
-            self.copy_source(source)?;
+            let mut copied = None;
+            run_in_background(&context.counters, || copied = self.copy_source(source));
+            copied?;
         }
+
+        let mut finishing = Vec::new();
+        for (group, mut output) in std::mem::take(&mut self.outputs) {
+            match output.start_finish() {
+                Ok(()) => finishing.push((group, output)),
+                Err(error) => self.fail(group, error),
+            }
+            self.account(0)?;
+        }
+
         let mut written = Vec::new();
-        for (group, output) in std::mem::take(&mut self.outputs) {
+        for (group, output) in finishing {
             match output.finish(false) {
                 Ok(files) => written.push((group, files)),
                 Err(error) => self.fail(group, error),
@@ -281,42 +307,24 @@ impl RoundCopy<'_> {
     }
 }
 
-/// Limits a round to a base rate plus 1.25 times the growth of the log.
-struct Pace<'a> {
-    counters: &'a Counters,
-    began: Instant,
-    log_bytes: u64,
-    done_bytes: u64,
-    slept: Duration,
-}
-
-impl<'a> Pace<'a> {
-    fn new(counters: &'a Counters) -> Self {
-        Self {
-            counters,
-            began: Instant::now(),
-            log_bytes: counters.written().bytes,
-            done_bytes: 0,
-            slept: Duration::ZERO,
-        }
+/// Runs `work` at a low priority, unless the mover is behind. A thread without privileges cannot get its priority back
+/// once it has lowered it, so this takes a thread of its own.
+fn run_in_background(counters: &Counters, work: impl FnOnce() + Send) {
+    let mut work = Some(work);
+    if !counters.is_move_urgent() {
+        std::thread::scope(|scope| {
+            let builder = std::thread::Builder::new().name("wal-mover".to_owned());
+            // If no thread can be started, the work is still there afterwards.
+            let _ = builder.spawn_scoped(scope, || {
+                lower_priority();
+                if let Some(work) = work.take() {
+                    work();
+                }
+            });
+        });
     }
 
-    fn wait_after(&mut self, bytes: u64) {
-        self.done_bytes += bytes;
-        while bytes > 0 && !self.counters.is_move_urgent() {
-            let grown = self.counters.written().bytes - self.log_bytes;
-            let owed = self.done_bytes.saturating_sub(grown + grown / 4);
-            let ahead = throttle_delay(owed, MOVE_BYTES_PER_S).saturating_sub(self.began.elapsed());
-            if ahead < PACE_SLEEP_MAX {
-                return;
-            }
-            std::thread::sleep(PACE_SLEEP_MAX);
-            self.slept += PACE_SLEEP_MAX;
-        }
-    }
-
-    fn unpaced_bytes_per_s(&self) -> u64 {
-        let busy = self.began.elapsed().saturating_sub(self.slept);
-        (self.done_bytes as f64 / busy.as_secs_f64().max(0.001)) as u64
+    if let Some(work) = work {
+        work();
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use chronik_fault::injected;
 
-use crate::cold::{ColdFile, ColdWriter, Gap};
+use crate::cold::{ColdFile, ColdWriter, Gap, WritePool};
 use crate::error::WalError;
 use crate::io::{open_write, sync_directory};
 use crate::limits::{COLD_FILE_MIN_BYTES, COLD_FILES_BY_TIME};
@@ -18,6 +18,7 @@ use crate::record::{GroupUid, MovePolicy, Row};
 #[derive(Debug)]
 pub(crate) struct Output {
     context: Arc<ColdContext>,
+    pool: Arc<WritePool>,
     group: GroupUid,
     policy: MovePolicy,
     open: Option<(ColdWriter, HeldFile)>,
@@ -39,16 +40,18 @@ impl Output {
     /// Entries go to the end of the open file `resumed`, or to a new file.
     pub(crate) fn new(
         context: &Arc<ColdContext>,
+pool: &Arc<WritePool>,
         group: GroupUid,
         policy: MovePolicy,
         resumed: Option<HeldFile>,
     ) -> Self {
         let open = resumed.clone().map(|held| {
-            let writer = ColdWriter::resume(&context.directory, group, held.file);
+            let writer = ColdWriter::resume(&context.directory, pool, group, held.file);
             (writer, held)
         });
         Self {
             context: Arc::clone(context),
+pool: Arc::clone(pool),
             group,
             policy,
             open,
@@ -84,6 +87,17 @@ impl Output {
         flushed.map_err(|source| self.write_error(source))
     }
 
+    /// Starts to write the rest, without waiting for it. Only `finish(false)` may follow.
+    pub(crate) fn start_finish(&mut self) -> Result<(), WalError> {
+        if !self.is_empty
+            && let Some((writer, _)) = &mut self.open
+        {
+            let started = writer.start_finish();
+            return started.map_err(|source| self.write_error(source));
+        }
+        Ok(())
+    }
+
     /// Writes the rest, without an fsync. The last file stays open unless `close`.
     pub(crate) fn finish(mut self, close: bool) -> Result<Written, WalError> {
         if self.is_empty {
@@ -108,7 +122,7 @@ impl Output {
         if self.open.is_none() {
             let generation = self.context.next_generation.fetch_add(1, Ordering::Relaxed);
             let writer =
-                ColdWriter::create(&self.context.directory, self.group, index, generation)?;
+                ColdWriter::create(&self.context.directory, &self.pool, self.group, index, generation)?;
             let held = HeldFile::new(&self.context, self.group, writer.file());
             self.open = Some((writer, held));
         }
