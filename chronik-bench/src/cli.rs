@@ -172,7 +172,8 @@ pub(crate) struct LoadArguments {
     /// Replication factor if the topic has to be created; default min(3, brokers)
     #[arg(long)]
     pub(crate) replication_factor: Option<u32>,
-    /// A config of the topic if it has to be created, for example retention.bytes=1000000000
+    /// A config of the topic if it has to be created, for example retention.bytes=1000000000; with --topics,
+    /// N:KEY=VALUE is only for the topic with the number N
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) topic_config: Vec<String>,
     /// Fail if the topic does not exist

@@ -1,5 +1,6 @@
 //! The validated arguments of a load; later code does not check them again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(crate) struct Plan {
     pub(crate) topics: Vec<String>,
     pub(crate) partitions: u32,
     pub(crate) replication_factor: Option<u32>,
-    pub(crate) topic_configs: Vec<(String, String)>,
+    pub(crate) topic_configs: Vec<TopicConfig>,
     pub(crate) creates_topics: bool,
     /// The user has agreed to writes into topics that may be an application's.
     pub(crate) writes_to_existing: bool,
@@ -165,7 +166,7 @@ impl Plan {
             topics: topic_names(&arguments.topic, arguments.topics),
             partitions: arguments.partitions,
             replication_factor: arguments.replication_factor,
-            topic_configs: topic_configs(&arguments.topic_config)?,
+            topic_configs: topic_configs(&arguments.topic_config, arguments.topics)?,
             creates_topics: !arguments.no_create,
             writes_to_existing: arguments.write_to_existing.is_some(),
             mode: arguments.mode,
@@ -312,13 +313,45 @@ fn topic_names(topic: &str, count: u32) -> Vec<String> {
     }
 }
 
-fn topic_configs(texts: &[String]) -> Result<Vec<(String, String)>, BenchError> {
-    let pairs = texts.iter().map(|text| {
-        let (key, value) = text.split_once('=')?;
-        Some((key.to_owned(), value.to_owned()))
-    });
-    let pairs: Option<Vec<_>> = pairs.collect();
-    pairs.ok_or_else(|| usage("--topic-config takes KEY=VALUE"))
+/// One `--topic-config`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TopicConfig {
+    /// The number of the only topic that gets it.
+    topic: Option<usize>,
+    key: String,
+    value: String,
+}
+
+fn topic_configs(texts: &[String], topics: u32) -> Result<Vec<TopicConfig>, BenchError> {
+    let mut configs = Vec::new();
+    for text in texts {
+        let Some((mut key, value)) = text.split_once('=') else {
+            return Err(usage("--topic-config takes KEY=VALUE"));
+        };
+
+        let mut topic = None;
+        if let Some((number, rest)) = key.split_once(':') {
+            topic = number.parse().ok();
+            if topic.is_none_or(|number| number >= topics as usize) {
+                return Err(usage("in --topic-config N:KEY=VALUE, N must be a number below --topics"));
+            }
+            key = rest;
+        }
+
+        configs.push(TopicConfig { topic, key: key.to_owned(), value: value.to_owned() });
+    }
+    Ok(configs)
+}
+
+/// Returns the configs of the topic with this number. Of two values for one key, the later applies.
+pub(crate) fn configs_of_topic(configs: &[TopicConfig], number: usize) -> Vec<(String, String)> {
+    let mut values = BTreeMap::new();
+    for config in configs {
+        if config.topic.is_none_or(|topic| topic == number) {
+            values.insert(config.key.clone(), config.value.clone());
+        }
+    }
+    values.into_iter().collect()
 }
 
 fn warmup(arguments: &LoadArguments) -> Result<Warmup, BenchError> {

@@ -18,7 +18,7 @@ use crate::exit::Exit;
 use crate::load::{self, LoadContext, Measurement, Sink};
 use crate::model::BenchResult;
 use crate::output::{self, Progress};
-use crate::plan::{Plan, Warmup};
+use crate::plan::{Plan, Warmup, configs_of_topic};
 use crate::report;
 use crate::sampling::HostRow;
 use crate::signals::Signals;
@@ -446,12 +446,12 @@ pub(crate) fn topics(plan: &Plan, cluster: &Cluster) -> Result<Vec<TopicLayout>,
     }
 
     let mut layouts = Vec::new();
-    for name in &plan.topics {
+    for (number, name) in plan.topics.iter().enumerate() {
         let layout = cluster.ensure_topic(
             name,
             plan.partitions,
             plan.replication_factor,
-            &plan.topic_configs,
+            &configs_of_topic(&plan.topic_configs, number),
             plan.creates_topics,
         )?;
         require_consent(plan, cluster, &layout)?;

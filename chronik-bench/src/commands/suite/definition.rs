@@ -87,6 +87,13 @@ pub(super) struct Workload {
     /// Evicts the files of a cluster that the suite started from the page cache before the load.
     #[serde(default)]
     pub(super) cold: bool,
+    /// Before the load, deletes the topics of all earlier workloads from a cluster that the suite started.
+    #[serde(default)]
+    pub(super) afresh: bool,
+    /// Fails the load unless retention has already deleted records from each of its topics. A run with `--scale` below 1
+    /// does not check that.
+    #[serde(default)]
+    pub(super) steady: bool,
     /// A goal as for `find-max`: the load runs near the highest rate that meets it, which is searched from `--rate`.
     pub(super) sustain: Option<String>,
 }

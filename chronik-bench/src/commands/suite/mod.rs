@@ -5,9 +5,10 @@ mod definition;
 mod kafka_tools;
 mod report;
 mod results;
+mod steady;
 mod sustain;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -157,6 +158,7 @@ impl Session<'_> {
         };
         let mut exit = Exit::Pass;
         let workloads = self.state.suite.workloads.clone();
+        let mut used_topics = BTreeSet::new();
         let numbered = workloads.iter().enumerate();
         for (number, workload) in numbered.filter(|(_, workload)| target.runs(workload)) {
             for mut part in workload.parts(&running.bootstrap, number)? {
@@ -164,6 +166,15 @@ impl Session<'_> {
                 let key = Key::new(&part.name(&workload.name), &target.name, round);
                 let has_failed = self.state.failures.contains_key(&key.to_string());
                 if exit == Exit::Pass && !has_failed {
+                    if workload.afresh && running.cluster.is_some() {
+                        let earlier = std::mem::take(&mut used_topics);
+                        if let Err(failed) = steady::delete_topics(&part.plan, &earlier) {
+                            self.failed(&key, output::chain(&failed))?;
+                            continue;
+                        }
+                    }
+                    used_topics.extend(part.plan.topics.iter().cloned());
+
                     running.prepare_for(workload)?;
                     exit = self.run_load(&key, workload, part.plan, &running)?;
                 }
@@ -211,6 +222,15 @@ impl Session<'_> {
             out: self.dir.join(if warms_up { "warm-ups" } else { "" }),
             ..self.arguments.output.clone()
         };
+        if workload.steady
+            && self.state.scale >= 1.0
+            && let Err(failed) = steady::require_deletions(&plan)
+        {
+            output::error(&failed);
+            self.failed(key, output::chain(&failed))?;
+            return Ok(Exit::Pass);
+        }
+
         let syncs_before = running.sync_counts();
         let outcome = match (&workload.sustain, workload.source) {
             (Some(goal), _) => sustain::run(&plan, goal, &output, &key.target, self.signals),
