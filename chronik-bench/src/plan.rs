@@ -333,12 +333,18 @@ fn topic_configs(texts: &[String], topics: u32) -> Result<Vec<TopicConfig>, Benc
         if let Some((number, rest)) = key.split_once(':') {
             topic = number.parse().ok();
             if topic.is_none_or(|number| number >= topics as usize) {
-                return Err(usage("in --topic-config N:KEY=VALUE, N must be a number below --topics"));
+                return Err(usage(
+                    "in --topic-config N:KEY=VALUE, N must be a number below --topics",
+                ));
             }
             key = rest;
         }
 
-        configs.push(TopicConfig { topic, key: key.to_owned(), value: value.to_owned() });
+        configs.push(TopicConfig {
+            topic,
+            key: key.to_owned(),
+            value: value.to_owned(),
+        });
     }
     Ok(configs)
 }

@@ -1,5 +1,7 @@
 //! The command line of an Apache Kafka node: KRaft, broker and controller in one process, as shipped.
 
+pub mod zookeeper;
+
 use std::ffi::OsString;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -57,6 +59,15 @@ impl Listeners {
             controller: (Ipv4Addr::LOCALHOST, free_port()?).into(),
         })
     }
+}
+
+/// The addresses of a node's further listeners.
+#[derive(Default)]
+struct NamedListeners {
+    /// What continues the list `listeners`.
+    named: String,
+    /// Kafka ignores these variables; `Node::listener` reads them.
+    environment: Vec<(String, String)>,
 }
 
 /// How to start a node: a directory of its own and settings by their names in `server.properties`.
@@ -131,17 +142,7 @@ impl KafkaOptions {
         let data_dir = self.dir.join("data");
         let properties = self.dir.join("server.properties");
         let logging = self.dir.join("log4j2.yaml");
-        let mut named = String::new();
-        let mut environment = Vec::new();
-        for (name, _) in &self.named_listeners {
-            let address = format!("{}:{}", Ipv4Addr::LOCALHOST, free_port()?);
-            named.push_str(&format!(",{name}://{address}"));
-            // Kafka ignores the variable; `Node::listener` reads it.
-            environment.push((
-                environment_name(&format!("listener.{name}.listen")),
-                address,
-            ));
-        }
+        let NamedListeners { named, environment } = self.reserve_named_listeners()?;
 
         let mut settings = self.properties(id, listeners, &named, &data_dir);
         let mut connector = Connector::default();
@@ -186,6 +187,17 @@ impl KafkaOptions {
         };
         let kafka = Endpoint::new(listeners[id - 1].kafka, &connector);
         Ok(Node::new(launch, kafka, None, data_dir, READY_TIMEOUT))
+    }
+
+    fn reserve_named_listeners(&self) -> Result<NamedListeners, LocalError> {
+        let mut listeners = NamedListeners::default();
+        for (name, _) in &self.named_listeners {
+            let address = format!("{}:{}", Ipv4Addr::LOCALHOST, free_port()?);
+            listeners.named.push_str(&format!(",{name}://{address}"));
+            let variable = environment_name(&format!("listener.{name}.listen"));
+            listeners.environment.push((variable, address));
+        }
+        Ok(listeners)
     }
 
     /// The values of the shipped `config/server.properties`, with ports and directory of our own. `named` continues

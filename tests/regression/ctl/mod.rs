@@ -1,6 +1,7 @@
 //! The operator CLI against real clusters: its output, its effects, and its exit codes.
 
 mod admin_threads;
+mod any_kafka;
 mod backup;
 mod bucket;
 mod bucket_owner;

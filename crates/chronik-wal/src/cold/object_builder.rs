@@ -68,7 +68,7 @@ impl ObjectBuilder {
             terms: Vec::new(),
             entry_bytes: 0,
             current: None,
-body: Vec::new(),
+            body: Vec::new(),
             compressible_bytes: 0,
             paused_blocks: 0,
         })
@@ -207,7 +207,9 @@ body: Vec::new(),
         }
 
         let position = self.object.len() as u64;
-let block = self.current.get_or_insert_with(|| BlockBuilder::new(position, index, offset));
+        let block = self
+            .current
+            .get_or_insert_with(|| BlockBuilder::new(position, index, offset));
         match item {
             Item::Gap(gap) => block.push_gap(&mut self.body, gap),
             Item::Entry(entry) => {
@@ -228,7 +230,7 @@ let block = self.current.get_or_insert_with(|| BlockBuilder::new(position, index
         };
 
         let info = block.finish(&mut self.body);
-let body = &self.body[..];
+        let body = &self.body[..];
         let body_len = u32::try_from(body.len()).expect("an entry fits into a segment");
         let mut compressed = None;
         if self.paused_blocks > 0 {

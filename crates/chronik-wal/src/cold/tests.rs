@@ -45,7 +45,9 @@ impl Fixture {
     fn append(&self, file: Option<ColdFile>, entries: &[StoredEntry], close: bool) -> ColdFile {
         let mut writer = match file {
             Some(file) => ColdWriter::resume(&self.store, &Arc::default(), GROUP, file),
-            None => ColdWriter::create(&self.store, &Arc::default(), GROUP, FIRST_INDEX, 1).unwrap(),
+            None => {
+                ColdWriter::create(&self.store, &Arc::default(), GROUP, FIRST_INDEX, 1).unwrap()
+            }
         };
         for entry in entries {
             writer.push(&entry.row, &entry.bytes).unwrap();
@@ -55,7 +57,8 @@ impl Fixture {
 
     /// Writes blocks of `per_block` entries in rounds of `per_round`.
     fn write(&self, log: &[StoredEntry], per_block: usize, per_round: usize) -> ColdFile {
-        let mut writer = ColdWriter::create(&self.store, &Arc::default(), GROUP, FIRST_INDEX, 1).unwrap();
+        let mut writer =
+            ColdWriter::create(&self.store, &Arc::default(), GROUP, FIRST_INDEX, 1).unwrap();
         for round in log.chunks(per_round) {
             for block in round.chunks(per_block) {
                 for entry in block {
@@ -346,7 +349,8 @@ fn an_entry_costs_at_most_eight_bytes_and_a_gap_next_to_nothing() {
             .all(|block| block.len <= 256 << 10)
     );
 
-    let mut writer = ColdWriter::create(&fixture.store, &Arc::default(), GROUP, FIRST_INDEX, 2).unwrap();
+    let mut writer =
+        ColdWriter::create(&fixture.store, &Arc::default(), GROUP, FIRST_INDEX, 2).unwrap();
     for nth in 0..100_000 {
         writer.push(&entry(nth, 0).row.erased(), &[]).unwrap();
     }

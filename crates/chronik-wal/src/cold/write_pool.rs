@@ -106,7 +106,12 @@ impl WritePool {
     }
 
     /// Starts to write whole sectors. It blocks while the next thread is busy.
-    pub(super) fn submit(&self, file: File, position: u64, mut buffer: WriteBuffer) -> PendingWrite {
+    pub(super) fn submit(
+        &self,
+        file: File,
+        position: u64,
+        mut buffer: WriteBuffer,
+    ) -> PendingWrite {
         self.reserve(&mut buffer, 0);
 
         // An fsync of the WAL has to flush whatever is in the disk's cache, so not much may collect there.

@@ -43,7 +43,7 @@ impl ColdWriter {
     /// Begins a file. Its first write replaces any file of the same name.
     pub(crate) fn create(
         store: &Arc<ColdDirectory>,
-pool: &Arc<WritePool>,
+        pool: &Arc<WritePool>,
         group: GroupUid,
         first_index: u64,
         generation: u64,
@@ -62,7 +62,12 @@ pool: &Arc<WritePool>,
     }
 
     /// Continues an open file. The first write discards what an unfinished round left beyond `file.len`.
-    pub(crate) fn resume(store: &Arc<ColdDirectory>, pool: &Arc<WritePool>, group: GroupUid, file: ColdFile) -> Self {
+    pub(crate) fn resume(
+        store: &Arc<ColdDirectory>,
+        pool: &Arc<WritePool>,
+        group: GroupUid,
+        file: ColdFile,
+    ) -> Self {
         assert!(!file.is_closed, "a closed file does not grow");
         Self {
             store: Arc::clone(store),
@@ -70,8 +75,8 @@ pool: &Arc<WritePool>,
             resumed: Some(file),
             file,
             unwritten: WriteBuffer::default(),
-pool: Arc::clone(pool),
-pending: None,
+            pool: Arc::clone(pool),
+            pending: None,
             blocks: Vec::new(),
             current: None,
             has_opened: false,

@@ -11,7 +11,10 @@ use crate::error::{Damage, ReadError};
 use crate::format::frame::RECORD_HEADER_BYTES;
 use crate::format::segment::Segment;
 use crate::io::{AlignedBuffer, blocks_up, usize_of};
-use crate::limits::{BLOCK_BYTES, LIVE_CHUNK_ROWS, LIVE_READ_BYTES, LIVE_RUN_BYTES, LIVE_SPARSE_RATIO, READ_GAP_BYTES};
+use crate::limits::{
+    BLOCK_BYTES, LIVE_CHUNK_ROWS, LIVE_READ_BYTES, LIVE_RUN_BYTES, LIVE_SPARSE_RATIO,
+    READ_GAP_BYTES,
+};
 use crate::record::{GroupUid, Row};
 use crate::write::manifest::Span;
 
@@ -54,20 +57,20 @@ impl LiveEntries {
             rows: VecDeque::new(),
             next_offset: 0,
             damage: None,
-has_ended: false,
+            has_ended: false,
         });
         let cursors = Vec::from_iter(cursors);
 
         Self {
             next: (0..cursors.len()).map(|nth| Reverse((0, nth))).collect(),
             cursors,
-merged: VecDeque::new(),
+            merged: VecDeque::new(),
             records: Records {
                 segment: source.segment,
                 direct,
                 is_sparse,
                 // A round may take a few bytes from each of thousands of segments.
-buffer: AlignedBuffer::new(blocks_up(usize_of(bytes).min(LIVE_READ_BYTES) + 1)),
+                buffer: AlignedBuffer::new(blocks_up(usize_of(bytes).min(LIVE_READ_BYTES) + 1)),
                 start: 0,
                 filled: 0,
                 read_bytes: 0,
@@ -102,7 +105,10 @@ buffer: AlignedBuffer::new(blocks_up(usize_of(bytes).min(LIVE_READ_BYTES) + 1)),
             }
         };
 
-        let later = self.merged.iter().filter_map(|later| later.row.as_ref().ok());
+        let later = self
+            .merged
+            .iter()
+            .filter_map(|later| later.row.as_ref().ok());
         match self.records.read(cursor.group, &row, later) {
             Err(ReadError::Damaged(damage)) => cursor.add_damage(damage.of_row(&row)),
             Err(error) => return Err(error),
@@ -217,7 +223,12 @@ struct Records {
 impl Records {
     /// Returns the stored bytes of a verified entry, so that damage never gets a new checksum. The `later` rows
     /// will be asked for next.
-    fn read<'a>(&mut self, group: GroupUid, row: &Row, later: impl Iterator<Item = &'a Row>) -> Result<&[u8], ReadError> {
+    fn read<'a>(
+        &mut self,
+        group: GroupUid,
+        row: &Row,
+        later: impl Iterator<Item = &'a Row>,
+    ) -> Result<&[u8], ReadError> {
         if row.is_erased() {
             return Ok(&[]);
         }

@@ -26,7 +26,10 @@ use rustc_hash::FxHashMap;
 use crate::cold::{ColdFile, WritePool};
 use crate::error::{Damage, WalError};
 use crate::io::is_disk_full;
-use crate::limits::{MOVE_BUFFER_BYTES, MOVE_BYTES_PER_S, MOVE_IDLE_BYTES_PER_S, MOVE_SYNC_COST_BYTES, MOVE_WRITES_IN_FLIGHT};
+use crate::limits::{
+    MOVE_BUFFER_BYTES, MOVE_BYTES_PER_S, MOVE_IDLE_BYTES_PER_S, MOVE_SYNC_COST_BYTES,
+    MOVE_WRITES_IN_FLIGHT,
+};
 use crate::maintenance::{Job, Report, failed, lower_priority};
 use crate::options::Stage;
 use crate::record::{GroupUid, MovePolicy, Row};
@@ -119,7 +122,11 @@ fn move_round(context: &Arc<ColdContext>, pool: &Arc<WritePool>, round: Round) -
         let output = Output::new(context, pool, *group, target.policy, target.resumed.clone());
         (*group, output)
     });
-    let base_bytes_per_s = if round.is_awaited { MOVE_BYTES_PER_S } else { MOVE_IDLE_BYTES_PER_S };
+    let base_bytes_per_s = if round.is_awaited {
+        MOVE_BYTES_PER_S
+    } else {
+        MOVE_IDLE_BYTES_PER_S
+    };
     let mut copy = RoundCopy {
         context,
         outputs: outputs.collect(),

@@ -40,7 +40,7 @@ impl Output {
     /// Entries go to the end of the open file `resumed`, or to a new file.
     pub(crate) fn new(
         context: &Arc<ColdContext>,
-pool: &Arc<WritePool>,
+        pool: &Arc<WritePool>,
         group: GroupUid,
         policy: MovePolicy,
         resumed: Option<HeldFile>,
@@ -51,7 +51,7 @@ pool: &Arc<WritePool>,
         });
         Self {
             context: Arc::clone(context),
-pool: Arc::clone(pool),
+            pool: Arc::clone(pool),
             group,
             policy,
             open,
@@ -121,8 +121,13 @@ pool: Arc::clone(pool),
 
         if self.open.is_none() {
             let generation = self.context.next_generation.fetch_add(1, Ordering::Relaxed);
-            let writer =
-                ColdWriter::create(&self.context.directory, &self.pool, self.group, index, generation)?;
+            let writer = ColdWriter::create(
+                &self.context.directory,
+                &self.pool,
+                self.group,
+                index,
+                generation,
+            )?;
             let held = HeldFile::new(&self.context, self.group, writer.file());
             self.open = Some((writer, held));
         }

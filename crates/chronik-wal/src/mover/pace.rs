@@ -48,7 +48,7 @@ impl<'a> Pace<'a> {
         while self.allowance.is_overdrawn() && !self.counters.is_move_urgent() {
             std::thread::sleep(SLEEP);
             let elapsed = self.refill();
-self.slept += elapsed;
+            self.slept += elapsed;
         }
     }
 

@@ -65,7 +65,13 @@ pub struct Replacement {
 impl Replacement {
     pub(crate) fn new(store: ColdStore, lease: Lease) -> Self {
         Self {
-            output: Some(Output::new(&store.context, &Arc::default(), lease.group, lease.policy, None)),
+            output: Some(Output::new(
+                &store.context,
+                &Arc::default(),
+                lease.group,
+                lease.policy,
+                None,
+            )),
             next_index: lease.after.index + 1,
             next_offset: lease.after.offset,
             store,
