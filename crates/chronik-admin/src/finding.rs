@@ -147,7 +147,17 @@ finding_codes! {
 
     // Consumer groups.
     NoActiveMembers = "NO_ACTIVE_MEMBERS", Note;
-    ConsumerStalled = "CONSUMER_STALLED", Warning;
+    ConsumerStalled = "CONSUMER_STALLED", Warning,
+        "look at the consumer's log and threads; it may hang, or fail again and again on the record at the committed offset";
+    ConsumerSlow = "CONSUMER_SLOW", Warning, "add consumers, up to one per partition, or make them faster";
+    ConsumerSkewed = "CONSUMER_SKEWED", Warning,
+        "more consumers will not help; look at that member, and at the keys that are written to its partitions";
+    ConsumerRebalancing = "CONSUMER_REBALANCING", Warning,
+        "look for a consumer that keeps restarting, or that does not poll within its max.poll.interval.ms";
+    ConsumerNoCommits = "CONSUMER_NO_COMMITS", Warning,
+        "check that the consumer runs and commits; after a restart it would begin at its auto.offset.reset";
+    ConsumerNotCommittedYet = "CONSUMER_NOT_COMMITTED_YET", Note;
+    ConsumerAtRisk = "CONSUMER_AT_RISK", Critical, "raise the topic's retention until the group has caught up";
     OffsetOutOfRange = "OFFSET_OUT_OF_RANGE", Critical;
 
     // Transactions.

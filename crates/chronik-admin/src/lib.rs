@@ -6,6 +6,7 @@
 pub mod client;
 mod error;
 mod finding;
+pub mod lag;
 mod log_code;
 mod methods;
 mod openapi;

@@ -1,0 +1,181 @@
+//! What is remembered of a consumer group between samples.
+//!
+//! Clients choose the names of members, so a history keeps hashes instead of names. Its size depends only on the number
+//! of partitions in the latest sample.
+
+use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use super::partition_history::{PartitionHistory, Step, UNKNOWN_PERIOD_LIMIT_MS, push_bounded};
+use super::sample::{PartitionSample, Sample};
+
+/// This many changes of the members within `CHURN_WINDOW_MS` count as rebalancing.
+pub(super) const CHURN_CHANGES: usize = 3;
+const CHURN_WINDOW_MS: u64 = 300_000;
+/// The group's stall limit is the largest of those that this many rounds of commits have suggested.
+const STALL_LIMITS_KEPT: usize = 8;
+/// A pause between two samples that is no longer than this is never taken for a gap.
+const USUAL_INTERVAL_MS: u64 = 10_000;
+
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    first_sample_ms: Option<u64>,
+    last_sample_ms: u64,
+    last_interval_ms: u64,
+    coordinator: u64,
+    /// For how long the group has been rebalancing, if it is.
+    rebalancing_ms: Option<u64>,
+    /// A hash of the member ids when the group was last stable or empty.
+    members_hash: Option<u64>,
+    member_changes_ms: VecDeque<u64>,
+    was_empty: bool,
+    commits_without_members: bool,
+    stall_limits_ms: VecDeque<u64>,
+    /// Sorted by their keys.
+    partitions: Vec<(u64, PartitionHistory)>,
+}
+
+impl History {
+    /// A history takes at most this much memory for each partition, and once more for the group.
+    pub const BYTES_PER_PARTITION: usize = 1024;
+
+    /// Adds a sample, and forgets the partitions that it does not have.
+    pub fn record(&mut self, sample: &Sample<'_>) {
+        let continues = self.first_sample_ms.is_some()
+            && sample.coordinator == self.coordinator
+            && sample.at_ms >= self.last_sample_ms;
+        if !continues {
+            *self = History {
+                first_sample_ms: Some(sample.at_ms),
+                last_sample_ms: sample.at_ms,
+                coordinator: sample.coordinator,
+                ..History::default()
+            };
+        }
+
+        // If samples are missing, the cluster may have been down. That time is not held against the consumers.
+        let interval_ms = sample.at_ms - self.last_sample_ms;
+        let expected_ms = self.last_interval_ms.saturating_mul(2).max(USUAL_INTERVAL_MS);
+        let counted_ms = interval_ms.min(expected_ms);
+        self.last_sample_ms = sample.at_ms;
+        self.last_interval_ms = interval_ms;
+
+        self.record_members(sample, counted_ms);
+        let has_committed = self.record_partitions(sample, counted_ms);
+
+        // A member commits as it leaves, so only a commit between two samples without members is another's.
+        let is_empty = sample.members.is_empty();
+        if !is_empty {
+            self.commits_without_members = false;
+        } else if self.was_empty && has_committed {
+            self.commits_without_members = true;
+        }
+        self.was_empty = is_empty;
+    }
+
+    fn record_members(&mut self, sample: &Sample<'_>, counted_ms: u64) {
+        if sample.is_rebalancing {
+            self.rebalancing_ms = Some(self.rebalancing_ms.map_or(0, |ms| ms + counted_ms));
+            return;
+        }
+        self.rebalancing_ms = None;
+
+        // The sum does not depend on the order of the members. When the last one leaves, there is no rebalance.
+        let members_hash = sample.members.iter().map(hash).fold(0, u64::wrapping_add);
+        let has_changed = self.members_hash.is_some_and(|before| before != members_hash);
+        if has_changed && !sample.members.is_empty() {
+            push_bounded(&mut self.member_changes_ms, sample.at_ms, CHURN_CHANGES);
+        }
+        self.members_hash = Some(members_hash);
+    }
+
+    /// Returns whether a committed offset has advanced.
+    fn record_partitions(&mut self, sample: &Sample<'_>, counted_ms: u64) -> bool {
+        let owners: Vec<u64> = sample.members.iter().map(hash).collect();
+        let mut partitions = Vec::with_capacity(sample.partitions.len());
+        let mut has_committed = false;
+        let mut stall_limit_ms = None;
+
+        for partition in &sample.partitions {
+            let key = key_of(partition);
+            let mut history = match self.find_index(key) {
+                Some(index) => std::mem::take(&mut self.partitions[index].1),
+                None => PartitionHistory::default(),
+            };
+            let step = Step {
+                at_ms: sample.at_ms,
+                counted_ms: if sample.is_rebalancing { 0 } else { counted_ms },
+                owner: partition.member.and_then(|index| owners.get(index).copied()),
+            };
+
+            if history.record(partition, step) {
+                has_committed = true;
+                stall_limit_ms = stall_limit_ms.max(history.stall_limit_ms());
+            }
+            partitions.push((key, history));
+        }
+
+        partitions.sort_unstable_by_key(|(key, _)| *key);
+        self.partitions = partitions;
+        if let Some(limit_ms) = stall_limit_ms {
+            push_bounded(&mut self.stall_limits_ms, limit_ms, STALL_LIMITS_KEPT);
+        }
+        has_committed
+    }
+
+    fn find_index(&self, key: u64) -> Option<usize> {
+        self.partitions.binary_search_by_key(&key, |(key, _)| *key).ok()
+    }
+
+    pub(super) fn partition(&self, partition: &PartitionSample<'_>) -> Option<&PartitionHistory> {
+        let index = self.find_index(key_of(partition))?;
+        Some(&self.partitions[index].1)
+    }
+
+    pub(super) fn observed_ms(&self) -> u64 {
+        self.first_sample_ms.map_or(0, |first_ms| self.last_sample_ms - first_ms)
+    }
+
+    pub(super) fn rebalancing_ms(&self) -> Option<u64> {
+        self.rebalancing_ms
+    }
+
+    /// Returns the time since the first of the last changes of the members, if they change too often.
+    pub(super) fn churn_ms(&self) -> Option<u64> {
+        let age_ms = self.last_sample_ms - self.member_changes_ms.front()?;
+        if self.member_changes_ms.len() < CHURN_CHANGES || age_ms > CHURN_WINDOW_MS {
+            return None;
+        }
+        Some(age_ms)
+    }
+
+    pub(super) fn commits_without_members(&self) -> bool {
+        self.commits_without_members
+    }
+
+    /// Returns for how long records may wait in a partition. Its member may commit less often than the others.
+    pub(super) fn stall_limit_ms(&self, partition: &PartitionHistory) -> u64 {
+        let of_group = self.stall_limits_ms.iter().copied().max();
+        of_group.max(partition.stall_limit_ms()).unwrap_or(UNKNOWN_PERIOD_LIMIT_MS)
+    }
+
+    /// Returns the memory that this history takes.
+    pub fn size_bytes(&self) -> usize {
+        let times = self.member_changes_ms.capacity() + self.stall_limits_ms.capacity();
+        let points: usize = self.partitions.iter().map(|(_, history)| history.heap_bytes()).sum();
+        size_of::<History>()
+            + times * size_of::<u64>()
+            + self.partitions.capacity() * size_of::<(u64, PartitionHistory)>()
+            + points
+    }
+}
+
+fn key_of(partition: &PartitionSample<'_>) -> u64 {
+    hash((partition.topic, partition.topic_id, partition.partition))
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,3 @@
+//! Judgements that the server and `chronikctl` share. This crate does no I/O and reads no clock.
+
+pub mod lag;
