@@ -451,8 +451,10 @@ config_table! {
         partitions: PartitionSeries = "problems", change Restart;
         /// Maximum number of such partitions. Those that lack the most replicas, then those with the longest follower lag, are kept.
         max_partitions: u32 = "500", range "0" to "100000", change Restart;
-        /// Maximum number of pairs of consumer group and topic with series for their lag; 0 turns the measurement off. Those with the most records of lag are kept. A group whose name is longer than 1024 bytes has none.
+        /// Maximum number of pairs of consumer group and topic with series for their lag; 0 turns the measurement off. Those with the most records of lag are kept. The same number of groups have a series for their status, those with a problem first. A group whose name is longer than 1024 bytes has none.
         max_consumer_lags: u32 = "2000", range "0" to "100000", change Restart;
+        /// Maximum number of pairs of consumer group and partition whose recent commits are remembered, at up to 1 KiB each. The tenants share them. A group beyond the limit is never found to be stalled or slow.
+        max_lag_histories: u32 = "100000", range "0" to "10000000", change Restart;
         /// Time between two measurements of consumer lag. After a slow measurement the pause is ten times its duration, up to one minute.
         consumer_lag_interval: Duration = "5s", range "100ms" to "1h", change Restart;
     }

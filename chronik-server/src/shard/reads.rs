@@ -211,8 +211,10 @@ pub(crate) fn describe_partitions(
 ) -> Vec<Option<Description>> {
     let describe = |group: &GroupUid| {
         let replica = replicas.get(*group)?;
+        let partition = replica.partition()?;
         Some(Description {
-            bounds: replica.partition()?.bounds(),
+            bounds: partition.bounds(),
+            trailing_markers: partition.log().count_trailing_markers(),
             bytes: index.bytes(group.0),
             leads: is_confirmed_leader(replica),
         })

@@ -26,8 +26,8 @@ pub use label::{
 };
 pub use pool::PoolGauge;
 pub use sampled::{
-    FollowerLabels, GroupLabels, LabelSet, ListenerLabels, PartitionLabels, Sampled,
-    SampledCounter, SampledGauge, TopicLabels,
+    FollowerLabels, GroupLabels, GroupStatusLabels, LabelSet, ListenerLabels, PartitionLabels,
+    Sampled, SampledCounter, SampledGauge, TopicLabels,
 };
 pub use series::{
     Counter, Family, Gauge, GaugeGuard, Milliseconds, Peak, Seconds, SecondsCounter,
@@ -275,6 +275,10 @@ metrics_table! {
         lag_records: SampledGauge<GroupLabels> = "chronik_consumer_lag_records";
         /// Age of the oldest batch after the committed offsets, by its records' timestamps; 0 without lag. Absent if a partition that lags has no readable timestamp.
         lag_seconds: SampledGauge<GroupLabels> = "chronik_consumer_lag_seconds";
+        /// 1 for the current verdict on a group: `DATA_LOST`, `AT_RISK`, `REBALANCING`, `STOPPED`, `NO_COMMITS`, `STALLED`, `SLOW`, `SKEWED`, `WATCHING` or `OK`. A group has one series at a time.
+        status: SampledGauge<GroupStatusLabels> = "chronik_consumer_status";
+        /// Groups that cannot be found stalled or slow, because their tenant has used up its share of `metrics.max_lag_histories`.
+        unwatched: Gauge = "chronik_consumer_unwatched_groups";
         /// 1 if the last measurement failed, or left out a topic because the leader of a partition did not respond.
         incomplete: Gauge = "chronik_consumer_lag_incomplete";
     }

@@ -5,7 +5,9 @@
 
 use chronik_analysis::lag::{LogBounds, PartitionSample, Sample, assess};
 
-use crate::v1::{Group, GroupLag, GroupMember, GroupOffset, GroupTopicLag, LagVerdict};
+use crate::v1::{
+    Group, GroupLag, GroupMember, GroupOffset, GroupSummary, GroupTopicLag, LagVerdict,
+};
 
 pub use chronik_analysis::lag::{History, Status};
 
@@ -20,7 +22,11 @@ impl Group {
             coordinator: self.coordinator,
             is_rebalancing: !matches!(self.state.as_str(), "Stable" | "Empty" | "Dead"),
             uses_membership: !self.protocol_type.is_empty(),
-            members: self.members.iter().map(|member| member.member_id.as_str()).collect(),
+            members: self
+                .members
+                .iter()
+                .map(|member| member.member_id.as_str())
+                .collect(),
             partitions: self.offsets.iter().map(GroupOffset::to_sample).collect(),
         };
         history.record(&sample);
@@ -34,7 +40,11 @@ impl Group {
             }
         }
 
-        self.lag = self.offsets.iter().filter_map(|offset| offset.lag).fold(0, u64::saturating_add);
+        self.lag = self
+            .offsets
+            .iter()
+            .filter_map(|offset| offset.lag)
+            .fold(0, u64::saturating_add);
         self.lag_ms = max_lag_ms(&self.offsets);
         self.verdict = Some(LagVerdict {
             status: verdict.status.name().to_owned(),
@@ -63,13 +73,19 @@ impl Group {
             lag: self.lag,
             lag_ms: self.lag_ms,
             verdict: self.verdict.clone(),
-            topics: self.offsets.chunk_by(|a, b| a.topic == b.topic).map(sum_topic).collect(),
+            topics: self
+                .offsets
+                .chunk_by(|a, b| a.topic == b.topic)
+                .map(sum_topic)
+                .collect(),
             ..GroupLag::default()
         };
 
         for offset in &self.offsets {
             let is_behind = offset.lag.is_some_and(|lag| lag > 0);
-            row.committed = row.committed.saturating_add(offset.committed.max(0).unsigned_abs());
+            row.committed = row
+                .committed
+                .saturating_add(offset.committed.max(0).unsigned_abs());
             row.unknown += u64::from(offset.lag.is_none());
             row.behind += u64::from(is_behind);
             row.uncommitted += u64::from(is_behind && offset.committed == NO_OFFSET);
@@ -88,7 +104,9 @@ impl Group {
     }
 
     pub fn status(&self) -> Status {
-        self.verdict.as_ref().map_or(Status::Watching, LagVerdict::status)
+        self.verdict
+            .as_ref()
+            .map_or(Status::Watching, LagVerdict::status)
     }
 
     /// Returns the member that is assigned a partition.
@@ -143,18 +161,43 @@ impl GroupOffset {
         Some(LogBounds {
             start: u64::try_from(self.start?).ok()?,
             end: u64::try_from(self.end?).ok()?,
-            last_stable: self.last_stable_offset.and_then(|offset| u64::try_from(offset).ok()),
+            last_stable: self
+                .last_stable_offset
+                .and_then(|offset| u64::try_from(offset).ok()),
         })
     }
 }
 
 impl GroupLag {
+    /// Returns the row of a group that is listed but could not be described.
+    pub fn unreadable(listed: GroupSummary, reason: &str) -> GroupLag {
+        let verdict = LagVerdict {
+            status: Status::Watching.name().to_owned(),
+            message: format!("its lag is unknown: {reason}"),
+            ..LagVerdict::default()
+        };
+        GroupLag {
+            group: listed.group,
+            state: listed.state,
+            protocol_type: listed.protocol_type,
+            coordinator: listed.coordinator,
+            // The true number is not known either. Any other than zero marks the row as incomplete.
+            unknown: 1,
+            verdict: Some(verdict),
+            ..GroupLag::default()
+        }
+    }
+
     pub fn status(&self) -> Status {
-        self.verdict.as_ref().map_or(Status::Watching, LagVerdict::status)
+        self.verdict
+            .as_ref()
+            .map_or(Status::Watching, LagVerdict::status)
     }
 
     pub fn is_problem(&self) -> bool {
-        self.verdict.as_ref().is_some_and(|verdict| verdict.is_problem)
+        self.verdict
+            .as_ref()
+            .is_some_and(|verdict| verdict.is_problem)
     }
 
     /// Returns the lag, unless that of no partition is known. It is a lower bound if `unknown` is not zero.
@@ -173,7 +216,9 @@ impl LagVerdict {
 }
 
 fn sum_topic(offsets: &[GroupOffset]) -> GroupTopicLag {
-    let lag = offsets.iter().try_fold(0, |sum: u64, offset| Some(sum.saturating_add(offset.lag?)));
+    let lag = offsets
+        .iter()
+        .try_fold(0, |sum: u64, offset| Some(sum.saturating_add(offset.lag?)));
     GroupTopicLag {
         topic: offsets[0].topic.clone(),
         lag,
@@ -194,7 +239,12 @@ mod tests {
 
     #[test]
     fn deleted_records_do_not_count_as_lag() {
-        for (committed, lag, below_start) in [(10, 60, true), (NO_OFFSET, 60, false), (70, 30, false), (120, 0, false)] {
+        for (committed, lag, below_start) in [
+            (10, 60, true),
+            (NO_OFFSET, 60, false),
+            (70, 30, false),
+            (120, 0, false),
+        ] {
             let mut offset = GroupOffset {
                 committed,
                 start: Some(40),
@@ -229,7 +279,11 @@ mod tests {
         };
 
         let row = group.summarize();
-        let lags: Vec<_> = row.topics.iter().map(|topic| (topic.lag, topic.lag_ms)).collect();
+        let lags: Vec<_> = row
+            .topics
+            .iter()
+            .map(|topic| (topic.lag, topic.lag_ms))
+            .collect();
         assert_eq!(lags, [(Some(7), Some(70)), (None, None), (Some(9), None)]);
         assert_eq!(row.unknown, 1);
     }

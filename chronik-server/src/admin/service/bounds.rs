@@ -57,6 +57,7 @@ pub(super) async fn bounds_local(broker: &Broker, request: &OffsetBoundsRequest)
                 start: bounds.start_offset,
                 end: bounds.high_watermark,
                 size_bytes: description.bytes,
+                trailing_markers: description.trailing_markers,
                 last_stable_offset: Some(bounds.last_stable_offset),
             };
             Some((id.0, bounds))

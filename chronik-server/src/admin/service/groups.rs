@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 use std::sync::Arc;
 
+use chronik_admin::lag::{History, NO_OFFSET};
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
 use chronik_core::consumer_group::message::{
     CommitRequest, CommittedPartition, CommittedTopic, FetchRequest, FetchedTopic,
-    GroupDescription, GroupState, MemberRef, Stability,
+    GroupDescription, GroupListing, GroupState, MemberRef, Stability,
 };
 use chronik_core::consumer_group::{GroupError, consumed_partitions};
 use chronik_core::ids::{GroupUid, NodeId};
@@ -18,8 +19,9 @@ use futures_util::{StreamExt, stream};
 use tracing::info;
 
 use super::bounds;
+use super::lag_histories::LagHistories;
 use crate::admin::errors::{blocked, check_cluster};
-use crate::admin::fanout::Fanout;
+use crate::admin::fanout::{FORWARD_TIMEOUT, Fanout};
 use crate::admin::names;
 use crate::broker::Broker;
 use crate::coordinator::CoordinatorHandle;
@@ -28,13 +30,12 @@ use crate::{clock, limits};
 /// Generation of an offset commit that does not come from a member.
 const NO_GENERATION: i32 = -1;
 const NO_EPOCH: i32 = -1;
-/// The committed offset of a partition in which the group has not committed, as in OffsetFetch.
-const NO_OFFSET: i64 = -1;
 
 pub(in crate::admin) struct GroupService {
     fanout: Arc<Fanout>,
     broker: Broker,
     coordinator: CoordinatorHandle,
+    histories: LagHistories,
 }
 
 /// The offset to reset a consumer group to.
@@ -46,12 +47,26 @@ enum SeekTarget {
 }
 
 impl GroupService {
-    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker, coordinator: CoordinatorHandle) -> Self {
+    pub(super) fn new(
+        fanout: Arc<Fanout>,
+        broker: Broker,
+        coordinator: CoordinatorHandle,
+        max_histories: u32,
+    ) -> Self {
         GroupService {
             fanout,
             broker,
             coordinator,
+            histories: LagHistories::new(max_histories as usize),
         }
+    }
+
+    pub(super) fn histories(&self) -> &LagHistories {
+        &self.histories
+    }
+
+    pub(super) async fn list_coordinated(&self) -> Result<Vec<GroupListing>, AdminError> {
+        self.coordinator.list().await.map_err(group_error)
     }
 
     pub(in crate::admin) async fn list(
@@ -71,7 +86,7 @@ impl GroupService {
 
     /// Lists the groups that this node coordinates.
     pub(super) async fn list_local(&self) -> Result<GroupList, AdminError> {
-        let listings = self.coordinator.list().await.map_err(group_error)?;
+        let listings = self.list_coordinated().await?;
         let groups = listings.into_iter().map(|listing| GroupSummary {
             group: listing.group,
             state: listing.state.name().to_owned(),
@@ -91,16 +106,26 @@ impl GroupService {
         &self,
         request: GroupDescribeRequest,
     ) -> Result<Group, AdminError> {
-        let mut group = match self.remote_coordinator(&request.group)? {
-            Some(node) => self.fanout.forward(node, request).await?,
-            None => self.describe_local(&request.group).await?,
-        };
+        match self.remote_coordinator(&request.group)? {
+            // The coordinator may wait for a leader in turn.
+            Some(node) => self.fanout.call(node, request, 2 * FORWARD_TIMEOUT).await,
+            None => self.describe_local(&request.group).await,
+        }
+    }
+
+    /// Describes a group that this node coordinates. The verdict continues a copy of the sampler's history, so that it
+    /// fits the offsets in the response, and does not depend on how often operators ask.
+    pub(super) async fn describe_local(&self, name: &str) -> Result<Group, AdminError> {
+        // The copy comes first: a sample that is older than the history would look like a rewind.
+        let mut history = self.histories.copy_of(name);
+        let mut group = self.read_local(name).await?;
         self.compute_lag(slice::from_mut(&mut group)).await;
+        group.assess(&mut history, self.histories.now_ms());
         Ok(group)
     }
 
     /// Returns the members and committed offsets of a group that this node coordinates, without its lag.
-    pub(super) async fn describe_local(&self, name: &str) -> Result<Group, AdminError> {
+    pub(super) async fn read_local(&self, name: &str) -> Result<Group, AdminError> {
         let description = self.coordinator.describe(name.to_owned()).await;
         let description = description.map_err(group_error)?;
         let request = FetchRequest {
@@ -123,10 +148,12 @@ impl GroupService {
             ..Group::default()
         };
 
+        let view = self.broker.view();
         if let Some(description) = description {
-            add_uncommitted_partitions(&mut group, &description, &self.broker.view().catalog);
+            add_assignments(&mut group, &description, &view.catalog);
             add_description(&mut group, description);
         }
+        add_topic_details(&mut group, &view.catalog);
         Ok(group)
     }
 
@@ -139,25 +166,37 @@ impl GroupService {
             let group = self.describe(GroupDescribeRequest { group }).await?;
             return Ok(GroupLags {
                 cluster_id: self.broker.view().catalog.cluster_id.to_string(),
-                groups: vec![summarize_lag(&group)],
+                groups: vec![group.summarize()],
                 unreachable_nodes: Vec::new(),
             });
         }
 
         let list = self.list(GroupListRequest {}).await?;
-        let describe = |GroupSummary { group, .. }| self.describe(GroupDescribeRequest { group });
+        let summaries = list
+            .groups
+            .into_iter()
+            .map(|listed: GroupSummary| self.summarize(listed));
         // Limit the concurrency to leave capacity for other requests.
-        let results: Vec<_> = stream::iter(list.groups.into_iter().map(describe))
+        let results: Vec<_> = stream::iter(summaries)
             .buffered(limits::ADMIN_GROUPS_AT_ONCE)
             .collect()
             .await;
 
         Ok(GroupLags {
             cluster_id: list.cluster_id,
-            // An error means that the group or its coordinator has gone away in the meantime.
-            groups: results.iter().flatten().map(summarize_lag).collect(),
+            groups: results.into_iter().flatten().collect(),
             unreachable_nodes: list.unreachable_nodes,
         })
+    }
+
+    /// Returns the row of a listed group, unless it has been deleted in the meantime.
+    async fn summarize(&self, listed: GroupSummary) -> Option<GroupLag> {
+        let group = listed.group.clone();
+        match self.describe(GroupDescribeRequest { group }).await {
+            Ok(group) => Some(group.summarize()),
+            Err(error) if error.code == Code::NotFound => None,
+            Err(error) => Some(GroupLag::unreadable(listed, &error.message)),
+        }
     }
 
     pub(in crate::admin) async fn seek(
@@ -175,7 +214,7 @@ impl GroupService {
 
     pub(super) async fn seek_local(&self, request: &GroupSeekRequest) -> Result<Group, AdminError> {
         let target = parse_target(&request.to)?;
-        let mut group = self.describe_local(&request.group).await?;
+        let mut group = self.read_local(&request.group).await?;
         check_empty(&group)?;
         if !request.topic.is_empty() {
             add_missing_partitions(&mut group, &self.broker.view().catalog, &request.topic)?;
@@ -201,6 +240,7 @@ impl GroupService {
         }
 
         self.compute_lag(slice::from_mut(&mut group)).await;
+        group.assess(&mut History::default(), 0);
         group.dry_run = request.dry_run;
         Ok(group)
     }
@@ -220,7 +260,7 @@ impl GroupService {
         &self,
         request: &GroupDeleteRequest,
     ) -> Result<GroupDeleted, AdminError> {
-        let group = self.describe_local(&request.group).await?;
+        let group = self.read_local(&request.group).await?;
         check_empty(&group)?;
         if !request.dry_run {
             let result = self.coordinator.delete_group(request.group.clone()).await;
@@ -307,11 +347,9 @@ impl GroupService {
                     && let Some(bounds) = bounds.get(&position.0)
                 {
                     set_bounds(offset, bounds);
-                    offset.lag_ms = lag_ms(offset, timestamps.get(&position).copied(), now_ms);
+                    offset.compute_lag(timestamps.get(&position).copied(), now_ms);
                 }
             }
-            group.lag = group.offsets.iter().filter_map(|offset| offset.lag).sum();
-            group.lag_ms = max_lag_ms(&group.offsets);
         }
     }
 
@@ -386,6 +424,7 @@ fn check_empty(group: &Group) -> Result<(), AdminError> {
 fn add_description(group: &mut Group, description: GroupDescription) {
     group.state = description.state.name().to_owned();
     group.group_protocol = description.kind().name().to_owned();
+    group.epoch = description.epochs.map(|epochs| epochs.group);
     group.protocol_type = description.protocol_type;
     group.protocol = description.protocol_name;
 
@@ -401,36 +440,42 @@ fn add_description(group: &mut Group, description: GroupDescription) {
     group.members = members.collect();
 }
 
-/// Adds the assigned partitions in which the group has not committed yet. Without them, a group that hangs before its
-/// first commit would have no lag.
-fn add_uncommitted_partitions(
-    group: &mut Group,
-    description: &GroupDescription,
-    catalog: &Catalog,
-) {
-    let committed: BTreeSet<(&str, u32)> = group
-        .offsets
-        .iter()
-        .map(|offset| (offset.topic.as_str(), offset.partition))
-        .collect();
-
-    let mut uncommitted = Vec::new();
-    for (topic_id, index) in consumed_partitions(description, catalog) {
-        let Some(topic) = catalog.topic_by_id(topic_id) else {
-            continue;
-        };
-        let partition = index.unsigned_abs();
-        if !committed.contains(&(&*topic.name, partition)) {
-            uncommitted.push(GroupOffset {
-                topic: topic.name.to_string(),
-                partition,
-                committed: NO_OFFSET,
-                ..GroupOffset::default()
-            });
+/// Sets the member of each partition, and adds the assigned partitions in which the group has not committed yet.
+/// Without those, a group that hangs before its first commit would have no lag.
+fn add_assignments(group: &mut Group, description: &GroupDescription, catalog: &Catalog) {
+    let mut assigned = consumed_partitions(description, catalog);
+    for offset in &mut group.offsets {
+        if let Some(topic) = catalog.topic(&offset.topic)
+            && let Some(member) = assigned.remove(&(topic.id, offset.partition.cast_signed()))
+        {
+            offset.member = member.map(|index| index as u32);
         }
     }
 
-    group.offsets.extend(uncommitted);
+    for ((topic_id, index), member) in assigned {
+        let Some(topic) = catalog.topic_by_id(topic_id) else {
+            continue;
+        };
+        group.offsets.push(GroupOffset {
+            topic: topic.name.to_string(),
+            partition: index.unsigned_abs(),
+            committed: NO_OFFSET,
+            member: member.map(|index| index as u32),
+            ..GroupOffset::default()
+        });
+    }
+}
+
+/// Adds what the lag engine must know of each topic, drops the partitions that no longer exist, and sorts the rest.
+fn add_topic_details(group: &mut Group, catalog: &Catalog) {
+    group.offsets.retain_mut(|offset| {
+        let Some(topic) = catalog.topic(&offset.topic) else {
+            return false;
+        };
+        offset.topic_id = topic.id.to_string();
+        offset.only_compacted = topic.config("cleanup.policy") == Some("compact");
+        (offset.partition as usize) < topic.partitions.len()
+    });
     group
         .offsets
         .sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
@@ -472,45 +517,12 @@ fn committed_offsets(fetched: FetchedTopic) -> impl Iterator<Item = GroupOffset>
 fn set_bounds(offset: &mut GroupOffset, bounds: &PartitionBounds) {
     offset.start = Some(bounds.start);
     offset.end = Some(bounds.end);
-    let lag = bounds.end - offset.committed.max(bounds.start);
-    offset.lag = Some(u64::try_from(lag).unwrap_or_default());
-    offset.below_start = offset.committed != NO_OFFSET && offset.committed < bounds.start;
-}
+    offset.last_stable_offset = bounds.last_stable_offset;
 
-/// Returns the age of the oldest unconsumed batch. A producer's clock may be ahead of this node's.
-fn lag_ms(offset: &GroupOffset, timestamp_ms: Option<i64>, now_ms: i64) -> Option<u64> {
-    match offset.lag? {
-        0 => Some(0),
-        _ => Some(now_ms.saturating_sub(timestamp_ms?).max(0).unsigned_abs()),
-    }
-}
-
-/// Returns the largest lag in time, unless a partition that is known to lag has none.
-pub(super) fn max_lag_ms(offsets: &[GroupOffset]) -> Option<u64> {
-    let mut known = offsets.iter().filter(|offset| offset.lag.is_some());
-    let first = known.next()?.lag_ms?;
-    known.try_fold(first, |max, offset| Some(max.max(offset.lag_ms?)))
-}
-
-fn summarize_lag(group: &Group) -> GroupLag {
-    let offsets = || group.offsets.iter();
-    let behind = offsets().filter(|offset| offset.lag.is_some_and(|lag| lag > 0));
-    GroupLag {
-        group: group.group.clone(),
-        state: group.state.clone(),
-        members: group.members.len() as u64,
-        lag: group.lag,
-        lag_ms: group.lag_ms,
-        committed: offsets()
-            .map(|offset| offset.committed.max(0).unsigned_abs())
-            .fold(0, u64::saturating_add),
-        unknown: offsets().filter(|offset| offset.lag.is_none()).count() as u64,
-        behind: behind.count() as u64,
-        below_start: offsets().filter(|offset| offset.below_start).count() as u64,
-        beyond_end: offsets()
-            .filter(|offset| offset.end.is_some_and(|end| offset.committed > end))
-            .count() as u64,
-    }
+    let markers = bounds
+        .end
+        .saturating_sub(i64::from(bounds.trailing_markers))..bounds.end;
+    offset.only_markers = Some(markers.contains(&offset.committed.max(bounds.start)));
 }
 
 fn parse_target(text: &str) -> Result<SeekTarget, AdminError> {
@@ -545,37 +557,6 @@ fn resolve_target(offset: &GroupOffset, target: SeekTarget) -> Result<i64, Admin
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn deleted_records_do_not_count_as_lag() {
-        let bounds = PartitionBounds {
-            group_id: 1024,
-            start: 40,
-            end: 100,
-            size_bytes: 0,
-            last_stable_offset: None,
-        };
-
-        let mut offset = GroupOffset {
-            committed: 10,
-            ..GroupOffset::default()
-        };
-        set_bounds(&mut offset, &bounds);
-        assert_eq!((offset.lag, offset.below_start), (Some(60), true));
-
-        offset.committed = NO_OFFSET;
-        set_bounds(&mut offset, &bounds);
-        assert_eq!((offset.lag, offset.below_start), (Some(60), false));
-
-        offset.committed = 120;
-        set_bounds(&mut offset, &bounds);
-        assert_eq!((offset.lag, offset.below_start), (Some(0), false));
-        let lag = summarize_lag(&Group {
-            offsets: vec![offset],
-            ..Group::default()
-        });
-        assert_eq!((lag.behind, lag.below_start, lag.beyond_end), (0, 0, 1));
-    }
 
     #[test]
     fn seek_targets_are_clamped_to_the_log() {

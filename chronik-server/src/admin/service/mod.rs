@@ -9,6 +9,7 @@ mod bucket_snapshots;
 mod cluster;
 mod configs;
 mod groups;
+mod lag_histories;
 mod node;
 mod partitions;
 mod placement;
@@ -202,7 +203,12 @@ impl AdminServices {
             placement: PlacementService::new(fanout.clone(), broker.clone()),
             topics: TopicService::new(fanout.clone(), broker.clone()),
             configs: ConfigService::new(fanout.clone(), broker.clone(), local.clone()),
-            groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
+            groups: GroupService::new(
+                fanout.clone(),
+                broker.clone(),
+                coordinator,
+                metric_limits.max_lag_histories,
+            ),
             transactions: TransactionService::new(fanout.clone(), broker.clone(), transactions),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
             backup: BackupService::new(

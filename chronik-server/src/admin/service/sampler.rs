@@ -1,25 +1,27 @@
 //! Fills the metrics that are labeled with topics, partitions and consumer groups, within the configured limits.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use chronik_admin::v1::{GroupOffset, TopicUsage};
+use chronik_admin::lag::Status;
+use chronik_admin::v1::{GroupLag, TopicUsage};
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::zones::LEADER_ZONES;
 use chronik_core::ids::GroupUid;
+use chronik_core::pool::Tenant;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use super::groups::{GroupService, max_lag_ms};
+use super::groups::GroupService;
 use crate::admin::statistics::{self, Replication};
 use crate::broker::{Broker, View};
 use crate::config::{MetricLimits, PartitionSeries};
 use crate::limits;
 use crate::metadata::FollowerLag;
 use crate::telemetry::metrics::{
-    FollowerLabels, GroupLabels, PartitionLabels, SeriesKind, TopicLabels,
+    FollowerLabels, GroupLabels, GroupStatusLabels, PartitionLabels, SeriesKind, TopicLabels,
 };
 
 /// The `topic` label of the metadata log.
@@ -52,6 +54,15 @@ struct ConsumerLag {
     ms: Option<u64>,
 }
 
+/// The verdict on a consumer group.
+struct GroupStatus {
+    group: Arc<str>,
+    status: Status,
+    is_problem: bool,
+    /// The number of groups before it that have the same tenant and the same status.
+    rank_in_tenant: usize,
+}
+
 /// The lag of the groups that this node coordinates. The default is a failed measurement.
 #[derive(Default)]
 struct Measurement {
@@ -59,6 +70,11 @@ struct Measurement {
     lags: Vec<(GroupLabels, ConsumerLag)>,
     /// How many others the limits leave out.
     omitted: usize,
+    statuses: Vec<GroupStatus>,
+    omitted_statuses: usize,
+    groups_seen: BTreeMap<(Tenant, Status), usize>,
+    /// The groups for whose history there is no room.
+    unwatched: usize,
     is_complete: bool,
 }
 
@@ -86,74 +102,84 @@ impl MetricSampler {
             return std::future::pending().await;
         }
 
-        let metrics = &self.broker.metrics().consumer;
         loop {
             let started = Instant::now();
             let measured = timeout(MAX_MEASUREMENT, self.collect_lags(groups)).await;
             // After a failure the series disappear, because old values would look current.
-            let Measurement {
-                lags,
-                omitted,
-                is_complete,
-            } = measured.unwrap_or_default();
-            metrics.incomplete.set((!is_complete).into());
+            self.publish(measured.unwrap_or_default());
 
-            let records = lags
-                .iter()
-                .map(|(labels, lag)| (labels.clone(), lag.records as f64));
-            metrics.lag_records.replace(records);
-
-            let seconds = lags
-                .into_iter()
-                .filter_map(|(labels, lag)| Some((labels, lag.ms? as f64 / 1e3)));
-            metrics.lag_seconds.replace(seconds);
-            self.report_omitted(SeriesKind::ConsumerLag, omitted);
             let pause = (started.elapsed() * PAUSE_FACTOR).min(MAX_MEASUREMENT);
             sleep(pause.max(self.limits.consumer_lag_interval)).await;
         }
     }
 
+    fn publish(&self, measurement: Measurement) {
+        let metrics = &self.broker.metrics().consumer;
+        metrics.incomplete.set((!measurement.is_complete).into());
+        metrics.unwatched.set_len(measurement.unwatched);
+        self.report_omitted(SeriesKind::ConsumerLag, measurement.omitted);
+        self.report_omitted(SeriesKind::ConsumerStatus, measurement.omitted_statuses);
+
+        let records = measurement
+            .lags
+            .iter()
+            .map(|(labels, lag)| (labels.clone(), lag.records as f64));
+        metrics.lag_records.replace(records);
+
+        let seconds = measurement
+            .lags
+            .into_iter()
+            .filter_map(|(labels, lag)| Some((labels, lag.ms? as f64 / 1e3)));
+        metrics.lag_seconds.replace(seconds);
+
+        let statuses = measurement.statuses.into_iter().map(|judged| {
+            let labels = GroupStatusLabels {
+                group: judged.group,
+                status: judged.status.name(),
+            };
+            (labels, 1.0)
+        });
+        metrics.status.replace(statuses);
+    }
+
     async fn collect_lags(&self, groups: &GroupService) -> Measurement {
         let mut result = Measurement::default();
-        let list = match groups.list_local().await {
-            Ok(list) => list,
+        let listings = match groups.list_coordinated().await {
+            Ok(listings) => listings,
             Err(error) => {
                 debug!(%error, "cannot list the consumer groups; their lag is not reported");
                 return result;
             }
         };
+        let names: BTreeSet<&str> = listings
+            .iter()
+            .map(|listing| listing.group.as_str())
+            .collect();
+        groups.histories().keep_only(&names);
 
         result.is_complete = true;
         let mut failed_leaders = BTreeSet::new();
-        for chunk in list.groups.chunks(limits::ADMIN_GROUPS_AT_ONCE) {
+        for chunk in listings.chunks(limits::ADMIN_GROUPS_AT_ONCE) {
             let mut described = Vec::with_capacity(chunk.len());
-            for summary in chunk {
+            let mut owners = Vec::with_capacity(chunk.len());
+            for listing in chunk {
                 // An error means that the group or its coordinator has gone away in the meantime.
-                described.extend(groups.describe_local(&summary.group).await);
+                if let Ok(group) = groups.read_local(&listing.group).await {
+                    described.push(group);
+                    owners.push(&listing.owner);
+                }
             }
 
             groups
                 .compute_lag_skipping(&mut described, &mut failed_leaders)
                 .await;
-            let view = self.broker.view();
-            for mut group in described {
-                group.offsets.retain(|offset| {
-                    let topic = view.catalog.topic(&offset.topic);
-                    topic.is_some_and(|topic| (offset.partition as usize) < topic.partitions.len())
-                });
-                let name: Arc<str> = group.group.into();
-                for (topic, lag) in lag_by_topic(group.offsets) {
-                    let group = name.clone();
-                    match lag {
-                        None => result.is_complete = false,
-                        Some(_) if group.len() > MAX_GROUP_NAME_BYTES => result.omitted += 1,
-                        Some(lag) => result.lags.push((GroupLabels { group, topic }, lag)),
-                    }
+            for (mut group, owner) in described.into_iter().zip(owners) {
+                if !groups.histories().record(&mut group, owner) {
+                    result.unwatched += 1;
                 }
+                result.add_group(group.summarize(), owner);
             }
-
-            let limit = self.limits.max_consumer_lags;
-            result.omitted += keep_largest(&mut result.lags, limit, |(_, lag)| lag.records);
+            result.apply_limit(self.limits.max_consumer_lags);
         }
 
         result
@@ -294,21 +320,53 @@ impl LedPartition {
     }
 }
 
-/// Sums the lag of a group by topic. A topic has none if that of one partition is unknown: a partial sum would look like
-/// a recovery.
-fn lag_by_topic(mut offsets: Vec<GroupOffset>) -> Vec<(Arc<str>, Option<ConsumerLag>)> {
-    offsets.sort_by(|a, b| a.topic.cmp(&b.topic));
-    let sum = |offsets: &[GroupOffset]| {
-        let mut lags = offsets.iter().map(|offset| offset.lag);
-        let records = lags.try_fold(0, |sum: u64, lag| Some(sum.saturating_add(lag?)))?;
-        let ms = max_lag_ms(offsets);
-        Some(ConsumerLag { records, ms })
-    };
+impl Measurement {
+    fn add_group(&mut self, row: GroupLag, owner: &Tenant) {
+        if row.unknown > 0 {
+            self.is_complete = false;
+        }
+        if row.group.len() > MAX_GROUP_NAME_BYTES {
+            self.omitted += row.topics.len();
+            self.omitted_statuses += 1;
+            return;
+        }
 
-    let topics = offsets.chunk_by(|a, b| a.topic == b.topic);
-    topics
-        .map(|offsets| (offsets[0].topic.as_str().into(), sum(offsets)))
-        .collect()
+        let group: Arc<str> = row.group.as_str().into();
+        let seen = self
+            .groups_seen
+            .entry((owner.clone(), row.status()))
+            .or_default();
+        self.statuses.push(GroupStatus {
+            group: group.clone(),
+            status: row.status(),
+            is_problem: row.is_problem(),
+            rank_in_tenant: *seen,
+        });
+        *seen += 1;
+
+        for topic in row.topics {
+            let Some(records) = topic.lag else { continue };
+            let labels = GroupLabels {
+                group: group.clone(),
+                topic: topic.topic.into(),
+            };
+            let ms = topic.lag_ms;
+            self.lags.push((labels, ConsumerLag { records, ms }));
+        }
+    }
+
+    /// Keeps the largest lags, and the statuses that are problems. Among those the tenants take turns, so that one
+    /// tenant's broken groups cannot silence the alerts of another.
+    fn apply_limit(&mut self, limit: u32) {
+        self.omitted += keep_largest(&mut self.lags, limit, |(_, lag)| lag.records);
+        self.omitted_statuses += keep_largest(&mut self.statuses, limit, |group| {
+            (
+                group.is_problem,
+                Reverse(group.rank_in_tenant),
+                Reverse(group.status),
+            )
+        });
+    }
 }
 
 /// Keeps the `limit` largest items, the earlier one among equals. Returns how many were dropped.
@@ -323,29 +381,37 @@ fn keep_largest<T, K: Ord>(items: &mut Vec<T>, limit: u32, size: impl Fn(&T) -> 
 
 #[cfg(test)]
 mod tests {
+    use chronik_admin::v1::LagVerdict;
+
     use super::*;
 
     #[test]
-    fn an_unknown_part_makes_the_lag_of_a_topic_unknown() {
-        let offsets = [
-            ("known", Some(5), Some(70)),
-            ("no-leader", Some(0), Some(0)),
-            ("no-leader", None, None),
-            ("no-timestamp", Some(0), Some(0)),
-            ("no-timestamp", Some(9), None),
-            ("known", Some(2), Some(30)),
-        ];
+    fn the_broken_groups_of_one_tenant_do_not_crowd_out_the_problem_of_another() {
+        let mut groups = vec![("hostile", Status::DataLost); 50];
+        groups.extend([("idle", Status::Ok), ("shop", Status::Slow)]);
 
-        let offsets = offsets.map(|(topic, lag, lag_ms)| GroupOffset {
-            topic: topic.to_owned(),
-            lag,
-            lag_ms,
-            ..GroupOffset::default()
-        });
-        let lags = lag_by_topic(offsets.into()).into_iter();
-        let lags: Vec<_> = lags
-            .map(|(_, lag)| lag.map(|lag| (lag.records, lag.ms)))
+        let mut measurement = Measurement::default();
+        for (tenant, status) in groups {
+            let verdict = LagVerdict {
+                status: status.name().to_owned(),
+                is_problem: status != Status::Ok,
+                ..LagVerdict::default()
+            };
+            let row = GroupLag {
+                group: tenant.to_owned(),
+                verdict: Some(verdict),
+                ..GroupLag::default()
+            };
+            measurement.add_group(row, &Tenant::named(tenant));
+            measurement.apply_limit(3);
+        }
+
+        let kept: Vec<&str> = measurement
+            .statuses
+            .iter()
+            .map(|judged| &*judged.group)
             .collect();
-        assert_eq!(lags, [Some((7, Some(70))), None, Some((9, None))]);
+        assert_eq!(kept, ["hostile", "shop", "hostile"]);
+        assert_eq!(measurement.omitted_statuses, 49);
     }
 }

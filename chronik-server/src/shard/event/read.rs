@@ -122,6 +122,8 @@ pub struct Description {
     pub bounds: Bounds,
     pub bytes: u64,
     pub leads: bool,
+    /// The number of transaction markers with which the log ends.
+    pub trailing_markers: u32,
 }
 
 /// What a partition knows of a producer.

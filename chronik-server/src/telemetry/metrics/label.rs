@@ -338,6 +338,8 @@ labels! {
         Partition = "partition",
         /// One set per consumer group and topic.
         ConsumerLag = "consumer_lag",
+        /// One per consumer group.
+        ConsumerStatus = "consumer_status",
     }
 
     /// What a segment file is.

@@ -52,6 +52,8 @@ label_sets! {
     FollowerLabels { topic: Arc<str>, partition: usize, follower: u64 }
     /// A consumer group and one of its topics.
     GroupLabels { group: Arc<str>, topic: Arc<str> }
+    /// A consumer group and the verdict on its lag.
+    GroupStatusLabels { group: Arc<str>, status: &'static str }
 }
 
 impl<L, const IS_COUNTER: bool> Sampled<L, IS_COUNTER> {

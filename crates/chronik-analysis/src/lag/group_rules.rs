@@ -69,12 +69,17 @@ fn excuse_busy_members(partitions: &mut [Judged<'_>]) {
             continue;
         };
         let load = members.entry(member).or_default();
-        load.rates.include(partition.history.sampled_rates().unwrap_or_default());
+        load.rates
+            .include(partition.history.sampled_rates().unwrap_or_default());
         load.works_off_backlog |= partition.is_advancing() && !partition.history.is_keeping_up();
     }
 
     for partition in partitions {
-        let Some(load) = partition.sample.member.and_then(|member| members.get(&member)) else {
+        let Some(load) = partition
+            .sample
+            .member
+            .and_then(|member| members.get(&member))
+        else {
             continue;
         };
         let is_overdue = matches!(partition.reason, Reason::Stalled | Reason::NeverCommits);
@@ -110,7 +115,8 @@ fn judge_membership(history: &History) -> Option<Verdict> {
     };
     if let Some(churn_ms) = history.churn_ms() {
         let time = format_duration(churn_ms);
-        verdict.message = format!("its members have changed {CHURN_CHANGES} times in the last {time}");
+        verdict.message =
+            format!("its members have changed {CHURN_CHANGES} times in the last {time}");
         return Some(verdict);
     }
 
@@ -120,15 +126,31 @@ fn judge_membership(history: &History) -> Option<Verdict> {
         verdict.is_problem = false;
         verdict.message = "a rebalance is in progress".to_owned();
     } else {
-        verdict.message = format!("it has not been stable for {}", format_duration(rebalancing_ms));
+        verdict.message = format!(
+            "it has not been stable for {}",
+            format_duration(rebalancing_ms)
+        );
     }
     Some(verdict)
 }
 
 /// Gives the group the status of its worst partition. A warning about one partition never hides a problem in another.
-fn judge_partitions(sample: &Sample<'_>, partitions: &[Judged<'_>], rates: Option<Rates>) -> Verdict {
-    let mut ranked: Vec<&Judged<'_>> = partitions.iter().filter(|partition| partition.reason.status() != Status::Ok).collect();
-    ranked.sort_by_key(|partition| (!partition.reason.is_problem(), partition.reason.status(), Reverse(partition.lag)));
+fn judge_partitions(
+    sample: &Sample<'_>,
+    partitions: &[Judged<'_>],
+    rates: Option<Rates>,
+) -> Verdict {
+    let mut ranked: Vec<&Judged<'_>> = partitions
+        .iter()
+        .filter(|partition| partition.reason.status() != Status::Ok)
+        .collect();
+    ranked.sort_by_key(|partition| {
+        (
+            !partition.reason.is_problem(),
+            partition.reason.status(),
+            Reverse(partition.lag),
+        )
+    });
     let Some((worst, others)) = ranked.split_first() else {
         return judge_healthy(sample, partitions, rates);
     };
@@ -141,7 +163,11 @@ fn judge_partitions(sample: &Sample<'_>, partitions: &[Judged<'_>], rates: Optio
         blames_transaction: matches!(worst.reason, Reason::OpenTransaction { .. }),
         ..Verdict::default()
     };
-    if let Some(member) = worst.sample.member.and_then(|index| sample.members.get(index)) {
+    if let Some(member) = worst
+        .sample
+        .member
+        .and_then(|index| sample.members.get(index))
+    {
         verdict.member = Some((*member).to_owned());
     }
     if verdict.status == Status::Stopped && sample.members.is_empty() {
@@ -150,13 +176,17 @@ fn judge_partitions(sample: &Sample<'_>, partitions: &[Judged<'_>], rates: Optio
         return verdict;
     }
 
-    let mut affected = others.iter().filter(|partition| partition.reason.status() != Status::Watching);
+    let mut affected = others
+        .iter()
+        .filter(|partition| partition.reason.status() != Status::Watching);
     for partition in affected.by_ref().take(MAX_EVIDENCE) {
         verdict.evidence.push(describe_partition(partition));
     }
     let omitted = affected.count() as u64;
     if omitted > 0 {
-        verdict.evidence.push(format!("and {}", format_count(omitted, "more partition")));
+        verdict
+            .evidence
+            .push(format!("and {}", format_count(omitted, "more partition")));
     }
 
     if worst.reason.blames_consumer()
@@ -184,7 +214,10 @@ fn judge_healthy(sample: &Sample<'_>, partitions: &[Judged<'_>], rates: Option<R
         "it consumes no partitions".to_owned()
     } else if lag == 0 {
         "caught up".to_owned()
-    } else if !partitions.iter().any(|partition| partition.reason == Reason::CatchingUp) {
+    } else if !partitions
+        .iter()
+        .any(|partition| partition.reason == Reason::CatchingUp)
+    {
         "keeping up".to_owned()
     } else if gain > 0.0 {
         let eta_ms = (lag as f64 * 1000.0 / gain) as u64;
@@ -198,8 +231,9 @@ fn judge_healthy(sample: &Sample<'_>, partitions: &[Judged<'_>], rates: Option<R
 
 /// Says how the stalled and slow partitions differ from the others, if they do.
 fn find_skew(partitions: &[Judged<'_>], worst: &Judged<'_>) -> Option<&'static str> {
-    let (behind, others): (Vec<&Judged<'_>>, Vec<&Judged<'_>>) =
-        partitions.iter().partition(|partition| partition.reason.blames_consumer());
+    let (behind, others): (Vec<&Judged<'_>>, Vec<&Judged<'_>>) = partitions
+        .iter()
+        .partition(|partition| partition.reason.blames_consumer());
 
     // When a whole group hangs, its partitions reach the limit one after the other. That is no skew, so the others
     // must be seen to do well.
@@ -218,8 +252,14 @@ fn find_skew(partitions: &[Judged<'_>], worst: &Judged<'_>) -> Option<&'static s
     }
 
     let member = worst.sample.member?;
-    let is_one_member = behind.iter().all(|partition| partition.sample.member == Some(member));
-    if is_one_member && healthy.iter().any(|partition| partition.sample.member != Some(member)) {
+    let is_one_member = behind
+        .iter()
+        .all(|partition| partition.sample.member == Some(member));
+    if is_one_member
+        && healthy
+            .iter()
+            .any(|partition| partition.sample.member != Some(member))
+    {
         return Some("only one member is behind");
     }
     None
@@ -229,7 +269,10 @@ fn find_skew(partitions: &[Judged<'_>], worst: &Judged<'_>) -> Option<&'static s
 fn median_inflows<'a>(partitions: &[Judged<'a>]) -> BTreeMap<&'a str, f64> {
     let mut by_topic: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     for partition in partitions {
-        by_topic.entry(partition.sample.topic).or_default().push(inflow_of(partition));
+        by_topic
+            .entry(partition.sample.topic)
+            .or_default()
+            .push(inflow_of(partition));
     }
 
     let mut medians = BTreeMap::new();
@@ -241,9 +284,15 @@ fn median_inflows<'a>(partitions: &[Judged<'a>]) -> BTreeMap<&'a str, f64> {
 }
 
 fn inflow_of(partition: &Judged<'_>) -> f64 {
-    partition.history.sampled_rates().map_or(0.0, |rates| rates.produced)
+    partition
+        .history
+        .sampled_rates()
+        .map_or(0.0, |rates| rates.produced)
 }
 
 fn total_lag(partitions: &[Judged<'_>]) -> u64 {
-    partitions.iter().map(|partition| partition.lag).fold(0, u64::saturating_add)
+    partitions
+        .iter()
+        .map(|partition| partition.lag)
+        .fold(0, u64::saturating_add)
 }

@@ -55,7 +55,10 @@ impl History {
 
         // If samples are missing, the cluster may have been down. That time is not held against the consumers.
         let interval_ms = sample.at_ms - self.last_sample_ms;
-        let expected_ms = self.last_interval_ms.saturating_mul(2).max(USUAL_INTERVAL_MS);
+        let expected_ms = self
+            .last_interval_ms
+            .saturating_mul(2)
+            .max(USUAL_INTERVAL_MS);
         let counted_ms = interval_ms.min(expected_ms);
         self.last_sample_ms = sample.at_ms;
         self.last_interval_ms = interval_ms;
@@ -82,7 +85,9 @@ impl History {
 
         // The sum does not depend on the order of the members. When the last one leaves, there is no rebalance.
         let members_hash = sample.members.iter().map(hash).fold(0, u64::wrapping_add);
-        let has_changed = self.members_hash.is_some_and(|before| before != members_hash);
+        let has_changed = self
+            .members_hash
+            .is_some_and(|before| before != members_hash);
         if has_changed && !sample.members.is_empty() {
             push_bounded(&mut self.member_changes_ms, sample.at_ms, CHURN_CHANGES);
         }
@@ -105,7 +110,9 @@ impl History {
             let step = Step {
                 at_ms: sample.at_ms,
                 counted_ms: if sample.is_rebalancing { 0 } else { counted_ms },
-                owner: partition.member.and_then(|index| owners.get(index).copied()),
+                owner: partition
+                    .member
+                    .and_then(|index| owners.get(index).copied()),
             };
 
             if history.record(partition, step) {
@@ -124,7 +131,9 @@ impl History {
     }
 
     fn find_index(&self, key: u64) -> Option<usize> {
-        self.partitions.binary_search_by_key(&key, |(key, _)| *key).ok()
+        self.partitions
+            .binary_search_by_key(&key, |(key, _)| *key)
+            .ok()
     }
 
     pub(super) fn partition(&self, partition: &PartitionSample<'_>) -> Option<&PartitionHistory> {
@@ -133,7 +142,8 @@ impl History {
     }
 
     pub(super) fn observed_ms(&self) -> u64 {
-        self.first_sample_ms.map_or(0, |first_ms| self.last_sample_ms - first_ms)
+        self.first_sample_ms
+            .map_or(0, |first_ms| self.last_sample_ms - first_ms)
     }
 
     pub(super) fn rebalancing_ms(&self) -> Option<u64> {
@@ -156,13 +166,19 @@ impl History {
     /// Returns for how long records may wait in a partition. Its member may commit less often than the others.
     pub(super) fn stall_limit_ms(&self, partition: &PartitionHistory) -> u64 {
         let of_group = self.stall_limits_ms.iter().copied().max();
-        of_group.max(partition.stall_limit_ms()).unwrap_or(UNKNOWN_PERIOD_LIMIT_MS)
+        of_group
+            .max(partition.stall_limit_ms())
+            .unwrap_or(UNKNOWN_PERIOD_LIMIT_MS)
     }
 
     /// Returns the memory that this history takes.
     pub fn size_bytes(&self) -> usize {
         let times = self.member_changes_ms.capacity() + self.stall_limits_ms.capacity();
-        let points: usize = self.partitions.iter().map(|(_, history)| history.heap_bytes()).sum();
+        let points: usize = self
+            .partitions
+            .iter()
+            .map(|(_, history)| history.heap_bytes())
+            .sum();
         size_of::<History>()
             + times * size_of::<u64>()
             + self.partitions.capacity() * size_of::<(u64, PartitionHistory)>()

@@ -96,7 +96,9 @@ impl Point {
 
     /// Returns the lag that sampling alone explains: what arrives in two intervals at the rate since `earlier`.
     pub(super) fn tolerance(&self, earlier: &Point, interval_ms: u64) -> f64 {
-        let per_second = self.rates_since(earlier).map_or(0.0, |rates| rates.produced);
+        let per_second = self
+            .rates_since(earlier)
+            .map_or(0.0, |rates| rates.produced);
         (2.0 * per_second * interval_ms as f64 / 1000.0).max(MIN_TOLERANCE_RECORDS)
     }
 }
@@ -164,7 +166,11 @@ impl PartitionHistory {
         self.stall_limit_ms = match self.commits.back() {
             Some(before) => {
                 let at_most_ms = (commit.at_ms - before.at_ms).saturating_mul(STALL_PERIODS);
-                Some(at_most_ms.clamp(MIN_STALL_LIMIT_MS, UNKNOWN_PERIOD_LIMIT_MS).max(at_least_ms))
+                Some(
+                    at_most_ms
+                        .clamp(MIN_STALL_LIMIT_MS, UNKNOWN_PERIOD_LIMIT_MS)
+                        .max(at_least_ms),
+                )
             }
             None if at_least_ms > UNKNOWN_PERIOD_LIMIT_MS => Some(at_least_ms),
             None => None,
@@ -172,7 +178,9 @@ impl PartitionHistory {
     }
 
     fn add_commit(&mut self, commit: Point) {
-        while self.commits.len() >= MIN_COMMITS_KEPT && commit.at_ms - self.commits[0].at_ms > COMMIT_WINDOW_MS {
+        while self.commits.len() >= MIN_COMMITS_KEPT
+            && commit.at_ms - self.commits[0].at_ms > COMMIT_WINDOW_MS
+        {
             self.commits.pop_front();
         }
 
@@ -204,7 +212,11 @@ impl PartitionHistory {
         }
         if start > self.start {
             let at_ms = point.at_ms;
-            push_bounded(&mut self.start_moves, StartMove { at_ms, start }, START_MOVES_KEPT);
+            push_bounded(
+                &mut self.start_moves,
+                StartMove { at_ms, start },
+                START_MOVES_KEPT,
+            );
             self.start = start;
         }
     }
@@ -246,7 +258,10 @@ impl PartitionHistory {
         if self.latest?.at_ms - last.at_ms > max_age_ms {
             return None;
         }
-        let base = self.commits.iter().rfind(|commit| last.at_ms - commit.at_ms >= RATE_WINDOW_MS);
+        let base = self
+            .commits
+            .iter()
+            .rfind(|commit| last.at_ms - commit.at_ms >= RATE_WINDOW_MS);
         last.rates_since(base.unwrap_or(&self.commits[0]))
     }
 
@@ -271,9 +286,17 @@ impl PartitionHistory {
             return Some(0);
         }
 
-        let points = self.commits.iter().chain([&self.rate_base, &self.next_rate_base, &latest]);
-        let before = points.clone().filter(|point| point.end <= latest.position).max_by_key(|point| point.at_ms);
-        let after = points.filter(|point| point.end > latest.position).min_by_key(|point| point.at_ms)?;
+        let points = self
+            .commits
+            .iter()
+            .chain([&self.rate_base, &self.next_rate_base, &latest]);
+        let before = points
+            .clone()
+            .filter(|point| point.end <= latest.position)
+            .max_by_key(|point| point.at_ms);
+        let after = points
+            .filter(|point| point.end > latest.position)
+            .min_by_key(|point| point.at_ms)?;
         let rates = match before {
             Some(before) => after.rates_since(before)?,
             None => latest.rates_since(after)?,
@@ -288,7 +311,8 @@ impl PartitionHistory {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.commits.capacity() * size_of::<Point>() + self.start_moves.capacity() * size_of::<StartMove>()
+        self.commits.capacity() * size_of::<Point>()
+            + self.start_moves.capacity() * size_of::<StartMove>()
     }
 }
 

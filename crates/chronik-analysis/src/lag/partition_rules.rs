@@ -17,14 +17,20 @@ const AT_RISK_WITHIN_SECONDS: f64 = 3600.0;
 /// Why a partition has its status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
-    Deleted { records: u64 },
-    DeletedSoon { within_ms: u64 },
+    Deleted {
+        records: u64,
+    },
+    DeletedSoon {
+        within_ms: u64,
+    },
     BeyondEnd,
     NoConsumer,
     NoCommitYet,
     NeverCommits,
     Stalled,
-    OpenTransaction { first_offset: u64 },
+    OpenTransaction {
+        first_offset: u64,
+    },
     Growing,
     /// Its member is busy with other partitions, and reads less than they all receive.
     Starved,
@@ -79,7 +85,9 @@ impl<'a> Judged<'a> {
         history: &'a PartitionHistory,
     ) -> Judged<'a> {
         let stall_limit_ms = group_history.stall_limit_ms(history);
-        let has_left = group.members.is_empty() && group.uses_membership && !group_history.commits_without_members();
+        let has_left = group.members.is_empty()
+            && group.uses_membership
+            && !group_history.commits_without_members();
         let mut reason = judge_progress(sample, history, stall_limit_ms, has_left);
 
         // During a rebalance a partition has no owner, but its consumers have not stopped.
@@ -87,12 +95,17 @@ impl<'a> Judged<'a> {
             reason = Reason::NoConsumer;
         }
 
-        let mut rates = history.committed_rates(stall_limit_ms).or_else(|| history.sampled_rates());
+        let mut rates = history
+            .committed_rates(stall_limit_ms)
+            .or_else(|| history.sampled_rates());
         if reason == Reason::NoLeader {
             rates = None;
         }
         if let Some(rates) = &mut rates
-            && matches!(reason.status(), Status::Stopped | Status::NoCommits | Status::Stalled)
+            && matches!(
+                reason.status(),
+                Status::Stopped | Status::NoCommits | Status::Stalled
+            )
         {
             rates.consumed = 0.0;
         }
@@ -140,7 +153,8 @@ impl<'a> Judged<'a> {
 
     /// Whether the consumer has committed here lately, and is not on its way to a stall.
     pub(super) fn is_advancing(&self) -> bool {
-        self.history.waited_ms() < self.stall_limit_ms / 2 && self.rates.is_some_and(|rates| rates.consumed > 0.0)
+        self.history.waited_ms() < self.stall_limit_ms / 2
+            && self.rates.is_some_and(|rates| rates.consumed > 0.0)
     }
 }
 
@@ -202,12 +216,20 @@ fn judge_trend(history: &PartitionHistory) -> Reason {
 
     let (earlier, later) = commits.split_at(commits.len() / 2);
     let middle = &later[0];
-    let interval_ms = later.iter().map(|commit| commit.interval_ms).max().unwrap_or(0);
+    let interval_ms = later
+        .iter()
+        .map(|commit| commit.interval_ms)
+        .max()
+        .unwrap_or(0);
     let tolerance = last.tolerance(middle, interval_ms);
 
     let recent = &commits[commits.len() - TREND_COMMITS..];
     let is_falling = recent.is_sorted_by(|before, after| before.lag() > after.lag());
-    let peak = if is_falling { recent[0].lag().max(middle.lag()) } else { middle.lag() };
+    let peak = if is_falling {
+        recent[0].lag().max(middle.lag())
+    } else {
+        middle.lag()
+    };
     if peak.saturating_sub(last.lag()) as f64 > tolerance {
         return Reason::CatchingUp;
     }

@@ -90,7 +90,10 @@ impl Status {
 
     /// A name that this version does not know is `Watching`, never `Ok`.
     pub fn from_name(name: &str) -> Status {
-        Status::ALL.into_iter().find(|status| status.name() == name).unwrap_or(Status::Watching)
+        Status::ALL
+            .into_iter()
+            .find(|status| status.name() == name)
+            .unwrap_or(Status::Watching)
     }
 }
 

@@ -15,15 +15,21 @@ pub(super) fn describe_partition(partition: &Judged<'_>) -> String {
         }
         Reason::DeletedSoon { within_ms } => {
             let time = format_duration(within_ms);
-            format!("{name} lags by {lag}, and retention reaches the committed offset in about {time}")
+            format!(
+                "{name} lags by {lag}, and retention reaches the committed offset in about {time}"
+            )
         }
         Reason::BeyondEnd => format!(
             "committed offset {committed} is beyond the end of {name}, so new records may be skipped"
         ),
         Reason::NoConsumer => format!("{name} lags by {lag}, and is assigned to no member"),
         Reason::NoCommitYet => format!("{name} has no commit yet, and lags by at most {lag}"),
-        Reason::NeverCommits => format!("{name} has no commit, although new records have waited for {waited}"),
-        Reason::Stalled => format!("{name} has been at offset {committed} for {waited}, and lags by {lag}"),
+        Reason::NeverCommits => {
+            format!("{name} has no commit, although new records have waited for {waited}")
+        }
+        Reason::Stalled => {
+            format!("{name} has been at offset {committed} for {waited}, and lags by {lag}")
+        }
         Reason::OpenTransaction { first_offset } => format!(
             "{name} has waited for {waited} for the open transaction at offset {first_offset}"
         ),
@@ -31,20 +37,32 @@ pub(super) fn describe_partition(partition: &Judged<'_>) -> String {
             let rates = partition.rates.unwrap_or_default();
             let produced = format_rate(rates.produced);
             let consumed = format_rate(rates.consumed);
-            format!("{name} receives {produced} records/s, is consumed at {consumed}/s, and lags by {lag}")
+            format!(
+                "{name} receives {produced} records/s, is consumed at {consumed}/s, and lags by {lag}"
+            )
         }
         Reason::Starved => format!(
             "{name} lags by {lag}, and has waited for {waited} for a member that is behind in its other partitions"
         ),
         Reason::NoLeader => format!("the end offset of {name} is unknown"),
-        Reason::MaybeMarker => format!("{name} lags by one offset, which may be a transaction marker"),
-        Reason::TooFewCommits => format!("{name} lags by {lag}, and has had too few commits to show a trend"),
-        Reason::CatchingUp | Reason::KeepingUp | Reason::CaughtUp => format!("{name} lags by {lag}"),
+        Reason::MaybeMarker => {
+            format!("{name} lags by one offset, which may be a transaction marker")
+        }
+        Reason::TooFewCommits => {
+            format!("{name} lags by {lag}, and has had too few commits to show a trend")
+        }
+        Reason::CatchingUp | Reason::KeepingUp | Reason::CaughtUp => {
+            format!("{name} lags by {lag}")
+        }
     }
 }
 
 pub(super) fn format_count(count: u64, noun: &str) -> String {
-    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+    if count == 1 {
+        format!("1 {noun}")
+    } else {
+        format!("{count} {noun}s")
+    }
 }
 
 pub(super) fn format_duration(ms: u64) -> String {
@@ -57,5 +75,9 @@ pub(super) fn format_duration(ms: u64) -> String {
 }
 
 fn format_rate(per_second: f64) -> String {
-    if per_second < 10.0 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
+    if per_second < 10.0 {
+        format!("{per_second:.1}")
+    } else {
+        format!("{per_second:.0}")
+    }
 }

@@ -14,11 +14,19 @@ type Pattern = (&'static str, fn(&mut Flow));
 const HEALTHY: [Pattern; 9] = [
     ("a steady inflow", |_| {}),
     ("a trickle", |flow| flow.inflow = |_| 1.0 / 47.0),
-    ("a record every few minutes", |flow| flow.inflow = |_| 1.0 / 200.0),
+    ("a record every few minutes", |flow| {
+        flow.inflow = |_| 1.0 / 200.0
+    }),
     ("no inflow", |flow| flow.inflow = |_| 0.0),
-    ("bursts", |flow| flow.inflow = |second| if second % 70 < 2 { 10_000.0 } else { 0.0 }),
-    ("rare bursts", |flow| flow.inflow = |second| if second % 600 == 300 { 100_000.0 } else { 10.0 }),
-    ("a rising inflow", |flow| flow.inflow = |second| if second < 400 { 5.0 } else { 900.0 }),
+    ("bursts", |flow| {
+        flow.inflow = |second| if second % 70 < 2 { 10_000.0 } else { 0.0 }
+    }),
+    ("rare bursts", |flow| {
+        flow.inflow = |second| if second % 600 == 300 { 100_000.0 } else { 10.0 }
+    }),
+    ("a rising inflow", |flow| {
+        flow.inflow = |second| if second < 400 { 5.0 } else { 900.0 }
+    }),
     ("a backlog that shrinks", |flow| flow.end = 500_000.0),
     ("a short retention", |flow| flow.retention = 10_000),
 ];
@@ -34,7 +42,8 @@ fn healthy_patterns_raise_no_alarm() {
                     world.set_all(pattern);
                     world.set_all(|flow| flow.commit_period_ms = commit_period_ms);
 
-                    let case = format!("{name}, commits {commit_period_ms}, polls {poll_ms}, seed {seed}");
+                    let case =
+                        format!("{name}, commits {commit_period_ms}, polls {poll_ms}, seed {seed}");
                     world.assert_no_alarm(1200, &case);
                     assert_eq!(world.poll().status, Status::Ok, "{case}");
                 }
@@ -59,17 +68,26 @@ const FAULTS: &[Fault] = &[
     Fault {
         name: "all members hang",
         inject: |world| world.set_all(|flow| flow.capacity = 0.0),
-        quiet: 24, within: 45, status: Status::Stalled, message: "has been at offset",
+        quiet: 24,
+        within: 45,
+        status: Status::Stalled,
+        message: "has been at offset",
     },
     Fault {
         name: "a tenth of the inflow is consumed",
         inject: |world| world.set_all(|flow| flow.capacity = 10.0),
-        quiet: 15, within: 160, status: Status::Slow, message: "receives 100 records/s",
+        quiet: 15,
+        within: 160,
+        status: Status::Slow,
+        message: "receives 100 records/s",
     },
     Fault {
         name: "80 % of the inflow is consumed",
         inject: |world| world.set_all(|flow| flow.capacity = 80.0),
-        quiet: 15, within: 220, status: Status::Slow, message: "receives 100 records/s",
+        quiet: 15,
+        within: 220,
+        status: Status::Slow,
+        message: "receives 100 records/s",
     },
     Fault {
         name: "one member hangs",
@@ -77,12 +95,18 @@ const FAULTS: &[Fault] = &[
             world.flows[2].capacity = 0.0;
             world.flows[3].capacity = 0.0;
         },
-        quiet: 24, within: 45, status: Status::Skewed, message: "only one member is behind: orders/2",
+        quiet: 24,
+        within: 45,
+        status: Status::Skewed,
+        message: "only one member is behind: orders/2",
     },
     Fault {
         name: "one partition is hot",
         inject: |world| world.flows[1].inflow = |_| 2000.0,
-        quiet: 15, within: 180, status: Status::Skewed, message: "median inflow or more are behind: orders/1",
+        quiet: 15,
+        within: 180,
+        status: Status::Skewed,
+        message: "median inflow or more are behind: orders/1",
     },
     Fault {
         name: "the members leave",
@@ -90,7 +114,10 @@ const FAULTS: &[Fault] = &[
             world.set_all(|flow| flow.capacity = 0.0);
             world.remove_members();
         },
-        quiet: 0, within: 1, status: Status::Stopped, message: "no active members",
+        quiet: 0,
+        within: 1,
+        status: Status::Stopped,
+        message: "no active members",
     },
     Fault {
         name: "a rebalance does not end",
@@ -98,12 +125,18 @@ const FAULTS: &[Fault] = &[
             world.set_all(|flow| flow.capacity = 0.0);
             world.group.is_rebalancing = true;
         },
-        quiet: 59, within: 70, status: Status::Rebalancing, message: "has not been stable",
+        quiet: 59,
+        within: 70,
+        status: Status::Rebalancing,
+        message: "has not been stable",
     },
     Fault {
         name: "a transaction stays open",
         inject: |world| world.flows[3].last_stable = Some(12_000),
-        quiet: 24, within: 50, status: Status::Stalled, message: "open transaction at offset 12000",
+        quiet: 24,
+        within: 50,
+        status: Status::Stalled,
+        message: "open transaction at offset 12000",
     },
     Fault {
         name: "retention approaches a hung group",
@@ -113,7 +146,10 @@ const FAULTS: &[Fault] = &[
             world.flows[0].inflow = |_| 10.0;
             world.flows[0].retention = 112_000;
         },
-        quiet: 24, within: 70, status: Status::AtRisk, message: "retention reaches the committed offset",
+        quiet: 24,
+        within: 70,
+        status: Status::AtRisk,
+        message: "retention reaches the committed offset",
     },
     Fault {
         name: "retention passes a hung group",
@@ -121,7 +157,10 @@ const FAULTS: &[Fault] = &[
             world.set_all(|flow| flow.capacity = 0.0);
             world.flows[1].retention = 1000;
         },
-        quiet: 24, within: 31, status: Status::DataLost, message: "orders/1 has lost",
+        quiet: 24,
+        within: 31,
+        status: Status::DataLost,
+        message: "orders/1 has lost",
     },
     Fault {
         name: "compaction passes a hung group",
@@ -130,12 +169,18 @@ const FAULTS: &[Fault] = &[
             world.flows[1].retention = 1000;
             world.flows[1].sample.only_compacted = true;
         },
-        quiet: 24, within: 45, status: Status::Stalled, message: "has been at offset",
+        quiet: 24,
+        within: 45,
+        status: Status::Stalled,
+        message: "has been at offset",
     },
     Fault {
         name: "a leader is lost",
         inject: |world| world.flows[2].has_leader = false,
-        quiet: 0, within: 0, status: Status::Watching, message: "orders/2 is unknown",
+        quiet: 0,
+        within: 0,
+        status: Status::Watching,
+        message: "orders/2 is unknown",
     },
 ];
 
@@ -154,7 +199,10 @@ fn each_fault_gets_its_verdict_and_keeps_it() {
                 world.run(fault.within - fault.quiet);
                 for verdict in world.run(600) {
                     assert_eq!(verdict.status, fault.status, "{case}: {verdict:?}");
-                    assert!(verdict.message.contains(fault.message), "{case}: {verdict:?}");
+                    assert!(
+                        verdict.message.contains(fault.message),
+                        "{case}: {verdict:?}"
+                    );
                 }
             }
         }
@@ -168,7 +216,10 @@ fn a_group_that_was_slow_before_the_first_sample_is_never_ok() {
         world.set_all(|flow| flow.end = 5000.0);
         world.set_all(|flow| flow.capacity = capacity);
         for verdict in world.run(within) {
-            assert!(matches!(verdict.status, Status::Watching | Status::Slow), "{verdict:?}");
+            assert!(
+                matches!(verdict.status, Status::Watching | Status::Slow),
+                "{verdict:?}"
+            );
         }
         assert_eq!(world.poll().status, Status::Slow);
     }
@@ -215,7 +266,10 @@ fn a_missing_commit_is_a_problem_once_new_records_have_waited() {
 
     for (seconds, is_problem) in [(0, false), (385, false), (10, true)] {
         let verdict = world.verdict_after(seconds);
-        assert_eq!((verdict.status, verdict.is_problem), (Status::NoCommits, is_problem));
+        assert_eq!(
+            (verdict.status, verdict.is_problem),
+            (Status::NoCommits, is_problem)
+        );
     }
 }
 
@@ -249,7 +303,10 @@ fn a_group_without_members_is_alive_while_it_commits() {
 
     world.set_all(|flow| flow.capacity = 0.0);
     let verdict = world.verdict_after(200);
-    assert_eq!((verdict.status, verdict.is_problem), (Status::Stopped, false));
+    assert_eq!(
+        (verdict.status, verdict.is_problem),
+        (Status::Stopped, false)
+    );
 }
 
 #[test]
@@ -277,7 +334,10 @@ fn a_member_that_takes_its_partitions_in_turns_is_judged_by_its_total() {
             world.set_all(|flow| flow.capacity = 0.0);
             world.flows[turn % 4].capacity = capacity;
             for verdict in world.run(50) {
-                assert!([expected, Status::Watching].contains(&verdict.status), "{verdict:?}");
+                assert!(
+                    [expected, Status::Watching].contains(&verdict.status),
+                    "{verdict:?}"
+                );
             }
         }
         assert_eq!(world.poll().status, expected);
@@ -286,7 +346,11 @@ fn a_member_that_takes_its_partitions_in_turns_is_judged_by_its_total() {
 
 #[test]
 fn a_marker_at_the_end_is_not_lag() {
-    for (only_markers, expected) in [(Some(true), Status::Ok), (None, Status::Watching), (Some(false), Status::Stalled)] {
+    for (only_markers, expected) in [
+        (Some(true), Status::Ok),
+        (None, Status::Watching),
+        (Some(false), Status::Stalled),
+    ] {
         let mut world = World::new(0);
         world.set_all(|flow| {
             flow.inflow = |_| 0.0;
@@ -342,12 +406,14 @@ fn a_rewind_a_new_topic_or_a_new_coordinator_starts_the_history_again() {
 #[test]
 fn a_history_stays_within_its_size() {
     let mut world = World::new(0);
-    world.flows = (0..40).map(|partition| {
-        let mut flow = world.flows[0].clone();
-        flow.sample.partition = partition;
-        flow.retention = 1000;
-        flow
-    }).collect();
+    world.flows = (0..40)
+        .map(|partition| {
+            let mut flow = world.flows[0].clone();
+            flow.sample.partition = partition;
+            flow.retention = 1000;
+            flow
+        })
+        .collect();
     world.run(1000);
     assert!(world.history.size_bytes() <= 40 * History::BYTES_PER_PARTITION);
 
@@ -361,7 +427,9 @@ fn a_history_stays_within_its_size() {
 fn arbitrary_samples_cause_no_panic() {
     let mut state = 1_u64;
     let mut pick = move || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         [0, 1, 2, 1000, 100_000, u64::MAX / 2, u64::MAX][(state >> 33) as usize % 7]
     };
 
@@ -378,7 +446,11 @@ fn arbitrary_samples_cause_no_panic() {
                 partition: pick() as u32 % 3,
                 member: Some(pick() as usize),
                 committed: pick().checked_sub(1),
-                log: Some(LogBounds { start: pick(), end: pick(), last_stable: Some(pick()) }),
+                log: Some(LogBounds {
+                    start: pick(),
+                    end: pick(),
+                    last_stable: Some(pick()),
+                }),
                 ..PartitionSample::default()
             });
         }

@@ -88,7 +88,10 @@ impl World {
             }
 
             if self.group.at_ms >= self.next_poll_ms {
-                self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                self.random = self
+                    .random
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1);
                 let jitter_ms = (self.random >> 33) % (self.poll_ms / 5);
                 self.next_poll_ms = self.group.at_ms + self.poll_ms + jitter_ms;
                 verdicts.push(self.poll());
@@ -120,7 +123,9 @@ impl Flow {
     fn advance(&mut self, now_ms: u64) {
         let seconds = TICK_MS as f64 / 1000.0;
         self.end += (self.inflow)(now_ms / 1000) * seconds;
-        let readable = self.last_stable.map_or(self.end.floor(), |offset| offset as f64);
+        let readable = self
+            .last_stable
+            .map_or(self.end.floor(), |offset| offset as f64);
         self.position = (self.position + self.capacity * seconds).min(readable);
 
         // Members do not commit at the same moment.
@@ -129,7 +134,9 @@ impl Flow {
             self.sample.committed = Some(self.position as u64);
         }
         if now_ms.is_multiple_of(30_000) {
-            self.start = self.start.max((self.end as u64).saturating_sub(self.retention));
+            self.start = self
+                .start
+                .max((self.end as u64).saturating_sub(self.retention));
         }
     }
 

@@ -34,6 +34,7 @@ pub(super) fn list(groups: &Groups, context: &mut Context<'_>, ticket: Ticket) {
             protocol_type: group.protocol_type.clone().unwrap_or_default(),
             state,
             kind,
+            owner: group.owner.clone(),
         }
     });
     let reply = Reply::List(listing.collect());

@@ -305,6 +305,8 @@ pub struct GroupListing {
     pub protocol_type: String,
     pub state: GroupState,
     pub kind: GroupKind,
+    /// The tenant that the group is charged to.
+    pub owner: Tenant,
 }
 
 /// The protocol of a group, which Kafka calls its type.

@@ -4,11 +4,11 @@
 //! members' metadata says which topics those are. Unparsable metadata counts as "subscribed to everything". In a group
 //! with the consumer protocol the coordinator also reads what classic members own, and writes their assignments.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes};
 
-use super::message::{AssignedTopic, GroupDescription, Partitions};
+use super::message::{AssignedTopic, GroupDescription, Partitions, TopicPartition};
 use crate::catalog::Catalog;
 
 /// The protocol type whose metadata has a format we know.
@@ -48,25 +48,37 @@ pub(super) fn parse_assignment(mut bytes: &[u8], catalog: &Catalog) -> Option<(P
 
 /// Returns the partitions that a group of either protocol consumes: those of its members, and during a rebalance all
 /// partitions of its subscribed topics. A member that hangs can hold up a rebalance for minutes. A classic group
-/// whose members are not consumers has none.
-pub fn consumed_partitions(group: &GroupDescription, catalog: &Catalog) -> Partitions {
-    let mut assigned = Partitions::new();
+/// whose members are not consumers has none. Each partition comes with the index of the member that owns it.
+pub fn consumed_partitions(
+    group: &GroupDescription,
+    catalog: &Catalog,
+) -> BTreeMap<TopicPartition, Option<usize>> {
+    let mut assigned = BTreeMap::new();
     for name in &group.rebalancing_topics {
         if let Some(topic) = catalog.topic(name) {
             let indexes = 0..topic.partitions.len() as i32;
-            assigned.extend(indexes.map(|index| (topic.id, index)));
+            assigned.extend(indexes.map(|index| ((topic.id, index), None)));
         }
     }
 
-    for member in &group.members {
+    for (owner, member) in group.members.iter().enumerate() {
         if let Some(details) = &member.details {
             for topic in &details.assigned {
-                assigned.extend(topic.partitions.iter().map(|index| (topic.id, *index)));
+                assigned.extend(
+                    topic
+                        .partitions
+                        .iter()
+                        .map(|index| ((topic.id, *index), Some(owner))),
+                );
             }
         } else if group.protocol_type == CONSUMER
             && let Some((partitions, _)) = parse_assignment(&member.assignment, catalog)
         {
-            assigned.extend(partitions);
+            assigned.extend(
+                partitions
+                    .into_iter()
+                    .map(|partition| (partition, Some(owner))),
+            );
         }
     }
     assigned

@@ -157,6 +157,30 @@ impl Log {
         &self.transactions
     }
 
+    /// Counts the transaction markers with which the committed log ends. A consumer commits the offset after its last
+    /// record, so it may never commit those.
+    ///
+    /// The count can be too low: it comes from the latest markers of a limited number of producers.
+    pub fn count_trailing_markers(&self) -> u32 {
+        const MAX_PRODUCERS: usize = 1024;
+
+        let end = self.high_watermark();
+        if end <= 0 || self.transactions.markers_end() != end {
+            return 0;
+        }
+
+        // Bit n is set if there is a marker n offsets before the last one.
+        let mut markers = 1_u128;
+        for (_, producer) in self.producers().iter().take(MAX_PRODUCERS) {
+            if let Some(marker) = producer.marker
+                && (end - 128..end).contains(&marker.offset)
+            {
+                markers |= 1_u128 << (end - 1 - marker.offset);
+            }
+        }
+        markers.trailing_ones()
+    }
+
     /// Returns the entry that the leader should propose once all members are clean below `tombstones_below`, if any.
     pub fn plan_settled(&self, tombstones_below: i64) -> Option<Control> {
         // The last stable offset would be wrong here. It is never below the log start offset, so it can lie beyond the

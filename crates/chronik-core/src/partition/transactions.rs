@@ -91,6 +91,10 @@ impl Transactions {
         self.open.len() >= MAX_OPEN || self.aborted.len() >= MAX_ABORTED
     }
 
+    pub(super) fn markers_end(&self) -> i64 {
+        self.markers_end
+    }
+
     pub(super) fn has_unsettled_markers(&self) -> bool {
         self.markers_end > self.settled_below
     }
