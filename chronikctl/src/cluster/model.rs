@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, NodeRow, OperationList, RaftStatus, TransactionList};
 use serde::{Deserialize, Serialize};
 
 use super::groups::Group;
-use super::{Part, Reading, Unavailable};
+use super::{Part, Reading, Unavailable, Why};
+use crate::exit::Failure;
 
 pub(crate) type NodeId = u64;
 
@@ -133,6 +135,8 @@ pub(crate) struct Topic {
     pub(crate) size_bytes: Reading<u64>,
     /// The size of its objects in the bucket.
     pub(crate) remote_bytes: Reading<u64>,
+    /// The mean stored size of a record, from which bytes per second are estimated without the admin API.
+    pub(crate) record_bytes: Reading<f64>,
     pub(crate) rates: Rates,
 }
 
@@ -254,6 +258,100 @@ impl Cluster {
         self.unavailable.iter().find(|missing| missing.part == part)
     }
 
+    /// The nodes that the cluster considers alive.
+    pub(super) fn listed_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|node| node.state != NodeState::Down).map(|node| node.id)
+    }
+
+    pub(super) fn partitions_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
+        self.topics.iter_mut().flat_map(|topic| &mut topic.partitions)
+    }
+
+    /// Replaces the list of topics. Those that remain keep their offsets, sizes and settings.
+    pub(super) fn set_topics(&mut self, mut layouts: Vec<Topic>) {
+        layouts.sort_unstable_by(|first, second| first.name.cmp(&second.name));
+        let mut known: BTreeMap<String, Topic> = self.topics.drain(..).map(|topic| (topic.name.clone(), topic)).collect();
+        for layout in layouts {
+            match known.remove(&layout.name) {
+                Some(mut topic) => {
+                    topic.update_layout(layout);
+                    self.topics.push(topic);
+                }
+                None => self.topics.push(layout),
+            }
+        }
+    }
+
+    pub(super) fn set_unavailable(&mut self, part: Part, why: Why, message: String) {
+        self.unavailable.retain(|missing| missing.part != part);
+        self.unavailable.push(Unavailable { part, why, message });
+        self.unavailable.sort_by_key(|missing| missing.part);
+    }
+
+    /// Parts that lack the same right get the same message, so that it can be shown once.
+    pub(super) fn record_failure(&mut self, part: Part, failure: &Failure) {
+        let is_acl_missing = failure.error.code == Code::PermissionDenied && failure.error.message.contains("authorization failed");
+        let message = if is_acl_missing {
+            format!("this user lacks the right {}", part.required_right())
+        } else {
+            format!("cannot load {}: {}", part.describe(), failure.error.message)
+        };
+        self.set_unavailable(part, Why::of(failure), message);
+    }
+
+    /// Marks the values of a part as unknown, so that old ones do not pass for current ones.
+    pub(super) fn forget(&mut self, part: Part, why: Why) {
+        match part {
+            Part::Quorum => {
+                self.quorum = Reading::Unknown(why);
+                // Without a quorum API, Metadata names the real controller.
+                if self.admin.is_none() && why != Why::NotOffered {
+                    self.controller = Reading::Unknown(why);
+                }
+            }
+            Part::Configs => {
+                for topic in &mut self.topics {
+                    topic.config = Reading::Unknown(why);
+                }
+            }
+            Part::NodeConfigs => {
+                for node in &mut self.nodes {
+                    node.overrides = Reading::Unknown(why);
+                }
+            }
+            Part::Offsets => {
+                for partition in self.partitions_mut() {
+                    partition.record_offsets(0, Reading::Unknown(why), Reading::Unknown(why));
+                }
+            }
+            Part::Sizes => self.forget_sizes(why),
+            Part::Rates => {
+                let unknown = Reading::Unknown(why);
+                for topic in &mut self.topics {
+                    topic.rates = Rates { records_in: unknown, bytes_in: unknown, bytes_out: unknown };
+                }
+            }
+            Part::Reassignments => self.reassignments = Reading::Unknown(why),
+            Part::Transactions => self.transactions = Reading::Unknown(why),
+            // These are lists, which are shown with their age.
+            Part::Topics | Part::Nodes | Part::Groups | Part::ReplicaLag | Part::Raft => {}
+        }
+    }
+
+    fn forget_sizes(&mut self, why: Why) {
+        for topic in &mut self.topics {
+            topic.size_bytes = Reading::Unknown(why);
+            topic.record_bytes = Reading::Unknown(why);
+        }
+        for partition in self.partitions_mut() {
+            partition.size_bytes = Reading::Unknown(why);
+        }
+        for node in &mut self.nodes {
+            node.size_bytes = Reading::Unknown(why);
+            node.disks = Reading::Unknown(why);
+        }
+    }
+
     fn topic_position(&self, name: &str) -> Option<usize> {
         self.topics
             .binary_search_by(|topic| topic.name.as_str().cmp(name))
@@ -301,6 +399,29 @@ impl Topic {
             .count()
     }
 
+    /// Takes over newer leaders and replicas. A topic that was created again keeps nothing of its predecessor.
+    pub(super) fn update_layout(&mut self, mut layout: Topic) {
+        if self.id != layout.id {
+            *self = layout;
+            return;
+        }
+
+        for partition in &mut layout.partitions {
+            if let Some(known) = self.partition_mut(partition.index) {
+                partition.start_offset = known.start_offset;
+                partition.end_offset = known.end_offset;
+                partition.offsets_at_ms = known.offsets_at_ms;
+                partition.size_bytes = known.size_bytes;
+                partition.records_per_second = known.records_per_second;
+                partition.lagging = std::mem::take(&mut known.lagging);
+            }
+        }
+        self.partitions = layout.partitions;
+        if layout.config.known().is_some() {
+            self.config = layout.config;
+        }
+    }
+
     fn partition_position(&self, index: i32) -> Option<usize> {
         self.partitions
             .binary_search_by_key(&index, |partition| partition.index)
@@ -311,6 +432,23 @@ impl Topic {
 impl Partition {
     pub(crate) fn is_under_replicated(&self) -> bool {
         self.in_sync.len() < self.replicas.len()
+    }
+
+    /// The lag of the replica that is farthest behind, where one of unknown lag counts as the farthest.
+    pub(crate) fn slowest_replica(&self) -> Option<&ReplicaLag> {
+        self.lagging.iter().max_by_key(|lag| (lag.entries.get().unwrap_or(u64::MAX), lag.ms.get()))
+    }
+
+    /// Takes a new sample of the offsets, and derives the rate from the previous one.
+    pub(super) fn record_offsets(&mut self, at_ms: u64, start: Reading<i64>, end: Reading<i64>) {
+        let elapsed_ms = at_ms.saturating_sub(self.offsets_at_ms).max(1);
+        self.records_per_second = match (self.end_offset.get(), end.get()) {
+            (Some(before), Some(now)) if before <= now => Reading::Measured(now.abs_diff(before) as f64 * 1000.0 / elapsed_ms as f64),
+            _ => Reading::Unknown(end.why_unknown().unwrap_or(Why::NotLoaded)),
+        };
+        self.start_offset = start;
+        self.end_offset = end;
+        self.offsets_at_ms = at_ms;
     }
 
     /// The number of offsets in the log. Compaction and transaction markers make it more than the number of records.

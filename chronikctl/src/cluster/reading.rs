@@ -103,6 +103,7 @@ impl Why {
     pub(crate) fn of(failure: &Failure) -> Why {
         match failure.error.code {
             Code::PermissionDenied | Code::Unauthenticated => Why::Denied,
+            _ if failure.is_not_offered() => Why::NotOffered,
             _ => Why::Unreachable,
         }
     }

@@ -55,6 +55,38 @@ pub(crate) struct Want {
     pub(crate) visible_groups: Vec<String>,
 }
 
+impl Part {
+    pub(crate) fn describe(self) -> &'static str {
+        match self {
+            Part::Topics => "topics",
+            Part::Nodes => "nodes",
+            Part::Quorum => "the controller quorum",
+            Part::Configs => "topic settings",
+            Part::NodeConfigs => "broker settings",
+            Part::Groups => "consumer groups",
+            Part::Offsets => "offsets",
+            Part::Sizes => "sizes and disks",
+            Part::Rates => "rates",
+            Part::ReplicaLag => "replica lag",
+            Part::Raft => "Raft groups",
+            Part::Reassignments => "reassignments",
+            Part::Transactions => "transactions",
+        }
+    }
+
+    /// The ACL that the Kafka protocol needs for this part.
+    pub(super) fn required_right(self) -> &'static str {
+        match self {
+            Part::Topics | Part::Offsets | Part::Rates | Part::ReplicaLag => "Describe on topics",
+            Part::Nodes | Part::Quorum | Part::Sizes | Part::Raft | Part::Reassignments => "Describe on the cluster",
+            Part::Configs => "DescribeConfigs on topics",
+            Part::NodeConfigs => "DescribeConfigs on the cluster",
+            Part::Groups => "Describe on groups",
+            Part::Transactions => "Describe on transactional ids",
+        }
+    }
+}
+
 impl Want {
     pub(crate) fn of(parts: &[Part]) -> Want {
         Want {
@@ -72,5 +104,40 @@ impl Want {
 
     pub(crate) fn has(&self, part: Part) -> bool {
         self.parts.contains(&part)
+    }
+
+    /// A command about topics alone shows them as a client sees them: through the Kafka port and under its ACLs. A view
+    /// of the whole cluster prefers the admin API, since an admin role gives no rights on the Kafka port.
+    pub(super) fn is_client_view(&self) -> bool {
+        self.has(Part::Topics) && !self.has(Part::Nodes)
+    }
+
+    pub(super) fn can_use_admin(&self) -> bool {
+        let is_only_for_clients = self.parts.iter().all(|part| matches!(part, Part::Topics | Part::Configs | Part::Offsets));
+        !(self.is_client_view() && is_only_for_clients)
+    }
+
+    /// Adds the parts from which the wanted ones are derived, and removes one that the source does not need.
+    pub(super) fn with_dependencies(&self, has_admin: bool) -> Want {
+        let mut complete = self.clone();
+        for part in &self.parts {
+            let needed: &[Part] = match part {
+                Part::Configs | Part::Offsets | Part::Sizes => &[Part::Topics],
+                Part::Rates if has_admin => &[Part::Topics],
+                _ if has_admin => &[],
+                Part::Rates => &[Part::Topics, Part::Configs, Part::Offsets, Part::Sizes],
+                Part::Groups => &[Part::Topics, Part::Configs],
+                Part::Raft => &[Part::Topics, Part::ReplicaLag],
+                Part::Nodes | Part::Quorum | Part::NodeConfigs | Part::ReplicaLag => &[Part::Topics],
+                Part::Topics | Part::Reassignments | Part::Transactions => &[],
+            };
+            complete.parts.extend(needed);
+        }
+
+        // Chronik has one throttle for the cluster, which comes with its reassignments.
+        if has_admin {
+            complete.parts.remove(&Part::NodeConfigs);
+        }
+        complete
     }
 }

@@ -1,3 +1,20 @@
 //! The Kafka protocol as a source of the model.
 
+pub(super) mod sizes;
+pub(super) mod replication;
+pub(super) mod past;
+pub(super) mod offsets;
+pub(super) mod metadata;
+pub(super) mod configs;
 pub(crate) mod lookup;
+
+use super::NodeId;
+
+/// The protocol says -1 for no broker.
+fn node_id(broker: i32) -> Option<NodeId> {
+    NodeId::try_from(broker).ok()
+}
+
+fn node_ids(brokers: impl IntoIterator<Item = i32>) -> Vec<NodeId> {
+    brokers.into_iter().filter_map(node_id).collect()
+}
