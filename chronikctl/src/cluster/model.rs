@@ -6,7 +6,7 @@ use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, NodeRow, OperationList, RaftStatus, TransactionList};
 use serde::{Deserialize, Serialize};
 
-use super::groups::Group;
+use super::groups::Groups;
 use super::{Part, Reading, Unavailable, Why};
 use crate::exit::Failure;
 
@@ -26,8 +26,7 @@ pub(crate) struct Cluster {
     pub(crate) quorum: Reading<Quorum>,
     /// By name, including internal topics. A user sees only the topics that it may describe.
     pub(crate) topics: Vec<Topic>,
-    /// By name.
-    pub(crate) groups: Vec<Group>,
+    pub(crate) groups: Groups,
     pub(crate) reassignments: Reading<Vec<Reassignment>>,
     pub(crate) transactions: Reading<TransactionList>,
     /// What only Chronik's admin API tells; absent without it.
@@ -260,17 +259,26 @@ impl Cluster {
 
     /// The nodes that the cluster considers alive.
     pub(super) fn listed_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes.iter().filter(|node| node.state != NodeState::Down).map(|node| node.id)
+        self.nodes
+            .iter()
+            .filter(|node| node.state != NodeState::Down)
+            .map(|node| node.id)
     }
 
     pub(super) fn partitions_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
-        self.topics.iter_mut().flat_map(|topic| &mut topic.partitions)
+        self.topics
+            .iter_mut()
+            .flat_map(|topic| &mut topic.partitions)
     }
 
     /// Replaces the list of topics. Those that remain keep their offsets, sizes and settings.
     pub(super) fn set_topics(&mut self, mut layouts: Vec<Topic>) {
         layouts.sort_unstable_by(|first, second| first.name.cmp(&second.name));
-        let mut known: BTreeMap<String, Topic> = self.topics.drain(..).map(|topic| (topic.name.clone(), topic)).collect();
+        let mut known: BTreeMap<String, Topic> = self
+            .topics
+            .drain(..)
+            .map(|topic| (topic.name.clone(), topic))
+            .collect();
         for layout in layouts {
             match known.remove(&layout.name) {
                 Some(mut topic) => {
@@ -290,7 +298,8 @@ impl Cluster {
 
     /// Parts that lack the same right get the same message, so that it can be shown once.
     pub(super) fn record_failure(&mut self, part: Part, failure: &Failure) {
-        let is_acl_missing = failure.error.code == Code::PermissionDenied && failure.error.message.contains("authorization failed");
+        let is_acl_missing = failure.error.code == Code::PermissionDenied
+            && failure.error.message.contains("authorization failed");
         let message = if is_acl_missing {
             format!("this user lacks the right {}", part.required_right())
         } else {
@@ -328,7 +337,11 @@ impl Cluster {
             Part::Rates => {
                 let unknown = Reading::Unknown(why);
                 for topic in &mut self.topics {
-                    topic.rates = Rates { records_in: unknown, bytes_in: unknown, bytes_out: unknown };
+                    topic.rates = Rates {
+                        records_in: unknown,
+                        bytes_in: unknown,
+                        bytes_out: unknown,
+                    };
                 }
             }
             Part::Reassignments => self.reassignments = Reading::Unknown(why),
@@ -436,14 +449,18 @@ impl Partition {
 
     /// The lag of the replica that is farthest behind, where one of unknown lag counts as the farthest.
     pub(crate) fn slowest_replica(&self) -> Option<&ReplicaLag> {
-        self.lagging.iter().max_by_key(|lag| (lag.entries.get().unwrap_or(u64::MAX), lag.ms.get()))
+        self.lagging
+            .iter()
+            .max_by_key(|lag| (lag.entries.get().unwrap_or(u64::MAX), lag.ms.get()))
     }
 
     /// Takes a new sample of the offsets, and derives the rate from the previous one.
     pub(super) fn record_offsets(&mut self, at_ms: u64, start: Reading<i64>, end: Reading<i64>) {
         let elapsed_ms = at_ms.saturating_sub(self.offsets_at_ms).max(1);
         self.records_per_second = match (self.end_offset.get(), end.get()) {
-            (Some(before), Some(now)) if before <= now => Reading::Measured(now.abs_diff(before) as f64 * 1000.0 / elapsed_ms as f64),
+            (Some(before), Some(now)) if before <= now => {
+                Reading::Measured(now.abs_diff(before) as f64 * 1000.0 / elapsed_ms as f64)
+            }
             _ => Reading::Unknown(end.why_unknown().unwrap_or(Why::NotLoaded)),
         };
         self.start_offset = start;

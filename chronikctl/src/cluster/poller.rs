@@ -6,7 +6,10 @@ use chronik_admin::Code;
 
 use super::admin::usage::Counters;
 use super::schedule::{Attempt, REFUSED_MS, SMALL_CLUSTER, Scale, Schedule, Step};
-use super::{Cluster, NodeId, NodeState, Part, PartitionSet, PastRates, Reading, Sources, Topic, Want, Why, admin, groups, kafka, totals, transactions};
+use super::{
+    Cluster, NodeId, NodeState, Part, PartitionSet, PastRates, Reading, Sources, Topic, Want, Why,
+    admin, groups, kafka, totals, transactions,
+};
 use crate::exit::Failure;
 use crate::session::Session;
 
@@ -105,7 +108,9 @@ impl<'a> Poller<'a> {
     fn conclude(&mut self, outcome: Result<(), Failure>) -> Result<&Cluster, Failure> {
         self.backoff = match (&outcome, self.backoff) {
             (Ok(()), _) => None,
-            (Err(failure), _) if failure.error.code == Code::PermissionDenied => Some(Duration::from_millis(REFUSED_MS)),
+            (Err(failure), _) if failure.error.code == Code::PermissionDenied => {
+                Some(Duration::from_millis(REFUSED_MS))
+            }
             (Err(_), None) => Some(MIN_BACKOFF),
             (Err(_), Some(backoff)) => Some((backoff * 2).min(MAX_BACKOFF)),
         };
@@ -178,14 +183,21 @@ impl<'a> Poller<'a> {
     }
 
     fn live_nodes(&self) -> Vec<NodeId> {
-        let live = self.cluster.nodes.iter().filter(|node| node.state == NodeState::Up);
+        let live = self
+            .cluster
+            .nodes
+            .iter()
+            .filter(|node| node.state == NodeState::Up);
         live.map(|node| node.id).collect()
     }
 
     /// Returns the steps that load what is wanted, in order.
     fn plan(&self, pace: Pace) -> Vec<Step> {
         let want = &self.want;
-        let own_steps = want.parts.iter().filter(|part| self.carrier_of(**part) == **part);
+        let own_steps = want
+            .parts
+            .iter()
+            .filter(|part| self.carrier_of(**part) == **part);
         let mut steps: Vec<Step> = own_steps.map(|part| Step::Load(*part)).collect();
         if pace == Pace::AllAtOnce {
             return steps;
@@ -220,7 +232,9 @@ impl<'a> Poller<'a> {
     async fn run_step(&mut self, step: Step, pace: Pace) -> Result<(), Failure> {
         self.sources.obey_throttle().await;
         if let Step::Load(part) = step {
-            self.cluster.unavailable.retain(|missing| missing.part != part);
+            self.cluster
+                .unavailable
+                .retain(|missing| missing.part != part);
         }
 
         let started_ms = self.sources.now_ms();
@@ -231,22 +245,37 @@ impl<'a> Poller<'a> {
                 Ok(())
             }
             Step::Load(part) => Box::pin(self.load_part(part)).await,
-            Step::NewConfigs => Box::pin(kafka::configs::load_new_topics(&mut self.sources, &mut self.cluster)).await,
+            Step::NewConfigs => {
+                Box::pin(kafka::configs::load_new_topics(
+                    &mut self.sources,
+                    &mut self.cluster,
+                ))
+                .await
+            }
             Step::VisibleTopics => Box::pin(self.load_visible_topics()).await,
             Step::VisibleGroups => Box::pin(self.load_visible_groups()).await,
         };
 
         let failure = outcome.as_ref().err().map(Why::of);
-        let mut is_degraded = failure.is_some() || self.live_nodes().len() < self.cluster.nodes.len();
+        let mut is_degraded =
+            failure.is_some() || self.live_nodes().len() < self.cluster.nodes.len();
         if let Step::Load(part) = step {
             self.record_outcome(part, outcome)?;
-            is_degraded |= self.cluster.why_unavailable(part).is_some_and(|missing| missing.why == Why::Unreachable);
+            is_degraded |= self
+                .cluster
+                .why_unavailable(part)
+                .is_some_and(|missing| missing.why == Why::Unreachable);
         }
 
         let mut scale = self.scale();
         scale.partitions = covered.unwrap_or(scale.partitions);
         let ended_at_ms = self.sources.now_ms();
-        let attempt = Attempt { ended_at_ms, took_ms: ended_at_ms - started_ms, failure, is_degraded };
+        let attempt = Attempt {
+            ended_at_ms,
+            took_ms: ended_at_ms - started_ms,
+            failure,
+            is_degraded,
+        };
         self.schedule.record(step, scale, attempt);
         Ok(())
     }
@@ -255,7 +284,9 @@ impl<'a> Poller<'a> {
         let Err(failure) = outcome else {
             for wanted in &self.want.parts {
                 if self.carrier_of(*wanted) == part {
-                    self.cluster.loaded_at_ms.insert(*wanted, self.sources.now_ms());
+                    self.cluster
+                        .loaded_at_ms
+                        .insert(*wanted, self.sources.now_ms());
                 }
             }
             return Ok(());
@@ -271,8 +302,17 @@ impl<'a> Poller<'a> {
     }
 
     fn scale(&self) -> Scale {
-        let listed: usize = self.cluster.topics.iter().map(|topic| topic.partitions.len()).sum();
-        let counted = self.cluster.admin.as_ref().map_or(0, |admin| admin.view.partitions);
+        let listed: usize = self
+            .cluster
+            .topics
+            .iter()
+            .map(|topic| topic.partitions.len())
+            .sum();
+        let counted = self
+            .cluster
+            .admin
+            .as_ref()
+            .map_or(0, |admin| admin.view.partitions);
         Scale {
             partitions: counted.max(listed as u64),
             has_admin: self.cluster.admin.is_some(),
@@ -281,7 +321,12 @@ impl<'a> Poller<'a> {
     }
 
     async fn load_part(&mut self, part: Part) -> Result<(), Failure> {
-        let Poller { sources, cluster, want, .. } = self;
+        let Poller {
+            sources,
+            cluster,
+            want,
+            ..
+        } = self;
         let has_admin = cluster.admin.is_some();
         let has_admin_topics = sources.has_admin_topics(cluster);
         match part {
@@ -307,13 +352,20 @@ impl<'a> Poller<'a> {
             }
             Part::Sizes => kafka::sizes::load(sources, cluster, want).await,
             Part::Rates => self.counters.load_rates(sources, cluster).await,
-            Part::ReplicaLag | Part::Raft if has_admin => admin::replication::load_raft(sources, cluster, part == Part::Raft).await,
+            Part::ReplicaLag | Part::Raft if has_admin => {
+                admin::replication::load_raft(sources, cluster, part == Part::Raft).await
+            }
             Part::ReplicaLag => kafka::replication::load_lag(sources, cluster).await,
-            Part::Raft => Err(Failure::not_offered("only Chronik's admin API has Raft groups, and the lag of replicas in time")),
-            Part::Reassignments if has_admin => admin::replication::load_operations(sources, cluster).await,
+            Part::Raft => Err(Failure::not_offered(
+                "only Chronik's admin API has Raft groups, and the lag of replicas in time",
+            )),
+            Part::Reassignments if has_admin => {
+                admin::replication::load_operations(sources, cluster).await
+            }
             Part::Reassignments => kafka::replication::load_reassignments(sources, cluster).await,
             Part::Transactions => {
-                cluster.transactions = Reading::Measured(transactions::list(sources.kafka().await?).await?);
+                cluster.transactions =
+                    Reading::Measured(transactions::list(sources.kafka().await?).await?);
                 Ok(())
             }
         }
@@ -328,9 +380,14 @@ impl<'a> Poller<'a> {
         }
 
         let slice = next_slice(&self.cluster.topics, &mut self.next_topic, limit);
-        let covered = slice.iter().map(|topic| topic.partitions.len() as u64).sum();
+        let covered = slice
+            .iter()
+            .map(|topic| topic.partitions.len() as u64)
+            .sum();
         let partitions = select_stale(slice, self.round_started_ms);
-        self.sources.refresh_offsets(&mut self.cluster, &partitions).await;
+        self.sources
+            .refresh_offsets(&mut self.cluster, &partitions)
+            .await;
         covered
     }
 
@@ -354,7 +411,9 @@ impl<'a> Poller<'a> {
             kafka::metadata::update_topics(&mut self.sources, &mut self.cluster, &names).await?;
         }
         if has_admin_topics || self.want.has(Part::Offsets) {
-            self.sources.refresh_offsets(&mut self.cluster, &partitions).await;
+            self.sources
+                .refresh_offsets(&mut self.cluster, &partitions)
+                .await;
         }
         Ok(())
     }
@@ -365,8 +424,13 @@ impl<'a> Poller<'a> {
             return Ok(());
         }
 
-        let visible = Want { groups: Some(self.want.visible_groups.clone()), ..self.want.clone() };
-        self.groups.refresh(&mut self.sources, &mut self.cluster, &visible).await
+        let visible = Want {
+            groups: Some(self.want.visible_groups.clone()),
+            ..self.want.clone()
+        };
+        self.groups
+            .refresh(&mut self.sources, &mut self.cluster, &visible)
+            .await
     }
 }
 
@@ -392,11 +456,20 @@ fn next_slice<'a>(topics: &'a [Topic], next: &mut usize, limit: u64) -> &'a [Top
 }
 
 /// Leaves out the partitions whose offsets an earlier step of the same round has loaded.
-fn select_stale<'a>(topics: impl IntoIterator<Item = &'a Topic>, round_started_ms: u64) -> PartitionSet {
+fn select_stale<'a>(
+    topics: impl IntoIterator<Item = &'a Topic>,
+    round_started_ms: u64,
+) -> PartitionSet {
     let mut selected = PartitionSet::new();
     for topic in topics {
-        let stale = topic.partitions.iter().filter(|partition| partition.offsets_at_ms <= round_started_ms);
-        selected.insert(topic.name.clone(), stale.map(|partition| partition.index).collect());
+        let stale = topic
+            .partitions
+            .iter()
+            .filter(|partition| partition.offsets_at_ms <= round_started_ms);
+        selected.insert(
+            topic.name.clone(),
+            stale.map(|partition| partition.index).collect(),
+        );
     }
     selected.retain(|_, indexes| !indexes.is_empty());
     selected
@@ -417,6 +490,9 @@ mod tests {
         let mut next = 0;
         let lengths = [(); 5].map(|()| next_slice(&topics, &mut next, 10).len());
         assert_eq!(lengths, [2, 1, 1, 1, 2]);
-        assert!(next_slice(&[], &mut next, 10).is_empty(), "all topics were deleted");
+        assert!(
+            next_slice(&[], &mut next, 10).is_empty(),
+            "all topics were deleted"
+        );
     }
 }

@@ -68,7 +68,11 @@ impl Scale {
 
     /// On its Kafka port, Chronik looks up the offsets of one partition at a time.
     fn offsets_per_second(self) -> u64 {
-        if self.is_chronik && !self.has_admin { 1_000 } else { 5_000 }
+        if self.is_chronik && !self.has_admin {
+            1_000
+        } else {
+            5_000
+        }
     }
 
     fn interval_ms(self, step: Step) -> u64 {
@@ -80,10 +84,14 @@ impl Scale {
         let pass_ms = cover_ms.max(PASS_MS);
         match part {
             // For these, every node of Chronik goes through all its replicas, but the response is short.
-            Part::Nodes | Part::Rates | Part::Reassignments if self.has_admin => cover_ms.max(STATUS_MS),
+            Part::Nodes | Part::Rates | Part::Reassignments if self.has_admin => {
+                cover_ms.max(STATUS_MS)
+            }
             Part::Groups if self.has_admin => VISIBLE_MS,
             Part::Nodes => VISIBLE_MS,
-            Part::Offsets | Part::Groups => (self.partitions * 1000 / self.offsets_per_second()).max(PASS_MS),
+            Part::Offsets | Part::Groups => {
+                (self.partitions * 1000 / self.offsets_per_second()).max(PASS_MS)
+            }
             Part::Sizes => pass_ms.max(SIZES_MS),
             Part::Configs | Part::NodeConfigs => CONFIGS_MS,
             _ if self.partitions > SMALL_CLUSTER => pass_ms,
@@ -143,7 +151,10 @@ mod tests {
 
     fn schedule_after(step: Step, partitions: u64, attempt: Attempt) -> Schedule {
         let mut schedule = Schedule::default();
-        let scale = Scale { partitions, ..Scale::default() };
+        let scale = Scale {
+            partitions,
+            ..Scale::default()
+        };
         schedule.record(step, scale, attempt);
         schedule
     }
@@ -168,7 +179,11 @@ mod tests {
 
     #[test]
     fn the_kafka_port_of_chronik_is_asked_for_a_thousand_offsets_a_second() {
-        let scale = Scale { partitions: 20_000, is_chronik: true, has_admin: false };
+        let scale = Scale {
+            partitions: 20_000,
+            is_chronik: true,
+            has_admin: false,
+        };
         assert_eq!(scale.slice(), 5_000);
         assert_eq!(scale.interval_ms(Step::Load(Part::Offsets)), 20_000);
     }
@@ -176,24 +191,36 @@ mod tests {
     #[test]
     fn a_slow_response_lengthens_the_pause_tenfold_but_a_timeout_does_not() {
         let step = Step::VisibleTopics;
-        let slow = Attempt { took_ms: 3_000, ..Attempt::default() };
+        let slow = Attempt {
+            took_ms: 3_000,
+            ..Attempt::default()
+        };
         let mut schedule = schedule_after(step, 30, slow);
         schedule.hasten(step);
         assert_eq!(schedule.due_ms(step), 30_000);
 
-        let timed_out = Attempt { is_degraded: true, ..slow };
+        let timed_out = Attempt {
+            is_degraded: true,
+            ..slow
+        };
         assert_eq!(schedule_after(step, 30, timed_out).due_ms(step), 5_000);
     }
 
     #[test]
     fn a_denied_request_waits_five_minutes_whatever_happens() {
-        let denied = Attempt { failure: Some(Why::Denied), ..Attempt::default() };
+        let denied = Attempt {
+            failure: Some(Why::Denied),
+            ..Attempt::default()
+        };
         let mut schedule = schedule_after(SIZES, 30, denied);
         schedule.hasten(SIZES);
         schedule.reset();
         assert_eq!(schedule.due_ms(SIZES), 300_000);
 
-        let failed = Attempt { failure: Some(Why::Unreachable), ..denied };
+        let failed = Attempt {
+            failure: Some(Why::Unreachable),
+            ..denied
+        };
         assert_eq!(schedule_after(SIZES, 30, failed).due_ms(SIZES), 5_000);
     }
 }

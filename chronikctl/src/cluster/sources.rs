@@ -79,14 +79,19 @@ impl<'a> Sources<'a> {
     }
 
     /// Makes sure that a source responds. Afterwards `cluster.admin` is present if the admin API is in use.
-    pub(super) async fn connect(&mut self, cluster: &mut Cluster, want: &Want) -> Result<(), Failure> {
+    pub(super) async fn connect(
+        &mut self,
+        cluster: &mut Cluster,
+        want: &Want,
+    ) -> Result<(), Failure> {
         self.is_client_view = want.is_client_view();
         if self.is_client_view {
             self.kafka().await?;
         }
 
         let now_ms = self.now_ms();
-        self.admin_outage.take_if(|outage| outage.until_ms <= now_ms);
+        self.admin_outage
+            .take_if(|outage| outage.until_ms <= now_ms);
         let is_undecided = self.admin.is_none() && self.admin_outage.is_none();
         if is_undecided && want.can_use_admin() && Box::pin(self.session.has_admin()).await {
             self.connect_admin(cluster).await?;
@@ -119,11 +124,19 @@ impl<'a> Sources<'a> {
             Err(failure) => failure,
         };
 
-        if !self.may_do_without_admin(&failure) || self.metadata(cluster, Some(&[])).await.is_err() {
+        if !self.may_do_without_admin(&failure) || self.metadata(cluster, Some(&[])).await.is_err()
+        {
             return Err(failure);
         }
-        let wait_ms = if Why::of(&failure) == Why::Denied { REFUSED_MS } else { OUTAGE_MS };
-        self.admin_outage = Some(Outage { failure, until_ms: self.now_ms() + wait_ms });
+        let wait_ms = if Why::of(&failure) == Why::Denied {
+            REFUSED_MS
+        } else {
+            OUTAGE_MS
+        };
+        self.admin_outage = Some(Outage {
+            failure,
+            until_ms: self.now_ms() + wait_ms,
+        });
         Ok(())
     }
 
@@ -133,13 +146,20 @@ impl<'a> Sources<'a> {
         if self.is_client_view || context.admin.is_empty() {
             return true;
         }
-        !context.bootstrap.is_empty() && matches!(failure.error.code, Code::PermissionDenied | Code::Unreachable)
+        !context.bootstrap.is_empty()
+            && matches!(
+                failure.error.code,
+                Code::PermissionDenied | Code::Unreachable
+            )
     }
 
     /// Says why only the Kafka protocol is in use, although there is an admin API.
     pub(super) fn report_admin_outage(&self, cluster: &mut Cluster) {
         if let Some(Outage { failure, .. }) = &self.admin_outage {
-            let message = format!("using the Kafka port only, because the admin API failed: {}", failure.error.message);
+            let message = format!(
+                "using the Kafka port only, because the admin API failed: {}",
+                failure.error.message
+            );
             cluster.set_unavailable(Part::Raft, Why::of(failure), message);
         }
     }
@@ -170,7 +190,11 @@ impl<'a> Sources<'a> {
     }
 
     /// Asks any broker for the metadata of these topics, or of all.
-    pub(super) async fn metadata(&mut self, cluster: &mut Cluster, topics: Option<&[String]>) -> Result<MetadataResponse, Failure> {
+    pub(super) async fn metadata(
+        &mut self,
+        cluster: &mut Cluster,
+        topics: Option<&[String]>,
+    ) -> Result<MetadataResponse, Failure> {
         let mut outcome = self.kafka().await?.metadata(topics).await;
         if is_disconnected(&outcome) {
             // The client has moved on to another broker that it knows.
@@ -188,9 +212,13 @@ impl<'a> Sources<'a> {
     }
 
     /// Sends each broker its request, all in parallel.
-    pub(super) async fn send_each<R: Versioned>(&mut self, requests: BTreeMap<NodeId, R>) -> Result<BTreeMap<NodeId, Result<R::Response, Failure>>, Failure> {
+    pub(super) async fn send_each<R: Versioned>(
+        &mut self,
+        requests: BTreeMap<NodeId, R>,
+    ) -> Result<BTreeMap<NodeId, Result<R::Response, Failure>>, Failure> {
         let started_ms = self.now_ms();
-        self.silent_brokers.retain(|_, outage| started_ms < outage.until_ms);
+        self.silent_brokers
+            .retain(|_, outage| started_ms < outage.until_ms);
 
         let mut outcomes = BTreeMap::new();
         let mut to_send = Vec::new();
@@ -209,7 +237,10 @@ impl<'a> Sources<'a> {
             if let Err(failure) = &outcome
                 && now_ms - started_ms >= SLOW_FAILURE_MS
             {
-                let outage = Outage { failure: failure.clone(), until_ms: now_ms + OUTAGE_MS };
+                let outage = Outage {
+                    failure: failure.clone(),
+                    until_ms: now_ms + OUTAGE_MS,
+                };
                 self.silent_brokers.insert(node, outage);
             }
             outcomes.insert(node, outcome);
@@ -226,7 +257,11 @@ impl<'a> Sources<'a> {
     }
 
     /// Puts the present start and end offsets of these partitions into the model, or marks them as unknown.
-    pub(crate) async fn refresh_offsets(&mut self, cluster: &mut Cluster, partitions: &PartitionSet) {
+    pub(crate) async fn refresh_offsets(
+        &mut self,
+        cluster: &mut Cluster,
+        partitions: &PartitionSet,
+    ) {
         if partitions.is_empty() {
             return;
         }
@@ -239,5 +274,7 @@ impl<'a> Sources<'a> {
 }
 
 pub(super) fn is_disconnected<T>(outcome: &Result<T, Failure>) -> bool {
-    outcome.as_ref().is_err_and(|failure| failure.error.code == Code::Unreachable)
+    outcome
+        .as_ref()
+        .is_err_and(|failure| failure.error.code == Code::Unreachable)
 }

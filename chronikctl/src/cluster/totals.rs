@@ -28,10 +28,18 @@ fn update_nodes(cluster: &mut Cluster) {
     let mut shares: BTreeMap<NodeId, Share> = BTreeMap::new();
     for (_, partition) in cluster.partitions() {
         if let Some(leader) = partition.leader {
-            shares.entry(leader).or_default().rates.push(partition.records_per_second);
+            shares
+                .entry(leader)
+                .or_default()
+                .rates
+                .push(partition.records_per_second);
         }
         for replica in &partition.replicas {
-            shares.entry(*replica).or_default().sizes.push(partition.size_bytes);
+            shares
+                .entry(*replica)
+                .or_default()
+                .sizes
+                .push(partition.size_bytes);
         }
     }
 
@@ -59,10 +67,17 @@ fn update_nodes(cluster: &mut Cluster) {
 /// The Kafka protocol has no traffic counters. Bytes come from records and their mean size, since differences of sizes
 /// break whenever retention deletes a segment.
 fn estimate_rates(topic: &Topic) -> Rates {
-    let records_in: Reading<f64> = topic.partitions.iter().map(|partition| partition.records_per_second).sum();
+    let records_in: Reading<f64> = topic
+        .partitions
+        .iter()
+        .map(|partition| partition.records_per_second)
+        .sum();
 
     // In these topics the local size says nothing about the number of offsets.
-    let is_sparse = topic.config.known().is_some_and(|config| config.compacts || config.is_tiered);
+    let is_sparse = topic
+        .config
+        .known()
+        .is_some_and(|config| config.compacts || config.is_tiered);
     let bytes_in = if is_sparse {
         Reading::Unknown(Why::NotOffered)
     } else if let Some(why) = topic.config.why_unknown().or(records_in.why_unknown()) {
@@ -70,10 +85,16 @@ fn estimate_rates(topic: &Topic) -> Rates {
     } else if records_in == Reading::Measured(0.0) {
         records_in
     } else {
-        topic.record_bytes.map(|size| size * records_in.get().unwrap_or_default())
+        topic
+            .record_bytes
+            .map(|size| size * records_in.get().unwrap_or_default())
     };
 
-    Rates { records_in, bytes_in, bytes_out: Reading::Unknown(Why::NotOffered) }
+    Rates {
+        records_in,
+        bytes_in,
+        bytes_out: Reading::Unknown(Why::NotOffered),
+    }
 }
 
 #[cfg(test)]
@@ -101,10 +122,19 @@ mod tests {
         assert_eq!(estimate_rates(&topic).records_in, Reading::Measured(50.0));
         assert_eq!(estimate_rates(&topic).bytes_in, Reading::Estimated(5_000.0));
 
-        topic.config = Reading::Measured(TopicConfig { compacts: true, ..TopicConfig::default() });
-        assert_eq!(estimate_rates(&topic).bytes_in, Reading::Unknown(Why::NotOffered));
+        topic.config = Reading::Measured(TopicConfig {
+            compacts: true,
+            ..TopicConfig::default()
+        });
+        assert_eq!(
+            estimate_rates(&topic).bytes_in,
+            Reading::Unknown(Why::NotOffered)
+        );
         topic.config = Reading::Unknown(Why::Denied);
-        assert_eq!(estimate_rates(&topic).bytes_in, Reading::Unknown(Why::Denied));
+        assert_eq!(
+            estimate_rates(&topic).bytes_in,
+            Reading::Unknown(Why::Denied)
+        );
     }
 
     #[test]
@@ -116,15 +146,26 @@ mod tests {
         topic.partitions[0].record_offsets(5_000, unknown, unknown);
         assert_eq!(estimate_rates(&topic).records_in, Reading::Estimated(50.0));
         topic.partitions[1].record_offsets(5_000, unknown, unknown);
-        assert_eq!(estimate_rates(&topic).records_in, Reading::Unknown(Why::Unreachable));
+        assert_eq!(
+            estimate_rates(&topic).records_in,
+            Reading::Unknown(Why::Unreachable)
+        );
     }
 
     #[test]
     fn rates_start_again_when_a_topic_is_created_again() {
         for (id, rate) in [("a", Some(400.0)), ("b", None)] {
             let mut topic = busy_topic("a");
-            topic.update_layout(Topic { id: id.to_owned(), partitions: vec![Partition::default()], ..Topic::default() });
-            topic.partitions[0].record_offsets(5_000, Reading::Measured(0), Reading::Measured(1_000));
+            topic.update_layout(Topic {
+                id: id.to_owned(),
+                partitions: vec![Partition::default()],
+                ..Topic::default()
+            });
+            topic.partitions[0].record_offsets(
+                5_000,
+                Reading::Measured(0),
+                Reading::Measured(1_000),
+            );
             assert_eq!(estimate_rates(&topic).records_in.get(), rate);
         }
     }

@@ -78,7 +78,9 @@ impl Part {
     pub(super) fn required_right(self) -> &'static str {
         match self {
             Part::Topics | Part::Offsets | Part::Rates | Part::ReplicaLag => "Describe on topics",
-            Part::Nodes | Part::Quorum | Part::Sizes | Part::Raft | Part::Reassignments => "Describe on the cluster",
+            Part::Nodes | Part::Quorum | Part::Sizes | Part::Raft | Part::Reassignments => {
+                "Describe on the cluster"
+            }
             Part::Configs => "DescribeConfigs on topics",
             Part::NodeConfigs => "DescribeConfigs on the cluster",
             Part::Groups => "Describe on groups",
@@ -113,7 +115,10 @@ impl Want {
     }
 
     pub(super) fn can_use_admin(&self) -> bool {
-        let is_only_for_clients = self.parts.iter().all(|part| matches!(part, Part::Topics | Part::Configs | Part::Offsets));
+        let is_only_for_clients = self
+            .parts
+            .iter()
+            .all(|part| matches!(part, Part::Topics | Part::Configs | Part::Offsets));
         !(self.is_client_view() && is_only_for_clients)
     }
 
@@ -128,7 +133,9 @@ impl Want {
                 Part::Rates => &[Part::Topics, Part::Configs, Part::Offsets, Part::Sizes],
                 Part::Groups => &[Part::Topics, Part::Configs],
                 Part::Raft => &[Part::Topics, Part::ReplicaLag],
-                Part::Nodes | Part::Quorum | Part::NodeConfigs | Part::ReplicaLag => &[Part::Topics],
+                Part::Nodes | Part::Quorum | Part::NodeConfigs | Part::ReplicaLag => {
+                    &[Part::Topics]
+                }
                 Part::Topics | Part::Reassignments | Part::Transactions => &[],
             };
             complete.parts.extend(needed);

@@ -37,6 +37,15 @@ pub(crate) fn of(kind: &str) -> Result<Value, Failure> {
         }));
     }
 
+    let gap = json!({
+        "type": "object",
+        "required": ["part", "why", "message"],
+        "properties": {
+            "part": { "type": "string" },
+            "why": { "enum": ["not_offered", "denied", "unreachable"] },
+            "message": { "type": "string" },
+        },
+    });
     let warning = json!({
         "type": "object",
         "required": ["code", "message"],
@@ -54,6 +63,7 @@ pub(crate) fn of(kind: &str) -> Result<Value, Failure> {
             "cluster_id": { "type": "string" },
             "ts": { "type": "string", "format": "date-time" },
             "data": schema(),
+            "unavailable": { "type": "array", "items": gap },
             "warnings": { "type": "array", "items": warning },
         },
     }))

@@ -67,6 +67,8 @@ pub(crate) struct Report {
     /// Human-readable lines below the tables.
     pub(crate) footers: Vec<(Tone, String)>,
     pub(crate) warnings: Vec<Warning>,
+    /// Why values in the data are null.
+    pub(crate) unavailable: Vec<Value>,
     pub(crate) verdict: Verdict,
 }
 
@@ -89,6 +91,8 @@ pub(crate) struct Envelope<'a> {
     data: &'a Value,
     kind: &'static str,
     ts: String,
+    #[serde(skip_serializing_if = "<[Value]>::is_empty")]
+    unavailable: &'a [Value],
     v: u8,
     warnings: &'a [Warning],
 }
@@ -144,6 +148,7 @@ impl Report {
             data: &self.data,
             kind: self.kind,
             ts: clock::now(),
+            unavailable: &self.unavailable,
             v: 1,
             warnings: &self.warnings,
         }

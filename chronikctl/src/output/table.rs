@@ -11,6 +11,8 @@ pub(crate) struct Column {
     pub(crate) is_wide: bool,
     /// Numeric, and therefore right-aligned.
     pub(crate) is_number: bool,
+    /// Shown only if `--columns` names it, and in tab-separated output, whose columns never move.
+    is_hidden: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -36,6 +38,7 @@ impl Column {
             name,
             is_wide: false,
             is_number: false,
+            is_hidden: false,
         }
     }
 
@@ -93,6 +96,13 @@ impl Table {
         self.rows.push(row);
     }
 
+    /// Hides columns that this broker cannot fill.
+    pub(crate) fn hide(&mut self, names: &[&str]) {
+        for column in &mut self.columns {
+            column.is_hidden |= names.contains(&column.name);
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -112,7 +122,13 @@ impl Table {
         let indices: Vec<usize> = names.iter().map(index).collect::<Result<_, _>>()?;
 
         Ok(Table {
-            columns: indices.iter().map(|index| self.columns[*index]).collect(),
+            columns: indices
+                .iter()
+                .map(|index| Column {
+                    is_hidden: false,
+                    ..self.columns[*index]
+                })
+                .collect(),
             rows: self
                 .rows
                 .iter()
@@ -130,6 +146,7 @@ impl Table {
         width: Option<usize>,
     ) -> String {
         let shown: Vec<usize> = (0..self.columns.len())
+            .filter(|index| !self.columns[*index].is_hidden)
             .filter(|index| is_wide || !self.columns[*index].is_wide)
             .collect();
         let heads = shown.iter().map(|index| Cell {

@@ -4,6 +4,7 @@ pub(crate) mod events;
 pub(crate) mod operations;
 pub(crate) mod placement;
 pub(crate) mod raft;
+pub(crate) mod reading;
 pub(crate) mod settings;
 pub(crate) mod snapshots;
 pub(crate) mod status;

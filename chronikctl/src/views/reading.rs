@@ -31,7 +31,11 @@ pub(crate) fn leader_cell(partition: &Partition) -> Cell {
 }
 
 pub(crate) fn isr_cell(partition: &Partition) -> Cell {
-    let tone = if partition.is_under_replicated() { Tone::Bad } else { Tone::Plain };
+    let tone = if partition.is_under_replicated() {
+        Tone::Bad
+    } else {
+        Tone::Plain
+    };
     Cell::toned(tone, node_list(&partition.in_sync))
 }
 
@@ -45,20 +49,34 @@ pub(crate) fn report_unavailable(report: &mut Report, cluster: &Cluster) {
             Why::Denied => ("DENIED", describe_denial(cluster, gap)),
             Why::Unreachable => ("INCOMPLETE", gap.message.clone()),
         };
-        if report.warnings.iter().all(|warning| warning.message != message) {
-            report.warnings.push(Warning { code: code.to_owned(), message });
+        if report
+            .warnings
+            .iter()
+            .all(|warning| warning.message != message)
+        {
+            report.warnings.push(Warning {
+                code: code.to_owned(),
+                message,
+            });
         }
     }
 }
 
 /// Tells scripts why some fields of a part are null, although the part was loaded.
 pub(crate) fn report_not_offered(report: &mut Report, part: Part, what: &str) {
-    let gap = Unavailable { part, why: Why::NotOffered, message: format!("the Kafka protocol does not tell {what}") };
+    let gap = Unavailable {
+        part,
+        why: Why::NotOffered,
+        message: format!("the Kafka protocol does not tell {what}"),
+    };
     report.unavailable.push(serde_json::json!(gap));
 }
 
 fn describe_denial(cluster: &Cluster, gap: &Unavailable) -> String {
-    let affected = cluster.unavailable.iter().filter(|other| other.message == gap.message);
+    let affected = cluster
+        .unavailable
+        .iter()
+        .filter(|other| other.message == gap.message);
     let parts: Vec<&str> = affected.map(|other| other.part.describe()).collect();
     format!("{} (unknown: {})", gap.message, parts.join(", "))
 }

@@ -9,7 +9,9 @@ use crate::exit::Failure;
 pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
     let call = |client: Client| async move {
         let mut service = client.cluster();
-        client.with_timeout(service.view(ClusterViewRequest {})).await
+        client
+            .with_timeout(service.view(ClusterViewRequest {}))
+            .await
     };
     let view = sources.query(call).await?;
     sources.check_cluster(cluster, &view.cluster_id)?;
@@ -22,7 +24,10 @@ pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Re
 }
 
 pub(crate) fn apply_view(cluster: &mut Cluster, view: ClusterView) {
-    let leader = view.metadata_leader.as_ref().and_then(|leader| leader.node_id);
+    let leader = view
+        .metadata_leader
+        .as_ref()
+        .and_then(|leader| leader.node_id);
     cluster.controller = Reading::measured_or(leader, Why::Unreachable);
     cluster.nodes = view.nodes.iter().map(read_node).collect();
     cluster.admin.get_or_insert_default().view = view;
@@ -35,12 +40,14 @@ fn read_node(row: &NodeRow) -> Node {
         Some(status) if status.ready => (NodeState::Up, None),
         Some(status) => (NodeState::NotReady, Some(status.reasons.join("; "))),
     };
-    let disk = status.and_then(|status| status.disk.as_ref()).map(|disk| Disk {
-        path: disk.path.clone(),
-        is_offline: false,
-        total_bytes: Reading::Measured(disk.total_bytes),
-        available_bytes: Reading::Measured(disk.available_bytes),
-    });
+    let disk = status
+        .and_then(|status| status.disk.as_ref())
+        .map(|disk| Disk {
+            path: disk.path.clone(),
+            is_offline: false,
+            total_bytes: Reading::Measured(disk.total_bytes),
+            available_bytes: Reading::Measured(disk.available_bytes),
+        });
 
     Node {
         id: row.node_id,

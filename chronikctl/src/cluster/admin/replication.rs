@@ -1,13 +1,21 @@
 //! Raft groups, the metadata quorum and reassignments from the admin API.
 
 use chronik_admin::client::Client;
-use chronik_admin::v1::{OperationsRequest, Progress, RaftGroup, RaftStatus, RaftStatusRequest, RaftView};
+use chronik_admin::v1::{
+    OperationsRequest, Progress, RaftGroup, RaftStatus, RaftStatusRequest, RaftView,
+};
 
-use crate::cluster::{Cluster, NodeId, Part, Quorum, QuorumMember, Reading, Reassignment, ReplicaLag, Sources, Why};
+use crate::cluster::{
+    Cluster, NodeId, Part, Quorum, QuorumMember, Reading, Reassignment, ReplicaLag, Sources, Why,
+};
 use crate::exit::Failure;
 
 /// Loads all Raft groups, or those with a problem.
-pub(crate) async fn load_raft(sources: &mut Sources<'_>, cluster: &mut Cluster, all: bool) -> Result<(), Failure> {
+pub(crate) async fn load_raft(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    all: bool,
+) -> Result<(), Failure> {
     let status = fetch(sources, "", all).await?;
     if !all {
         cluster.loaded_at_ms.remove(&Part::Raft);
@@ -18,7 +26,9 @@ pub(crate) async fn load_raft(sources: &mut Sources<'_>, cluster: &mut Cluster, 
     }
     for group in &status.groups {
         if let Some((topic, index)) = split_name(&group.name)
-            && let Some(partition) = cluster.topic_mut(topic).and_then(|topic| topic.partition_mut(index))
+            && let Some(partition) = cluster
+                .topic_mut(topic)
+                .and_then(|topic| topic.partition_mut(index))
         {
             let behind = progress(group).filter(|peer| peer.lag_entries > 0 || !peer.in_sync);
             partition.lagging.extend(behind.map(|peer| ReplicaLag {
@@ -33,23 +43,42 @@ pub(crate) async fn load_raft(sources: &mut Sources<'_>, cluster: &mut Cluster, 
     Ok(())
 }
 
-pub(crate) async fn load_quorum(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
+pub(crate) async fn load_quorum(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
     let status = fetch(sources, "meta", true).await?;
-    cluster.quorum = Reading::measured_or(status.groups.first().and_then(read_quorum), Why::Unreachable);
+    cluster.quorum = Reading::measured_or(
+        status.groups.first().and_then(read_quorum),
+        Why::Unreachable,
+    );
     Ok(())
 }
 
-pub(crate) async fn load_operations(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
+pub(crate) async fn load_operations(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
     let call = |client: Client| async move {
         let mut service = client.placement();
-        client.with_timeout(service.operations(OperationsRequest::default())).await
+        client
+            .with_timeout(service.operations(OperationsRequest::default()))
+            .await
     };
     let list = sources.query(call).await?;
 
-    let running = list.operations.iter().flat_map(|operation| &operation.reassignments);
+    let running = list
+        .operations
+        .iter()
+        .flat_map(|operation| &operation.reassignments);
     let running = running.filter_map(|moving| {
         let (topic, partition) = split_name(&moving.group)?;
-        Some(Reassignment { topic: topic.to_owned(), partition, adding: moving.adding.clone(), removing: moving.removing.clone() })
+        Some(Reassignment {
+            topic: topic.to_owned(),
+            partition,
+            adding: moving.adding.clone(),
+            removing: moving.removing.clone(),
+        })
     });
     cluster.reassignments = Reading::Measured(running.collect());
     cluster.admin.get_or_insert_default().operations = list;
@@ -59,7 +88,10 @@ pub(crate) async fn load_operations(sources: &mut Sources<'_>, cluster: &mut Clu
 async fn fetch(sources: &mut Sources<'_>, group: &str, all: bool) -> Result<RaftStatus, Failure> {
     let call = |client: Client| async move {
         let mut service = client.raft();
-        let request = RaftStatusRequest { group: group.to_owned(), all };
+        let request = RaftStatusRequest {
+            group: group.to_owned(),
+            all,
+        };
         client.with_timeout(service.status(request)).await
     };
     sources.query(call).await
@@ -69,7 +101,10 @@ fn read_quorum(group: &RaftGroup) -> Option<Quorum> {
     let view = leader_view(group).or_else(|| group.views.iter().max_by_key(|view| view.commit))?;
     let read_member = |id: &NodeId| {
         let peer = progress(group).find(|peer| peer.node_id == *id);
-        let is_reachable = group.views.iter().any(|view| view.node_id == *id && view.reachable);
+        let is_reachable = group
+            .views
+            .iter()
+            .any(|view| view.node_id == *id && view.reachable);
         QuorumMember {
             id: *id,
             end_offset: peer.map(|peer| peer.matched),
@@ -88,11 +123,16 @@ fn read_quorum(group: &RaftGroup) -> Option<Quorum> {
 }
 
 fn leader_view(group: &RaftGroup) -> Option<&RaftView> {
-    group.views.iter().find(|view| Some(view.node_id) == group.leader)
+    group
+        .views
+        .iter()
+        .find(|view| Some(view.node_id) == group.leader)
 }
 
 fn progress(group: &RaftGroup) -> impl Iterator<Item = &Progress> {
-    leader_view(group).into_iter().flat_map(|view| &view.progress)
+    leader_view(group)
+        .into_iter()
+        .flat_map(|view| &view.progress)
 }
 
 /// Splits `TOPIC/PARTITION`.

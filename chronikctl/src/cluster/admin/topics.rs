@@ -4,23 +4,46 @@ use chronik_admin::Code;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{PartitionStatesRequest, TopicState};
 
-use crate::cluster::{Cluster, Part, Partition, PartitionSet, Reading, Sources, Topic, TopicConfig, Want, Why};
+use crate::cluster::{
+    Cluster, Part, Partition, PartitionSet, Reading, Sources, Topic, TopicConfig, Want, Why,
+};
 use crate::exit::Failure;
 
-pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster, want: &Want) -> Result<(), Failure> {
-    let request = PartitionStatesRequest { topics: want.topics.clone().unwrap_or_default(), offsets: false };
+pub(crate) async fn load(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    want: &Want,
+) -> Result<(), Failure> {
+    let request = PartitionStatesRequest {
+        topics: want.topics.clone().unwrap_or_default(),
+        offsets: false,
+    };
     let topics = fetch(sources, cluster, &request).await?;
     cluster.set_topics(topics.iter().map(read_topic).collect());
 
-    match request.topics.iter().find(|name| cluster.topic(name).is_none()) {
-        Some(name) => Err(Failure::new(Code::NotFound, format!("there is no topic {name:?}")).hint("chronikctl topic list")),
+    match request
+        .topics
+        .iter()
+        .find(|name| cluster.topic(name).is_none())
+    {
+        Some(name) => Err(
+            Failure::new(Code::NotFound, format!("there is no topic {name:?}"))
+                .hint("chronikctl topic list"),
+        ),
         None => Ok(()),
     }
 }
 
 /// Loads the offsets and sizes of all partitions of these topics.
-pub(crate) async fn load_offsets(sources: &mut Sources<'_>, cluster: &mut Cluster, partitions: &PartitionSet) {
-    let request = PartitionStatesRequest { topics: partitions.keys().cloned().collect(), offsets: true };
+pub(crate) async fn load_offsets(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    partitions: &PartitionSet,
+) {
+    let request = PartitionStatesRequest {
+        topics: partitions.keys().cloned().collect(),
+        offsets: true,
+    };
     let states = match fetch(sources, cluster, &request).await {
         Ok(states) => states,
         Err(failure) => {
@@ -45,10 +68,16 @@ pub(crate) async fn load_offsets(sources: &mut Sources<'_>, cluster: &mut Cluste
     }
 }
 
-async fn fetch(sources: &mut Sources<'_>, cluster: &mut Cluster, request: &PartitionStatesRequest) -> Result<Vec<TopicState>, Failure> {
+async fn fetch(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    request: &PartitionStatesRequest,
+) -> Result<Vec<TopicState>, Failure> {
     let call = |client: Client| async move {
         let mut service = client.topics();
-        client.with_timeout(service.partitions(request.clone())).await
+        client
+            .with_timeout(service.partitions(request.clone()))
+            .await
     };
     let states = sources.query(call).await?;
     sources.check_cluster(cluster, &states.cluster_id)?;
@@ -56,15 +85,17 @@ async fn fetch(sources: &mut Sources<'_>, cluster: &mut Cluster, request: &Parti
 }
 
 fn read_topic(topic: &TopicState) -> Topic {
-    let partitions = (0..).zip(&topic.partitions).map(|(index, state)| Partition {
-        index,
-        leader: state.leader,
-        leader_epoch: state.leader_epoch,
-        replicas: state.replicas.clone(),
-        in_sync: state.in_sync.clone(),
-        observers: state.observers.clone(),
-        ..Partition::default()
-    });
+    let partitions = (0..)
+        .zip(&topic.partitions)
+        .map(|(index, state)| Partition {
+            index,
+            leader: state.leader,
+            leader_epoch: state.leader_epoch,
+            replicas: state.replicas.clone(),
+            in_sync: state.in_sync.clone(),
+            observers: state.observers.clone(),
+            ..Partition::default()
+        });
 
     Topic {
         name: topic.name.clone(),

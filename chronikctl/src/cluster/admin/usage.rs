@@ -17,14 +17,21 @@ pub(crate) struct Counters {
     by_topic_id: BTreeMap<String, TopicUsage>,
 }
 
-pub(crate) async fn load_sizes(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
+pub(crate) async fn load_sizes(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
     apply_sizes(cluster, &fetch(sources).await?, Part::Sizes);
     Ok(())
 }
 
 impl Counters {
     /// Loads the sizes too.
-    pub(crate) async fn load_rates(&mut self, sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
+    pub(crate) async fn load_rates(
+        &mut self,
+        sources: &mut Sources<'_>,
+        cluster: &mut Cluster,
+    ) -> Result<(), Failure> {
         let list = fetch(sources).await?;
         apply_sizes(cluster, &list, Part::Rates);
         self.advance(cluster, list, sources.now_ms());
@@ -42,8 +49,15 @@ impl Counters {
             }
         }
 
-        let usages = list.topics.into_iter().filter_map(|topic| Some((topic.topic_id, topic.usage?)));
-        *self = Counters { at_ms, unreachable_nodes: list.unreachable_nodes, by_topic_id: usages.collect() };
+        let usages = list
+            .topics
+            .into_iter()
+            .filter_map(|topic| Some((topic.topic_id, topic.usage?)));
+        *self = Counters {
+            at_ms,
+            unreachable_nodes: list.unreachable_nodes,
+            by_topic_id: usages.collect(),
+        };
     }
 
     fn compare(&self, topic: &TopicSummary, at_ms: u64) -> Option<Rates> {
@@ -52,7 +66,9 @@ impl Counters {
         let seconds = at_ms.saturating_sub(self.at_ms).max(1) as f64 / 1000.0;
 
         // A counter decreases when a node restarts.
-        let rate = |before: u64, now: u64| Some(Reading::Measured(now.checked_sub(before)? as f64 / seconds));
+        let rate = |before: u64, now: u64| {
+            Some(Reading::Measured(now.checked_sub(before)? as f64 / seconds))
+        };
         Some(Rates {
             records_in: rate(before.records_in, now.records_in)?,
             bytes_in: rate(before.bytes_in, now.bytes_in)?,
@@ -64,7 +80,10 @@ impl Counters {
 async fn fetch(sources: &mut Sources<'_>) -> Result<TopicList, Failure> {
     let call = |client: Client| async move {
         let mut service = client.topics();
-        let request = TopicListRequest { internal: true, usage: true };
+        let request = TopicListRequest {
+            internal: true,
+            usage: true,
+        };
         client.with_timeout(service.list(request)).await
     };
     sources.query(call).await
@@ -80,7 +99,10 @@ fn apply_sizes(cluster: &mut Cluster, list: &TopicList, part: Part) {
 
     if !list.unreachable_nodes.is_empty() {
         let missing: Vec<String> = list.unreachable_nodes.iter().map(u64::to_string).collect();
-        let message = format!("the sizes and rates lack the nodes that did not report: {}", missing.join(", "));
+        let message = format!(
+            "the sizes and rates lack the nodes that did not report: {}",
+            missing.join(", ")
+        );
         cluster.set_unavailable(part, Why::Unreachable, message);
     }
 }
@@ -92,7 +114,10 @@ mod tests {
 
     #[test]
     fn a_rate_needs_two_comparable_samples() {
-        let mut cluster = Cluster { topics: vec![Topic::default()], ..Cluster::default() };
+        let mut cluster = Cluster {
+            topics: vec![Topic::default()],
+            ..Cluster::default()
+        };
         let mut counters = Counters::default();
         for (second, records_in, unreachable_nodes, rate, case) in [
             (0, 100, vec![3], None, "the first sample"),
@@ -100,9 +125,22 @@ mod tests {
             (4, 9_000, vec![], None, "a node came back"),
             (6, 400, vec![], None, "a node restarted"),
         ] {
-            let usage = Some(TopicUsage { records_in, ..TopicUsage::default() });
-            let topics = vec![TopicSummary { usage, ..TopicSummary::default() }];
-            counters.advance(&mut cluster, TopicList { topics, unreachable_nodes }, second * 1000);
+            let usage = Some(TopicUsage {
+                records_in,
+                ..TopicUsage::default()
+            });
+            let topics = vec![TopicSummary {
+                usage,
+                ..TopicSummary::default()
+            }];
+            counters.advance(
+                &mut cluster,
+                TopicList {
+                    topics,
+                    unreachable_nodes,
+                },
+                second * 1000,
+            );
             assert_eq!(cluster.topics[0].rates.records_in.get(), rate, "{case}");
         }
     }

@@ -17,23 +17,44 @@ const TOPICS_PER_REQUEST: usize = 500;
 const TOPIC_SOURCES: &[i8] = &[1];
 const BROKER_SOURCES: &[i8] = &[2, 3];
 
-pub(crate) async fn load_all_topics(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
-    let names: Vec<String> = cluster.topics.iter().map(|topic| topic.name.clone()).collect();
+pub(crate) async fn load_all_topics(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
+    let names: Vec<String> = cluster
+        .topics
+        .iter()
+        .map(|topic| topic.name.clone())
+        .collect();
     load_topics(sources, cluster, &names).await
 }
 
-pub(crate) async fn load_new_topics(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
-    let new = cluster.topics.iter().filter(|topic| topic.config.why_unknown() == Some(Why::NotLoaded));
+pub(crate) async fn load_new_topics(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
+    let new = cluster
+        .topics
+        .iter()
+        .filter(|topic| topic.config.why_unknown() == Some(Why::NotLoaded));
     let names: Vec<String> = new.map(|topic| topic.name.clone()).collect();
     load_topics(sources, cluster, &names).await
 }
 
 /// Rights are given by topic, so this fails only if no topic's settings can be read.
-async fn load_topics(sources: &mut Sources<'_>, cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
+async fn load_topics(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    names: &[String],
+) -> Result<(), Failure> {
     let mut last_failure = None;
     for names in names.chunks(TOPICS_PER_REQUEST) {
         sources.obey_throttle().await;
-        let response = sources.kafka().await?.send_any(&request(TOPIC, names)).await?;
+        let response = sources
+            .kafka()
+            .await?
+            .send_any(&request(TOPIC, names))
+            .await?;
         for result in &response.results {
             let Some(topic) = cluster.topic_mut(&result.resource_name) else {
                 continue;
@@ -50,16 +71,28 @@ async fn load_topics(sources: &mut Sources<'_>, cluster: &mut Cluster, names: &[
 
     if let Some(failure) = last_failure {
         cluster.record_failure(Part::Configs, &failure);
-        if cluster.topics.iter().all(|topic| topic.config.known().is_none()) {
+        if cluster
+            .topics
+            .iter()
+            .all(|topic| topic.config.known().is_none())
+        {
             return Err(failure);
         }
     }
     Ok(())
 }
 
-pub(crate) async fn load_nodes(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
-    let requests = cluster.listed_nodes().map(|node| (node, request(NODE, &[node.to_string()]))).collect();
-    let mut outcomes = sources.send_each::<DescribeConfigsRequest>(requests).await?;
+pub(crate) async fn load_nodes(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
+    let requests = cluster
+        .listed_nodes()
+        .map(|node| (node, request(NODE, &[node.to_string()])))
+        .collect();
+    let mut outcomes = sources
+        .send_each::<DescribeConfigsRequest>(requests)
+        .await?;
 
     let mut last_failure = None;
     for node in &mut cluster.nodes {
@@ -84,7 +117,10 @@ pub(crate) async fn load_nodes(sources: &mut Sources<'_>, cluster: &mut Cluster)
 
 fn request(resource_type: i8, names: &[String]) -> DescribeConfigsRequest {
     let resources = names.iter().map(|name| {
-        DescribeConfigsResource::default().with_resource_type(resource_type).with_resource_name(text(name)).with_configuration_keys(None)
+        DescribeConfigsResource::default()
+            .with_resource_type(resource_type)
+            .with_resource_name(text(name))
+            .with_configuration_keys(None)
     });
     DescribeConfigsRequest::default().with_resources(resources.collect())
 }
@@ -101,15 +137,25 @@ fn read_topic(result: &DescribeConfigsResult) -> TopicConfig {
 }
 
 fn value_of<'a>(result: &'a DescribeConfigsResult, name: &str) -> &'a str {
-    let config = result.configs.iter().find(|config| config.name.as_str() == name);
-    config.and_then(|config| config.value.as_deref()).unwrap_or_default().trim()
+    let config = result
+        .configs
+        .iter()
+        .find(|config| config.name.as_str() == name);
+    config
+        .and_then(|config| config.value.as_deref())
+        .unwrap_or_default()
+        .trim()
 }
 
 fn read_overrides(result: &DescribeConfigsResult, sources: &[i8]) -> BTreeMap<String, String> {
     let mut overrides = BTreeMap::new();
     for config in &result.configs {
         if sources.contains(&config.config_source) {
-            let value = if config.is_sensitive { "(secret)" } else { config.value.as_deref().unwrap_or_default() };
+            let value = if config.is_sensitive {
+                "(secret)"
+            } else {
+                config.value.as_deref().unwrap_or_default()
+            };
             overrides.insert(config.name.to_string(), value.to_owned());
         }
     }

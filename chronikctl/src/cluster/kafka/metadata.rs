@@ -2,17 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+use kafka_protocol::messages::metadata_response::{
+    MetadataResponsePartition, MetadataResponseTopic,
+};
 use kafka_protocol::messages::{DescribeQuorumRequest, MetadataRequest, MetadataResponse};
 
 use super::lookup::name_of;
 use super::{node_id, node_ids};
 use crate::cluster::sources::is_disconnected;
-use crate::cluster::{Cluster, Node, NodeId, NodeState, Partition, Reading, Sources, Topic, Want, Why};
+use crate::cluster::{
+    Cluster, Node, NodeId, NodeState, Partition, Reading, Sources, Topic, Want, Why,
+};
 use crate::exit::Failure;
 use crate::kafka::{check, observers};
 
-pub(crate) async fn load_topics(sources: &mut Sources<'_>, cluster: &mut Cluster, want: &Want) -> Result<(), Failure> {
+pub(crate) async fn load_topics(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    want: &Want,
+) -> Result<(), Failure> {
     let metadata = sources.metadata(cluster, want.topics.as_deref()).await?;
     if want.topics.is_some() {
         for topic in &metadata.topics {
@@ -26,7 +34,11 @@ pub(crate) async fn load_topics(sources: &mut Sources<'_>, cluster: &mut Cluster
 }
 
 /// Refreshes some topics. One that has been deleted stays until the next full pass.
-pub(crate) async fn update_topics(sources: &mut Sources<'_>, cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
+pub(crate) async fn update_topics(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    names: &[String],
+) -> Result<(), Failure> {
     let metadata = sources.metadata(cluster, Some(names)).await?;
     for described in metadata.topics.iter().filter(|topic| topic.error_code == 0) {
         if let Some(topic) = cluster.topic_mut(&name_of(described)) {
@@ -37,18 +49,28 @@ pub(crate) async fn update_topics(sources: &mut Sources<'_>, cluster: &mut Clust
 }
 
 /// Lists the brokers, and tries each of them.
-pub(crate) async fn load_nodes(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
+pub(crate) async fn load_nodes(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
     let metadata = sources.metadata(cluster, Some(&[])).await?;
     update_nodes(cluster, &metadata);
 
     // With KRaft, Metadata names a random broker as the controller.
-    let has_quorum = sources.kafka().await?.offers(&DescribeQuorumRequest::default());
+    let has_quorum = sources
+        .kafka()
+        .await?
+        .offers(&DescribeQuorumRequest::default());
     if !has_quorum {
-        cluster.controller = Reading::measured_or(node_id(metadata.controller_id.0), Why::Unreachable);
+        cluster.controller =
+            Reading::measured_or(node_id(metadata.controller_id.0), Why::Unreachable);
     }
 
     let probe = MetadataRequest::default().with_topics(Some(Vec::new()));
-    let mut probes: BTreeMap<NodeId, MetadataRequest> = cluster.listed_nodes().map(|node| (node, probe.clone())).collect();
+    let mut probes: BTreeMap<NodeId, MetadataRequest> = cluster
+        .listed_nodes()
+        .map(|node| (node, probe.clone()))
+        .collect();
     let mut outcomes = sources.send_each(probes.clone()).await?;
 
     // A broken connection may date from before the broker's restart, so only a new one counts.
@@ -58,7 +80,11 @@ pub(crate) async fn load_nodes(sources: &mut Sources<'_>, cluster: &mut Cluster)
     for node in &mut cluster.nodes {
         if let Some(outcome) = outcomes.remove(&node.id) {
             node.error = outcome.err().map(|failure| failure.error.message);
-            node.state = if node.error.is_some() { NodeState::UnreachableFromHere } else { NodeState::Up };
+            node.state = if node.error.is_some() {
+                NodeState::UnreachableFromHere
+            } else {
+                NodeState::Up
+            };
         }
     }
     Ok(())
@@ -66,16 +92,28 @@ pub(crate) async fn load_nodes(sources: &mut Sources<'_>, cluster: &mut Cluster)
 
 /// A dead broker vanishes from Metadata, so every id in a replica list is expected.
 fn update_nodes(cluster: &mut Cluster, metadata: &MetadataResponse) {
-    let mut expected: BTreeSet<NodeId> = metadata.brokers.iter().filter_map(|broker| node_id(broker.node_id.0)).collect();
+    let mut expected: BTreeSet<NodeId> = metadata
+        .brokers
+        .iter()
+        .filter_map(|broker| node_id(broker.node_id.0))
+        .collect();
     for (_, partition) in cluster.partitions() {
         expected.extend(partition.replicas.iter().chain(&partition.observers));
     }
 
-    let mut known: BTreeMap<NodeId, Node> = cluster.nodes.drain(..).map(|node| (node.id, node)).collect();
+    let mut known: BTreeMap<NodeId, Node> = cluster
+        .nodes
+        .drain(..)
+        .map(|node| (node.id, node))
+        .collect();
     for id in expected {
         let mut node = known.remove(&id).unwrap_or_default();
         node.id = id;
-        match metadata.brokers.iter().find(|broker| node_id(broker.node_id.0) == Some(id)) {
+        match metadata
+            .brokers
+            .iter()
+            .find(|broker| node_id(broker.node_id.0) == Some(id))
+        {
             Some(broker) => {
                 node.address = Some(format!("{}:{}", broker.host, broker.port));
                 node.rack = broker.rack.as_ref().map(ToString::to_string);
@@ -86,7 +124,9 @@ fn update_nodes(cluster: &mut Cluster, metadata: &MetadataResponse) {
             }
             None => {
                 node.state = NodeState::Down;
-                node.error = Some("it has replicas, but the cluster does not list it as a live broker".to_owned());
+                node.error = Some(
+                    "it has replicas, but the cluster does not list it as a live broker".to_owned(),
+                );
                 node.disks = Reading::Unknown(Why::Unreachable);
             }
         }
@@ -99,7 +139,11 @@ fn read_topic(topic: &MetadataResponseTopic) -> Topic {
     partitions.sort_unstable_by_key(|partition| partition.index);
     Topic {
         name: name_of(topic),
-        id: if topic.topic_id.is_nil() { String::new() } else { topic.topic_id.to_string() },
+        id: if topic.topic_id.is_nil() {
+            String::new()
+        } else {
+            topic.topic_id.to_string()
+        },
         is_internal: topic.is_internal,
         partitions,
         ..Topic::default()

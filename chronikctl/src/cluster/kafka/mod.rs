@@ -1,12 +1,12 @@
 //! The Kafka protocol as a source of the model.
 
-pub(super) mod sizes;
-pub(super) mod replication;
-pub(super) mod past;
-pub(super) mod offsets;
-pub(super) mod metadata;
 pub(super) mod configs;
 pub(crate) mod lookup;
+pub(super) mod metadata;
+pub(super) mod offsets;
+pub(super) mod past;
+pub(super) mod replication;
+pub(super) mod sizes;
 
 use super::NodeId;
 

@@ -27,17 +27,26 @@ pub(super) struct Answers {
     pub(super) failure: Option<Failure>,
 }
 
-pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster, partitions: &PartitionSet) {
+pub(crate) async fn load(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    partitions: &PartitionSet,
+) {
     let mut query = Query::default();
     for (name, indexes) in partitions {
         for index in indexes {
-            if let Some(leader) = cluster.partition(name, *index).and_then(|partition| partition.leader) {
+            if let Some(leader) = cluster
+                .partition(name, *index)
+                .and_then(|partition| partition.leader)
+            {
                 query.add(leader, name, *index);
             }
         }
     }
 
-    let starts = query.send(sources, polling_replica(cluster), EARLIEST).await;
+    let starts = query
+        .send(sources, polling_replica(cluster), EARLIEST)
+        .await;
     let ends = query.send(sources, polling_replica(cluster), LATEST).await;
     let at_ms = sources.now_ms();
 
@@ -60,7 +69,11 @@ pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster, parti
 
 /// The replica id with which a leader tells its high watermark at the lowest cost.
 pub(super) fn polling_replica(cluster: &Cluster) -> i32 {
-    if cluster.is_chronik { DEBUGGING_REPLICA } else { CONSUMER }
+    if cluster.is_chronik {
+        DEBUGGING_REPLICA
+    } else {
+        CONSUMER
+    }
 }
 
 impl Query {
@@ -69,12 +82,19 @@ impl Query {
         topics.entry(topic.to_owned()).or_default().push(index);
     }
 
-    pub(super) async fn send(&self, sources: &mut Sources<'_>, replica_id: i32, timestamp: i64) -> Answers {
+    pub(super) async fn send(
+        &self,
+        sources: &mut Sources<'_>,
+        replica_id: i32,
+        timestamp: i64,
+    ) -> Answers {
         let mut by_node = BTreeMap::new();
         for (node, topics) in &self.partitions {
             let mut request = ListOffsetsRequest::default().with_replica_id(BrokerId(replica_id));
             for (topic, indexes) in topics {
-                request.topics.extend(requests::list_offsets(topic, indexes.iter().copied(), timestamp).topics);
+                request.topics.extend(
+                    requests::list_offsets(topic, indexes.iter().copied(), timestamp).topics,
+                );
             }
             by_node.insert(*node, request);
         }
@@ -117,6 +137,9 @@ impl Answers {
 
     pub(super) fn read(&self, node: Option<NodeId>, topic: &str, index: i32) -> Reading<i64> {
         let offset = self.get(node, topic, index).filter(|offset| *offset >= 0);
-        Reading::measured_or(offset, self.failure.as_ref().map_or(Why::Unreachable, Why::of))
+        Reading::measured_or(
+            offset,
+            self.failure.as_ref().map_or(Why::Unreachable, Why::of),
+        )
     }
 }

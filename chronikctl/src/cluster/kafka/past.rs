@@ -32,8 +32,16 @@ const MAX_PARTITIONS: usize = 2_000;
 /// Searching by time reads from disk. A slow cluster gets a shorter history.
 const MAX_SEARCH_MS: u64 = 5_000;
 
-pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &Cluster, span: Duration) -> PastRates {
-    let all_topics = cluster.topics.iter().filter(|topic| !topic.is_internal).count();
+pub(crate) async fn load(
+    sources: &mut Sources<'_>,
+    cluster: &Cluster,
+    span: Duration,
+) -> PastRates {
+    let all_topics = cluster
+        .topics
+        .iter()
+        .filter(|topic| !topic.is_internal)
+        .count();
     let topics = choose_topics(cluster);
     let mut query = Query::default();
     for topic in &topics {
@@ -59,20 +67,31 @@ pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &Cluster, span: Dur
             break;
         }
         let at_ms = now_ms.saturating_sub(step * step_ms);
-        let found = query.send(sources, replica, at_ms.saturating_sub(step_ms) as i64).await;
+        let found = query
+            .send(sources, replica, at_ms.saturating_sub(step_ms) as i64)
+            .await;
 
         let mut rates = Vec::new();
         for (topic, later) in topics.iter().zip(&mut counted) {
             let since = count_records_since(topic, &found, &starts, &ends);
             if let (Some(since), Some(later)) = (since, *later) {
                 let value = since.saturating_sub(later) as f64 * 1000.0 / step_ms as f64;
-                past.topics.entry(topic.name.clone()).or_default().insert(0, Point { at_ms, value });
+                past.topics
+                    .entry(topic.name.clone())
+                    .or_default()
+                    .insert(0, Point { at_ms, value });
                 rates.push(value);
             }
             *later = since;
         }
         if rates.len() == all_topics {
-            past.total.insert(0, Point { at_ms, value: rates.iter().sum() });
+            past.total.insert(
+                0,
+                Point {
+                    at_ms,
+                    value: rates.iter().sum(),
+                },
+            );
         }
     }
     past
@@ -90,7 +109,12 @@ fn choose_topics(cluster: &Cluster) -> Vec<&Topic> {
     chosen
 }
 
-fn count_records_since(topic: &Topic, found: &Answers, starts: &Answers, ends: &Answers) -> Option<u64> {
+fn count_records_since(
+    topic: &Topic,
+    found: &Answers,
+    starts: &Answers,
+    ends: &Answers,
+) -> Option<u64> {
     let mut records: u64 = 0;
     for partition in &topic.partitions {
         let read = |answers: &Answers| answers.get(partition.leader, &topic.name, partition.index);

@@ -7,7 +7,10 @@ use kafka_protocol::messages::{DescribeQuorumRequest, describe_quorum_request};
 
 use super::offsets::{DEBUGGING_REPLICA, Query};
 use super::{node_id, node_ids};
-use crate::cluster::{Cluster, NodeId, NodeState, Part, Partition, Quorum, QuorumMember, Reading, Reassignment, ReplicaLag, Sources, Why, placement};
+use crate::cluster::{
+    Cluster, NodeId, NodeState, Part, Partition, Quorum, QuorumMember, Reading, Reassignment,
+    ReplicaLag, Sources, Why, placement,
+};
 use crate::exit::Failure;
 use crate::kafka::{check, topic_name};
 
@@ -17,7 +20,10 @@ const MAX_QUORUM_LAG_MS: u64 = 5_000;
 /// The limit for brokers that give no times.
 const MAX_QUORUM_LAG_OFFSETS: i64 = 100;
 
-pub(crate) async fn load_quorum(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
+pub(crate) async fn load_quorum(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
     let topic = describe_quorum_request::TopicData::default()
         .with_topic_name(topic_name(METADATA_TOPIC))
         .with_partitions(vec![describe_quorum_request::PartitionData::default()]);
@@ -25,12 +31,19 @@ pub(crate) async fn load_quorum(sources: &mut Sources<'_>, cluster: &mut Cluster
     let response = sources.kafka().await?.send_any(&request).await?;
     check(response.error_code, "the metadata log", None)?;
 
-    let log = response.topics.first().and_then(|topic| topic.partitions.first());
-    let log = log.ok_or_else(|| Failure::new(Code::Internal, "the response lacks the metadata log"))?;
+    let log = response
+        .topics
+        .first()
+        .and_then(|topic| topic.partitions.first());
+    let log =
+        log.ok_or_else(|| Failure::new(Code::Internal, "the response lacks the metadata log"))?;
     check(log.error_code, "the metadata log", None)?;
 
     let read_members = |members: &[ReplicaState]| {
-        let mut members: Vec<QuorumMember> = members.iter().filter_map(|member| read_member(cluster, log, member)).collect();
+        let mut members: Vec<QuorumMember> = members
+            .iter()
+            .filter_map(|member| read_member(cluster, log, member))
+            .collect();
         members.sort_by_key(|member| member.id);
         members
     };
@@ -46,11 +59,16 @@ pub(crate) async fn load_quorum(sources: &mut Sources<'_>, cluster: &mut Cluster
     Ok(())
 }
 
-fn read_member(cluster: &Cluster, log: &PartitionData, member: &ReplicaState) -> Option<QuorumMember> {
+fn read_member(
+    cluster: &Cluster,
+    log: &PartitionData,
+    member: &ReplicaState,
+) -> Option<QuorumMember> {
     let id = node_id(member.replica_id.0)?;
 
     // The leader gives its present time as its own timestamp, so this machine's clock does not matter.
-    let caught_up_at_ms = |member: &ReplicaState| u64::try_from(member.last_caught_up_timestamp).ok();
+    let caught_up_at_ms =
+        |member: &ReplicaState| u64::try_from(member.last_caught_up_timestamp).ok();
     let now_ms = log.current_voters.iter().filter_map(caught_up_at_ms).max();
     let lag_ms = now_ms.and_then(|now_ms| Some(now_ms.saturating_sub(caught_up_at_ms(member)?)));
 
@@ -58,17 +76,32 @@ fn read_member(cluster: &Cluster, log: &PartitionData, member: &ReplicaState) ->
         lag_ms.is_some_and(|lag_ms| lag_ms <= MAX_QUORUM_LAG_MS)
     } else {
         // Every member of Chronik's quorum is a broker. A controller of Kafka need not be one.
-        let is_alive = cluster.node(id).map_or(!cluster.is_chronik, |node| node.state != NodeState::Down);
-        is_alive && log.high_watermark.saturating_sub(member.log_end_offset) <= MAX_QUORUM_LAG_OFFSETS
+        let is_alive = cluster
+            .node(id)
+            .map_or(!cluster.is_chronik, |node| node.state != NodeState::Down);
+        is_alive
+            && log.high_watermark.saturating_sub(member.log_end_offset) <= MAX_QUORUM_LAG_OFFSETS
     };
 
-    Some(QuorumMember { id, end_offset: u64::try_from(member.log_end_offset).ok(), lag_ms, is_in_sync })
+    Some(QuorumMember {
+        id,
+        end_offset: u64::try_from(member.log_end_offset).ok(),
+        lag_ms,
+        is_in_sync,
+    })
 }
 
 /// Compares the log ends of the replicas outside the ISR with those of their leaders.
-pub(crate) async fn load_lag(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
+pub(crate) async fn load_lag(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
     // A follower on Chronik does not answer ListOffsets.
-    let (query, why_unknown) = if cluster.is_chronik { (Query::default(), Why::NotOffered) } else { (plan_lag_query(cluster), Why::Unreachable) };
+    let (query, why_unknown) = if cluster.is_chronik {
+        (Query::default(), Why::NotOffered)
+    } else {
+        (plan_lag_query(cluster), Why::Unreachable)
+    };
     let ends = query.send(sources, DEBUGGING_REPLICA, LATEST).await;
 
     for topic in &mut cluster.topics {
@@ -77,10 +110,16 @@ pub(crate) async fn load_lag(sources: &mut Sources<'_>, cluster: &mut Cluster) -
             let mut lagging = Vec::new();
             for node in out_of_sync(partition) {
                 let entries = match (end_on(partition.leader), end_on(Some(node))) {
-                    (Some(leader), Some(follower)) => Reading::Measured(leader.max(follower).abs_diff(follower)),
+                    (Some(leader), Some(follower)) => {
+                        Reading::Measured(leader.max(follower).abs_diff(follower))
+                    }
                     _ => Reading::Unknown(why_unknown),
                 };
-                lagging.push(ReplicaLag { node, entries, ms: Reading::Unknown(Why::NotOffered) });
+                lagging.push(ReplicaLag {
+                    node,
+                    entries,
+                    ms: Reading::Unknown(Why::NotOffered),
+                });
             }
             partition.lagging = lagging;
         }
@@ -99,7 +138,9 @@ fn plan_lag_query(cluster: &Cluster) -> Query {
         let Some(leader) = partition.leader else {
             continue;
         };
-        let followers: Vec<NodeId> = out_of_sync(partition).filter(|node| listed.contains(node)).collect();
+        let followers: Vec<NodeId> = out_of_sync(partition)
+            .filter(|node| listed.contains(node))
+            .collect();
         if !followers.is_empty() {
             for node in followers.into_iter().chain([leader]) {
                 query.add(node, &topic.name, partition.index);
@@ -110,10 +151,17 @@ fn plan_lag_query(cluster: &Cluster) -> Query {
 }
 
 fn out_of_sync(partition: &Partition) -> impl Iterator<Item = NodeId> {
-    partition.replicas.iter().copied().filter(|node| !partition.in_sync.contains(node))
+    partition
+        .replicas
+        .iter()
+        .copied()
+        .filter(|node| !partition.in_sync.contains(node))
 }
 
-pub(crate) async fn load_reassignments(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
+pub(crate) async fn load_reassignments(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
     let running = placement::reassignments(sources.kafka().await?).await?;
     let running = running.into_iter().map(|moving| Reassignment {
         topic: moving.topic,

@@ -11,16 +11,26 @@ use crate::cluster::{Cluster, Disk, NodeId, Part, Reading, Sources, Topic, Want,
 use crate::exit::Failure;
 use crate::kafka::{check, topic_name};
 
-pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster, want: &Want) -> Result<(), Failure> {
+pub(crate) async fn load(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+    want: &Want,
+) -> Result<(), Failure> {
     let mut request = DescribeLogDirsRequest::default().with_topics(None);
     if want.topics.is_some() {
         request.topics = Some(cluster.topics.iter().map(request_topic).collect());
     }
-    let requests = cluster.listed_nodes().map(|node| (node, request.clone())).collect();
+    let requests = cluster
+        .listed_nodes()
+        .map(|node| (node, request.clone()))
+        .collect();
 
     let mut reports = BTreeMap::new();
     let mut last_failure = None;
-    for (node, outcome) in sources.send_each::<DescribeLogDirsRequest>(requests).await? {
+    for (node, outcome) in sources
+        .send_each::<DescribeLogDirsRequest>(requests)
+        .await?
+    {
         match outcome.and_then(read_directories) {
             Ok(directories) => _ = reports.insert(node, directories),
             Err(failure) => last_failure = Some(failure),
@@ -41,10 +51,16 @@ pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster, want:
         topic.record_bytes = estimate_record_bytes(topic);
     }
 
-    let missing = cluster.nodes.iter().filter(|node| !reports.contains_key(&node.id));
+    let missing = cluster
+        .nodes
+        .iter()
+        .filter(|node| !reports.contains_key(&node.id));
     let missing: Vec<String> = missing.map(|node| node.id.to_string()).collect();
     if !missing.is_empty() {
-        let message = format!("the sizes lack the nodes that did not report: {}", missing.join(", "));
+        let message = format!(
+            "the sizes lack the nodes that did not report: {}",
+            missing.join(", ")
+        );
         cluster.set_unavailable(Part::Sizes, Why::Unreachable, message);
     }
     Ok(())
@@ -52,10 +68,14 @@ pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster, want:
 
 fn request_topic(topic: &Topic) -> DescribableLogDirTopic {
     let indexes = topic.partitions.iter().map(|partition| partition.index);
-    DescribableLogDirTopic::default().with_topic(topic_name(&topic.name)).with_partitions(indexes.collect())
+    DescribableLogDirTopic::default()
+        .with_topic(topic_name(&topic.name))
+        .with_partitions(indexes.collect())
 }
 
-fn read_directories(response: DescribeLogDirsResponse) -> Result<Vec<DescribeLogDirsResult>, Failure> {
+fn read_directories(
+    response: DescribeLogDirsResponse,
+) -> Result<Vec<DescribeLogDirsResult>, Failure> {
     // Before Kafka 3.2 the response has no error code, and a broker denies the request by listing no directory.
     let mut error_code = response.error_code;
     if error_code == 0 && response.results.is_empty() {
@@ -77,7 +97,8 @@ fn add_report(cluster: &mut Cluster, node: NodeId, directories: &[DescribeLogDir
             if let Some(topic) = &mut topic
                 && !replica.is_future_key
             {
-                topic.size_bytes = Reading::Measured(topic.size_bytes.get().unwrap_or(0).saturating_add(size));
+                topic.size_bytes =
+                    Reading::Measured(topic.size_bytes.get().unwrap_or(0).saturating_add(size));
                 if let Some(partition) = topic.partition_mut(replica.partition_index)
                     && partition.leader == Some(node)
                 {
@@ -113,5 +134,9 @@ fn estimate_record_bytes(topic: &Topic) -> Reading<f64> {
             all_records += records as f64;
         }
     }
-    if all_records > 0.0 { Reading::Estimated(all_bytes / all_records) } else { Reading::Unknown(Why::NotLoaded) }
+    if all_records > 0.0 {
+        Reading::Estimated(all_bytes / all_records)
+    } else {
+        Reading::Unknown(Why::NotLoaded)
+    }
 }
