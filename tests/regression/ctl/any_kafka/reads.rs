@@ -153,11 +153,14 @@ fn check_further_rights(console: &mut Console<'_>) {
         }
     }
 
-    // A migration needs two clusters, and has tests of its own. Here both verbs must see that there is only one.
-    for line in [
-        "migrate check --from source",
-        "migrate verify --from source",
-    ] {
-        console.expect(line, &[2]);
+    // A migration has tests of its own. Here the source is the same cluster, so its records must match.
+    let verify = "migrate verify --from source --regex ^orders$";
+    let check = "migrate check --from source --regex ^orders$";
+    if console.situation == Situation::DescribeOnly {
+        console.expect(verify, &[1, NO]);
+        console.expect(check, &[0, 1, NO]);
+    } else {
+        console.succeed(verify);
+        console.expect(check, &[0, NO]);
     }
 }
