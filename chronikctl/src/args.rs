@@ -178,6 +178,15 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses `TOPIC/PARTITION`.
+pub(crate) fn partition(text: &str) -> Result<(String, i32), String> {
+    let parts = text.rsplit_once('/');
+    let (topic, number) =
+        parts.ok_or_else(|| format!("{text:?} is not in the form TOPIC/PARTITION"))?;
+    let number = integer(number).ok_or_else(|| format!("{number:?} is not a partition number"))?;
+    Ok((topic.to_owned(), number))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

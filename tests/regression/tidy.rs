@@ -176,6 +176,25 @@ const CORE_LAYERS: Layers = Layers {
     ],
     same_layer_imports: &[],
 };
+/// The top-level modules of `chronikctl`.
+const CTL_LAYERS: Layers = Layers {
+    crate_src: "chronikctl/src",
+    parent: &[],
+    layers: &[
+        &["clock", "exit"],
+        &["args", "output"],
+        &["config", "kafka"],
+        &["session"],
+        &["cluster"],
+        &["diagnosis", "records"],
+        &["views"],
+        &["change"],
+        &["commands"],
+        &["cli", "complete", "tui", "usage", "watch"],
+        &["golden", "tests"],
+    ],
+    same_layer_imports: &[],
+};
 /// Helpers of one directory of tests whose only tests check the helper itself.
 const HELPERS_WITH_TESTS: [&str; 2] = ["ctl/contract/text.rs", "monitoring/stack.rs"];
 const MAX_IMPL_FILES: usize = 2;
@@ -273,6 +292,22 @@ fn rule_6_shard_modules_import_only_from_lower_layers() {
 #[test]
 fn rule_6_core_modules_import_only_from_lower_layers() {
     assert_layered(&CORE_LAYERS);
+}
+
+#[test]
+fn rule_6_chronikctl_modules_import_only_from_lower_layers() {
+    assert_layered(&CTL_LAYERS);
+}
+
+#[test]
+fn rule_6_no_command_or_screen_imports_a_command_or_the_kafka_protocol() {
+    let root = workspace_dir().join(CTL_LAYERS.crate_src);
+    let found = imports_of_commands(&read_crate(&root));
+    assert!(found.is_empty(), "move what they share to a lower layer: {found:#?}");
+
+    for directory in ["commands", "tui"] {
+        assert_clean(directory, &sources_below(&root.join(directory)), &["kafka_protocol"]);
+    }
 }
 
 #[test]
@@ -377,6 +412,19 @@ fn a_test_may_import_support_and_the_helpers_of_its_own_directory() {
         imports_between_tests(&sources),
         ["a.rs imports b/helper.rs", "b/second.rs imports b/first.rs"]
     );
+}
+
+#[test]
+fn only_the_verbs_of_one_noun_may_share_code() {
+    let sources = [
+        Source::new("cli.rs", "use crate::commands::{a, b};"),
+        Source::new("commands/mod.rs", "mod a; mod b; struct Output;"),
+        Source::new("commands/a/list.rs", "use super::{show, super::Output};"),
+        Source::new("commands/a/show.rs", "use crate::commands::b::f;"),
+        Source::new("commands/b.rs", "fn f() { super::a::g() }"),
+        Source::new("tui/mod.rs", "use crate::commands::{Output, b};"),
+    ];
+    assert_eq!(imports_of_commands(&sources), ["commands/a/show.rs imports b", "commands/b.rs imports a", "tui/mod.rs imports b"]);
 }
 
 #[test]
@@ -542,6 +590,24 @@ fn imports_between_tests(sources: &[Source]) -> Vec<String> {
     }
 
     found.dedup();
+    found
+}
+
+/// Finds the imports of a command by another command or by the dashboard.
+fn imports_of_commands(sources: &[Source]) -> Vec<String> {
+    let commands: Vec<&str> = sources.iter().filter_map(|source| source.child_of(&["commands"])).collect();
+
+    let mut found = Vec::new();
+    for source in sources {
+        if source.child_of(&["commands"]).is_none() && source.child_of(&[]) != Some("tui") {
+            continue;
+        }
+        for imported in source.imported_children_of(&["commands"]) {
+            if commands.contains(&imported.as_str()) {
+                found.push(format!("{} imports {imported}", source.name()));
+            }
+        }
+    }
     found
 }
 

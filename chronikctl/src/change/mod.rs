@@ -1,11 +1,20 @@
 //! The single path for every change: checks, plan, confirmation, execution, wait, verification, journal.
 
+pub(crate) mod access;
+pub(crate) mod configs;
 pub(crate) mod items;
 pub(crate) mod journal;
+pub(crate) mod log_level;
+mod observe;
 pub(crate) mod operation;
+pub(crate) mod partitions;
 pub(crate) mod propagation;
+pub(crate) mod retention;
 pub(crate) mod snapshot;
+pub(crate) mod topics;
+pub(crate) mod transactions;
 pub(crate) mod verify;
+mod write;
 
 use std::future::Future;
 
@@ -19,6 +28,8 @@ use crate::exit::Failure;
 use crate::output::{self, Report, Tone, note};
 use crate::session::Session;
 
+pub(crate) use write::{Change, Target, Value};
+
 /// What a command is about to do, determined before it acts.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct Plan {
@@ -30,8 +41,10 @@ pub(crate) struct Plan {
     pub(crate) action: String,
     /// The checks that were run, with their results.
     pub(crate) checks: Vec<Check>,
-    /// The planned changes, one per line.
+    /// The changes and their consequences in words, one per line.
     pub(crate) changes: Vec<String>,
+    /// Each value that is written. An action that sets no value, such as a scrub or a restart, has none.
+    pub(crate) writes: Vec<Change>,
     /// The command that shows the outcome.
     pub(crate) status_command: String,
     /// The ID by which a retried request is recognized.
@@ -69,6 +82,7 @@ impl Plan {
             action: action.into(),
             checks: Vec::new(),
             changes: Vec::new(),
+            writes: Vec::new(),
             status_command: "chronikctl status".to_owned(),
             request_id: uuid::Uuid::new_v4().to_string(),
         }
@@ -82,6 +96,29 @@ impl Plan {
         });
     }
 
+    /// Adds a write, and the line that describes it.
+    pub(crate) fn write(
+        &mut self,
+        target: Target,
+        before: impl Into<Value>,
+        after: impl Into<Value>,
+    ) {
+        let change = Change::new(target, before, after);
+        self.changes.push(change.to_string());
+        self.writes.push(change);
+    }
+
+    /// Adds a write without a line, for a command that summarizes its writes or describes their consequences instead.
+    pub(crate) fn record(
+        &mut self,
+        target: Target,
+        before: impl Into<Value>,
+        after: impl Into<Value>,
+    ) {
+        self.writes.push(Change::new(target, before, after));
+    }
+
+    /// Adds a line for the operator to read before confirming.
     pub(crate) fn change(&mut self, line: impl Into<String>) {
         self.changes.push(line.into());
     }
@@ -144,7 +181,7 @@ pub(crate) async fn execute(
         Ok(report) => format!("exit {}", report.verdict.code()),
         Err(failure) => format!("exit {}: {}", failure.code(), failure.error.message),
     };
-    journal::write(session, &plan.cluster_id, &plan.request_id, &summary);
+    journal::write(session, &plan, &summary);
     outcome
 }
 

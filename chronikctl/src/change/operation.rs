@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::args::{Consent, Rate, duration, rate};
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
-use crate::change::{Plan, propagation};
+use crate::change::{Plan, Target, propagation};
 use crate::cluster::{admin, placement};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Progress, Report, Tone, listed, note, plural};
@@ -99,12 +99,19 @@ pub(crate) async fn run(
     let mut plan = Plan::new(session, &wanted.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
     describe(&mut plan, wanted, &view);
-    plan.changes
-        .extend(change.mark.map(|mark| describe_mark(mark, &view)));
-
-    let throttle = change.throttle.map(|limit| limit.bytes_per_second);
-    plan.changes
-        .extend(throttle.map(|limit| format!("reassignment throttle: {}", format_limit(limit))));
+    if let Some(mark) = change.mark {
+        plan_mark(&mut plan, mark, &view);
+    }
+    if let Some(limit) = change.throttle {
+        let before = placement::operations(session, None)
+            .await?
+            .throttle_bytes_per_second;
+        plan.record(Target::Throttle, before, limit.bytes_per_second);
+        plan.change(format!(
+            "reassignment throttle: {}",
+            format_limit(limit.bytes_per_second)
+        ));
+    }
 
     // A stale plan is rejected before the confirmation prompt.
     submit(&client, &change, &plan, true).await?;
@@ -133,8 +140,18 @@ pub(crate) async fn run(
     super::execute(session, consent, plan, act).await
 }
 
+pub(crate) fn plan_mark(plan: &mut Plan, mark: DrainMark, view: &ClusterView) {
+    let node = mark.node_id;
+    let is_drained = view
+        .nodes
+        .iter()
+        .any(|row| row.node_id == node && row.drained);
+    plan.record(Target::Drained { node }, is_drained, mark.drained);
+    plan.change(describe_mark(mark, view));
+}
+
 /// Describes the effect of a drain mark.
-pub(crate) fn describe_mark(mark: DrainMark, view: &ClusterView) -> String {
+fn describe_mark(mark: DrainMark, view: &ClusterView) -> String {
     let node = mark.node_id;
     let others = view
         .nodes
@@ -326,8 +343,15 @@ pub(crate) fn list<'a>(
     reassignments: impl ExactSizeIterator<Item = (&'a String, &'a Vec<u64>, &'a Vec<u64>)>,
 ) {
     let more = reassignments.len().saturating_sub(MAX_LINES);
-    for (group, from, to) in reassignments.take(MAX_LINES) {
-        plan.change(format!("{group}: {} -> {}", listed(from), listed(to)));
+    for (position, (group, from, to)) in reassignments.enumerate() {
+        let target = Target::Replicas {
+            partition: group.clone(),
+        };
+        if position < MAX_LINES {
+            plan.write(target, from.as_slice(), to.as_slice());
+        } else {
+            plan.record(target, from.as_slice(), to.as_slice());
+        }
     }
     if more > 0 {
         plan.change(format!("and {}", plural(more as u64, "more reassignment")));

@@ -4,12 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+use chronik_admin::Code;
 use tokio::time::sleep;
 
-use crate::exit::Failure;
+use super::observe;
+use crate::change::Change;
+use crate::change::items::Item;
+use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
-use crate::output::plural;
+use crate::output::{Report, Warning};
 
 /// Items that have not taken effect yet, by name, with what a node reports instead.
 pub(crate) type Pending = BTreeMap<String, String>;
@@ -41,6 +44,16 @@ pub(crate) async fn poll_brokers(
     find_pending: impl AsyncFn(&mut Kafka, i32) -> Result<Pending, Failure>,
 ) -> Result<Pending, Failure> {
     let mut brokers = kafka.nodes();
+    poll_responding(kafka, &mut brokers, within, find_pending).await
+}
+
+/// Removes the brokers that do not respond from `brokers`.
+async fn poll_responding(
+    kafka: &mut Kafka,
+    brokers: &mut Vec<i32>,
+    within: Duration,
+    find_pending: impl AsyncFn(&mut Kafka, i32) -> Result<Pending, Failure>,
+) -> Result<Pending, Failure> {
     poll_until(within, Pending::is_empty, async || {
         let mut pending = Pending::new();
         for broker in brokers.clone() {
@@ -60,75 +73,64 @@ pub(crate) async fn poll_brokers(
     .await
 }
 
-/// Verifies topics against each broker's metadata.
-pub(crate) async fn poll_topics(
+/// What the brokers report after a change.
+pub(crate) struct Verified {
+    /// By the name of the target.
+    pub(crate) pending: Pending,
+    /// The brokers that responded.
+    pub(crate) brokers: Vec<i32>,
+}
+
+/// Polls every broker until each reports the new value of every write.
+pub(crate) async fn await_writes(
     kafka: &mut Kafka,
-    topics: &[String],
-    unready_reason: impl Fn(&MetadataResponseTopic) -> Option<String>,
-) -> Result<Pending, Failure> {
-    poll_brokers(
-        kafka,
-        VERIFY_TIMEOUT,
-        async |kafka: &mut Kafka, broker: i32| {
-            let metadata = kafka.metadata_of(broker, Some(topics)).await?;
-            let pending = metadata.topics.iter().filter_map(|topic| {
-                let name = topic.name.as_ref()?.to_string();
-                Some((name, unready_reason(topic)?))
+    writes: &[Change],
+    within: Duration,
+) -> Result<Verified, Failure> {
+    let find_pending = async |kafka: &mut Kafka, broker: i32| {
+        Box::pin(observe::find_pending(kafka, broker, writes)).await
+    };
+    let mut brokers = kafka.nodes();
+    let pending = poll_responding(kafka, &mut brokers, within, find_pending).await?;
+    Ok(Verified { pending, brokers })
+}
+
+/// The errors with which the cluster answered writes, by the name of the target.
+pub(crate) type Rejections = BTreeMap<String, Failure>;
+
+/// Verifies the writes that were not rejected, and returns the outcome of all.
+pub(crate) async fn await_items(
+    kafka: &mut Kafka,
+    writes: &[Change],
+    mut rejections: Rejections,
+    within: Duration,
+) -> Result<Vec<Item>, Failure> {
+    // After a timeout it is unknown whether the write was applied.
+    rejections.retain(|_, failure| failure.error.code != Code::Deadline);
+
+    let mut accepted = writes.to_vec();
+    accepted.retain(|write| !rejections.contains_key(&write.target.to_string()));
+    let pending = await_writes(kafka, &accepted, within).await?.pending;
+
+    let items = writes.iter().map(|write| {
+        let name = write.target.to_string();
+        match rejections.get(&name) {
+            Some(failure) => Item::new(&name, Some(failure.error.message.clone())),
+            None => Item::accepted(&name, pending.get(&name).cloned()),
+        }
+    });
+    Ok(items.collect())
+}
+
+impl Verified {
+    /// Gives a report a warning for each pending write, and then a negative verdict.
+    pub(crate) fn warn_of_pending(&self, report: &mut Report) {
+        for (name, why) in &self.pending {
+            report.verdict = Verdict::No;
+            report.warnings.push(Warning {
+                code: "NOT_VERIFIED".to_owned(),
+                message: format!("{name} has not reached all nodes: {why}"),
             });
-            Ok(pending.collect())
-        },
-    )
-    .await
-}
-
-/// Returns why a topic is not ready yet. It is ready when it is known and has the expected number of partitions, each
-/// with a leader.
-pub(crate) fn topic_unready_reason(
-    topic: &MetadataResponseTopic,
-    partitions: Option<i32>,
-) -> Option<String> {
-    let present = topic.partitions.len();
-    let is_all = partitions.is_none_or(|all| usize::try_from(all).is_ok_and(|all| all == present));
-    let mut known = topic.partitions.iter();
-    let leaderless = known.find(|partition| partition.leader_id.0 < 0);
-    if topic.error_code != 0 {
-        return Some("the topic does not exist yet".to_owned());
-    }
-    if !is_all {
-        return Some(format!("it has {}", plural(present as u64, "partition")));
-    }
-    let number = leaderless?.partition_index;
-    Some(format!("partition {number} has no leader yet"))
-}
-
-#[cfg(test)]
-mod tests {
-    use kafka_protocol::messages::BrokerId;
-    use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
-
-    use super::*;
-
-    #[test]
-    fn a_topic_is_ready_once_all_partitions_have_leaders() {
-        let led_by = |leader| MetadataResponsePartition::default().with_leader_id(BrokerId(leader));
-        let topic = |leaders: &[i32]| {
-            let partitions = leaders.iter().map(|leader| led_by(*leader));
-            MetadataResponseTopic::default().with_partitions(partitions.collect())
-        };
-        let missing = |leaders: &[i32], all| topic_unready_reason(&topic(leaders), all);
-        assert_eq!(missing(&[1, 2], Some(2)), None);
-        assert_eq!(missing(&[1, 2], None), None);
-        assert_eq!(missing(&[1], Some(2)).unwrap(), "it has 1 partition");
-        assert!(
-            missing(&[1, -1], None)
-                .unwrap()
-                .ends_with("has no leader yet")
-        );
-
-        let unknown = topic(&[]).with_error_code(3);
-        assert_eq!(
-            topic_unready_reason(&unknown, None).unwrap(),
-            "the topic does not exist yet"
-        );
+        }
     }
 }

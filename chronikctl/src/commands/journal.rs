@@ -4,9 +4,10 @@ use std::fs;
 use std::time::Duration;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::args::duration;
+use crate::change::journal::Entry;
 use crate::clock;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
@@ -25,18 +26,6 @@ pub(crate) struct Args {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Journal {
     entries: Vec<Entry>,
-}
-
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-struct Entry {
-    ts: String,
-    who: String,
-    context: String,
-    cluster_id: String,
-    request_id: String,
-    command: Vec<String>,
-    outcome: String,
 }
 
 const COLUMNS: [Column; 6] = [

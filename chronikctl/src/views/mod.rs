@@ -1,5 +1,6 @@
 //! Renderings of the model that several commands share.
 
+pub(crate) mod access;
 pub(crate) mod events;
 pub(crate) mod operations;
 pub(crate) mod placement;

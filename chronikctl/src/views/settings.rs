@@ -16,7 +16,7 @@ pub(crate) struct Settings {
 }
 
 /// Formats settings for human and machine-readable output.
-pub(crate) fn render(cluster_id: &str, of: &Resource<'_>, settings: Vec<Setting>) -> Report {
+pub(crate) fn render(cluster_id: &str, of: &Resource, settings: Vec<Setting>) -> Report {
     let columns = [
         Column::text("setting"),
         Column::text("value"),

@@ -1,12 +1,16 @@
 //! Reads who may do what: ACLs, users, quotas and the security of the ports.
 
-use chronik_admin::AdminError;
+pub(crate) mod kafka;
+
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
-    NodeStatusRequest, SecurityStatus, SecurityStatusRequest, UserList, UserListRequest,
+    self, AclFilter, AclList, NodeStatusRequest, QuotaList, QuotaListRequest, SecurityStatus,
+    SecurityStatusRequest, UserList, UserListRequest,
 };
+use chronik_admin::{AdminError, Code};
 
 use crate::exit::Failure;
+use crate::kafka::Kafka;
 use crate::session::Session;
 
 pub(crate) async fn status(session: &Session) -> Result<(Client, SecurityStatus), Failure> {
@@ -20,12 +24,99 @@ pub(crate) async fn status(session: &Session) -> Result<(Client, SecurityStatus)
     Ok((client, status))
 }
 
+/// Returns the cluster's id, and the ACLs that match any of the filters.
+pub(crate) async fn acls(
+    session: &Session,
+    filters: &[AclFilter],
+) -> Result<(String, AclList), Failure> {
+    let from_admin = async |to: &Client| {
+        let mut all = AclList::default();
+        for filter in filters {
+            let list = to
+                .with_timeout(to.security().list_acls(filter.clone()))
+                .await?;
+            all.authorization_mode = list.authorization_mode;
+            all.acls.extend(list.acls);
+        }
+        sort_acls(&mut all.acls);
+        Ok(all)
+    };
+    let from_kafka = async |client: &mut Kafka| {
+        Ok(AclList {
+            acls: kafka::acls(client, None, filters).await?,
+            authorization_mode: kafka::authorization_mode(client).to_owned(),
+        })
+    };
+    read(session, from_admin, from_kafka).await
+}
+
 pub(crate) async fn users(session: &Session) -> Result<(String, UserList), Failure> {
-    query(session, async |to: &Client| {
+    let from_admin = async |to: &Client| {
         to.with_timeout(to.security().list_users(UserListRequest {}))
             .await
-    })
-    .await
+    };
+    let from_kafka = async |client: &mut Kafka| {
+        let users = kafka::users(client, None).await?;
+        Ok(UserList { users })
+    };
+    read(session, from_admin, from_kafka).await
+}
+
+pub(crate) async fn quotas(session: &Session) -> Result<(String, QuotaList), Failure> {
+    let from_admin = async |to: &Client| {
+        to.with_timeout(to.security().list_quotas(QuotaListRequest {}))
+            .await
+    };
+    let from_kafka = async |client: &mut Kafka| {
+        let quotas = kafka::quotas(client, None).await?;
+        Ok(QuotaList { quotas })
+    };
+    read(session, from_admin, from_kafka).await
+}
+
+/// Prefers the admin API, which also knows roles and the authorization mode. Roles and ACLs are independent, so a
+/// caller without the role may still have the right on the Kafka port.
+async fn read<T>(
+    session: &Session,
+    from_admin: impl AsyncFn(&Client) -> Result<T, AdminError>,
+    from_kafka: impl AsyncFn(&mut Kafka) -> Result<T, Failure>,
+) -> Result<(String, T), Failure> {
+    let through_kafka = Box::pin(async {
+        let mut client = session.verified_kafka().await?;
+        let list = from_kafka(&mut client).await?;
+        Ok::<_, Failure>((client.cluster_id, list))
+    });
+    if !session.has_admin().await {
+        return through_kafka.await;
+    }
+
+    let has_bootstrap = !session.settings.context.bootstrap.is_empty();
+    match query(session, from_admin).await {
+        Err(denied) if denied.error.code == Code::PermissionDenied && has_bootstrap => {
+            through_kafka.await.or(Err(denied))
+        }
+        answer => answer,
+    }
+}
+
+/// Also removes duplicates, since several filters can match the same ACL.
+fn sort_acls(acls: &mut Vec<v1::Acl>) {
+    acls.sort_by_cached_key(acl_fields);
+    acls.dedup();
+}
+
+/// In the order in which ACLs are sorted and shown.
+pub(crate) fn acl_fields(acl: &v1::Acl) -> [String; 7] {
+    [
+        &acl.principal,
+        &acl.host,
+        &acl.resource_type,
+        &acl.resource_name,
+        &acl.pattern_type,
+        &acl.operation,
+        &acl.permission,
+    ]
+    .map(String::clone)
 }
 
 /// Returns the response of the first node that has one, and the cluster's id, which the service's lists lack.

@@ -4,7 +4,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{BackupDeleteRequest, Expect};
 
 use crate::args::Consent;
-use crate::change::{self, Plan};
+use crate::change::{self, Plan, Target};
 use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
@@ -35,6 +35,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let action = format!("delete backup {backup_id}");
     let mut plan = Plan::new(session, &planned.cluster_id, action);
     plan.status_command = "chronikctl backup list".to_owned();
+    plan.record(
+        Target::Backup {
+            name: backup_id.to_string(),
+        },
+        true,
+        false,
+    );
     plan.change("the records that only this backup has are lost for good");
     plan.change(format!(
         "the cluster keeps {}",

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::restore_status::{self, COPYING, DOWNLOADING, PLANNED, RESTORED};
 use crate::args::{Consent, duration};
-use crate::change::{self, Plan, propagation};
+use crate::change::{self, Plan, Target, Value, propagation};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Progress, Report, Tone, bytes, plural};
 use crate::session::Session;
@@ -133,6 +133,12 @@ fn build_plan(session: &Session, args: &Args, planned: &RestoreStatus) -> Plan {
             plural(topic.partitions, "partition"),
             bytes(topic.bytes)
         ));
+    }
+    for topic in planned.topics.iter().filter(|topic| topic.phase == PLANNED) {
+        let target = Target::Topic {
+            topic: topic.topic.clone(),
+        };
+        plan.record(target, Value::Absent, topic.partitions);
     }
     if planned.topics.len() > NAMED {
         plan.change(format!("and {} more topics", planned.topics.len() - NAMED));

@@ -5,7 +5,7 @@ use chronik_admin::v1::{NodeConfigRequest, Setting};
 
 use super::ResourceArgs;
 use crate::cluster::admin;
-use crate::cluster::configs::{Resource, broker_settings, cluster_defaults, topic_settings};
+use crate::cluster::configs::Resource;
 use crate::exit::Failure;
 use crate::output::{Report, note};
 use crate::session::Session;
@@ -26,15 +26,10 @@ pub(crate) struct Args {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let of = args.resource.of();
     let (cluster_id, settings) = match of {
-        Resource::Topic(topic) => {
+        Resource::Node(node) if session.has_admin().await => node_settings(session, node).await?,
+        _ => {
             let mut kafka = session.verified_kafka().await?;
-            let settings = topic_settings(&mut kafka, topic).await?;
-            (kafka.cluster_id, settings)
-        }
-        Resource::Node(node) => node_settings(session, node).await?,
-        Resource::Cluster => {
-            let mut kafka = session.verified_kafka().await?;
-            let settings = cluster_defaults(&mut kafka, None).await?;
+            let settings = of.read(&mut kafka).await?;
             (kafka.cluster_id, settings)
         }
     };
@@ -62,16 +57,8 @@ fn chosen(settings: Vec<Setting>, args: &Args) -> Result<Vec<Setting>, Failure> 
     Ok(settings.into_iter().filter(is_wanted).collect())
 }
 
-/// Returns a node's configuration: all of it through the admin API, or without that API, what the Kafka protocol
-/// exposes.
+/// Returns the whole configuration of a Chronik node. The Kafka protocol exposes only a part of it.
 async fn node_settings(session: &Session, node: u64) -> Result<(String, Vec<Setting>), Failure> {
-    if !session.has_admin().await {
-        let mut kafka = session.verified_kafka().await?;
-        let broker = i32::try_from(node).unwrap_or(i32::MAX);
-        let settings = broker_settings(&mut kafka, broker).await?;
-        return Ok((kafka.cluster_id, settings));
-    }
-
     let (_, view) = admin::view(session).await?;
     admin::find_node(&view, node)?;
     let call = |client: Client| async move {

@@ -46,9 +46,9 @@ pub(crate) struct ResourceArgs {
 }
 
 impl ResourceArgs {
-    fn of(&self) -> Resource<'_> {
+    fn of(&self) -> Resource {
         match &self.topic {
-            Some(topic) => Resource::Topic(topic),
+            Some(topic) => Resource::Topic(topic.clone()),
             None if self.cluster => Resource::Cluster,
             // The argument group guarantees that one of the three is set.
             None => Resource::Node(self.node.unwrap_or_default()),

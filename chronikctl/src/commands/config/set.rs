@@ -1,13 +1,12 @@
-//! `chronikctl config set`: changes a topic's settings, the cluster's defaults for them, or the one node setting that can be changed at runtime.
+//! `chronikctl config set`: changes a topic's settings, the cluster's defaults for them, or those of a running node.
 
 use chronik_admin::Code;
 
 use super::ResourceArgs;
 use crate::args::Consent;
+use crate::change::configs::{self, Changes, setting};
+use crate::change::log_level;
 use crate::cluster::configs::Resource;
-use crate::commands::node::log_level;
-use crate::commands::topic::alter::{self, Changes};
-use crate::commands::topic::setting;
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
@@ -19,28 +18,36 @@ pub(crate) struct Args {
     /// Settings to apply; times and sizes of a topic take units, as in retention.ms=1d
     #[arg(value_name = "NAME=VALUE", value_parser = setting, required_unless_present = "reset")]
     set: Vec<(String, String)>,
-    /// Resets a setting of a topic or the cluster to its default; may be repeated
-    #[arg(long, value_name = "NAME", conflicts_with = "node")]
+    /// Resets a setting to its default; may be repeated
+    #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
     #[command(flatten)]
     consent: Consent,
 }
 
-/// The only node setting that takes effect immediately; all others are read at startup.
+/// The only setting of a Chronik node that takes effect immediately; all others are read at startup.
 const LOG_LEVEL: &str = "log.level";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let node = match args.resource.of() {
-        Resource::Node(node) => node,
-        Resource::Topic(_) | Resource::Cluster => {
+        Resource::Node(node) if session.has_admin().await => node,
+        resource => {
             let changes = Changes {
-                topic: args.resource.topic.as_deref(),
+                resource,
                 set: &args.set,
                 reset: &args.reset,
             };
-            return alter::change(session, &changes, &args.consent).await;
+            return configs::change(session, &changes, &args.consent).await;
         }
     };
+    if !args.reset.is_empty() {
+        let hint = format!("chronikctl config set --node {node} {LOG_LEVEL}=info");
+        return Err(Failure::usage(
+            "a Chronik node has no setting that can be reset while it runs",
+        )
+        .hint(hint));
+    }
+
     match args.set.as_slice() {
         [(name, level)] if name == LOG_LEVEL => {
             log_level::change(session, node, level, &args.consent).await

@@ -4,66 +4,42 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
-use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::DescribeAclsRequest;
-
 use super::{Cluster, Selection};
+use crate::cluster::access;
 use crate::exit::Failure;
-use crate::kafka::check;
 
-/// The numbers are those of the protocol.
+/// An ACL in a form that two clusters can be compared by.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Acl {
-    resource_type: i8,
+    resource_type: String,
     name: String,
     is_prefixed: bool,
     principal: String,
     pub(super) host: String,
-    operation: i8,
-    is_allowed: bool,
+    operation: String,
+    permission: String,
 }
-
-const DESCRIBE_ACLS: i16 = 2;
-const ANY: i8 = 1;
-const TOPIC: i8 = 2;
-const PREFIXED: i8 = 4;
-const ALLOW: i8 = 3;
-/// The names of the numbers from 2 on.
-const RESOURCE_TYPES: &str = "topic group cluster transactional-id delegation-token user";
-const OPERATIONS: &str = "all read write create delete alter describe cluster-action describe-configs \
-    alter-configs idempotent-write create-tokens describe-tokens two-phase-commit";
 
 /// Returns none if the cluster has no authorizer.
 pub(super) async fn read(cluster: &mut Cluster) -> Result<Option<BTreeSet<Acl>>, Failure> {
-    let request = DescribeAclsRequest::default()
-        .with_resource_type_filter(ANY)
-        .with_resource_name_filter(None)
-        .with_pattern_type_filter(ANY)
-        .with_principal_filter(None)
-        .with_host_filter(None)
-        .with_operation(ANY)
-        .with_permission_type(ANY);
-    let response = cluster.kafka.call_any(DESCRIBE_ACLS, &request).await?;
-    if response.error_code == ResponseError::SecurityDisabled.code() {
-        return Ok(None);
-    }
+    let acls = match access::kafka::all_acls(&mut cluster.kafka, None).await {
+        Ok(acls) => acls,
+        Err(failure) if failure.is_not_offered() => return Ok(None),
+        Err(failure) => return Err(cluster.name_context(failure)),
+    };
 
-    let what = format!("context {}", cluster.context);
-    check(response.error_code, &what, None)?;
-    let acls = response.resources.iter().flat_map(|resource| {
-        resource.acls.iter().map(|acl| Acl {
-            resource_type: resource.resource_type,
-            name: resource.resource_name.to_string(),
-            is_prefixed: resource.pattern_type == PREFIXED,
-            principal: acl.principal.to_string(),
-            // Kafka keeps the spelling of an address, and Chronik does not.
-            host: match acl.host.parse::<IpAddr>() {
-                Ok(address) => address.to_canonical().to_string(),
-                Err(_) => acl.host.to_string(),
-            },
-            operation: acl.operation,
-            is_allowed: acl.permission_type == ALLOW,
-        })
+    let acls = acls.into_iter().map(|acl| Acl {
+        resource_type: acl.resource_type,
+        name: acl.resource_name,
+        is_prefixed: acl.pattern_type == "prefixed",
+        principal: acl.principal,
+        // Kafka keeps the spelling of an address, and Chronik does not.
+        host: match acl.host.parse::<IpAddr>() {
+            Ok(address) => address.to_canonical().to_string(),
+            Err(_) => acl.host,
+        },
+        operation: acl.operation,
+        permission: acl.permission,
     });
     Ok(Some(acls.collect()))
 }
@@ -71,7 +47,7 @@ pub(super) async fn read(cluster: &mut Cluster) -> Result<Option<BTreeSet<Acl>>,
 /// Returns the ACLs that the target needs: without those that name an unselected topic, and with the names of the copies.
 pub(super) fn translate(acls: BTreeSet<Acl>, selection: &Selection) -> BTreeSet<Acl> {
     let translate = |acl: Acl| {
-        if acl.resource_type == TOPIC && acl.name != "*" {
+        if acl.resource_type == "topic" && acl.name != "*" {
             if acl.is_prefixed || selection.includes(&acl.name) {
                 Some(Acl {
                     name: selection.copy_name(&acl.name),
@@ -89,19 +65,14 @@ pub(super) fn translate(acls: BTreeSet<Acl>, selection: &Selection) -> BTreeSet<
 
 impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name_of = |names: &'static str, number: i8| {
-            let mut numbered = names.split(' ').zip(2..);
-            let found = numbered.find(|(_, known)| *known == number);
-            found.map_or("unknown", |(name, _)| name)
-        };
         write!(
             f,
             "{} {} from {} to {} {}:{}{}",
-            if self.is_allowed { "allow" } else { "deny" },
+            self.permission,
             self.principal,
             self.host,
-            name_of(OPERATIONS, self.operation),
-            name_of(RESOURCE_TYPES, self.resource_type),
+            self.operation,
+            self.resource_type,
             self.name,
             if self.is_prefixed { "*" } else { "" },
         )

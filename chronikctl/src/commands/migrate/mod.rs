@@ -10,13 +10,12 @@ use std::collections::BTreeMap;
 use chronik_admin::Code;
 use chronik_admin::v1::Setting;
 use clap::Subcommand;
-use kafka_protocol::messages::MetadataResponse;
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use regex_lite::Regex;
 
 use self::findings::{Findings, Rule, Severity};
 use super::group::list::{self, GroupSummary};
 use crate::cluster::configs::topic_settings;
+use crate::cluster::{self, Part, Want};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::Report;
@@ -55,7 +54,8 @@ pub(crate) struct Selection {
 struct Cluster {
     context: String,
     kafka: Kafka,
-    metadata: MetadataResponse,
+    /// The nodes and topics.
+    model: cluster::Cluster,
 }
 
 /// A selected topic of the source.
@@ -111,8 +111,8 @@ impl Selection {
     }
 
     fn topics(&self, source: &Cluster, findings: &mut Findings) -> Result<Vec<Topic>, Failure> {
-        let topic = |topic: &MetadataResponseTopic| {
-            let name = topic.name.as_ref()?.to_string();
+        let topic = |topic: &cluster::Topic| {
+            let name = topic.name.clone();
             if topic.is_internal || !self.includes(&name) {
                 return None;
             }
@@ -126,7 +126,7 @@ impl Selection {
             let replicas = topic
                 .partitions
                 .iter()
-                .map(|partition| partition.replica_nodes.len());
+                .map(|partition| partition.replicas.len());
             let replicas = replicas.min().and_then(|count| count.try_into().ok());
             Some(Topic {
                 copy: self.copy_name(&name),
@@ -135,7 +135,7 @@ impl Selection {
                 replicas: replicas.unwrap_or(1),
             })
         };
-        let mut topics = Vec::from_iter(source.metadata.topics.iter().filter_map(topic));
+        let mut topics = Vec::from_iter(source.model.topics.iter().filter_map(topic));
         topics.sort_by(|first, second| first.name.cmp(&second.name));
         if topics.is_empty() {
             let context = &source.context;
@@ -149,23 +149,26 @@ impl Selection {
 
 impl Cluster {
     async fn connect(session: &Session) -> Result<Cluster, Failure> {
-        let mut kafka = Box::pin(session.verified_kafka()).await?;
+        let kafka = Box::pin(session.verified_kafka()).await?;
         Ok(Cluster {
             context: session.settings.context.name.clone(),
-            metadata: kafka.metadata(None).await?,
+            model: Box::pin(cluster::load(
+                session,
+                &Want::of(&[Part::Nodes, Part::Topics]),
+            ))
+            .await?,
             kafka,
         })
     }
 
     fn partition_count(&self, topic: &str) -> Option<usize> {
-        let mut topics = self.metadata.topics.iter();
-        let found = topics.find(|listed| {
-            listed
-                .name
-                .as_ref()
-                .is_some_and(|name| name.as_str() == topic)
-        });
-        found.map(|topic| topic.partitions.len())
+        Some(self.model.topic(topic)?.partitions.len())
+    }
+
+    /// Says which of the two clusters has failed.
+    fn name_context(&self, mut failure: Failure) -> Failure {
+        failure.error.message = format!("context {}: {}", self.context, failure.error.message);
+        failure
     }
 
     async fn topic_configs(&mut self, topic: &str) -> Result<Configs, Failure> {
@@ -202,16 +205,6 @@ fn is_compacted(configs: &Configs) -> bool {
 /// Whether Chronik uses a config only for compaction, and the topic is not compacted.
 fn is_unused_segment_config(configs: &Configs, key: &str) -> bool {
     matches!(key, "segment.bytes" | "segment.ms") && !is_compacted(configs)
-}
-
-/// Ignores the order and the spacing of a list.
-fn is_same_value(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|list| {
-        let mut items = Vec::from_iter(list.split(',').map(str::trim));
-        items.sort_unstable();
-        items
-    });
-    one == other
 }
 
 /// Whether the copy would delete or refuse records that the source keeps.

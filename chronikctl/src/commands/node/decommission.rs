@@ -8,7 +8,7 @@ use chronik_admin::{AdminError, Code};
 
 use crate::args::Consent;
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
-use crate::change::{self, Plan, propagation};
+use crate::change::{self, Plan, Target, propagation};
 use crate::cluster::{admin, placement};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone};
@@ -48,6 +48,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     );
 
     let before = view.nodes.len();
+    plan.record(Target::Member { node }, true, false);
     plan.change(format!("members {before} -> {}", before - 1));
     plan.change("the node can rejoin only as a new member, with an empty data directory");
 

@@ -4,7 +4,7 @@ mod decommission;
 mod describe;
 mod drain;
 mod list;
-pub(crate) mod log_level;
+mod log_level;
 pub(crate) mod restart_check;
 
 use clap::Subcommand;

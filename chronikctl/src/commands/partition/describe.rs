@@ -5,7 +5,6 @@ use chronik_admin::v1::{RaftGroup, RaftView};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::reassign;
 use crate::cluster::admin;
 use crate::cluster::kafka::lookup::offset_bounds;
 use crate::diagnosis::raft::in_term;
@@ -17,7 +16,7 @@ use crate::views;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// As TOPIC/PARTITION
-    #[arg(value_name = "TOPIC/PARTITION", value_parser = reassign::partition)]
+    #[arg(value_name = "TOPIC/PARTITION", value_parser = crate::args::partition)]
     partition: (String, i32),
 }
 

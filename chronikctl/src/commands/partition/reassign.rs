@@ -3,22 +3,19 @@
 use std::time::{Duration, Instant};
 
 use chronik_admin::v1::Operation;
-use kafka_protocol::messages::alter_partition_reassignments_request::{
-    ReassignablePartition, ReassignableTopic,
-};
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId};
 use tokio::time::sleep;
 
-use crate::args::{Consent, duration};
+use crate::args::{Consent, duration, partition};
 use crate::change::items::{Item, items};
 use crate::change::operation::{self, WaitOptions};
-use crate::change::{self, Plan, verify};
+use crate::change::verify::{self, VERIFY_TIMEOUT};
+use crate::change::{self, Change, Plan, Target, partitions};
+use crate::cluster::configs::topic_settings;
 use crate::cluster::kafka::lookup::find;
 use crate::cluster::placement;
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, topic_name};
-use crate::output::{Progress, Report};
+use crate::kafka::Kafka;
+use crate::output::{Progress, Report, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -39,7 +36,6 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-const ALTER_REASSIGNMENTS: i16 = 0;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
@@ -72,24 +68,61 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         "{topic}/{number}: replicas on {present:?} -> {:?}",
         args.to
     ));
-    plan.change(format!(
-        "voters {before} -> {after}, tolerates {} -> {} failures",
-        majority(before),
-        majority(after)
-    ));
-    let act = act(session, &mut kafka, args, &cluster_id);
+    let partition = format!("{topic}/{number}");
+    plan.record(
+        Target::Replicas { partition },
+        present.as_slice(),
+        args.to.as_slice(),
+    );
+
+    if kafka.is_chronik() {
+        plan.change(format!(
+            "voters {before} -> {after}, tolerates {} -> {} failures",
+            majority(before),
+            majority(after)
+        ));
+    } else if after < before {
+        check_min_isr(&mut plan, &mut kafka, topic, after).await;
+    }
+
+    let writes = plan.writes.clone();
+    let act = act(session, &mut kafka, args, &writes, &cluster_id);
     change::execute(session, &args.consent, plan, act).await
+}
+
+/// Kafka accepts fewer replicas than `min.insync.replicas`. Depending on its version, it then refuses writes with
+/// `acks=all` or acknowledges them with fewer copies.
+async fn check_min_isr(plan: &mut Plan, kafka: &mut Kafka, topic: &str, replicas: usize) {
+    let settings = topic_settings(kafka, topic).await.unwrap_or_default();
+    let setting = settings
+        .iter()
+        .find(|setting| setting.name == "min.insync.replicas");
+    match setting.and_then(|setting| setting.value.parse::<usize>().ok()) {
+        Some(minimum) => {
+            let message = format!(
+                "it keeps {}, and min.insync.replicas is {minimum}",
+                plural(replicas as u64, "replica")
+            );
+            plan.check("BELOW_MIN_ISR", replicas >= minimum, message);
+        }
+        None => plan.check(
+            "BELOW_MIN_ISR",
+            false,
+            "the topic's min.insync.replicas cannot be read",
+        ),
+    }
 }
 
 async fn act(
     session: &Session,
     kafka: &mut Kafka,
     args: &Args,
+    writes: &[Change],
     cluster_id: &str,
 ) -> Result<Report, Failure> {
     let (topic, number) = &args.partition;
     let name = format!("{topic}/{number}");
-    submit(kafka, topic, *number, &args.to).await?;
+    partitions::reassign(kafka, topic, *number, &args.to).await?;
     let deadline = Instant::now() + args.within;
     let mut progress = Progress::new();
     let mut has_operations = true;
@@ -100,7 +133,8 @@ async fn act(
         let reassignments = in_progress
             .any(|reassignment| reassignment.topic == *topic && reassignment.partition == *number);
         if now == args.to && !reassignments {
-            break stale_assignment(kafka, args).await?;
+            let mut verified = verify::await_writes(kafka, writes, VERIFY_TIMEOUT).await?;
+            break verified.pending.remove(&name);
         }
         if args.no_wait || left.is_zero() {
             break Some(format!("in progress: replicas are on {now:?}"));
@@ -140,22 +174,6 @@ async fn act(
     Ok(items(cluster_id, "partition", done, vec![item]))
 }
 
-/// Returns the replica assignment reported by a node whose metadata is still stale, if there is one.
-async fn stale_assignment(kafka: &mut Kafka, args: &Args) -> Result<Option<String>, Failure> {
-    let (topic, number) = &args.partition;
-    let topics = std::slice::from_ref(topic);
-    let is_elsewhere = |known: &MetadataResponseTopic| {
-        let now = replicas_of(known, *number)?;
-        if now == args.to {
-            None
-        } else {
-            Some(format!("replicas are on {now:?}"))
-        }
-    };
-    let mut pending = verify::poll_topics(kafka, topics, is_elsewhere).await?;
-    Ok(pending.remove(topic))
-}
-
 /// Returns the operation that contains this reassignment, if the cluster tracks operations.
 async fn operation_of(
     session: &Session,
@@ -181,65 +199,19 @@ async fn operation_of(
     Ok(found.next())
 }
 
-async fn submit(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Result<(), Failure> {
-    let partition = ReassignablePartition::default()
-        .with_partition_index(number)
-        .with_replicas(Some(to.iter().map(|node| BrokerId(*node)).collect()));
-    let wanted = ReassignableTopic::default()
-        .with_name(topic_name(topic))
-        .with_partitions(vec![partition]);
-    let request = AlterPartitionReassignmentsRequest::default()
-        .with_timeout_ms(kafka.timeout_ms())
-        .with_topics(vec![wanted]);
-    let response = kafka.call_controller(ALTER_REASSIGNMENTS, &request).await?;
-    let message = response
-        .error_message
-        .as_ref()
-        .map(|message| message.to_string());
-    check(response.error_code, "reassignment", message.as_deref())?;
-
-    for result in response
-        .responses
-        .into_iter()
-        .flat_map(|topic| topic.partitions)
-    {
-        let message = result
-            .error_message
-            .as_ref()
-            .map(|message| message.to_string());
-        check(
-            result.error_code,
-            &format!("{topic}/{number}"),
-            message.as_deref(),
-        )?;
-    }
-
-    Ok(())
-}
-
 /// Returns a partition's current replicas, preferred leader first.
 async fn replicas(kafka: &mut Kafka, topic: &str, number: i32) -> Result<Vec<i32>, Failure> {
     let found = find(kafka, topic).await?;
-    replicas_of(&found, number).ok_or_else(|| {
+    let partition = found
+        .partitions
+        .iter()
+        .find(|partition| partition.partition_index == number);
+    let replicas =
+        partition.map(|partition| partition.replica_nodes.iter().map(|node| node.0).collect());
+    replicas.ok_or_else(|| {
         let count = found.partitions.len();
         Failure::usage(format!(
             "{topic} has no partition {number}: its partition count is {count}"
         ))
     })
-}
-
-/// Returns the replicas of one of a topic's partitions.
-fn replicas_of(topic: &MetadataResponseTopic, number: i32) -> Option<Vec<i32>> {
-    let mut partitions = topic.partitions.iter();
-    let partition = partitions.find(|partition| partition.partition_index == number)?;
-    Some(partition.replica_nodes.iter().map(|node| node.0).collect())
-}
-
-pub(super) fn partition(text: &str) -> Result<(String, i32), String> {
-    let parts = text.rsplit_once('/');
-    let (topic, number) =
-        parts.ok_or_else(|| format!("{text:?} is not in the form TOPIC/PARTITION"))?;
-    let number = crate::args::integer(number)
-        .ok_or_else(|| format!("{number:?} is not a partition number"))?;
-    Ok((topic.to_owned(), number))
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{Consent, duration};
-use crate::change::{self, Plan};
+use crate::change::{self, Plan, Target};
 use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, duration_ms};
@@ -167,6 +167,9 @@ async fn change(
         "{}: leader node {} -> node {}, term {term} -> higher",
         planned.group, planned.from, planned.to
     ));
+    let partition = planned.group.clone();
+    plan.record(Target::Leader { partition }, planned.from, planned.to);
+
     let act = act(session, &client, &spec, options, &planned);
     change::execute(session, &options.consent, plan, act).await
 }

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::args::Consent;
 use crate::change::operation::WaitOptions;
-use crate::change::{self, Plan};
+use crate::change::{self, Plan, Target};
 use crate::cluster::{admin, placement};
 use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
@@ -99,6 +99,12 @@ async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Fa
         after.needed
     );
     plan.check("NO_QUORUM", after.alive >= after.needed, quorum);
+    let partition = planned.group.clone();
+    plan.record(
+        Target::Replicas { partition },
+        before.voters.as_slice(),
+        after.voters.as_slice(),
+    );
     plan.change(describe_quorum_change(&before, &after));
     plan.change(format!(
         "voters of {}: nodes {} -> {}",

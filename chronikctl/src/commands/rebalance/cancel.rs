@@ -3,7 +3,7 @@
 use chronik_admin::client::Client;
 
 use super::{RevertArgs, operation_request};
-use crate::change::{self, Plan, operation};
+use crate::change::{self, Plan, Target, operation};
 use crate::cluster::{admin, placement};
 use crate::exit::Failure;
 use crate::output::{Report, listed};
@@ -21,6 +21,12 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
         present.done
     ));
     for reassignment in &present.reassignments {
+        let partition = reassignment.group.clone();
+        plan.record(
+            Target::Replicas { partition },
+            reassignment.to.as_slice(),
+            reassignment.from.as_slice(),
+        );
         plan.change(format!(
             "{}: back to {}",
             reassignment.group,

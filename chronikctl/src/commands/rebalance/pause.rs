@@ -5,7 +5,7 @@ use chronik_admin::v1::{Operation, OperationRequest};
 
 use super::operation_request;
 use crate::args::Consent;
-use crate::change::{self, Plan, operation, propagation};
+use crate::change::{self, Plan, Target, operation, propagation};
 use crate::cluster::{admin, placement};
 use crate::exit::Failure;
 use crate::output::Report;
@@ -49,6 +49,10 @@ async fn set(
     let mut plan = Plan::new(session, &view.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
     operation::check_in_progress(&mut plan, &present);
+    let target = Target::Paused {
+        operation: args.operation,
+    };
+    plan.record(target, present.paused, wanted == TargetState::Paused);
     changes.iter().for_each(|change| plan.change(*change));
     if present.paused == (wanted == TargetState::Paused) {
         plan.change("the operation is already in this state");

@@ -44,7 +44,7 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
         pairs.map(|reassignment| (&reassignment.group, &reassignment.from, &reassignment.to)),
     );
     if let Some(mark) = wanted.mark {
-        plan.changes.push(operation::describe_mark(mark, &view));
+        operation::plan_mark(&mut plan, mark, &view);
     }
     if !targets.is_empty() {
         plan.change(format!("node {} gets replicas back", listed(&targets)));

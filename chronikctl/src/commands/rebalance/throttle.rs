@@ -4,7 +4,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, Limit, Throttle, ThrottleRequest};
 
 use crate::args::{Consent, Rate, rate};
-use crate::change::{self, Plan, propagation};
+use crate::change::{self, Plan, Target, propagation};
 use crate::cluster::placement;
 use crate::exit::Failure;
 use crate::output::{Report, Tone};
@@ -35,6 +35,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         format_limit(current),
         format_limit(requested)
     ));
+    plan.record(Target::Throttle, current, requested);
     plan.change("it applies to all reassignments until it is changed again");
 
     let request = |dry_run: bool| ThrottleRequest {

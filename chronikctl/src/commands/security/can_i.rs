@@ -6,11 +6,12 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::CanIRequest;
 use clap::ValueEnum;
 
-use super::acl::{Operation, ResourceType, describe};
+use super::acl::{Operation, ResourceType};
 use super::{acl_principal, name_of, warn_unless_enforced, whoami};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone, quoted};
 use crate::session::Session;
+use crate::views::access::describe_acl;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -62,7 +63,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         (Verdict::No, Tone::Bad, format!("no: {principal} may not"))
     };
     let reason = match &decision.acl {
-        Some(acl) => format!("decided by the ACL: {}", describe(acl)),
+        Some(acl) => format!("decided by the ACL: {}", describe_acl(acl)),
         None if decision.allowed => "it is a super user".to_owned(),
         None => {
             let grant = format!(

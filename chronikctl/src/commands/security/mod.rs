@@ -2,7 +2,6 @@
 
 pub(crate) mod acl;
 pub(crate) mod can_i;
-mod change;
 mod mode;
 pub(crate) mod quota;
 pub(crate) mod role;
@@ -54,6 +53,13 @@ fn with_table(mut report: Report, field: &'static str, table: Table, if_empty: &
 fn warn_unless_enforced(mode: &str) -> Option<Warning> {
     if mode == "enforce" {
         return None;
+    }
+
+    if mode == "unknown" {
+        return Some(Warning {
+            code: "ACL_MODE_UNKNOWN".to_owned(),
+            message: "only Chronik's admin API shows whether the ACLs are enforced".to_owned(),
+        });
     }
 
     Some(Warning {

@@ -2,9 +2,10 @@
 
 use chronik_admin::v1::SetModeRequest;
 
-use super::change::Change;
 use super::name_of;
 use crate::args::Consent;
+use crate::change::Target;
+use crate::change::access::AccessChange;
 use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
@@ -33,11 +34,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ..Default::default()
     };
     let action = format!("set the authorization mode to {}", request.mode);
-    let mut change = Change::begin(session, &action, "chronikctl security status").await?;
+    let mut change =
+        AccessChange::begin_on_admin(session, &action, "chronikctl security status").await?;
     let planned = change.preview(&request).await?;
-    change
-        .plan
-        .change(format!("{} -> {}", planned.previous_mode, planned.mode));
+    change.plan.write(
+        Target::AuthorizationMode,
+        planned.previous_mode.as_str(),
+        planned.mode.as_str(),
+    );
     change.plan.change(match args.mode {
         Mode::Off => "every Kafka request is allowed".to_owned(),
         Mode::Audit => "every Kafka request is allowed; the audit log shows those that the ACLs would deny".to_owned(),

@@ -3,17 +3,18 @@
 use std::net::IpAddr;
 
 use chronik_admin::Code;
-use chronik_admin::client::Client;
-use chronik_admin::v1::{AlterQuotaRequest, QuotaChanged, QuotaEntityPart, QuotaListRequest};
+use chronik_admin::v1::{AlterQuotaRequest, QuotaChanged, QuotaEntityPart};
 use clap::{ArgGroup, Subcommand};
 
-use super::change::Change;
 use super::{user_name, with_table};
 use crate::args::{Consent, rate};
-use crate::cluster::access::query;
+use crate::change::access::AccessChange;
+use crate::change::{Change, Target};
+use crate::cluster::access;
 use crate::exit::Failure;
 use crate::output::{Column, Report, Table, Tone, bytes};
 use crate::session::Session;
+use crate::views::access::{describe_entity, format_quota};
 
 const LIST: &str = "chronikctl quota list";
 /// In the order of the flags of `quota set`.
@@ -167,11 +168,7 @@ pub(crate) async fn run(session: &Session, quota: &Quota) -> Result<Report, Fail
 }
 
 async fn list(session: &Session, entity: &Entity) -> Result<Report, Failure> {
-    let call = async |to: &Client| {
-        to.with_timeout(to.security().list_quotas(QuotaListRequest {}))
-            .await
-    };
-    let (cluster_id, mut list) = query(session, call).await?;
+    let (cluster_id, mut list) = access::quotas(session).await?;
     let wanted = entity.parts();
     list.quotas
         .retain(|quota| wanted.iter().all(|part| quota.entity.contains(part)));
@@ -182,7 +179,7 @@ async fn list(session: &Session, entity: &Entity) -> Result<Report, Failure> {
             table.row(vec![
                 describe_entity(&quota.entity).into(),
                 key.into(),
-                format_limit(key, Some(value)).into(),
+                format_quota(key, Some(*value)).into(),
             ]);
         }
     }
@@ -226,20 +223,22 @@ async fn alter(
 ) -> Result<Report, Failure> {
     let entity = describe_entity(&request.entity);
     let mut change =
-        Change::begin(session, &format!("{verb} the quotas of {entity}"), LIST).await?;
+        AccessChange::begin(session, &format!("{verb} the quotas of {entity}"), LIST).await?;
     let planned = change.preview(request).await?;
     if planned.previous_values.is_empty() && planned.values.is_empty() {
         return Err(Failure::new(Code::NotFound, format!("{entity} has no quota")).hint(LIST));
     }
 
-    change.plan.changes = describe_changes(&planned);
+    for write in list_changes(&planned) {
+        change.plan.write(write.target, write.before, write.after);
+    }
     change
         .execute(consent, request, |changed, report| {
             report
                 .headlines
                 .push((Tone::Strong, format!("quotas of {entity}, on each node:")));
             report.headlines.extend(
-                describe_changes(changed)
+                list_changes(changed)
                     .iter()
                     .map(|line| (Tone::Plain, format!("  {line}"))),
             );
@@ -247,42 +246,21 @@ async fn alter(
         .await
 }
 
-fn describe_changes(changed: &QuotaChanged) -> Vec<String> {
-    let describe = |key: &str| match (changed.previous_values.get(key), changed.values.get(key)) {
-        (None, None) => None,
-        (before, after) if before == after => {
-            Some(format!("{key} stays {}", format_limit(key, after)))
+/// Includes the quotas of the entity that stay as they are.
+fn list_changes(changed: &QuotaChanged) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for key in KEYS {
+        let before = changed.previous_values.get(key).copied();
+        let after = changed.values.get(key).copied();
+        if before.is_some() || after.is_some() {
+            let target = Target::Quota {
+                entity: changed.entity.clone(),
+                key: key.to_owned(),
+            };
+            changes.push(Change::new(target, before, after));
         }
-        (before, after) => Some(format!(
-            "{key} {} -> {}",
-            format_limit(key, before),
-            format_limit(key, after)
-        )),
-    };
-    KEYS.into_iter().filter_map(describe).collect()
-}
-
-/// `user=alice,client-id=<default>`, as in Kafka's tools.
-fn describe_entity(parts: &[QuotaEntityPart]) -> String {
-    let parts = parts.iter().map(|part| {
-        format!(
-            "{}={}",
-            part.entity_type,
-            part.name.as_deref().unwrap_or("<default>")
-        )
-    });
-    parts.collect::<Vec<_>>().join(",")
-}
-
-fn format_limit(key: &str, limit: Option<&f64>) -> String {
-    match limit {
-        None => "none".to_owned(),
-        Some(limit) if key.ends_with("_byte_rate") => format!("{}/s", bytes(*limit as u64)),
-        Some(limit) if key.ends_with("_percentage") => format!("{limit}%"),
-        Some(limit) if key == "max_connections" => limit.to_string(),
-        Some(limit) if key == "max_partitions" => format!("{limit} in the cluster"),
-        Some(limit) => format!("{limit}/s"),
     }
+    changes
 }
 
 fn byte_rate(text: &str) -> Result<Limit, String> {

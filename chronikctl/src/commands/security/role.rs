@@ -8,9 +8,10 @@ use chronik_admin::v1::{
 };
 use clap::Subcommand;
 
-use super::change::{Change, Request};
 use super::{name_of, principal, with_table};
 use crate::args::Consent;
+use crate::change::Target;
+use crate::change::access::{Access, AccessChange};
 use crate::cluster::access::query;
 use crate::exit::Failure;
 use crate::output::{Column, Report, Table, Tone};
@@ -144,9 +145,9 @@ async fn bind(
     session: &Session,
     consent: &Consent,
     action: &str,
-    request: &impl Request<Response = RoleChanged>,
+    request: &impl Access<Response = RoleChanged>,
 ) -> Result<Report, Failure> {
-    let mut change = Change::begin(session, action, "chronikctl role list").await?;
+    let mut change = AccessChange::begin_on_admin(session, action, "chronikctl role list").await?;
     let planned = change.preview(request).await?;
     let is_super_user = change
         .status
@@ -174,6 +175,12 @@ async fn bind(
         format!("{}: {before} -> {after}{remark}", changed.principal)
     };
     change.plan.change(describe(&planned));
+    let principal = planned.principal.clone();
+    change.plan.record(
+        Target::Role { principal },
+        planned.previous_role.as_deref(),
+        planned.role.as_deref(),
+    );
 
     change
         .execute(consent, request, |changed, report| {

@@ -7,9 +7,10 @@ use chronik_admin::v1::{CreateTokenRequest, DeleteTokenRequest, TokenList, Token
 use chronik_security::api_token;
 use clap::Subcommand;
 
-use super::change::Change;
 use super::{principal, role, with_table};
 use crate::args::{Consent, interval};
+use crate::change::Target;
+use crate::change::access::AccessChange;
 use crate::clock;
 use crate::cluster::access::query;
 use crate::exit::Failure;
@@ -119,7 +120,8 @@ async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure>
         ..Default::default()
     };
 
-    let mut change = Change::begin(session, &format!("create API token {name}"), LIST).await?;
+    let mut change =
+        AccessChange::begin_on_admin(session, &format!("create API token {name}"), LIST).await?;
     change.preview(&request).await?;
     let (_, roles) = role::fetch(session).await?;
     let role = role::effective_roles(&roles)
@@ -129,6 +131,9 @@ async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure>
         "it logs in as {principal}, whose role is {}",
         role.unwrap_or("none")
     ));
+    change
+        .plan
+        .record(Target::Token { name: name.clone() }, false, true);
     change.plan.change(match request.lifetime_ms {
         Some(ms) => format!("it expires after {}", duration_ms(ms)),
         None => "it never expires".to_owned(),
@@ -171,8 +176,12 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
         name: name.clone(),
         ..Default::default()
     };
-    let mut change = Change::begin(session, &format!("delete API token {name}"), LIST).await?;
+    let mut change =
+        AccessChange::begin_on_admin(session, &format!("delete API token {name}"), LIST).await?;
     change.preview(&request).await?;
+    change
+        .plan
+        .record(Target::Token { name: name.clone() }, true, false);
     change.plan.change("requests with this token are refused");
 
     change

@@ -9,20 +9,17 @@ use chronik_security::Secret;
 use chronik_security::scram::{DEFAULT_ITERATIONS, Hash, SaltedPassword};
 use clap::Subcommand;
 
-use super::change::Change;
 use super::{USER_PREFIX, user_name, with_table};
 use crate::args::Consent;
+use crate::change::access::AccessChange;
+use crate::change::{Target, Value};
 use crate::cluster::access;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Table, Tone, operand};
 use crate::session::Session;
+use crate::views::access::describe_credentials;
 
 const LIST: &str = "chronikctl user list";
-const COLUMNS: [Column; 3] = [
-    Column::text("user"),
-    Column::text("role"),
-    Column::text("mechanisms"),
-];
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum User {
@@ -39,7 +36,7 @@ pub(crate) enum User {
     /// Lists the users with their roles and mechanisms
     #[command(after_help = "Examples:\n  chronikctl user list")]
     List,
-    /// Deletes a user with its API tokens, and closes its connections
+    /// Deletes a user; Chronik also deletes its API tokens and closes its connections
     #[command(after_help = "Examples:\n  chronikctl user delete alice --dry-run")]
     Delete(DeleteArgs),
 }
@@ -82,13 +79,24 @@ pub(crate) async fn run(session: &Session, user: &User) -> Result<Report, Failur
 
 async fn list(session: &Session) -> Result<Report, Failure> {
     let (cluster_id, list) = access::users(session).await?;
-    let mut table = Table::new(&COLUMNS);
+
+    // Roles exist only in the admin API.
+    let has_roles = session.has_admin().await;
+    let mut columns = vec![Column::text("user"), Column::text("mechanisms")];
+    if has_roles {
+        columns.insert(1, Column::text("role"));
+    }
+
+    let mut table = Table::new(&columns);
     for user in &list.users {
-        table.row(vec![
+        let mut cells: Vec<Cell> = vec![
             user.name.as_str().into(),
-            Cell::maybe(user.role.as_ref()),
-            describe_credentials(user).into(),
-        ]);
+            describe_credentials(&user.credentials).into(),
+        ];
+        if has_roles {
+            cells.insert(1, Cell::maybe(user.role.as_ref()));
+        }
+        table.row(cells);
     }
 
     Ok(with_table(
@@ -120,15 +128,14 @@ async fn set(session: &Session, args: &SetArgs, is_new: bool) -> Result<Report, 
     };
 
     let present = before.map_or(&[][..], |user| &user.credentials);
-    let mut change = Change::begin(session, &format!("{action} {name}"), LIST).await?;
+    let mut change = AccessChange::begin(session, &format!("{action} {name}"), LIST).await?;
 
     // The plan does not depend on the password, so a dry run asks for none.
     let mut request = build_request(args, present, &"dry run".into())?;
     let after = change.preview(&request).await?.after.unwrap_or_default();
-    change.plan.change(format!(
-        "{name} logs in with {}",
-        describe_credentials(&after)
-    ));
+    change
+        .plan
+        .write(Target::User { name: name.clone() }, before, &after);
 
     match (is_new, &after.role) {
         (false, _) => change.plan.change("its previous password stops working"),
@@ -195,7 +202,7 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
         name: name.clone(),
         ..Default::default()
     };
-    let mut change = Change::begin(session, &format!("delete user {name}"), LIST).await?;
+    let mut change = AccessChange::begin(session, &format!("delete user {name}"), LIST).await?;
     let planned = change.preview(&request).await?;
     let principal = format!("{USER_PREFIX}{name}");
     change
@@ -204,16 +211,31 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
                 && matches!(caller.mechanism.as_str(), "password" | "api-token")
         })
         .await?;
-    change.plan.change(format!(
-        "{name} can no longer log in, and its connections are closed"
-    ));
+
+    change.plan.record(
+        Target::User { name: name.clone() },
+        planned.before.as_ref(),
+        Value::Absent,
+    );
+    let connections = if change.is_chronik() {
+        "and its connections are closed"
+    } else {
+        "but its open connections keep working; a deny ACL stops them"
+    };
+    change
+        .plan
+        .change(format!("{name} can no longer log in, {connections}"));
     for token in &planned.deleted_tokens {
         change
             .plan
             .change(format!("its API token {token} is deleted"));
     }
 
-    let kept = "its ACLs, role and quotas stay, and would apply to a new user of this name";
+    let kept = if change.is_chronik() {
+        "its ACLs, role and quotas stay, and would apply to a new user of this name"
+    } else {
+        "its ACLs and quotas stay, and would apply to a new user of this name"
+    };
     change.plan.change(kept);
     change
         .execute(&args.consent, &request, |_, report| {
@@ -223,14 +245,6 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
             report.headlines.push((Tone::Plain, kept.to_owned()));
         })
         .await
-}
-
-fn describe_credentials(user: &v1::User) -> String {
-    let names = user
-        .credentials
-        .iter()
-        .map(|credential| credential.mechanism.as_str());
-    names.collect::<Vec<_>>().join(",")
 }
 
 fn mechanism(text: &str) -> Result<Hash, String> {

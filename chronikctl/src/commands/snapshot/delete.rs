@@ -6,7 +6,7 @@ use chronik_admin::v1::{Expect, SnapshotDeleteRequest, SnapshotDeleted};
 use super::name::{self, Name, Stored};
 use crate::args::Consent;
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
-use crate::change::{self, Plan};
+use crate::change::{self, Plan, Target};
 use crate::cluster::snapshots;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone, Warning, bytes};
@@ -68,6 +68,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             ..on_node
         });
     }
+    plan.record(
+        Target::Snapshot {
+            name: stored.name(),
+        },
+        true,
+        false,
+    );
     plan.change("a snapshot that was not downloaded cannot be recovered");
 
     // A snapshot that is still being created, or a hold on deletions, is reported before the confirmation prompt.

@@ -1,15 +1,13 @@
 //! `chronikctl topic create`: creates topics with Kafka's terms and defaults; the cluster validates the plan.
 
-use kafka_protocol::messages::CreateTopicsRequest;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-
-use super::{Outcomes, begin, setting, verified};
+use super::begin;
 use crate::args::Consent;
-use crate::change;
+use crate::change::configs::setting;
 use crate::change::items::items;
-use crate::change::verify::topic_unready_reason;
+use crate::change::topics::{self, Created, NewTopic};
+use crate::change::verify::{self, VERIFY_TIMEOUT};
+use crate::change::{self, Change, Target, Value};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, outcome, text, topic_name};
 use crate::output::{Report, Tone, plural, readable_value};
 use crate::session::Session;
 
@@ -31,29 +29,52 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-pub(crate) const CREATE_TOPICS: i16 = 5;
-
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (mut kafka, mut plan) = begin(session, "create", &args.topics).await?;
     let cluster_id = plan.cluster_id.clone();
-    let (planned, notices) = create(&mut kafka, args, true).await?;
+    let wanted = Vec::from_iter(args.topics.iter().map(|name| NewTopic {
+        name: name.clone(),
+        partitions: args.partitions,
+        replicas: args.replicas,
+        configs: args.config.clone(),
+    }));
+    let planned = topics::create(&mut kafka, &wanted, true).await?;
+
     // A single rejected topic fails the command with the cluster's error; with several, each reports its own.
-    if let [(_, Err(rejected))] = planned.as_slice() {
-        return Err(rejected.clone());
+    if let [only] = planned.as_slice() {
+        only.outcome.clone()?;
     }
 
-    for (name, outcome) in &planned {
-        plan.change(match outcome {
-            Ok(()) => format!("topic {name}: {}", layout(args)),
-            Err(rejected) => format!("skipped: {}", rejected.error.message),
-        });
+    let partitions = args
+        .partitions
+        .map_or(Value::Flag(true), |count| Value::Number(count.into()));
+    let mut requested = Vec::new();
+    for topic in &planned {
+        let target = Target::Topic {
+            topic: topic.name.clone(),
+        };
+        let write = Change::new(target, Value::Absent, partitions.clone());
+        match &topic.outcome {
+            Ok(()) => {
+                plan.change(format!("topic {}: {}", topic.name, layout(args)));
+                plan.writes.push(write.clone());
+            }
+            Err(rejected) => plan.change(format!("skipped: {}", rejected.error.message)),
+        }
+        requested.push(write);
     }
+    plan.changes.extend(list_notices(&planned));
 
-    notices.into_iter().for_each(|notice| plan.change(notice));
     let act = async {
-        let (outcomes, notices) = create(&mut kafka, args, false).await?;
-        let unready_reason = |topic: &_| topic_unready_reason(topic, args.partitions);
-        let created = verified(&mut kafka, outcomes, unready_reason).await?;
+        let results = topics::create(&mut kafka, &wanted, false).await?;
+        let notices = list_notices(&results);
+        let rejections = results
+            .into_iter()
+            .filter_map(|topic| Some((topic.name, topic.outcome.err()?)))
+            .collect();
+        let created =
+            verify::await_items(&mut kafka, &requested, rejections, VERIFY_TIMEOUT).await?;
+
         let mut report = items(&cluster_id, "topic", "created", created);
         report
             .footers
@@ -63,30 +84,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     change::execute(session, &args.consent, plan, act).await
 }
 
-/// Also returns a line for each topic that gets a different replication factor than requested.
-async fn create(
-    kafka: &mut Kafka,
-    args: &Args,
-    is_dry_run: bool,
-) -> Result<(Outcomes, Vec<String>), Failure> {
-    let request = request(kafka, args, is_dry_run);
-    let response = kafka.call_controller(CREATE_TOPICS, &request).await?;
-    let accepted = response.topics.iter().filter(|topic| topic.error_code == 0);
-    let notices = accepted.filter_map(|topic| {
-        let notice = topic
-            .error_message
-            .as_ref()
-            .filter(|notice| !notice.is_empty())?;
-        Some(format!("topic {}: {notice}", topic.name.as_str()))
-    });
-    let notices = notices.collect();
-    let items = response.topics.into_iter().map(|topic| {
-        let name = topic.name.to_string();
-        let message = topic.error_message.as_ref();
-        let outcome = outcome(topic.error_code, "topic", &name, message);
-        (name, outcome)
-    });
-    Ok((items.collect(), notices))
+/// Returns a line for each topic that differs from the request, for example in its replication factor.
+fn list_notices(created: &[Created]) -> Vec<String> {
+    created
+        .iter()
+        .filter(|topic| topic.outcome.is_ok() && !topic.message.is_empty())
+        .map(|topic| format!("topic {}: {}", topic.name, topic.message))
+        .collect()
 }
 
 fn layout(args: &Args) -> String {
@@ -100,24 +104,4 @@ fn layout(args: &Args) -> String {
     let settings =
         settings.map(|(name, value)| format!(", {name}={}", readable_value(name, value)));
     format!("{partitions}, {replicas}{}", settings.collect::<String>())
-}
-
-fn request(kafka: &Kafka, args: &Args, is_dry_run: bool) -> CreateTopicsRequest {
-    let config = |(name, value): &(String, String)| {
-        CreatableTopicConfig::default()
-            .with_name(text(name))
-            .with_value(Some(text(value)))
-    };
-    let topic = |name: &String| {
-        CreatableTopic::default()
-            .with_name(topic_name(name))
-            .with_num_partitions(args.partitions.unwrap_or(-1))
-            .with_replication_factor(args.replicas.unwrap_or(-1))
-            .with_configs(args.config.iter().map(config).collect())
-    };
-
-    CreateTopicsRequest::default()
-        .with_topics(args.topics.iter().map(topic).collect())
-        .with_timeout_ms(kafka.timeout_ms())
-        .with_validate_only(is_dry_run)
 }

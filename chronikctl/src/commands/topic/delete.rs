@@ -1,17 +1,17 @@
 //! `chronikctl topic delete`: shows what will be lost, then deletes topics.
 
 use chronik_admin::Code;
-use chronik_client::requests;
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use regex_lite::Regex;
 
-use super::{Outcomes, begin, unreachable_suffix, verified};
+use super::begin;
 use crate::args::Consent;
 use crate::change::items::items;
-use crate::change::{self, Plan};
+use crate::change::retention::unreachable_suffix;
+use crate::change::verify::{self, VERIFY_TIMEOUT};
+use crate::change::{self, Plan, Target, Value, topics};
 use crate::cluster::kafka::lookup::{self, EARLIEST, LATEST, name_of};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, outcome};
+use crate::kafka::Kafka;
 use crate::output::{Report, plural};
 use crate::session::Session;
 
@@ -30,10 +30,6 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-const DELETE_TOPICS: i16 = 4;
-/// Kafka's error code for a topic that does not exist.
-const UNKNOWN_TOPIC: i16 = 3;
-
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let topics = match &args.regex {
         None => args.topics.clone(),
@@ -42,22 +38,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let (mut kafka, mut plan) = begin(session, "delete", &topics).await?;
     let cluster_id = plan.cluster_id.clone();
     for name in &topics {
-        plan.change(describe_loss(&mut kafka, name).await?);
+        plan_deletion(&mut plan, &mut kafka, name).await?;
     }
     if args.regex.is_some() {
         check_hash(args, &topics, &mut plan)?;
     }
 
+    let writes = plan.writes.clone();
     let act = async {
-        let outcomes = delete(&mut kafka, &topics).await?;
-        let still_exists = |topic: &MetadataResponseTopic| {
-            if topic.error_code == UNKNOWN_TOPIC {
-                None
-            } else {
-                Some("still exists".to_owned())
-            }
-        };
-        let deleted = verified(&mut kafka, outcomes, still_exists).await?;
+        let rejections = topics::delete(&mut kafka, &topics).await?;
+        let deleted = verify::await_items(&mut kafka, &writes, rejections, VERIFY_TIMEOUT).await?;
         Ok(items(&cluster_id, "topic", "deleted", deleted))
     };
     change::execute(session, &args.consent, plan, act).await
@@ -114,7 +104,7 @@ fn hash(topics: &[String]) -> String {
 }
 
 /// Describes the data that will be lost. Fails if the topic does not exist.
-async fn describe_loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure> {
+async fn plan_deletion(plan: &mut Plan, kafka: &mut Kafka, name: &str) -> Result<(), Failure> {
     let topic = lookup::find(kafka, name).await?;
     let leaders = lookup::leaders(&topic);
     let start = lookup::offsets(kafka, name, &leaders, EARLIEST).await;
@@ -125,20 +115,15 @@ async fn describe_loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure>
     let partitions = plural(topic.partitions.len() as u64, "partition");
     let records = plural(records.sum::<i64>().unsigned_abs(), "record");
     let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(end.len()));
-    Ok(format!(
+    plan.change(format!(
         "permanently delete topic {name}: {partitions} with {records}{unknown}"
-    ))
-}
+    ));
 
-async fn delete(kafka: &mut Kafka, topics: &[String]) -> Result<Outcomes, Failure> {
-    let request = requests::delete_topics(topics, kafka.timeout());
-    let response = kafka.call_controller(DELETE_TOPICS, &request).await?;
-    let items = response.responses.into_iter().map(|topic| {
-        let name = topic.name.map(|name| name.to_string()).unwrap_or_default();
-        let outcome = outcome(topic.error_code, "topic", &name, None);
-        (name, outcome)
-    });
-    Ok(items.collect())
+    let target = Target::Topic {
+        topic: name.to_owned(),
+    };
+    plan.record(target, topic.partitions.len() as u64, Value::Absent);
+    Ok(())
 }
 
 #[cfg(test)]

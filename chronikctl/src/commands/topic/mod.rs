@@ -1,30 +1,24 @@
 //! `chronikctl topic`: manages topics over the Kafka protocol, so that it works with any Kafka cluster.
 
 mod add_partitions;
-pub(crate) mod alter;
+mod alter;
 mod create;
 mod delete;
 mod describe;
 mod lag;
 mod list;
-mod retention;
 mod set_replication_factor;
 mod trim;
 mod usage;
 
-use chronik_admin::Code;
 use clap::Subcommand;
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 
 use crate::change::Plan;
-use crate::change::items::Item;
-use crate::change::verify::{self, Pending};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
-use crate::output::{Report, plain_value, plural};
+use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use create::CREATE_TOPICS;
 pub(crate) use describe::TopicDescription;
 pub(crate) use list::TopicList;
 pub(crate) use trim::Trimmed;
@@ -86,60 +80,10 @@ pub(crate) async fn run(session: &Session, topic: &Topic) -> Result<Report, Fail
     }
 }
 
-/// The result of a request, by topic.
-type Outcomes = Vec<(String, Result<(), Failure>)>;
-
 /// Connects to the context's cluster and starts the plan for these topics.
 async fn begin(session: &Session, verb: &str, topics: &[String]) -> Result<(Kafka, Plan), Failure> {
     let kafka = session.verified_kafka().await?;
     let action = format!("{verb} {}", topics.join(", "));
     let plan = Plan::new(session, &kafka.cluster_id, action);
     Ok((kafka, plan))
-}
-
-/// Completes a count of records that lacks this many partitions.
-fn unreachable_suffix(partitions: usize) -> String {
-    match partitions as u64 {
-        0 => String::new(),
-        count => format!(
-            ", plus the records of {} whose leader is unreachable",
-            plural(count, "partition")
-        ),
-    }
-}
-
-/// Verifies the outcomes of a request against every broker's metadata for the topics that were not rejected.
-async fn verified(
-    kafka: &mut Kafka,
-    outcomes: Outcomes,
-    unready_reason: impl Fn(&MetadataResponseTopic) -> Option<String>,
-) -> Result<Vec<Item>, Failure> {
-    // After a timeout it is unknown whether the change was applied.
-    let is_rejected = |outcome: &Result<(), Failure>| {
-        let failure = outcome.as_ref().err();
-        failure.is_some_and(|failure| failure.error.code != Code::Deadline)
-    };
-    let accepted = outcomes.iter().filter(|(_, outcome)| !is_rejected(outcome));
-    let accepted: Vec<String> = accepted.map(|(name, _)| name.clone()).collect();
-    let pending = if accepted.is_empty() {
-        Pending::new()
-    } else {
-        verify::poll_topics(kafka, &accepted, unready_reason).await?
-    };
-    let items = outcomes.into_iter().map(|(name, outcome)| {
-        let outcome = if is_rejected(&outcome) {
-            outcome
-        } else {
-            Ok(())
-        };
-        Item::of(&name, outcome).verified_against(&pending)
-    });
-    Ok(items.collect())
-}
-
-/// Parses `NAME=VALUE`, and converts a time or size with a unit to a plain number.
-pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
-    let pair = text.split_once('=');
-    let (name, value) = pair.ok_or_else(|| format!("{text:?} is not in the form NAME=VALUE"))?;
-    Ok((name.to_owned(), plain_value(name, value)?))
 }

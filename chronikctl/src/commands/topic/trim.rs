@@ -2,22 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use kafka_protocol::messages::DeleteRecordsRequest;
-use kafka_protocol::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::begin;
 use crate::args::Consent;
-use crate::change;
 use crate::change::items::{outcome_cell, worst};
+use crate::change::retention::{describe_deleted, estimate_bytes};
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
-use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds, sizes};
+use crate::change::{self, Target, topics};
+use crate::cluster::kafka::lookup::{Offsets, offset_bounds, sizes};
 use crate::exit::{Failure, Verdict};
-use crate::kafka::{Kafka, check, topic_name};
-use crate::output::{Cell, Column, Report, Rows, Table, bytes, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, bytes};
 use crate::records::{LogPosition, ResolvedOffset};
 use crate::session::Session;
 
@@ -56,8 +52,6 @@ struct Partition {
     verdict: Verdict,
 }
 
-const DELETE_RECORDS: i16 = 1;
-
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (mut kafka, mut plan) = begin(session, "trim", std::slice::from_ref(&args.topic)).await?;
     let cluster_id = plan.cluster_id.clone();
@@ -78,6 +72,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             describe_deleted(records, size),
             found.at
         ));
+        let partition = format!("{}/{partition}", args.topic);
+        plan.record(Target::LogStart { partition }, found.start, found.at);
+
         all_records += records;
         all_bytes = match (all_bytes, size) {
             (Some(sum), Some(more)) => Some(sum + more),
@@ -93,7 +90,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let act = async {
         let mut rejected = BTreeMap::new();
         for (partition, found) in &positions {
-            let trimmed = trim(&mut kafka, &args.topic, *partition, found.at).await;
+            let trimmed = topics::trim(&mut kafka, &args.topic, *partition, found.at).await;
             rejected.extend(trimmed.err().map(|why| (*partition, why.error.message)));
         }
 
@@ -118,47 +115,6 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         Ok(render(&cluster_id, &args.topic, partitions.collect()))
     };
     change::execute(session, &args.consent, plan, act).await
-}
-
-/// Sends DeleteRecords to move a partition's log start offset here.
-async fn trim(kafka: &mut Kafka, topic: &str, partition: i32, at: i64) -> Result<(), Failure> {
-    let found = find(kafka, topic).await?;
-    let what = format!("{topic}/{partition}");
-    let leader = leaders(&found).get(&partition).copied();
-    let leader = leader.ok_or_else(|| crate::kafka::rejection(5, &what, None))?;
-    let wanted = DeleteRecordsPartition::default()
-        .with_partition_index(partition)
-        .with_offset(at);
-    let wanted = DeleteRecordsTopic::default()
-        .with_name(topic_name(topic))
-        .with_partitions(vec![wanted]);
-    let request = DeleteRecordsRequest::default()
-        .with_topics(vec![wanted])
-        .with_timeout_ms(kafka.timeout_ms());
-    let response = kafka.call(leader, DELETE_RECORDS, &request).await?;
-    let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
-    let result = results.next();
-    let result = result.ok_or_else(|| crate::kafka::rejection(-1, &what, None))?;
-    check(result.error_code, &what, None)
-}
-
-/// `20 records, about 19.5 KiB`.
-pub(super) fn describe_deleted(records: i64, size: Option<u64>) -> String {
-    let records = plural(records.unsigned_abs(), "record");
-    match size {
-        Some(size) => format!("{records}, about {}", bytes(size)),
-        None => records,
-    }
-}
-
-/// Estimates the deleted bytes, assuming that all records have the same size.
-pub(super) fn estimate_bytes(found: &ResolvedOffset, size: Option<&u64>) -> Option<u64> {
-    let all = found.end - found.start;
-    let gone = found.at - found.start;
-    let all = all.unsigned_abs();
-    let gone = gone.unsigned_abs();
-    let share = u128::from(*size?) * u128::from(gone);
-    u64::try_from(share.checked_div(all.into()).unwrap_or(0)).ok()
 }
 
 /// Builds a partition's result from the log start offset that its leader reports afterwards, if it responds.
@@ -228,28 +184,4 @@ fn render(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Report {
     report.tables.push(table);
     report.verdict = verdict;
     report
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn deleted_bytes_are_proportional_to_deleted_records() {
-        let found = |at| ResolvedOffset {
-            start: 100,
-            end: 200,
-            at,
-        };
-        assert_eq!(estimate_bytes(&found(125), Some(&1000)), Some(250));
-        assert_eq!(estimate_bytes(&found(200), Some(&1000)), Some(1000));
-        assert_eq!(estimate_bytes(&found(100), None), None);
-
-        let empty = ResolvedOffset {
-            start: 7,
-            end: 7,
-            at: 7,
-        };
-        assert_eq!(estimate_bytes(&empty, Some(&0)), Some(0));
-    }
 }

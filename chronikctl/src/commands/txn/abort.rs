@@ -1,14 +1,13 @@
 //! `chronikctl txn abort`: has the coordinator abort an open transaction, and waits for its markers.
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{Expect, Transaction, TransactionAbortRequest};
+use chronik_admin::Code;
 
-use super::describe;
-use crate::args::Consent;
+use crate::args::{Consent, partition};
 use crate::change::items::{Item, items};
-use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
-use crate::change::{self, Plan};
-use crate::cluster::admin;
+use crate::change::transactions::{abort, abort_hanging};
+use crate::change::{self, Plan, Target};
+use crate::cluster::kafka::lookup::{find, leaders};
+use crate::cluster::transactions::{self, ONGOING};
 use crate::exit::Failure;
 use crate::output::{Report, duration_ms, escape, operand, plural};
 use crate::session::Session;
@@ -16,32 +15,47 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The transactional id
-    id: String,
+    #[arg(required_unless_present = "hanging")]
+    id: Option<String>,
+    /// Instead, abort the transactions that are open in this partition although no coordinator knows them
+    #[arg(long, value_name = "TOPIC/PARTITION", value_parser = partition, conflicts_with = "id")]
+    hanging: Option<(String, i32)>,
     #[command(flatten)]
     consent: Consent,
 }
 
+const ABORTED: &str = "CompleteAbort";
+
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, status) = admin::raft_status(session, "meta", true).await?;
-    let cluster_id = &status.cluster_id;
-    session.check_cluster(cluster_id)?;
-    let mut request = TransactionAbortRequest {
-        transactional_id: args.id.clone(),
-        expect: Some(Expect {
-            cluster_id: Some(cluster_id.clone()),
-            term: None,
-        }),
-        dry_run: true,
-        ..TransactionAbortRequest::default()
-    };
-    let planned = send(&client, request.clone()).await?;
-    let id = escape(&args.id, &[]);
+    match &args.hanging {
+        Some((topic, number)) => abort_in_partition(session, topic, *number, &args.consent).await,
+        None => {
+            abort_by_id(
+                session,
+                args.id.as_deref().unwrap_or_default(),
+                &args.consent,
+            )
+            .await
+        }
+    }
+}
+
+async fn abort_by_id(session: &Session, id: &str, consent: &Consent) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
+    let planned = transactions::describe(&mut kafka, id).await?;
+    if planned.state != ONGOING {
+        let message =
+            "TRANSACTION_NOT_OPEN: only a transaction in the state Ongoing can be aborted";
+        return Err(Failure::new(Code::Blocked, message).hint("chronikctl txn list"));
+    }
+
+    let shown = escape(id, &[]);
     let mut plan = Plan::new(
         session,
-        cluster_id,
-        format!("abort the transaction of {id}"),
+        &kafka.cluster_id,
+        format!("abort the transaction of {shown}"),
     );
-    plan.status_command = format!("chronikctl txn describe {}", operand(&id));
+    plan.status_command = format!("chronikctl txn describe {}", operand(&shown));
     plan.change(format!(
         "discard what it has written to {} in the last {}",
         plural(planned.partitions.len() as u64, "partition"),
@@ -51,33 +65,69 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         "fence producer {}: its commit fails, and it must start again",
         planned.producer_id
     ));
-    request.dry_run = false;
-    request.started_at_ms = planned.started_at_ms;
-    request.request_id.clone_from(&plan.request_id);
+    let producer_id = planned.producer_id;
+    plan.record(Target::Transaction { producer_id }, ONGOING, ABORTED);
 
     let act = async {
-        send(&client, request).await?;
-        let has_finished = |now: &Transaction| now.started_at_ms != planned.started_at_ms;
-        let fetch = async || describe::fetch(&client, &args.id).await;
-        let last = poll_until(VERIFY_TIMEOUT, has_finished, fetch).await?;
-        let mismatch = if has_finished(&last) {
-            None
-        } else {
-            Some("it is aborted, but a partition lacks its marker".to_owned())
-        };
-        Ok(items(
-            cluster_id,
-            "id",
-            "aborted",
-            vec![Item::accepted(&args.id, mismatch)],
-        ))
+        let item = Item::accepted(id, abort(&mut kafka, &planned).await?);
+        Ok(items(&kafka.cluster_id, "id", "aborted", vec![item]))
     };
-    change::execute(session, &args.consent, plan, act).await
+    change::execute(session, consent, plan, act).await
 }
 
-async fn send(client: &Client, request: TransactionAbortRequest) -> Result<Transaction, Failure> {
-    let aborted = client
-        .with_timeout(client.transactions().abort(request))
-        .await?;
-    Ok(aborted.transaction.unwrap_or_default())
+async fn abort_in_partition(
+    session: &Session,
+    topic: &str,
+    number: i32,
+    consent: &Consent,
+) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
+    let name = format!("{topic}/{number}");
+    if !leaders(&find(&mut kafka, topic).await?).contains_key(&number) {
+        let message = format!("{name} does not exist, or has no leader");
+        return Err(Failure::new(Code::NoLeader, message)
+            .hint(format!("chronikctl topic describe {}", operand(topic))));
+    }
+
+    let mut hanging = transactions::producers(&mut kafka, topic).await?;
+    hanging.retain(|producer| producer.partition == number);
+    transactions::retain_forgotten(&mut kafka, &mut hanging).await?;
+    if hanging.is_empty() {
+        let message = format!("{name} has no transaction that its coordinator has forgotten");
+        return Err(Failure::new(Code::NotFound, message)
+            .hint(format!("chronikctl txn list --topic {topic}")));
+    }
+
+    let mut plan = Plan::new(
+        session,
+        &kafka.cluster_id,
+        format!("abort the hanging transactions in {name}"),
+    );
+    plan.status_command = "chronikctl doctor".to_owned();
+    for producer in &hanging {
+        let producer_id = producer.producer_id;
+        if !producer.is_overdue() {
+            let message = format!(
+                "producer {producer_id} has written in the last 15 minutes, and may have a transactional id that you may not describe"
+            );
+            plan.check("PRODUCER_ACTIVE", false, message);
+        }
+
+        let start = producer.transaction_start_offset.unwrap_or_default();
+        plan.change(format!("discard what producer {producer_id} has written to {name} from offset {start} on; its other partitions are not changed"));
+        plan.record(Target::Transaction { producer_id }, ONGOING, ABORTED);
+    }
+
+    let act = async {
+        let mut outcomes = Vec::new();
+        for producer in &hanging {
+            let id = producer.producer_id.to_string();
+            outcomes.push(match abort_hanging(&mut kafka, producer).await {
+                Ok(mismatch) => Item::accepted(&id, mismatch),
+                Err(failure) => Item::of(&id, Err(failure)),
+            });
+        }
+        Ok(items(&kafka.cluster_id, "producer", "aborted", outcomes))
+    };
+    change::execute(session, consent, plan, act).await
 }

@@ -1,10 +1,8 @@
 //! `chronikctl txn describe`: the state of a transactional id, and the last stable offset of its partitions.
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{Transaction, TransactionDescribeRequest};
+use chronik_admin::v1::Transaction;
 
-use crate::cluster::admin;
-use crate::cluster::transactions::{is_old, time_left_ms};
+use crate::cluster::transactions::{self, is_old, time_left_ms};
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms, escape};
 use crate::session::Session;
@@ -24,10 +22,11 @@ const COLUMNS: [Column; 5] = [
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, status) = admin::raft_status(session, "meta", true).await?;
-    session.check_cluster(&status.cluster_id)?;
-    let transaction = fetch(&client, &args.id).await?;
-    let mut report = Report::of("Transaction", &status.cluster_id, &transaction);
+    let mut kafka = session.verified_kafka().await?;
+    let mut transaction = transactions::describe(&mut kafka, &args.id).await?;
+    transactions::add_offsets(&mut kafka, &mut transaction).await;
+
+    let mut report = Report::of("Transaction", &kafka.cluster_id, &transaction);
     report.rows = Rows::Field("partitions");
     report.headlines = headlines(&transaction);
 
@@ -48,15 +47,6 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     report.tables.push(table);
     Ok(report)
-}
-
-pub(super) async fn fetch(client: &Client, id: &str) -> Result<Transaction, Failure> {
-    let request = TransactionDescribeRequest {
-        transactional_id: id.to_owned(),
-    };
-    Ok(client
-        .with_timeout(client.transactions().describe(request))
-        .await?)
 }
 
 fn headlines(transaction: &Transaction) -> Vec<(Tone, String)> {

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{TransactionList, TransactionListRequest};
-
 use crate::args::duration;
-use crate::cluster::transactions::{is_old, time_left_ms};
+use crate::cluster::kafka::lookup::find;
+use crate::cluster::transactions::{self, is_old, time_left_ms};
 use crate::exit::{Failure, Verdict};
 use crate::output::{
     Cell, Column, Report, Rows, Table, Tone, Warning, duration_ms, nodes_are, note,
@@ -34,13 +32,31 @@ const COLUMNS: [Column; 7] = [
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let request = TransactionListRequest {
-        topic: args.topic.clone().unwrap_or_default(),
-        older_than_ms: args
-            .older_than
-            .map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-    };
-    let list = fetch(session, &request).await?;
+    let mut kafka = session.verified_kafka().await?;
+    let mut list = transactions::list_with_offline(&mut kafka).await?;
+
+    if let Some(topic) = &args.topic {
+        find(&mut kafka, topic).await?;
+        let prefix = format!("{topic}/");
+        list.transactions.retain(|transaction| {
+            transaction
+                .partitions
+                .iter()
+                .any(|row| row.partition.starts_with(&prefix))
+        });
+    }
+    if let Some(age) = args.older_than {
+        list.transactions.retain(|transaction| {
+            transaction
+                .age_ms
+                .is_some_and(|age_ms| Duration::from_millis(age_ms) > age)
+        });
+    }
+    // The partitions are left to `txn describe`, which also looks up their offsets.
+    for transaction in &mut list.transactions {
+        transaction.partitions.clear();
+    }
+
     let mut table = Table::new(&COLUMNS);
     for transaction in &list.transactions {
         let age = transaction.age_ms.map(duration_ms);
@@ -58,8 +74,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ]);
     }
 
-    if list.transactions.is_empty() {
-        note("no open transactions");
+    if list.transactions.is_empty() && list.unreachable_nodes.is_empty() {
+        note("no open transactions among the transactional ids that you may describe");
     }
     let mut report = Report::of("TransactionList", &list.cluster_id, &list);
     report.rows = Rows::Field("transactions");
@@ -77,20 +93,4 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     }
 
     Ok(report)
-}
-
-pub(crate) async fn fetch(
-    session: &Session,
-    request: &TransactionListRequest,
-) -> Result<TransactionList, Failure> {
-    let query = |client: Client| {
-        let request = request.clone();
-        async move {
-            let mut transactions = client.transactions();
-            client.with_timeout(transactions.list(request)).await
-        }
-    };
-    let (_, list) = session.query(query).await?;
-    session.check_cluster(&list.cluster_id)?;
-    Ok(list)
 }

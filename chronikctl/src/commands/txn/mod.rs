@@ -1,8 +1,8 @@
-//! `chronikctl txn`: shows and aborts the transactions of producers, through the admin API.
+//! `chronikctl txn`: shows and aborts the transactions of producers.
 
 mod abort;
 mod describe;
-pub(crate) mod list;
+mod list;
 
 use clap::Subcommand;
 
@@ -22,7 +22,7 @@ pub(crate) enum Txn {
     Describe(describe::Args),
     /// Aborts an open transaction and fences its producer
     #[command(
-        after_help = "Examples:\n  chronikctl txn abort payments-1 --dry-run\n  chronikctl txn abort payments-1 --yes"
+        after_help = "Examples:\n  chronikctl txn abort payments-1 --dry-run\n  chronikctl txn abort payments-1 --yes\n  chronikctl txn abort --hanging orders/3 --dry-run    # one that its coordinator has forgotten"
     )]
     Abort(abort::Args),
 }

@@ -5,7 +5,7 @@ use chronik_admin::v1::{Expect, FinalizeUpgradeRequest, UpgradeFinalized};
 
 use super::status;
 use crate::args::Consent;
-use crate::change::{self, Plan, propagation};
+use crate::change::{self, Plan, Target, propagation};
 use crate::exit::Failure;
 use crate::output::{Report, Tone};
 use crate::session::Session;
@@ -42,7 +42,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if level > current {
         let message = format!("every node is up and supports level {level}");
         plan.check("UPGRADE_BLOCKED", true, message);
-        plan.change(format!("feature level {current} -> {level}"));
+        plan.write(Target::FeatureLevel, i64::from(current), i64::from(level));
         if level == status.target_level {
             for feature in &status.pending_features {
                 plan.change(format!("enables {feature}"));

@@ -118,7 +118,6 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
             "Security" => security::handle(cluster, other, request),
             "Snapshots" => snapshots::handle(cluster, other, request),
             "Storage" => storage::handle(cluster, other, request),
-            "Transactions" => super::transactions::handle(cluster, other, request),
             _ => Err(unknown(other)),
         },
     }

@@ -54,6 +54,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::cluster::{FIXED_TIME_MS, FakeCluster, NODES, PARTITIONS, Partition};
 use super::environment::CLUSTER;
+use super::transactions;
 
 const UNKNOWN_TOPIC: i16 = 3;
 const TIMED_OUT: i16 = 7;
@@ -128,6 +129,9 @@ fn handle_request(cluster: &FakeCluster, node: u64, frame: Bytes) -> BytesMut {
         }
         ApiKey::OffsetFetch => request.reply(offset_fetch),
         ApiKey::OffsetCommit => request.reply(offset_commit),
+        ApiKey::ListTransactions => request.reply(transactions::list),
+        ApiKey::DescribeTransactions => request.reply(transactions::describe),
+        ApiKey::InitProducerId => request.reply(transactions::fence),
         ApiKey::DeleteGroups => request.reply(delete_groups),
         ApiKey::DescribeAcls => request.reply(nothing::<DescribeAclsRequest>),
         ApiKey::DescribeClientQuotas => request.reply(nothing::<DescribeClientQuotasRequest>),
@@ -222,6 +226,10 @@ fn metadata(cluster: &FakeCluster, _: u64, request: MetadataRequest) -> Metadata
 
 fn described(cluster: &FakeCluster, name: &str) -> MetadataResponseTopic {
     let topic = MetadataResponseTopic::default().with_name(Some(topic_name(name)));
+    if name == "__transaction_state" {
+return topic;
+}
+
     let added = cluster.times(&added_to(name));
     if added > 0 {
         let partition = MetadataResponsePartition::default().with_leader_id(broker(1));
@@ -335,7 +343,8 @@ fn list_offsets(cluster: &FakeCluster, _: u64, request: ListOffsetsRequest) -> L
             let offset = known.map_or(-1, |known| match requested.timestamp {
                 -2 if is_moved && known.group == 1024 => 60,
                 -2 => known.start,
-                -1 => known.end,
+                -1 if request.isolation_level == 1 => known.end.min(transactions::LAST_STABLE_OFFSET),
+-1 => known.end,
                 // The first record after any timestamp.
                 _ => known.start + 20,
             });

@@ -1,76 +1,51 @@
-//! The transactions of a fake cluster: `payments-1` has been open for seven minutes.
+//! The transactions of a fake cluster: `payments-1` is open, and node 1 coordinates it.
 
-use chronik_admin::v1::*;
-use chronik_admin::{AdminError, Code};
+use chronik_client::{text, topic_name};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState};
+use kafka_protocol::messages::*;
 
-use super::admin::{AdminRequest, Outcome, mutate, respond, unknown};
-use super::cluster::{FIXED_TIME_MS, FakeCluster, NODES};
-use super::environment::CLUSTER;
+use super::cluster::FakeCluster;
 
 const ID: &str = "payments-1";
-const ABORT: &str = "Transactions.Abort";
+const ABORT: &str = "InitProducerId";
+/// The coordinator's clock is in the year 2100, so the age is zero in every run.
+const STARTED_AT_MS: i64 = 4_102_444_800_000;
+pub(super) const LAST_STABLE_OFFSET: i64 = 60;
 
-pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) -> Outcome {
-    match name {
-        "Transactions.List" => respond(TransactionList {
-            cluster_id: CLUSTER.to_owned(),
-            transactions: vec![Transaction {
-                partitions: Vec::new(),
-                ..find_open(ID)?
-            }],
-            unreachable_nodes: NODES
-                .into_iter()
-                .filter(|node| !cluster.is_reachable(*node))
-                .collect(),
-        }),
-        "Transactions.Describe" => {
-            let request: TransactionDescribeRequest = request.read();
-            let open = find_open(&request.transactional_id)?;
-            respond(if cluster.has_changed(ABORT) {
-                Transaction {
-                    state: "CompleteAbort".to_owned(),
-                    started_at_ms: None,
-                    age_ms: None,
-                    partitions: Vec::new(),
-                    ..open
-                }
-            } else {
-                open
-            })
-        }
-        ABORT => {
-            let request: TransactionAbortRequest = request.read();
-            let aborted = TransactionAborted {
-                transaction: Some(find_open(&request.transactional_id)?),
-                dry_run: request.dry_run,
-            };
-            mutate(cluster, ABORT, (request.expect, request.dry_run), || {
-                respond(aborted)
-            })
-        }
-        other => Err(unknown(other)),
+pub(super) fn list(cluster: &FakeCluster, node: u64, _: ListTransactionsRequest) -> ListTransactionsResponse {
+    let response = ListTransactionsResponse::default();
+    let open = list_transactions_response::TransactionState::default().with_transactional_id(TransactionalId(text(ID)));
+    match node {
+        1 => response.with_transaction_states(vec![open]),
+        // It is taking over the transactions of node 3.
+        2 if !cluster.is_reachable(3) => response.with_error_code(ResponseError::CoordinatorLoadInProgress.code()),
+        _ => response,
     }
 }
 
-fn find_open(id: &str) -> Result<Transaction, AdminError> {
-    if id != ID {
-        let message = format!("there is no transactional id {id:?}");
-        return Err(AdminError::new(Code::NotFound, message).hint("chronikctl txn list"));
-    }
-    Ok(Transaction {
-        transactional_id: ID.to_owned(),
-        state: "Ongoing".to_owned(),
-        producer_id: 1_000,
-        producer_epoch: 4,
-        coordinator: 2,
-        timeout_ms: 900_000,
-        started_at_ms: Some(FIXED_TIME_MS),
-        age_ms: Some(420_000),
-        partitions: vec![TransactionPartition {
-            partition: "orders/0".to_owned(),
-            leader: Some(1),
-            last_stable_offset: Some(60),
-            high_watermark: Some(100),
-        }],
-    })
+pub(super) fn describe(cluster: &FakeCluster, _: u64, request: DescribeTransactionsRequest) -> DescribeTransactionsResponse {
+    let states = request.transactional_ids.into_iter().map(|id| {
+        let state = TransactionState::default()
+            .with_transactional_id(id)
+            .with_producer_id(ProducerId(1_000))
+            .with_producer_epoch(4)
+            .with_transaction_timeout_ms(900_000)
+            .with_transaction_start_time_ms(STARTED_AT_MS);
+
+        if state.transactional_id.as_str() != ID {
+            state.with_error_code(ResponseError::TransactionalIdNotFound.code())
+        } else if cluster.has_changed(ABORT) {
+            state.with_transaction_state(text("CompleteAbort"))
+        } else {
+            let topic = TopicData::default().with_topic(topic_name("orders")).with_partitions(vec![0]);
+            state.with_transaction_state(text("Ongoing")).with_topics(vec![topic])
+        }
+    });
+    DescribeTransactionsResponse::default().with_transaction_states(states.collect())
+}
+
+pub(super) fn fence(cluster: &FakeCluster, _: u64, _: InitProducerIdRequest) -> InitProducerIdResponse {
+    cluster.change(ABORT);
+    InitProducerIdResponse::default().with_error_code(ResponseError::ConcurrentTransactions.code())
 }

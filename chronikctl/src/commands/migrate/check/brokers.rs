@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use chronik_security::Mechanism;
 use chronik_security::principal::Rules;
 
-use crate::cluster::configs::broker_settings;
+use crate::cluster::configs::{broker_settings, is_same_value};
 use crate::commands::migrate::findings::Severity::{Error, Info, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
-use crate::commands::migrate::{Cluster, Configs, by_name, is_same_value, value};
+use crate::commands::migrate::{Cluster, Configs, by_name, value};
 use crate::exit::Failure;
 
 /// These differ between any two clusters.
@@ -78,7 +78,7 @@ const CONFIG_UNKNOWN: Rule = Rule(
 
 pub(super) fn check_racks(source: &Cluster, target: &Cluster, findings: &mut Findings) {
     let [old, new] = [source, target].map(|cluster| {
-        let brokers = cluster.metadata.brokers.iter();
+        let brokers = cluster.model.nodes.iter();
         BTreeSet::from_iter(brokers.filter_map(|broker| broker.rack.as_deref())).len()
     });
     // A majority survives the loss of any rack only with three of them.

@@ -2,21 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
-use kafka_protocol::messages::{
-    AlterClientQuotasRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
-};
+use chronik_admin::Code;
+use chronik_admin::v1::AlterQuotaRequest;
 
+use crate::change::access::kafka::send_quota;
 use crate::cluster::access;
 use crate::commands::migrate::findings::Severity::{Error, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
 use crate::commands::migrate::{Cluster, Selection, acls};
 use crate::exit::Failure;
-use crate::kafka::{check, rejection};
 use crate::session::Session;
-
-/// Of the requests about quotas and SCRAM credentials.
-const VERSION: i16 = 0;
 
 const ACL_REFUSED: Rule = Rule(Error, "ACL_REFUSED", "create an ACL for each address");
 const ACL_MISSING: Rule = Rule(
@@ -94,12 +89,9 @@ pub(super) async fn check_users(
 }
 
 async fn read_users(cluster: &mut Cluster) -> Result<BTreeSet<String>, Failure> {
-    let request = DescribeUserScramCredentialsRequest::default().with_users(None);
-    let response = cluster.kafka.call_any(VERSION, &request).await?;
-    let what = format!("context {}", cluster.context);
-    check(response.error_code, &what, None)?;
-    let users = response.results.iter();
-    Ok(users.map(|result| result.user.to_string()).collect())
+    let users = access::kafka::users(&mut cluster.kafka, None).await;
+    let users = users.map_err(|failure| cluster.name_context(failure))?;
+    Ok(users.into_iter().map(|user| user.name).collect())
 }
 
 pub(super) async fn check_quotas(
@@ -115,56 +107,44 @@ pub(super) async fn check_quotas(
     findings.count("quota", wanted.len() as u64);
     let present = read_quotas(target).await?;
     wanted.retain(|quota, _| !present.contains_key(quota));
-    for (quota, entry) in wanted {
-        let request = AlterClientQuotasRequest::default()
-            .with_entries(vec![entry])
-            .with_validate_only(true);
-        for result in target.kafka.call_any(VERSION, &request).await?.entries {
-            if result.error_code == 0 {
-                findings.add(QUOTA_MISSING, &quota, "the target lacks this quota");
-                continue;
+    for (quota, request) in wanted {
+        match send_quota(&mut target.kafka, &request, "the target", true).await {
+            Ok(()) => findings.add(QUOTA_MISSING, &quota, "the target lacks this quota"),
+            Err(refused) if refused.error.code == Code::InvalidArgument => {
+                findings.add(QUOTA_REFUSED, &quota, refused.error.message)
             }
-            let message = result.error_message.as_deref();
-            let failure = rejection(result.error_code, "the target", message);
-            if failure.error.code != chronik_admin::Code::InvalidArgument {
-                return Err(failure);
-            }
-            findings.add(QUOTA_REFUSED, &quota, failure.error.message);
+            Err(failure) => return Err(failure),
         }
     }
 
     Ok(())
 }
 
-/// Returns each quota as text, with the entry that would set it.
-async fn read_quotas(cluster: &mut Cluster) -> Result<BTreeMap<String, EntryData>, Failure> {
-    let request = DescribeClientQuotasRequest::default();
-    let response = cluster.kafka.call_any(VERSION, &request).await?;
-    let what = format!("context {}", cluster.context);
-    check(response.error_code, &what, None)?;
+/// Returns each quota as text, with the request that would set it.
+async fn read_quotas(
+    cluster: &mut Cluster,
+) -> Result<BTreeMap<String, AlterQuotaRequest>, Failure> {
+    let listed = access::kafka::quotas(&mut cluster.kafka, None).await;
 
     let mut quotas = BTreeMap::new();
-    for described in response.entries.into_iter().flatten() {
-        let mut entity = Vec::new();
-        let mut names = Vec::new();
-        for part in described.entity {
-            let name = part.entity_name.as_deref().unwrap_or("(default)");
-            names.push(format!("{}={name}", part.entity_type));
-            entity.push(
-                EntityData::default()
-                    .with_entity_type(part.entity_type)
-                    .with_entity_name(part.entity_name),
-            );
-        }
-
+    for quota in listed.map_err(|failure| cluster.name_context(failure))? {
+        let mut names = Vec::from_iter(quota.entity.iter().map(|part| {
+            format!(
+                "{}={}",
+                part.entity_type,
+                part.name.as_deref().unwrap_or("(default)")
+            )
+        }));
         names.sort();
-        for limit in described.values {
-            let quota = format!("{} {}={}", names.join(" "), limit.key, limit.value);
-            let set = OpData::default()
-                .with_key(limit.key)
-                .with_value(limit.value);
-            let entry = EntryData::default().with_entity(entity.clone());
-            quotas.insert(quota, entry.with_ops(vec![set]));
+
+        for (key, value) in quota.values {
+            let description = format!("{} {key}={value}", names.join(" "));
+            let request = AlterQuotaRequest {
+                entity: quota.entity.clone(),
+                set: BTreeMap::from([(key, value)]),
+                ..AlterQuotaRequest::default()
+            };
+            quotas.insert(description, request);
         }
     }
 

@@ -3,20 +3,16 @@
 use std::collections::BTreeMap;
 
 use chronik_admin::Code;
-use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::CreateTopicsRequest;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 
+use crate::change::topics::{self, Created, NewTopic};
+use crate::cluster::configs::is_same_value;
 use crate::commands::migrate::findings::Severity::{Error, Info, Warning};
 use crate::commands::migrate::findings::{Findings, Rule};
 use crate::commands::migrate::{
-    Cluster, Configs, Topic, is_compacted, is_same_value, is_unused_segment_config, loses_records,
-    value,
+    Cluster, Configs, Topic, is_compacted, is_unused_segment_config, loses_records, value,
 };
-use crate::commands::topic::CREATE_TOPICS;
 use crate::exit::Failure;
-use crate::kafka::{rejection, text, topic_name};
+use crate::kafka::{is_retriable, rejection};
 use crate::output::{plural, readable_value};
 
 /// By config: whether it has an effect on the target.
@@ -119,8 +115,8 @@ pub(super) async fn check(
         return Ok(());
     };
 
-    check_replicas(topic, planned.replication_factor, findings);
-    let notices = planned.error_message.as_deref().unwrap_or_default();
+    check_replicas(topic, planned.replicas, findings);
+    let notices = &planned.message;
     for (key, why) in notices
         .split("; ")
         .flat_map(|notice| notice.split_once(NO_EFFECT))
@@ -135,9 +131,7 @@ pub(super) async fn check(
         findings.add(rule, &topic.name, format!("{key} has no effect: {why}"));
     }
 
-    for config in planned.configs.iter().flatten() {
-        let key = &*config.name;
-        let new = config.value.as_deref().unwrap_or_default();
+    for (key, new) in &planned.configs {
         let Some(old) = configs.get(key).filter(|old| old.source != "topic") else {
             continue;
         };
@@ -198,43 +192,41 @@ async fn plan(
     topic: &Topic,
     configs: &Configs,
     findings: &mut Findings,
-) -> Result<Option<CreatableTopicResult>, Failure> {
+) -> Result<Option<Created>, Failure> {
     let own = configs.values().filter(|config| config.source == "topic");
-    let mut wanted = CreatableTopic::default()
-        .with_name(topic_name(name))
-        .with_num_partitions(topic.partitions)
-        .with_replication_factor(topic.replicas)
-        .with_configs(
-            own.map(|setting| config(&setting.name, &setting.value))
-                .collect(),
-        );
+    let mut wanted = NewTopic {
+        name: name.to_owned(),
+        partitions: Some(topic.partitions),
+        replicas: Some(topic.replicas),
+        configs: own
+            .map(|setting| (setting.name.clone(), setting.value.clone()))
+            .collect(),
+    };
     loop {
         let result = validate(target, wanted.clone()).await?;
-        let Some(error) = ResponseError::try_from_code(result.error_code) else {
+        if result.outcome.is_ok() {
             return Ok(Some(result));
-        };
+        }
 
-        let message = result.error_message.as_deref().unwrap_or_default();
+        let message = result.message.as_str();
         let failure = rejection(result.error_code, "the target", Some(message));
-        if error.is_retriable() || failure.error.code == Code::PermissionDenied {
+        if is_retriable(result.error_code) || failure.error.code == Code::PermissionDenied {
             return Err(failure);
         }
 
-        if error == ResponseError::InvalidConfig {
+        if result.has_invalid_config() {
             findings.add(CONFIG_REFUSED, &topic.name, message);
             let count = wanted.configs.len();
-            wanted
-                .configs
-                .retain(|config| !names(message, &config.name));
+            wanted.configs.retain(|(key, _)| !names(message, key));
             if wanted.configs.len() == count {
                 return Ok(None);
             }
         } else {
             findings.add(TOPIC_REFUSED, &topic.name, failure.error.message);
-            if error != ResponseError::InvalidReplicationFactor || wanted.replication_factor == 1 {
+            if !result.has_invalid_replicas() || wanted.replicas == Some(1) {
                 return Ok(None);
             }
-            wanted.replication_factor = 1;
+            wanted.replicas = Some(1);
         }
     }
 }
@@ -265,36 +257,21 @@ async fn has_effect(
     effects: &mut Effects,
 ) -> Result<bool, Failure> {
     if !effects.contains_key(key) {
-        let probe = CreatableTopic::default()
-            .with_name(topic_name(PROBE))
-            .with_num_partitions(1)
-            .with_replication_factor(1)
-            .with_configs(vec![config(key, value)]);
-        let notice = validate(target, probe).await?.error_message;
-        let has_effect = notice.is_none_or(|notice| !notice.contains(NO_EFFECT));
+        let probe = NewTopic {
+            name: PROBE.to_owned(),
+            partitions: Some(1),
+            replicas: Some(1),
+            configs: vec![(key.to_owned(), value.to_owned())],
+        };
+        let has_effect = !validate(target, probe).await?.message.contains(NO_EFFECT);
         effects.insert(key.to_owned(), has_effect);
     }
     Ok(effects[key])
 }
 
-async fn validate(
-    target: &mut Cluster,
-    topic: CreatableTopic,
-) -> Result<CreatableTopicResult, Failure> {
-    let request = CreateTopicsRequest::default()
-        .with_topics(vec![topic])
-        .with_timeout_ms(target.kafka.timeout_ms())
-        .with_validate_only(true);
-    let response = target
-        .kafka
-        .call_controller(CREATE_TOPICS, &request)
-        .await?;
-    let result = response.topics.into_iter().next();
+async fn validate(target: &mut Cluster, topic: NewTopic) -> Result<Created, Failure> {
+    let result = topics::create(&mut target.kafka, &[topic], true)
+        .await?
+        .pop();
     result.ok_or_else(|| Failure::new(Code::Internal, "the target's response has no topic"))
-}
-
-fn config(key: &str, value: &str) -> CreatableTopicConfig {
-    CreatableTopicConfig::default()
-        .with_name(text(key))
-        .with_value(Some(text(value)))
 }

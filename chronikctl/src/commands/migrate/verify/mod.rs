@@ -6,20 +6,14 @@ mod partitions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::DescribeConfigsRequest;
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-
 use self::log::Meter;
 use self::partitions::{GroupOffsets, Rules, Side, compare_offsets, compare_records};
 use super::findings::Severity::{Error, Warning};
 use super::findings::{Findings, Rule};
-use super::{
-    Cluster, Configs, Selection, Topic, acls, is_same_value, is_unused_segment_config,
-    loses_records,
-};
+use super::{Cluster, Configs, Selection, Topic, acls, is_unused_segment_config, loses_records};
+use crate::cluster::configs::{is_same_value, keys_without_effect};
 use crate::commands::group::describe::committed;
 use crate::exit::Failure;
-use crate::kafka::text;
 use crate::output::{Report, readable_value};
 use crate::session::Session;
 
@@ -43,10 +37,6 @@ struct Verifier {
     meter: Meter,
     findings: Findings,
 }
-
-/// The first version with documentation.
-const DESCRIBE_CONFIGS: i16 = 3;
-const TOPIC_RESOURCE: i8 = 2;
 
 const TOPIC_MISSING: Rule = Rule(
     Error,
@@ -170,8 +160,8 @@ impl Verifier {
         new: &Configs,
     ) -> Result<(), Failure> {
         if self.ignored_keys.is_none() {
-            let mut keys = keys_without_effect(&mut self.source, &topic.name).await?;
-            keys.extend(keys_without_effect(&mut self.target, &topic.copy).await?);
+            let mut keys = keys_without_effect(&mut self.source.kafka, &topic.name).await?;
+            keys.extend(keys_without_effect(&mut self.target.kafka, &topic.copy).await?);
             self.ignored_keys = Some(keys);
         }
 
@@ -220,25 +210,4 @@ async fn group_offsets(cluster: &mut Cluster) -> Result<BTreeMap<String, GroupOf
     }
 
     Ok(topics)
-}
-
-/// Chronik says so in the documentation of a config.
-async fn keys_without_effect(
-    cluster: &mut Cluster,
-    topic: &str,
-) -> Result<BTreeSet<String>, Failure> {
-    let resource = DescribeConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(topic))
-        .with_configuration_keys(None);
-    let request = DescribeConfigsRequest::default()
-        .with_resources(vec![resource])
-        .with_include_documentation(true);
-    let response = cluster.kafka.call_any(DESCRIBE_CONFIGS, &request).await?;
-    let configs = response.results.iter().flat_map(|result| &result.configs);
-    let ignored = configs.filter(|config| {
-        let documentation = config.documentation.as_deref().unwrap_or_default();
-        documentation.starts_with("No effect")
-    });
-    Ok(ignored.map(|config| config.name.to_string()).collect())
 }

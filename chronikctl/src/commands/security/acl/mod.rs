@@ -2,18 +2,15 @@
 
 mod selection;
 
-use std::collections::BTreeMap;
-
 use chronik_admin::Code;
-use chronik_admin::client::Client;
-use chronik_admin::v1::{self, AclList, AclsChanged, CreateAclsRequest, DeleteAclsRequest};
+use chronik_admin::v1::{self, AclsChanged, CreateAclsRequest, DeleteAclsRequest};
 use clap::Subcommand;
 
-use super::change::Change;
 use super::{warn_unless_enforced, with_table};
 use crate::args::Consent;
-use crate::change;
-use crate::cluster::access::query;
+use crate::change::access::AccessChange;
+use crate::change::{self, Target};
+use crate::cluster::access;
 use crate::exit::Failure;
 use crate::output::{Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
@@ -77,23 +74,7 @@ pub(crate) async fn run(session: &Session, acl: &Acl) -> Result<Report, Failure>
 
 async fn list(session: &Session, filter: &Filter) -> Result<Report, Failure> {
     let filters = filter.expand()?;
-    let (cluster_id, list) = query(session, async |to: &Client| {
-        let mut found = BTreeMap::new();
-        let mut authorization_mode = String::new();
-        for filter in &filters {
-            let list = to
-                .with_timeout(to.security().list_acls(filter.clone()))
-                .await?;
-            authorization_mode = list.authorization_mode;
-            // Several filters can match the same ACL.
-            found.extend(list.acls.into_iter().map(|acl| (fields(&acl), acl)));
-        }
-        Ok(AclList {
-            acls: found.into_values().collect(),
-            authorization_mode,
-        })
-    })
-    .await?;
+    let (cluster_id, list) = access::acls(session, &filters).await?;
     let mut report = Report::of("AclList", &cluster_id, &list);
     report
         .warnings
@@ -112,19 +93,23 @@ async fn create(session: &Session, args: &CreateArgs) -> Result<Report, Failure>
         acls: args.selection.acls()?,
         ..Default::default()
     };
-    let mut change = Change::begin(session, "create ACLs", LIST).await?;
+    let mut change = AccessChange::begin(session, "create ACLs", LIST).await?;
     let new = change.preview(&request).await?.acls;
-    change.plan.changes = new.iter().map(describe).collect();
+    for acl in &new {
+        change
+            .plan
+            .write(Target::Acl { acl: acl.clone() }, false, true);
+    }
+    change.check_acl_lockout()?;
     if new.is_empty() {
         change.plan.change("none: all of them exist already");
     }
 
+    let warning = warn_unless_enforced(&change.status.authorization_mode);
     change
         .execute(&args.consent, &request, |created, report| {
             render("created", created, report);
-            report
-                .warnings
-                .extend(warn_unless_enforced(&change.status.authorization_mode));
+            report.warnings.extend(warning);
         })
         .await
 }
@@ -141,18 +126,21 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
         );
     }
 
-    let mut change = Change::begin(session, "delete ACLs", LIST).await?;
+    let mut change = AccessChange::begin(session, "delete ACLs", LIST).await?;
     let matches = change.preview(&request).await?.acls;
     if matches.is_empty() {
         return Err(Failure::new(Code::NotFound, "no ACL matches").hint(LIST));
     }
 
     change.plan.action = format!("delete {}", plural(matches.len() as u64, "ACL"));
-    change.plan.changes = matches
-        .iter()
-        .map(|acl| format!("delete: {}", describe(acl)))
-        .collect();
+    for acl in &matches {
+        change
+            .plan
+            .write(Target::Acl { acl: acl.clone() }, true, false);
+    }
+    change.check_acl_lockout()?;
 
+    let plan = change.plan.clone();
     let act = Box::pin(async {
         // The operator may have spent a long time reading the plan.
         if change.preview(&request).await?.acls != matches {
@@ -168,7 +156,7 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
             })
             .await
     });
-    change::execute(session, &args.consent, change.plan.clone(), act).await
+    change::execute(session, &args.consent, plan, act).await
 }
 
 fn render(verb: &str, changed: &AclsChanged, report: &mut Report) {
@@ -183,38 +171,12 @@ fn render(verb: &str, changed: &AclsChanged, report: &mut Report) {
 fn table(acls: &[v1::Acl]) -> Table {
     let mut table = Table::new(&COLUMNS);
     for acl in acls {
-        table.row(fields(acl).into_iter().map(Into::into).collect());
+        table.row(
+            access::acl_fields(acl)
+                .into_iter()
+                .map(Into::into)
+                .collect(),
+        );
     }
     table
-}
-
-/// In the order of the columns.
-fn fields(acl: &v1::Acl) -> [String; 7] {
-    [
-        &acl.principal,
-        &acl.host,
-        &acl.resource_type,
-        &acl.resource_name,
-        &acl.pattern_type,
-        &acl.operation,
-        &acl.permission,
-    ]
-    .map(String::clone)
-}
-
-/// `allow User:alice read on topic shop. (prefixed) from any host`.
-pub(super) fn describe(acl: &v1::Acl) -> String {
-    let [
-        principal,
-        host,
-        resource_type,
-        name,
-        pattern,
-        operation,
-        permission,
-    ] = fields(acl);
-    let host = if host == "*" { "any host" } else { &host };
-    format!(
-        "{permission} {principal} {operation} on {resource_type} {name} ({pattern}) from {host}"
-    )
 }

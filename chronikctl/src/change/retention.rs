@@ -1,14 +1,14 @@
-//! Estimates how many records a change of a topic's retention settings deletes.
+//! Estimates how many records a lower retention or a trim deletes.
 
 use chronik_admin::v1::Setting;
 
-use super::alter::Changes;
-use super::trim::{describe_deleted, estimate_bytes};
-use super::unreachable_suffix;
+use super::configs::Changes;
 use crate::clock;
+use crate::cluster::configs::Resource;
 use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds, offsets, sizes};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
+use crate::output::{bytes, plural};
 use crate::records::ResolvedOffset;
 
 /// The limits in effect for each partition; `u64::MAX` where there is none.
@@ -47,10 +47,22 @@ pub(super) async fn describe_loss(
     let (before, after) = before_and_after(settings, changes);
     let mut lines = Vec::new();
     if after.ms < before.ms || after.bytes < before.bytes {
-        lines.push(match changes.topic {
-            Some(topic) => describe_expired(kafka, topic, after).await?,
-            None => "every topic that does not set its own retention will permanently delete the records beyond the new one".to_owned(),
+        lines.push(match &changes.resource {
+            Resource::Topic(topic) => describe_expired(kafka, topic, after).await?,
+            _ => "every topic that does not set its own retention will permanently delete the records beyond the new one".to_owned(),
         });
+    }
+
+    let resets_to_unknown = settings.iter().any(|setting| {
+        let is_unknown =
+            setting.default.is_empty() || (!kafka.is_chronik() && setting.name.starts_with("log."));
+        matches!(setting.name.as_str(), "retention.ms" | "log.retention.ms")
+            && changes.reset.contains(&setting.name)
+            && is_unknown
+    });
+    if resets_to_unknown {
+        let line = "the retention in the brokers' configuration (7 days by default) will permanently delete the records beyond it";
+        lines.push(line.to_owned());
     }
 
     if after.is_compacted && !before.is_compacted {
@@ -63,7 +75,10 @@ pub(super) async fn describe_loss(
 fn before_and_after(settings: &[Setting], changes: &Changes<'_>) -> (Retention, Retention) {
     let setting = |name: &str| settings.iter().find(|setting| setting.name == name);
     // The broker configs that hold the defaults of the retention settings have this prefix.
-    let prefix = changes.topic.map_or("log.", |_| "");
+    let prefix = match changes.resource {
+        Resource::Topic(_) => "",
+        _ => "log.",
+    };
     let before =
         Retention::from_settings(|name| Some(setting(&format!("{prefix}{name}"))?.value.as_str()));
     let after = Retention::from_settings(|name| {
@@ -142,9 +157,58 @@ fn apply_size_limit(by_time: ResolvedOffset, size: Option<u64>, limit: u64) -> R
     }
 }
 
+/// `20 records, about 19.5 KiB`.
+pub(crate) fn describe_deleted(records: i64, size: Option<u64>) -> String {
+    let records = plural(records.unsigned_abs(), "record");
+    match size {
+        Some(size) => format!("{records}, about {}", bytes(size)),
+        None => records,
+    }
+}
+
+/// Estimates the deleted bytes, assuming that all records have the same size.
+pub(crate) fn estimate_bytes(found: &ResolvedOffset, size: Option<&u64>) -> Option<u64> {
+    let all = found.end - found.start;
+    let gone = found.at - found.start;
+    let all = all.unsigned_abs();
+    let gone = gone.unsigned_abs();
+    let share = u128::from(*size?) * u128::from(gone);
+    u64::try_from(share.checked_div(all.into()).unwrap_or(0)).ok()
+}
+
+/// Completes a count of records that lacks this many partitions.
+pub(crate) fn unreachable_suffix(partitions: usize) -> String {
+    match partitions as u64 {
+        0 => String::new(),
+        count => format!(
+            ", plus the records of {} whose leader is unreachable",
+            plural(count, "partition")
+        ),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deleted_bytes_are_proportional_to_deleted_records() {
+        let found = |at| ResolvedOffset {
+            start: 100,
+            end: 200,
+            at,
+        };
+        assert_eq!(estimate_bytes(&found(125), Some(&1000)), Some(250));
+        assert_eq!(estimate_bytes(&found(200), Some(&1000)), Some(1000));
+        assert_eq!(estimate_bytes(&found(100), None), None);
+
+        let empty = ResolvedOffset {
+            start: 7,
+            end: 7,
+            at: 7,
+        };
+        assert_eq!(estimate_bytes(&empty, Some(&0)), Some(0));
+    }
 
     #[test]
     fn the_stricter_limit_decides() {
@@ -180,8 +244,15 @@ mod tests {
                 default: default.to_owned(),
                 ..Setting::default()
             });
-            let topic = Some("orders");
-            let (before, after) = before_and_after(&settings, &Changes { topic, set, reset });
+            let resource = Resource::Topic("orders".to_owned());
+            let (before, after) = before_and_after(
+                &settings,
+                &Changes {
+                    resource,
+                    set,
+                    reset,
+                },
+            );
             (before.ms, after.ms)
         };
 

@@ -1,0 +1,160 @@
+//! The requests that create, extend, trim and delete topics.
+
+use chronik_client::requests;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use kafka_protocol::messages::{
+    CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest,
+};
+
+use super::verify::Rejections;
+use crate::cluster::kafka::lookup::{find, leaders};
+use crate::exit::Failure;
+use crate::kafka::{Kafka, check, outcome, rejection, text, topic_name};
+
+/// A topic to create. A count that is absent is the cluster's default.
+#[derive(Clone, Debug)]
+pub(crate) struct NewTopic {
+    pub(crate) name: String,
+    pub(crate) partitions: Option<i32>,
+    pub(crate) replicas: Option<i16>,
+    pub(crate) configs: Vec<(String, String)>,
+}
+
+/// The topic that the cluster has created, or would create.
+pub(crate) struct Created {
+    pub(crate) name: String,
+    pub(crate) outcome: Result<(), Failure>,
+    /// The cluster's own words: why it refuses the topic, or how the topic differs from the request. May be empty.
+    pub(crate) message: String,
+    pub(crate) replicas: i16,
+    /// All settings in effect, including the defaults.
+    pub(crate) configs: Vec<(String, String)>,
+    pub(crate) error_code: i16,
+}
+
+impl Created {
+    pub(crate) fn has_invalid_config(&self) -> bool {
+        self.error_code == ResponseError::InvalidConfig.code()
+    }
+
+    pub(crate) fn has_invalid_replicas(&self) -> bool {
+        self.error_code == ResponseError::InvalidReplicationFactor.code()
+    }
+}
+
+pub(crate) async fn create(
+    kafka: &mut Kafka,
+    topics: &[NewTopic],
+    is_dry_run: bool,
+) -> Result<Vec<Created>, Failure> {
+    let topics = topics.iter().map(|topic| {
+        let configs = topic.configs.iter().map(|(name, value)| {
+            CreatableTopicConfig::default()
+                .with_name(text(name))
+                .with_value(Some(text(value)))
+        });
+        CreatableTopic::default()
+            .with_name(topic_name(&topic.name))
+            .with_num_partitions(topic.partitions.unwrap_or(-1))
+            .with_replication_factor(topic.replicas.unwrap_or(-1))
+            .with_configs(configs.collect())
+    });
+    let request = CreateTopicsRequest::default()
+        .with_topics(topics.collect())
+        .with_timeout_ms(kafka.timeout_ms())
+        .with_validate_only(is_dry_run);
+    let response = kafka.send_controller(&request).await?;
+
+    let created = response.topics.iter().map(|topic| {
+        let configs = topic.configs.iter().flatten().map(|config| {
+            let value = config.value.as_deref().unwrap_or_default();
+            (config.name.to_string(), value.to_owned())
+        });
+        Created {
+            name: topic.name.to_string(),
+            outcome: outcome(
+                topic.error_code,
+                "topic",
+                &topic.name,
+                topic.error_message.as_ref(),
+            ),
+            message: topic
+                .error_message
+                .as_deref()
+                .unwrap_or_default()
+                .to_owned(),
+            replicas: topic.replication_factor,
+            configs: configs.collect(),
+            error_code: topic.error_code,
+        }
+    });
+    Ok(created.collect())
+}
+
+pub(crate) async fn delete(kafka: &mut Kafka, topics: &[String]) -> Result<Rejections, Failure> {
+    let request = requests::delete_topics(topics, kafka.timeout());
+    let response = kafka.send_controller(&request).await?;
+
+    let mut rejections = Rejections::new();
+    for topic in response.responses {
+        let name = topic.name.map(|name| name.to_string()).unwrap_or_default();
+        if let Err(failure) = outcome(topic.error_code, "topic", &name, None) {
+            rejections.insert(name, failure);
+        }
+    }
+    Ok(rejections)
+}
+
+pub(crate) async fn add_partitions(
+    kafka: &mut Kafka,
+    name: &str,
+    total: i32,
+    is_dry_run: bool,
+) -> Result<(), Failure> {
+    let topic = CreatePartitionsTopic::default()
+        .with_name(topic_name(name))
+        .with_count(total)
+        .with_assignments(None);
+    let request = CreatePartitionsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(kafka.timeout_ms())
+        .with_validate_only(is_dry_run);
+    let response = kafka.send_controller(&request).await?;
+    let mut results = response.results.iter();
+    results.try_for_each(|result| {
+        let message = result.error_message.as_ref();
+        outcome(result.error_code, "topic", name, message)
+    })
+}
+
+/// Sends DeleteRecords to move a partition's log start offset here.
+pub(crate) async fn trim(
+    kafka: &mut Kafka,
+    topic: &str,
+    partition: i32,
+    at: i64,
+) -> Result<(), Failure> {
+    let found = find(kafka, topic).await?;
+    let what = format!("{topic}/{partition}");
+    let leader = leaders(&found).get(&partition).copied();
+    let leader = leader.ok_or_else(|| rejection(5, &what, None))?;
+    let wanted = DeleteRecordsPartition::default()
+        .with_partition_index(partition)
+        .with_offset(at);
+    let wanted = DeleteRecordsTopic::default()
+        .with_name(topic_name(topic))
+        .with_partitions(vec![wanted]);
+    let request = DeleteRecordsRequest::default()
+        .with_topics(vec![wanted])
+        .with_timeout_ms(kafka.timeout_ms());
+    let response = kafka.send(leader, &request).await?;
+    let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let result = results.next();
+    let result = result.ok_or_else(|| rejection(-1, &what, None))?;
+    check(result.error_code, &what, None)
+}
