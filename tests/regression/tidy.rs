@@ -303,10 +303,17 @@ fn rule_6_chronikctl_modules_import_only_from_lower_layers() {
 fn rule_6_no_command_or_screen_imports_a_command_or_the_kafka_protocol() {
     let root = workspace_dir().join(CTL_LAYERS.crate_src);
     let found = imports_of_commands(&read_crate(&root));
-    assert!(found.is_empty(), "move what they share to a lower layer: {found:#?}");
+    assert!(
+        found.is_empty(),
+        "move what they share to a lower layer: {found:#?}"
+    );
 
     for directory in ["commands", "tui"] {
-        assert_clean(directory, &sources_below(&root.join(directory)), &["kafka_protocol"]);
+        assert_clean(
+            directory,
+            &sources_below(&root.join(directory)),
+            &["kafka_protocol"],
+        );
     }
 }
 
@@ -424,7 +431,14 @@ fn only_the_verbs_of_one_noun_may_share_code() {
         Source::new("commands/b.rs", "fn f() { super::a::g() }"),
         Source::new("tui/mod.rs", "use crate::commands::{Output, b};"),
     ];
-    assert_eq!(imports_of_commands(&sources), ["commands/a/show.rs imports b", "commands/b.rs imports a", "tui/mod.rs imports b"]);
+    assert_eq!(
+        imports_of_commands(&sources),
+        [
+            "commands/a/show.rs imports b",
+            "commands/b.rs imports a",
+            "tui/mod.rs imports b"
+        ]
+    );
 }
 
 #[test]
@@ -595,7 +609,10 @@ fn imports_between_tests(sources: &[Source]) -> Vec<String> {
 
 /// Finds the imports of a command by another command or by the dashboard.
 fn imports_of_commands(sources: &[Source]) -> Vec<String> {
-    let commands: Vec<&str> = sources.iter().filter_map(|source| source.child_of(&["commands"])).collect();
+    let commands: Vec<&str> = sources
+        .iter()
+        .filter_map(|source| source.child_of(&["commands"]))
+        .collect();
 
     let mut found = Vec::new();
     for source in sources {

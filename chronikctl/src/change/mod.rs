@@ -59,19 +59,6 @@ pub(crate) struct Check {
     pub(crate) message: String,
 }
 
-/// The dashboard shows the plan of a command that it runs, and asks for confirmation.
-pub(crate) struct Dashboard {
-    pub(crate) command_line: Vec<String>,
-    pub(crate) proposals: mpsc::Sender<Proposal>,
-}
-
-/// A plan that waits for confirmation; dropping it declines it.
-#[derive(Debug)]
-pub(crate) struct Proposal {
-    pub(crate) lines: Vec<(Tone, String)>,
-    pub(crate) confirm: oneshot::Sender<()>,
-}
-
 impl Plan {
     pub(crate) fn new(session: &Session, cluster_id: &str, action: impl Into<String>) -> Plan {
         let context = &session.settings.context;

@@ -3,9 +3,9 @@
 pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod configs;
+pub(crate) mod drift;
 mod events;
 mod history;
-pub(crate) mod drift;
 pub(crate) mod kafka;
 mod model;
 pub(crate) mod placement;
@@ -20,9 +20,11 @@ mod want;
 
 pub(crate) use history::History;
 pub(crate) use kafka::past::{PastRates, Point};
-pub(crate) use model::{Admin, Cluster, Disk, Node, NodeId, NodeState, Partition, Quorum, QuorumMember, Rates, Reassignment, ReplicaLag, Topic, TopicConfig};
+pub(crate) use model::{
+    Admin, Cluster, Disk, Node, NodeId, NodeState, Partition, Quorum, QuorumMember, Rates,
+    Reassignment, ReplicaLag, Topic, TopicConfig,
+};
 pub(crate) use poller::{Poller, load};
 pub(crate) use reading::{Reading, Unavailable, Why};
 pub(crate) use sources::{PartitionSet, Sources};
 pub(crate) use want::{Part, Want};
-

@@ -47,8 +47,19 @@ fn an_open_transaction_is_listed_described_and_aborted() {
     assert!(data(1, "txn list --older-than 1h")["transactions"][0].is_null());
 
     // A marker in one partition would tear a transaction that its coordinator still knows.
-    let refused = three.run(&["txn", "abort", "--hanging", "orders/0", "--checks", "warn", "--yes"]);
-    assert!(refused.stderr.contains("coordinator") && refused.code != 0, "{refused:?}");
+    let refused = three.run(&[
+        "txn",
+        "abort",
+        "--hanging",
+        "orders/0",
+        "--checks",
+        "warn",
+        "--yes",
+    ]);
+    assert!(
+        refused.stderr.contains("coordinator") && refused.code != 0,
+        "{refused:?}"
+    );
 
     assert_eq!(three.run(&["txn", "abort", ID, "--yes"]).code, 0);
     assert_eq!(three.run(&["txn", "abort", ID, "--yes"]).code, 11);

@@ -76,26 +76,47 @@ fn access_is_managed_through_the_kafka_port_and_journalled_with_its_values() {
     fs::copy(security.password_file(), home.path("admin")).unwrap();
     fs::write(home.path("first"), PASSWORDS[0]).unwrap();
     fs::write(home.path("second"), PASSWORDS[1]).unwrap();
-    let login = format!("-b {} --tls-ca ca.crt --sasl-user admin --password-from file:admin", broker.bootstrap());
+    let login = format!(
+        "-b {} --tls-ca ca.crt --sasl-user admin --password-from file:admin",
+        broker.bootstrap()
+    );
     home.succeed(&format!("context add kafka {login} --admin none"));
     home.succeed(&format!("context add discovered {login}"));
 
     home.succeed("user create alice --password-file first --yes");
-    home.fail(&format!("acl list {AS_ALICE}"), 1, "Describe on the cluster");
+    home.fail(
+        &format!("acl list {AS_ALICE}"),
+        1,
+        "Describe on the cluster",
+    );
     home.succeed("acl create --allow alice --operation alter --cluster --yes");
 
     // Alice has no role, so her ACL counts also where the admin port is found.
     let as_alice = format!("-c discovered {AS_ALICE}");
-    home.succeed(&format!("acl create --allow bob --producer --topic t --yes {as_alice}"));
-    assert!(home.succeed(&format!("acl list {as_alice}")).contains("bob"));
+    home.succeed(&format!(
+        "acl create --allow bob --producer --topic t --yes {as_alice}"
+    ));
+    assert!(
+        home.succeed(&format!("acl list {as_alice}"))
+            .contains("bob")
+    );
     home.succeed(&format!("acl delete --principal bob --yes {as_alice}"));
-    for lockout in ["acl delete --principal alice", "acl create --deny * --operation all --cluster", "user delete alice"] {
+    for lockout in [
+        "acl delete --principal alice",
+        "acl create --deny * --operation all --cluster",
+        "user delete alice",
+    ] {
         home.fail(&format!("{lockout} --yes {as_alice}"), 11, "OWN_ACCESS");
     }
 
     // The old password must not live on in the other mechanism.
-    home.succeed(&format!("user set-password alice --password-file second --mechanism SCRAM-SHA-512 --yes {AS_ALICE}"));
-    assert_eq!(home.data("user list")["users"][1]["credentials"], json!([{ "mechanism": "SCRAM-SHA-512", "iterations": 4096 }]));
+    home.succeed(&format!(
+        "user set-password alice --password-file second --mechanism SCRAM-SHA-512 --yes {AS_ALICE}"
+    ));
+    assert_eq!(
+        home.data("user list")["users"][1]["credentials"],
+        json!([{ "mechanism": "SCRAM-SHA-512", "iterations": 4096 }])
+    );
     home.succeed("user delete alice --yes");
 
     check_quotas(&home);
@@ -103,7 +124,10 @@ fn access_is_managed_through_the_kafka_port_and_journalled_with_its_values() {
     assert_eq!(write["target"]["key"], "producer_byte_rate");
     assert_eq!(write["before"], 1_048_576.0);
     assert!(write["after"].is_null(), "{write}");
-    assert_eq!(find_files_with(&PASSWORDS, &home.path("")), ["first", "second"].map(|name| home.path(name)));
+    assert_eq!(
+        find_files_with(&PASSWORDS, &home.path("")),
+        ["first", "second"].map(|name| home.path(name))
+    );
 }
 
 fn check_acls(home: &Home) {

@@ -227,8 +227,8 @@ fn metadata(cluster: &FakeCluster, _: u64, request: MetadataRequest) -> Metadata
 fn described(cluster: &FakeCluster, name: &str) -> MetadataResponseTopic {
     let topic = MetadataResponseTopic::default().with_name(Some(topic_name(name)));
     if name == "__transaction_state" {
-return topic;
-}
+        return topic;
+    }
 
     let added = cluster.times(&added_to(name));
     if added > 0 {
@@ -343,8 +343,10 @@ fn list_offsets(cluster: &FakeCluster, _: u64, request: ListOffsetsRequest) -> L
             let offset = known.map_or(-1, |known| match requested.timestamp {
                 -2 if is_moved && known.group == 1024 => 60,
                 -2 => known.start,
-                -1 if request.isolation_level == 1 => known.end.min(transactions::LAST_STABLE_OFFSET),
--1 => known.end,
+                -1 if request.isolation_level == 1 => {
+                    known.end.min(transactions::LAST_STABLE_OFFSET)
+                }
+                -1 => known.end,
                 // The first record after any timestamp.
                 _ => known.start + 20,
             });

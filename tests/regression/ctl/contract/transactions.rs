@@ -13,18 +13,29 @@ const ABORT: &str = "InitProducerId";
 const STARTED_AT_MS: i64 = 4_102_444_800_000;
 pub(super) const LAST_STABLE_OFFSET: i64 = 60;
 
-pub(super) fn list(cluster: &FakeCluster, node: u64, _: ListTransactionsRequest) -> ListTransactionsResponse {
+pub(super) fn list(
+    cluster: &FakeCluster,
+    node: u64,
+    _: ListTransactionsRequest,
+) -> ListTransactionsResponse {
     let response = ListTransactionsResponse::default();
-    let open = list_transactions_response::TransactionState::default().with_transactional_id(TransactionalId(text(ID)));
+    let open = list_transactions_response::TransactionState::default()
+        .with_transactional_id(TransactionalId(text(ID)));
     match node {
         1 => response.with_transaction_states(vec![open]),
         // It is taking over the transactions of node 3.
-        2 if !cluster.is_reachable(3) => response.with_error_code(ResponseError::CoordinatorLoadInProgress.code()),
+        2 if !cluster.is_reachable(3) => {
+            response.with_error_code(ResponseError::CoordinatorLoadInProgress.code())
+        }
         _ => response,
     }
 }
 
-pub(super) fn describe(cluster: &FakeCluster, _: u64, request: DescribeTransactionsRequest) -> DescribeTransactionsResponse {
+pub(super) fn describe(
+    cluster: &FakeCluster,
+    _: u64,
+    request: DescribeTransactionsRequest,
+) -> DescribeTransactionsResponse {
     let states = request.transactional_ids.into_iter().map(|id| {
         let state = TransactionState::default()
             .with_transactional_id(id)
@@ -38,14 +49,22 @@ pub(super) fn describe(cluster: &FakeCluster, _: u64, request: DescribeTransacti
         } else if cluster.has_changed(ABORT) {
             state.with_transaction_state(text("CompleteAbort"))
         } else {
-            let topic = TopicData::default().with_topic(topic_name("orders")).with_partitions(vec![0]);
-            state.with_transaction_state(text("Ongoing")).with_topics(vec![topic])
+            let topic = TopicData::default()
+                .with_topic(topic_name("orders"))
+                .with_partitions(vec![0]);
+            state
+                .with_transaction_state(text("Ongoing"))
+                .with_topics(vec![topic])
         }
     });
     DescribeTransactionsResponse::default().with_transaction_states(states.collect())
 }
 
-pub(super) fn fence(cluster: &FakeCluster, _: u64, _: InitProducerIdRequest) -> InitProducerIdResponse {
+pub(super) fn fence(
+    cluster: &FakeCluster,
+    _: u64,
+    _: InitProducerIdRequest,
+) -> InitProducerIdResponse {
     cluster.change(ABORT);
     InitProducerIdResponse::default().with_error_code(ResponseError::ConcurrentTransactions.code())
 }
