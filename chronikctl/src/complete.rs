@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use crate::cli::Cli;
 use crate::cluster::{access, admin, placement};
 use crate::commands::group;
-use crate::commands::security::token;
 use crate::config::{Environment, Settings};
 use crate::exit::Failure;
 use crate::session::Session;
@@ -206,7 +205,7 @@ async fn fetch_names(session: &Session, noun: ArgKind) -> Result<Vec<String>, Fa
             Ok(list.users.into_iter().map(|known| known.name).collect())
         }
         ArgKind::Token => {
-            let (_, list) = token::fetch(session).await?;
+            let (_, list) = access::tokens(session).await?;
             Ok(list.tokens.into_iter().map(|known| known.name).collect())
         }
         ArgKind::Context => Ok(Vec::new()),

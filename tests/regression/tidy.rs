@@ -182,18 +182,30 @@ const CTL_LAYERS: Layers = Layers {
     parent: &[],
     layers: &[
         &["clock", "exit"],
-        &["args", "output"],
+        &["output"],
+        &["args"],
         &["config", "kafka"],
         &["session"],
         &["cluster"],
         &["diagnosis", "records"],
         &["views"],
         &["change"],
-        &["commands"],
-        &["cli", "complete", "tui", "usage", "watch"],
-        &["golden", "tests"],
+        &["cli", "commands", "complete", "tui"],
+        &["golden", "tests", "usage", "watch"],
     ],
-    same_layer_imports: &[],
+    same_layer_imports: &[
+        // The command line dispatches to the commands and the dashboard.
+        ("cli", "commands"),
+        ("cli", "tui"),
+        // The dashboard runs its actions through the command line, and takes their `CommandOutput`.
+        ("tui", "cli"),
+        ("tui", "commands"),
+        // The tests of a command parse its flags, and the command lines that it suggests.
+        ("commands", "cli"),
+        // Completion follows the command line's definition, and `completions` prints the script that calls it.
+        ("complete", "cli"),
+        ("commands", "complete"),
+    ],
 };
 /// Helpers of one directory of tests whose only tests check the helper itself.
 const HELPERS_WITH_TESTS: [&str; 2] = ["ctl/contract/text.rs", "monitoring/stack.rs"];
@@ -607,16 +619,21 @@ fn imports_between_tests(sources: &[Source]) -> Vec<String> {
     found
 }
 
-/// Finds the imports of a command by another command or by the dashboard.
+/// Finds the imports of a command by another command or by the dashboard. `catalog` is not a command, but the table of
+/// all of them.
 fn imports_of_commands(sources: &[Source]) -> Vec<String> {
     let commands: Vec<&str> = sources
         .iter()
         .filter_map(|source| source.child_of(&["commands"]))
+        .filter(|name| *name != "catalog")
         .collect();
 
     let mut found = Vec::new();
     for source in sources {
-        if source.child_of(&["commands"]).is_none() && source.child_of(&[]) != Some("tui") {
+        let is_command = source
+            .child_of(&["commands"])
+            .is_some_and(|name| commands.contains(&name));
+        if !is_command && source.child_of(&[]) != Some("tui") {
             continue;
         }
         for imported in source.imported_children_of(&["commands"]) {

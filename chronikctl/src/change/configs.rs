@@ -7,13 +7,14 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 
 use super::retention;
+use super::units::plain_value;
 use crate::args::Consent;
 use crate::change::verify::{self, VERIFY_TIMEOUT};
 use crate::change::{Plan, Target, Value};
 use crate::cluster::configs::{NODE, Resource, SECRET, TOPIC, is_secret};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, text};
-use crate::output::{Report, plain_value};
+use crate::output::Report;
 use crate::session::Session;
 use crate::views::settings::render;
 

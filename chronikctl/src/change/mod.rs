@@ -13,6 +13,7 @@ pub(crate) mod retention;
 pub(crate) mod snapshot;
 pub(crate) mod topics;
 pub(crate) mod transactions;
+mod units;
 pub(crate) mod verify;
 mod write;
 
@@ -21,12 +22,12 @@ use std::future::Future;
 use chronik_admin::Code;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::args::{Checks, Consent};
 use crate::exit::Failure;
 use crate::output::{self, Report, Tone, note};
-use crate::session::Session;
+use crate::session::{Dashboard, Proposal, Session};
 
 pub(crate) use write::{Change, Target, Value};
 

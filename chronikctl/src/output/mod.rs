@@ -24,7 +24,7 @@ pub(crate) use human::{
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
 pub(crate) use style::{Paint, Tone};
 pub(crate) use table::{Cell, Column, Table};
-pub(crate) use units::{plain_value, readable_value};
+pub(crate) use units::{UNLIMITED, readable_value, unlimited_value};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]

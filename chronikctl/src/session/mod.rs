@@ -12,11 +12,12 @@ use chronik_admin::{AdminError, Code};
 use chronik_context::{Login, Port};
 use chronik_security::credentials::Credentials;
 use chronik_security::tls::names_refusal;
+use tokio::sync::{mpsc, oneshot};
 
-use crate::change::Dashboard;
 use crate::config::Settings;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
+use crate::output::Tone;
 use broker::Discovery;
 
 pub(crate) use broker::Broker;
@@ -29,6 +30,19 @@ pub(crate) struct Session {
     discovery: RefCell<Option<Discovery>>,
     /// The brokers that the cluster has listed, through which a session outlives its bootstrap broker.
     known_brokers: RefCell<Vec<String>>,
+}
+
+/// The dashboard shows the plan of a command that it runs, and asks for confirmation.
+pub(crate) struct Dashboard {
+    pub(crate) command_line: Vec<String>,
+    pub(crate) proposals: mpsc::Sender<Proposal>,
+}
+
+/// A plan that waits for confirmation; dropping it declines it.
+#[derive(Debug)]
+pub(crate) struct Proposal {
+    pub(crate) lines: Vec<(Tone, String)>,
+    pub(crate) confirm: oneshot::Sender<()>,
 }
 
 impl Session {

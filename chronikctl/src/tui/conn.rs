@@ -22,7 +22,7 @@ use super::data::{Data, Detail, OffsetRow, Subject, Update};
 use super::form;
 use super::state::Event;
 use crate::args::Consent;
-use crate::change::{Dashboard, Proposal, operation};
+use crate::change::operation;
 use crate::cli;
 use crate::clock;
 use crate::cluster::admin;
@@ -31,7 +31,7 @@ use crate::cluster::kafka::lookup::offset_bounds;
 use crate::commands::{CommandOutput, txn};
 use crate::exit::Failure;
 use crate::output::{Printer, Report};
-use crate::session::Session;
+use crate::session::{Dashboard, Proposal, Session};
 
 /// Maximum backoff after a failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);

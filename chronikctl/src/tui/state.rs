@@ -21,9 +21,9 @@ use super::replay::ReplayControl;
 use super::screens::{self, Screen};
 use super::series::History;
 use super::trend::Trends;
-use crate::change::Proposal;
 use crate::output::Tone;
 use crate::records::LogPosition;
+use crate::session::Proposal;
 use crate::views;
 use crate::views::tracker::RateTracker;
 

@@ -5,7 +5,7 @@ pub(crate) mod kafka;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
     self, AclFilter, AclList, NodeStatusRequest, QuotaList, QuotaListRequest, SecurityStatus,
-    SecurityStatusRequest, UserList, UserListRequest,
+    SecurityStatusRequest, TokenList, TokenListRequest, UserList, UserListRequest,
 };
 use chronik_admin::{AdminError, Code};
 
@@ -134,4 +134,12 @@ pub(crate) async fn query<T>(
     let (_, (cluster_id, response)) = session.query(both).await?;
     session.check_cluster(&cluster_id)?;
     Ok((cluster_id, response))
+}
+
+pub(crate) async fn tokens(session: &Session) -> Result<(String, TokenList), Failure> {
+    query(session, async |to: &Client| {
+        to.with_timeout(to.security().list_tokens(TokenListRequest {}))
+            .await
+    })
+    .await
 }

@@ -152,11 +152,7 @@ impl Cluster {
         let kafka = Box::pin(session.verified_kafka()).await?;
         Ok(Cluster {
             context: session.settings.context.name.clone(),
-            model: Box::pin(cluster::load(
-                session,
-                &Want::of(&[Part::Nodes, Part::Topics]),
-            ))
-            .await?,
+            model: Box::pin(cluster::load(session, &Want::of(&[Part::Topics]))).await?,
             kafka,
         })
     }

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{CreateTokenRequest, DeleteTokenRequest, TokenList, TokenListRequest};
+use chronik_admin::v1::{CreateTokenRequest, DeleteTokenRequest};
 use chronik_security::api_token;
 use clap::Subcommand;
 
@@ -12,7 +11,7 @@ use crate::args::{Consent, interval};
 use crate::change::Target;
 use crate::change::access::AccessChange;
 use crate::clock;
-use crate::cluster::access::query;
+use crate::cluster::access;
 use crate::exit::Failure;
 use crate::output::{
     Cell, Column, Format, Report, Table, Tone, Warning, duration_ms, note, quoted,
@@ -74,16 +73,8 @@ pub(crate) async fn run(session: &Session, token: &Token) -> Result<Report, Fail
     }
 }
 
-pub(crate) async fn fetch(session: &Session) -> Result<(String, TokenList), Failure> {
-    query(session, async |to: &Client| {
-        to.with_timeout(to.security().list_tokens(TokenListRequest {}))
-            .await
-    })
-    .await
-}
-
 async fn list(session: &Session) -> Result<Report, Failure> {
-    let (cluster_id, list) = fetch(session).await?;
+    let (cluster_id, list) = access::tokens(session).await?;
     let time = |ms: i64| clock::rfc3339(ms.cast_unsigned());
     let mut table = Table::new(&COLUMNS);
     for token in &list.tokens {
