@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 
 use super::sort_acls;
 use crate::exit::Failure;
-use crate::kafka::{Kafka, Versioned, check, outcome};
+use crate::kafka::{Kafka, Versioned, check, outcome, text};
 
 /// The names of the values of one of the protocol's enumerations.
 pub(crate) struct Names {
