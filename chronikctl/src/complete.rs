@@ -13,8 +13,7 @@ use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use crate::cli::Cli;
-use crate::cluster::{access, admin, placement};
-use crate::commands::group;
+use crate::cluster::{access, admin, groups, placement};
 use crate::config::{Environment, Settings};
 use crate::exit::Failure;
 use crate::session::Session;
@@ -184,7 +183,9 @@ async fn fetch_names(session: &Session, noun: ArgKind) -> Result<Vec<String>, Fa
             Ok(["meta".to_owned()].into_iter().chain(names).collect())
         }
         ArgKind::Group => {
-            let (groups, _) = group::list::read(&mut session.kafka().await?).await;
+            let groups = groups::requests::list(&mut session.kafka().await?)
+                .await
+                .groups;
             Ok(groups.into_iter().map(|known| known.group).collect())
         }
         ArgKind::Node => {

@@ -5,6 +5,7 @@ pub(crate) mod admin;
 pub(crate) mod configs;
 pub(crate) mod drift;
 mod events;
+pub(crate) mod groups;
 mod history;
 pub(crate) mod kafka;
 mod model;

@@ -1,6 +1,7 @@
 //! Finds what is wrong with a cluster. Everything here is pure: it sends no request and reads no clock.
 
 mod finding;
+pub(crate) mod groups;
 pub(crate) mod raft;
 
 pub(crate) use finding::{Consequence, Finding, Subject};

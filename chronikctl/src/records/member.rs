@@ -16,13 +16,13 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::time::sleep;
 
 use super::assignor::{Subscriptions, assign_ranges, decode_versioned, encode_versioned};
+use crate::cluster::groups::requests::{commit_request, committed, coordinator};
 use crate::cluster::kafka::lookup::Offsets;
-use crate::commands::group::describe::{committed, coordinator};
-use crate::commands::group::{OFFSET_COMMIT, commit_request};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, Versioned, check, is_retriable, rejection, text};
 use crate::output::note;
 
+const OFFSET_COMMIT: i16 = 7;
 const JOIN_GROUP: i16 = 5;
 const SYNC_GROUP: i16 = 3;
 const HEARTBEAT: i16 = 3;

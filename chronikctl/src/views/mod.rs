@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod events;
+pub(crate) mod groups;
 pub(crate) mod operations;
 pub(crate) mod placement;
 pub(crate) mod raft;

@@ -157,6 +157,7 @@ finding_codes! {
     ConsumerNoCommits = "CONSUMER_NO_COMMITS", Warning,
         "check that the consumer runs and commits; after a restart it would begin at its auto.offset.reset";
     ConsumerNotCommittedYet = "CONSUMER_NOT_COMMITTED_YET", Note;
+    ConsumerUndecided = "CONSUMER_UNDECIDED", Note;
     ConsumerAtRisk = "CONSUMER_AT_RISK", Critical, "raise the topic's retention until the group has caught up";
     OffsetOutOfRange = "OFFSET_OUT_OF_RANGE", Critical;
 

@@ -21,7 +21,7 @@ impl Group {
             at_ms,
             coordinator: self.coordinator,
             is_rebalancing: !matches!(self.state.as_str(), "Stable" | "Empty" | "Dead"),
-            uses_membership: !self.protocol_type.is_empty(),
+            uses_membership: self.protocol_type == "consumer",
             members: self
                 .members
                 .iter()
@@ -198,6 +198,19 @@ impl GroupLag {
         self.verdict
             .as_ref()
             .is_some_and(|verdict| verdict.is_problem)
+    }
+
+    /// Returns none for an [unreadable](Self::unreadable) group.
+    pub fn known_partitions(&self) -> Option<u64> {
+        if self.unknown > self.partitions {
+            return None;
+        }
+        Some(self.partitions)
+    }
+
+    pub fn known_members(&self) -> Option<u64> {
+        self.known_partitions()?;
+        Some(self.members)
     }
 
     /// Returns the lag, unless that of no partition is known. It is a lower bound if `unknown` is not zero.

@@ -72,7 +72,7 @@ fn explain_reports_a_consumer_group_without_members() {
     let sought = three.run(&seek);
     assert_eq!(sought.code, 0, "{sought:?}");
 
-    let line = ["explain", "group", "billing", "--between", "100ms"];
+    let line = ["explain", "group", "billing"];
     assert_eq!(codes(&three, &line), ["NO_ACTIVE_MEMBERS"]);
     three.finish();
 }

@@ -1,160 +1,108 @@
-//! `chronikctl explain group`: samples a consumer group twice, a moment apart, to show its lag and what is stalled.
+//! `chronikctl explain group`: the lag engine's verdict on a consumer group, with its evidence.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use chronik_admin::FindingCode;
+use chronik_admin::lag::Status;
+use chronik_admin::v1::Group;
 use tokio::time::sleep;
 
 use super::{Explanation, render};
-use crate::commands::group::describe::{self, GroupDescription, PartitionOffset};
-use crate::diagnosis::Finding;
+use crate::cluster::{Poller, groups};
+use crate::diagnosis;
 use crate::exit::Failure;
-use crate::output::{Report, plural};
+use crate::output::{Progress, Report, duration_ms, plural};
 use crate::session::Session;
+use crate::views::groups::lag_text;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The consumer group
     group: String,
-    /// Time between the two samples
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = crate::args::duration)]
-    between: Duration,
+    /// Watch for this long, unless a problem shows earlier. By default Chronik answers at once, and another broker is watched until the verdict is sure
+    #[arg(long = "for", value_name = "TIME", value_parser = crate::args::duration)]
+    duration: Option<Duration>,
 }
 
-/// Maximum number of partitions named as examples.
-const MAX_EXAMPLES: usize = 5;
-/// The state of a classic group that waits for its members to rejoin.
-const PREPARING_REBALANCE: &str = "PreparingRebalance";
+/// Enough for four commits of a group that commits once a minute.
+const MAX_WATCH: Duration = Duration::from_secs(240);
+/// A group without a commit is watched for this long if no record arrives.
+const MAX_IDLE_WATCH_MS: u64 = 15_000;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let mut kafka = session.verified_kafka().await?;
-    let before = describe::read(&mut kafka, &args.group).await?;
-    sleep(args.between).await;
-    let after = describe::read(&mut kafka, &args.group).await?;
+    let mut poller = Poller::new(session);
+    Box::pin(watch_group(&mut poller, args)).await?;
+
+    let cluster = poller.cluster();
+    let group = groups::require_group(cluster, &args.group)?;
     let explanation = Explanation {
         subject: format!("consumer group {}", args.group),
-        state: format!(
-            "{}, {}, lag {}",
-            after.state,
-            plural(after.members.len() as u64, "member"),
-            describe_lag(&after),
-        ),
-        causes: causes(&before, &after),
+        state: describe_state(group),
+        causes: diagnosis::groups::explain(group),
     };
-    Ok(render(&session.settings, &kafka.cluster_id, explanation))
+    Ok(render(&session.settings, &cluster.id, explanation))
 }
 
-fn describe_lag(group: &GroupDescription) -> String {
-    match group.total_lag {
-        Some(lag) => plural(lag.unsigned_abs(), "record"),
-        None => "unknown".to_owned(),
-    }
-}
+async fn watch_group(poller: &mut Poller<'_>, args: &Args) -> Result<(), Failure> {
+    let mut want = groups::want(Some(&args.group));
+    want.visible_groups = vec![args.group.clone()];
+    let limit = args.duration.unwrap_or(MAX_WATCH);
+    let started = Instant::now();
+    let mut progress = Progress::new();
 
-fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Finding> {
-    let mut causes = Vec::new();
-    let lagging = |position: &&PartitionOffset| position.lag.is_some_and(|lag| lag > 0);
-    let lagging: Vec<&PartitionOffset> = after.partitions.iter().filter(lagging).collect();
-    let name = |position: &PartitionOffset| format!("{}/{}", position.topic, position.partition);
+    loop {
+        let cluster = poller.poll(&want).await?;
+        let group = groups::require_group(cluster, &args.group)?;
+        let verdict = group.verdict.clone().unwrap_or_default();
 
-    if after.members.is_empty() && !lagging.is_empty() {
-        let records = describe_lag(after);
-        causes.push(
-            Finding::new(
-                FindingCode::NoActiveMembers,
-                format!("the group has no active members and lags by {records}"),
-            )
-            .advise("start its consumers"),
-        );
-    }
-
-    if after.members.is_empty() && after.partitions.is_empty() {
-        let message =
-            "the group has no active members and no committed offsets, so its lag is unknown";
-        let advice = "start its consumers; one that hangs is removed from the group after its max.poll.interval.ms";
-        causes.push(Finding::new(FindingCode::NoActiveMembers, message.to_owned()).advise(advice));
-    }
-
-    if before.state == PREPARING_REBALANCE && after.state == PREPARING_REBALANCE {
-        let message = "the group was rebalancing in both samples, and waits for a member to rejoin";
-        let advice = "look for a member that has stopped polling; it holds up the rebalance for its max.poll.interval.ms";
-        causes.push(Finding::new(FindingCode::ConsumerStalled, message.to_owned()).advise(advice));
-    }
-
-    let leaderless = after.partitions.iter().filter(|item| item.end.is_none());
-    causes.extend(leaderless.map(|position| {
-        let name = name(position);
-        Finding::new(
-            FindingCode::Leaderless,
-            format!("{name} has no leader to read from"),
-        )
-        .next(format!("chronikctl explain partition {name}"))
-    }));
-
-    let removed = after.partitions.iter().filter(|item| item.below_start);
-    causes.extend(removed.map(|position| {
-        let message = format!(
-            "records of {} were deleted before they were consumed",
-            name(position)
-        );
-        Finding::new(FindingCode::OffsetOutOfRange, message)
-            .with([format!(
-                "committed offset {} is below the log start offset",
-                position.committed.unwrap_or_default()
-            )])
-            .next(format!("chronikctl topic describe {}", position.topic))
-    }));
-
-    for position in &after.partitions {
-        let (Some(committed), Some(end)) = (position.committed, position.end) else {
-            continue;
-        };
-        if committed <= end {
-            continue;
+        let has_answer = args.duration.is_none() && (cluster.admin.is_some() || is_settled(group));
+        let left = limit.saturating_sub(started.elapsed());
+        if has_answer || verdict.is_problem || left.is_zero() {
+            return Ok(());
         }
 
-        let message = format!(
-            "committed offset {committed} is beyond the end of {}, {end}: new records below it may be skipped",
-            name(position)
-        );
-        causes.push(
-            Finding::new(FindingCode::OffsetOutOfRange, message).next(format!(
-                "chronikctl group seek {} --topic {} --partition {} --to {end}",
-                after.group, position.topic, position.partition
-            )),
-        );
+        progress.show(&format!(
+            "watching for up to {}s more: {}",
+            left.as_secs(),
+            verdict.message
+        ));
+        sleep(poller.pause().min(left)).await;
     }
+}
 
-    if after.members.is_empty() {
-        return causes;
+/// Whether further samples are unlikely to change the verdict.
+fn is_settled(group: &Group) -> bool {
+    let Some(verdict) = &group.verdict else {
+        return true;
+    };
+    match verdict.status() {
+        Status::Watching if group.offsets.is_empty() => group.members.is_empty(),
+        Status::Watching => group.offsets.iter().any(|offset| offset.end.is_none()),
+        Status::NoCommits => {
+            verdict.produced_per_second == Some(0.0) && verdict.observed_ms >= MAX_IDLE_WATCH_MS
+        }
+        _ => true,
     }
+}
 
-    let known: BTreeMap<String, Option<i64>> = before
-        .partitions
-        .iter()
-        .map(|position| (name(position), position.committed))
-        .collect();
-    let stalled = lagging.iter().filter(|position| {
-        let was = known.get(&name(position));
-        was.is_some_and(|was| *was == position.committed)
-    });
-    let stalled: Vec<_> = stalled.collect();
-
-    if !stalled.is_empty() {
-        let evidence = stalled.iter().take(MAX_EXAMPLES).map(|position| {
-            let lag = position.lag.unwrap_or_default();
-            match position.committed {
-                Some(at) => format!("{}: committed offset {at}, lag {lag}", name(position)),
-                None => format!("{}: no commit yet, lag {lag}", name(position)),
-            }
-        });
-        let partitions = plural(stalled.len() as u64, "partition");
-        let message =
-            format!("committed offsets in {partitions} did not advance between two samples");
-        let cause = Finding::new(FindingCode::ConsumerStalled, message).with(evidence);
-        causes.push(cause.next(format!("chronikctl group describe {}", after.group)));
+fn describe_state(group: &Group) -> String {
+    let row = group.summarize();
+    let mut state = format!(
+        "{}, {}, lag {}",
+        row.state,
+        plural(row.members, "member"),
+        lag_text(&row)
+    );
+    if let Some(verdict) = &row.verdict {
+        let outcome = if verdict.status() == Status::Ok {
+            &verdict.message
+        } else {
+            &verdict.status
+        };
+        let observed = match verdict.observed_ms {
+            0 => "at first sight".to_owned(),
+            ms => format!("after watching for {}", duration_ms(ms)),
+        };
+        state += &format!("; {outcome} {observed}");
     }
-
-    causes
+    state
 }

@@ -1,15 +1,12 @@
 //! `chronikctl group delete`: deletes an empty consumer group and all its committed offsets.
 
-use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
-
-use super::describe::{committed, coordinator, describe};
-use super::list;
 use crate::args::Consent;
 use crate::change::items::{Item, items};
 use crate::change::verify::{self, VERIFY_TIMEOUT};
 use crate::change::{self, Plan};
+use crate::cluster::groups::requests::{self, committed, coordinator, describe};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, rejection, text};
+use crate::kafka::Kafka;
 use crate::output::{Report, plural};
 use crate::session::Session;
 
@@ -21,8 +18,6 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-const DELETE_GROUPS: i16 = 1;
-
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
@@ -30,8 +25,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let coordinator = coordinator(&mut kafka, group).await?;
     let described = describe(&mut kafka, coordinator, group).await?;
     let positions = committed(&mut kafka, coordinator, group).await?;
-    if described.group_state.as_str() == "Dead" && positions.is_empty() {
-        return Err(rejection(69, &format!("group {group}"), None));
+    if !requests::exists(&described) {
+        return Err(requests::unknown_group(group));
     }
 
     let count: usize = positions.values().map(|offsets| offsets.len()).sum();
@@ -48,17 +43,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     ));
 
     let act = async {
-        let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(group))]);
-        let response = kafka.call(coordinator, DELETE_GROUPS, &request).await?;
-        for result in response.results {
-            check(result.error_code, &format!("group {group}"), None)?;
-        }
+        requests::delete(&mut kafka, coordinator, group).await?;
 
         let late = verify::poll_brokers(
             &mut kafka,
             VERIFY_TIMEOUT,
             async |kafka: &mut Kafka, broker: i32| {
-                let known = list::of_broker(kafka, broker).await?;
+                let known = requests::list_on_broker(kafka, broker).await?;
                 let left = known.into_iter().filter(|known| known.group == *group);
                 Ok(left
                     .map(|left| (left.group, "still exists".to_owned()))

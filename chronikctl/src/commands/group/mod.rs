@@ -1,21 +1,26 @@
-//! `chronikctl group`: manages consumer groups through the Kafka protocol.
+//! `chronikctl group`: shows and manages consumer groups.
 
 mod delete;
-pub(crate) mod describe;
+mod describe;
 mod lag;
-pub(crate) mod list;
+mod list;
 mod seek;
 
+use std::cmp::Reverse;
+
+use chronik_admin::v1::GroupLag;
 use clap::Subcommand;
 
-use crate::exit::Failure;
-use crate::output::Report;
+use crate::cluster::{Cluster, Part, groups};
+use crate::exit::{Failure, Verdict};
+use crate::output::{Report, Warning, note};
 use crate::session::Session;
+use crate::views::reading::report_unavailable;
 
 pub(crate) use describe::GroupDescription;
 pub(crate) use lag::GroupLagList;
 pub(crate) use list::GroupList;
-pub(crate) use seek::{OFFSET_COMMIT, OffsetReset, commit_request};
+pub(crate) use seek::OffsetReset;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
@@ -29,7 +34,7 @@ pub(crate) enum GroupCommand {
         after_help = "Examples:\n  chronikctl group describe billing\n  chronikctl group describe billing -w"
     )]
     Describe(describe::Args),
-    /// Shows the lag of consumer groups
+    /// Shows the lag of consumer groups, and whether each keeps up
     #[command(
         after_help = "Examples:\n  chronikctl group lag --sort lag\n  chronikctl group lag billing -w=5s\n  chronikctl group lag -o tsv --columns group,lag --no-headers"
     )]
@@ -51,6 +56,40 @@ enum Order {
     Name,
     /// The most lagging group first
     Lag,
+}
+
+/// Returns the rows of a list of groups.
+fn sort_rows(cluster: &Cluster, order: Order) -> Result<Vec<&GroupLag>, Failure> {
+    let mut rows: Vec<&GroupLag> = groups::require_rows(cluster)?.iter().collect();
+    if order == Order::Lag {
+        rows.sort_by_key(|row| Reverse(row.known_lag()));
+    }
+    if rows.is_empty() && cluster.why_unavailable(Part::Groups).is_none() {
+        note("no consumer groups");
+    }
+    Ok(rows)
+}
+
+/// Says which groups are missing from a list, and whose lag is too low.
+fn report_gaps(report: &mut Report, cluster: &Cluster) {
+    report_unavailable(report, cluster);
+    if cluster.why_unavailable(Part::Groups).is_some() {
+        report.verdict = Verdict::SomeFailed;
+    }
+
+    let incomplete: Vec<&str> = cluster
+        .groups
+        .rows
+        .iter()
+        .filter(|row| row.unknown > 0)
+        .map(|row| row.group.as_str())
+        .collect();
+    if !incomplete.is_empty() {
+        report.warnings.push(Warning {
+            code: "LAG_INCOMPLETE".to_owned(),
+            message: format!("some offsets could not be read, so the lag of these groups is missing or too low: {}", incomplete.join(", ")),
+        });
+    }
 }
 
 /// The message of the check that a group has no members.

@@ -1,22 +1,15 @@
 //! `chronikctl group seek`: resets the committed offsets of a consumer group without members.
 
-use std::collections::BTreeMap;
-
 use chronik_admin::Code;
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::describe::{committed, coordinator, describe};
 use crate::args::{Consent, integer};
 use crate::change::items::{Item, worst};
 use crate::change::{self, Plan};
-use crate::cluster::kafka::lookup::Offsets;
+use crate::cluster::groups::requests::{TopicOffsets, commit, committed, coordinator, describe};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, text, topic_name};
+use crate::kafka::Kafka;
 use crate::output::{Cell, Column, Report, Rows, Table, Warning};
 use crate::records::{LogPosition, ResolvedOffset};
 use crate::session::Session;
@@ -76,13 +69,6 @@ struct Seek {
     moves: Vec<Move>,
     warnings: Vec<Warning>,
 }
-
-/// Offsets, by topic and partition.
-type TopicOffsets = BTreeMap<String, Offsets>;
-
-pub(crate) const OFFSET_COMMIT: i16 = 7;
-/// The generation id of a commit made from outside the group.
-const NO_GENERATION: i32 = -1;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
@@ -255,42 +241,6 @@ fn describe_offset(offset: Option<i64>) -> String {
     offset.map_or("none".to_owned(), |offset| offset.to_string())
 }
 
-/// Builds a commit from outside the group.
-pub(crate) fn commit_request(group: &str, wanted: &TopicOffsets) -> OffsetCommitRequest {
-    let topic = |(topic, offsets): (&String, &Offsets)| {
-        let partition = |(partition, offset): (&i32, &i64)| {
-            OffsetCommitRequestPartition::default()
-                .with_partition_index(*partition)
-                .with_committed_offset(*offset)
-                .with_committed_leader_epoch(-1)
-        };
-        OffsetCommitRequestTopic::default()
-            .with_name(topic_name(topic))
-            .with_partitions(offsets.iter().map(partition).collect())
-    };
-    OffsetCommitRequest::default()
-        .with_group_id(GroupId(text(group)))
-        .with_generation_id_or_member_epoch(NO_GENERATION)
-        .with_topics(wanted.iter().map(topic).collect())
-}
-
-async fn commit(
-    kafka: &mut Kafka,
-    coordinator: i32,
-    group: &str,
-    wanted: &TopicOffsets,
-) -> Result<(), Failure> {
-    let request = commit_request(group, wanted);
-    let response = kafka.call(coordinator, OFFSET_COMMIT, &request).await?;
-    for topic in response.topics {
-        for partition in topic.partitions {
-            let what = format!("{}/{}", *topic.name, partition.partition_index);
-            check(partition.error_code, &what, None)?;
-        }
-    }
-    Ok(())
-}
-
 /// Compares the plan with the offsets that the coordinator reports after the commit.
 fn report(cluster_id: &str, seek: Seek, after: &TopicOffsets) -> Report {
     let mut table = Table::new(&[
@@ -335,6 +285,7 @@ fn report(cluster_id: &str, seek: Seek, after: &TopicOffsets) -> Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::kafka::lookup::Offsets;
 
     /// Plans a seek in a log with the offsets 40 to 1000. Returns the new offset and the code of the warning.
     fn seek(to: &str, from: Option<i64>) -> (Option<i64>, Option<String>) {

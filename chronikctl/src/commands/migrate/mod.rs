@@ -8,13 +8,14 @@ mod verify;
 use std::collections::BTreeMap;
 
 use chronik_admin::Code;
+use chronik_admin::v1::GroupSummary;
 use chronik_admin::v1::Setting;
 use clap::Subcommand;
 use regex_lite::Regex;
 
 use self::findings::{Findings, Rule, Severity};
-use super::group::list::{self, GroupSummary};
 use crate::cluster::configs::topic_settings;
+use crate::cluster::groups::requests;
 use crate::cluster::{self, Part, Want};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
@@ -174,11 +175,15 @@ impl Cluster {
 
     /// Fails unless every broker has listed its groups.
     async fn groups(&mut self) -> Result<Vec<GroupSummary>, Failure> {
-        let (groups, warnings) = list::read(&mut self.kafka).await;
-        match warnings.into_iter().next() {
-            Some(warning) => Err(Failure::new(Code::Unreachable, warning.message)),
-            None => Ok(groups),
+        let mut list = requests::list(&mut self.kafka).await;
+        if let Some((node, failure)) = list.failures.pop_first() {
+            let message = format!(
+                "cannot list the consumer groups of broker {node}: {}",
+                failure.error.message
+            );
+            return Err(Failure::new(Code::Unreachable, message));
         }
+        Ok(list.groups)
     }
 }
 

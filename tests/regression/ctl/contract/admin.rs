@@ -109,7 +109,7 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Topics.List" => respond(topic_list(cluster, request.read())),
         "Topics.Partitions" => respond(partition_states(cluster, &request.read())),
         "Configs.Diff" => respond(config_diff(cluster, request.read())),
-        "Groups.Describe" => respond(group()),
+        "Groups.Describe" => describe_group(&request.read()),
         "Groups.Lag" => respond(group_lags()),
         other => match method.service {
             "Backup" => super::backup::handle(cluster, other, request),
@@ -600,29 +600,47 @@ fn topic_list(cluster: &FakeCluster, request: TopicListRequest) -> TopicList {
     }
 }
 
+fn describe_group(request: &GroupDescribeRequest) -> Outcome {
+    if request.group != "billing" {
+        return Err(AdminError::new(Code::NotFound, "there is no such group"));
+    }
+    respond(group())
+}
+
 fn group() -> Group {
-    let offset = GroupOffset {
+    let mut first = GroupOffset {
         topic: "orders".to_owned(),
-        lag_ms: Some(95_000),
+        committed: 50,
+        start: Some(40),
+        end: Some(100),
         ..GroupOffset::default()
     };
-    Group {
+    let mut second = GroupOffset {
+        partition: 1,
+        committed: 0,
+        start: Some(0),
+        end: Some(7),
+        ..first.clone()
+    };
+    first.compute_lag(Some(0), 95_000);
+    second.compute_lag(None, 95_000);
+
+    let mut group = Group {
         group: "billing".to_owned(),
-        offsets: vec![offset],
+        state: "Empty".to_owned(),
+        protocol_type: "consumer".to_owned(),
+        coordinator: 1,
+        offsets: vec![first, second],
         ..Group::default()
-    }
+    };
+    group.assess(&mut chronik_admin::lag::History::default(), 0);
+    group
 }
 
 fn group_lags() -> GroupLags {
     GroupLags {
         cluster_id: CLUSTER.to_owned(),
-        groups: vec![GroupLag {
-            group: "billing".to_owned(),
-            state: "Empty".to_owned(),
-            lag: 57,
-            behind: 2,
-            ..GroupLag::default()
-        }],
+        groups: vec![group().summarize()],
         unreachable_nodes: Vec::new(),
     }
 }

@@ -12,7 +12,7 @@ use super::findings::Severity::{Error, Warning};
 use super::findings::{Findings, Rule};
 use super::{Cluster, Configs, Selection, Topic, acls, is_unused_segment_config, loses_records};
 use crate::cluster::configs::{is_same_value, keys_without_effect};
-use crate::commands::group::describe::committed;
+use crate::cluster::groups::requests::committed;
 use crate::exit::Failure;
 use crate::output::{Report, readable_value};
 use crate::session::Session;
@@ -202,7 +202,7 @@ async fn group_offsets(cluster: &mut Cluster) -> Result<BTreeMap<String, GroupOf
             continue;
         }
         for (topic, offsets) in
-            committed(&mut cluster.kafka, group.coordinator, &group.group).await?
+            committed(&mut cluster.kafka, group.coordinator as i32, &group.group).await?
         {
             let groups = topics.entry(topic).or_default();
             groups.insert(group.group.clone(), offsets);

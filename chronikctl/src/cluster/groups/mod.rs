@@ -1,0 +1,114 @@
+//! Consumer groups with their lag and the verdict on it.
+//!
+//! Both sources fill the same values. Chronik's coordinators watch their groups all the time, so the admin API is
+//! preferred. From the Kafka protocol, each poll is one more sample for the lag engine.
+
+mod describe;
+mod loader;
+mod probes;
+pub(crate) mod requests;
+
+use std::collections::BTreeMap;
+
+use chronik_admin::Code;
+use chronik_admin::v1::{Group, GroupLag, GroupLags};
+use serde::{Deserialize, Serialize};
+
+use super::{Cluster, Part, Want, Why};
+use crate::exit::Failure;
+
+pub(crate) use loader::Loader;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Groups {
+    /// By name.
+    pub(crate) rows: Vec<GroupLag>,
+    /// The members and partitions of the groups that are wanted by name or are on screen.
+    pub(crate) details: BTreeMap<String, Group>,
+    /// The nodes whose groups are missing.
+    pub(crate) unreachable_nodes: Vec<u64>,
+    /// The topics that the user may not read. The lag in time is an estimate there.
+    pub(crate) unreadable_topics: Vec<String>,
+}
+
+impl Groups {
+    /// Returns the sum of all lags, unless a part of it is unknown.
+    pub(crate) fn total_lag(&self) -> Option<u64> {
+        if !self.unreachable_nodes.is_empty() || self.rows.iter().any(|row| row.unknown > 0) {
+            return None;
+        }
+        Some(
+            self.rows
+                .iter()
+                .map(|row| row.lag)
+                .fold(0, u64::saturating_add),
+        )
+    }
+
+    /// Returns the sum of the rates that are known, unless there are groups and none is.
+    pub(crate) fn consumed_per_second(&self) -> Option<f64> {
+        if !self.unreachable_nodes.is_empty() {
+            return None;
+        }
+        if self.rows.is_empty() {
+            return Some(0.0);
+        }
+        self.rows
+            .iter()
+            .filter_map(|row| row.verdict.as_ref()?.consumed_per_second)
+            .reduce(|sum, rate| sum + rate)
+    }
+
+    /// Replaces the named groups with what is known of them now, and keeps the others.
+    fn replace(&mut self, names: &[String], fresh: Groups) {
+        self.rows.retain(|row| !names.contains(&row.group));
+        self.rows.extend(fresh.rows);
+        self.details.retain(|name, _| !names.contains(name));
+        self.details.extend(fresh.details);
+        self.unreadable_topics = fresh.unreadable_topics;
+    }
+}
+
+impl From<GroupLags> for Groups {
+    fn from(lags: GroupLags) -> Groups {
+        Groups {
+            rows: lags.groups,
+            unreachable_nodes: lags.unreachable_nodes,
+            ..Groups::default()
+        }
+    }
+}
+
+/// Asks for the details of one group, or for the rows of all.
+pub(crate) fn want(group: Option<&str>) -> Want {
+    let mut want = Want::of(&[Part::Groups]);
+    want.groups = group.map(|name| vec![name.to_owned()]);
+    want
+}
+
+/// Returns the rows of the groups, or why there are none.
+pub(crate) fn require_rows(cluster: &Cluster) -> Result<&[GroupLag], Failure> {
+    match explain_gap(cluster) {
+        Some(failure) if !cluster.has(Part::Groups) => Err(failure),
+        _ => Ok(&cluster.groups.rows),
+    }
+}
+
+/// Returns a group that was wanted by name, or why it is missing.
+pub(crate) fn require_group<'a>(cluster: &'a Cluster, name: &str) -> Result<&'a Group, Failure> {
+    match cluster.groups.details.get(name) {
+        Some(group) => Ok(group),
+        None => Err(explain_gap(cluster).unwrap_or_else(|| requests::unknown_group(name))),
+    }
+}
+
+fn explain_gap(cluster: &Cluster) -> Option<Failure> {
+    let missing = cluster.why_unavailable(Part::Groups)?;
+    let message = missing.message.clone();
+    Some(match missing.why {
+        Why::Denied => Failure::new(Code::PermissionDenied, message)
+            .hint("ask for the right Describe on the group"),
+        _ => Failure::new(Code::Unreachable, message).hint("chronikctl health"),
+    })
+}
