@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chronik_security::Secret;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -117,9 +118,19 @@ pub(crate) struct RunArguments {
     pub(crate) fail_on: String,
     /// Number of reruns that must each confirm a suspected regression before it counts; 0 leaves it inconclusive
     #[arg(long, default_value_t = 1)]
-    pub(crate) confirm: u32,
+    pub(crate) reruns: u32,
     #[command(flatten)]
     pub(crate) output: OutputArguments,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ContextArguments {
+    /// A context of chronikctl, for its addresses, credentials and protection; the current one is never used by default
+    #[arg(id = "context", short = 'c', long = "context", value_name = "NAME", conflicts_with_all = ["bootstrap_servers", "client_config"])]
+    pub(crate) name: Option<String>,
+    /// Filled in by [`crate::context::resolve`].
+    #[arg(skip)]
+    pub(crate) credentials: Vec<(&'static str, Secret)>,
 }
 
 /// The target cluster and the load to apply.
@@ -128,6 +139,11 @@ pub(crate) struct LoadArguments {
     /// Bootstrap brokers, as HOST:PORT,..; one must respond within 5 seconds (-X socket.connection.setup.timeout.ms)
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub(crate) bootstrap_servers: String,
+    #[command(flatten)]
+    pub(crate) context: ContextArguments,
+    /// The context's name, to load a protected context in scripts
+    #[arg(long, value_name = "CONTEXT", requires = "context")]
+    pub(crate) confirm: Option<String>,
     /// Topic name; with --topics N a number is appended
     #[arg(short, long, default_value = "chronik-bench")]
     pub(crate) topic: String,
@@ -407,8 +423,16 @@ pub(crate) struct VerifyArguments {
     /// Topic to read
     pub(crate) topic: String,
     /// Bootstrap brokers
-    #[arg(short, long)]
+    #[arg(
+        short,
+        long,
+        required_unless_present = "context",
+        default_value = "",
+        hide_default_value = true
+    )]
     pub(crate) bootstrap_servers: String,
+    #[command(flatten)]
+    pub(crate) context: ContextArguments,
     /// A librdkafka property
     #[arg(short = 'X', value_name = "KEY=VALUE")]
     pub(crate) properties: Vec<String>,
@@ -577,6 +601,8 @@ pub(crate) struct DoctorArguments {
     /// Also check this cluster
     #[arg(short, long)]
     pub(crate) bootstrap_servers: Option<String>,
+    #[command(flatten)]
+    pub(crate) context: ContextArguments,
 }
 
 #[cfg(test)]

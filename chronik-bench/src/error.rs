@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chronik_context::ErrorKind;
 use chronik_local::LocalError;
 use chronik_security::tls::TlsError;
 use rdkafka::error::KafkaError;
@@ -70,6 +71,8 @@ pub(crate) enum BenchError {
     Local(Box<LocalError>),
     #[error(transparent)]
     Tls(#[from] TlsError),
+    #[error(transparent)]
+    Context(#[from] chronik_context::Error),
     #[error("interrupted")]
     Interrupted,
     #[error("no response from agent {address}, which serves one run at a time")]
@@ -127,6 +130,11 @@ impl BenchError {
             | Self::ExistingTopic { .. }
             | Self::NotAResult { .. }
             | Self::NoResults(_) => Exit::Usage,
+            Self::Context(error) => match error.kind {
+                ErrorKind::Usage | ErrorKind::Blocked | ErrorKind::WrongCluster => Exit::Usage,
+                ErrorKind::Unauthenticated | ErrorKind::Unreachable => Exit::CouldNotRun,
+                ErrorKind::Interrupted => Exit::Interrupted,
+            },
             Self::Interrupted => Exit::Interrupted,
             _ => Exit::CouldNotRun,
         }

@@ -10,6 +10,7 @@ mod commands;
 mod comparable;
 mod compare;
 mod consent;
+mod context;
 mod distributed;
 mod error;
 mod exit;
@@ -49,15 +50,17 @@ use crate::exit::Exit;
 use crate::signals::Signals;
 
 fn main() -> ExitCode {
-    let exit = dispatch(&Cli::parse()).unwrap_or_else(|failed| {
+    let exit = dispatch(Cli::parse()).unwrap_or_else(|failed| {
         output::error(&failed);
         failed.exit()
     });
     ExitCode::from(exit.code())
 }
 
-fn dispatch(cli: &Cli) -> Result<Exit, BenchError> {
+fn dispatch(mut cli: Cli) -> Result<Exit, BenchError> {
     secrets::refuse_in_arguments(&cli::argv())?;
+    context::resolve(&mut cli)?;
+
     match &cli.action {
         None => commands::run::run(&cli.run, &signals()?),
         Some(Action::Run(arguments)) => commands::run::run(arguments, &signals()?),

@@ -95,7 +95,9 @@ pub(crate) enum Warmup {
 impl Plan {
     pub(crate) fn of(arguments: &LoadArguments) -> Result<Self, BenchError> {
         if arguments.bootstrap_servers.is_empty() {
-            return Err(usage("--bootstrap-servers is required"));
+            return Err(usage(
+                "--bootstrap-servers is required, or a context with -c",
+            ));
         }
         let has_rate = arguments.rate.is_some() || arguments.rate_profile.is_some();
         if has_rate && !takes_rate(arguments.mode) {
@@ -108,8 +110,10 @@ impl Plan {
         let size = arguments.message_size.clone();
         let drive = drive(arguments, size.mean_bytes())?;
         let producers = producer_count(&arguments.producers, &drive)?;
-        let properties =
-            read_properties(arguments.client_config.as_deref(), &arguments.properties)?;
+        let properties = arguments.context.add_credentials(read_properties(
+            arguments.client_config.as_deref(),
+            &arguments.properties,
+        )?);
         let transaction_messages = arguments.transactional;
         if transaction_messages == Some(0) {
             return Err(usage("--transactional needs at least one message"));

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::cluster::Mutant;
@@ -17,6 +18,7 @@ Examples:
   chronik-chaos run --suite pr --times 3
   chronik-chaos run --suite pr --secure
   chronik-chaos run healthy --target attach:broker:9093 --client-config client.properties
+  chronik-chaos run healthy -c staging
   chronik-chaos run soak --duration 1h --resume
   chronik-chaos fuzz --duration 60m
   chronik-chaos fuzz --profile operator --duration 60m
@@ -247,8 +249,18 @@ fn parse_share(text: &str) -> Result<f64, &'static str> {
 pub(crate) struct RunOptions {
     /// `chronik`, `kafka`, or `attach:HOST:PORT` for an existing cluster; `attach:FILE` also describes how to access
     /// its nodes.
-    #[arg(long, default_value = "chronik")]
+    #[arg(
+        long,
+        default_value = "chronik",
+        default_value_if("context", ArgPredicate::IsPresent, "attach:")
+    )]
     pub(crate) target: TargetName,
+    /// Attaches to the cluster of this context of chronikctl. The current context is never used by default.
+    #[arg(short, long, value_name = "NAME", conflicts_with_all = ["secure", "client_config"])]
+    pub(crate) context: Option<String>,
+    /// The context's name, to run against a protected context in scripts.
+    #[arg(long, value_name = "CONTEXT")]
+    pub(crate) confirm: Option<String>,
     /// Path of `chronik-server`; by default the one next to this program, or on the PATH.
     #[arg(long)]
     pub(crate) server: Option<PathBuf>,
@@ -262,7 +274,7 @@ pub(crate) struct RunOptions {
     /// Shards of each Chronik node: 1 to 16, or `vary` for another number at each start. A replay keeps it.
     #[arg(long, value_name = "COUNT", value_parser = parse_shards)]
     pub(crate) shards: Option<String>,
-    /// Credentials for `attach`: a file with librdkafka's `security.protocol`, `ssl.*.location` and `sasl.*` properties.
+    /// Credentials for `attach`: a `client.properties` of Kafka's tools, or a file with librdkafka's properties.
     #[arg(long, value_name = "FILE", conflicts_with = "secure")]
     pub(crate) client_config: Option<PathBuf>,
     /// Directory in which runs are stored.

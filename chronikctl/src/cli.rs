@@ -12,16 +12,17 @@ use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoa
 use crate::commands::{
     CommandOutput, api, backup, bundle, cert, check, cluster, completions, config, consume,
     context, doctor, events, explain, group, health, help_json, journal, leaders, man, migrate,
-    node, partition, produce, raft, rebalance, schema, snapshot, storage, topic, txn, upgrade,
-    version, wait,
+    node, output_schema, partition, produce, raft, rebalance, snapshot, storage, topic, txn,
+    upgrade, version, wait,
 };
 use crate::exit::{Failure, Verdict};
+use crate::help;
 use crate::output::print;
 use crate::session::Session;
 use crate::views::status;
 use crate::{quorum, tui};
 
-/// Inspects and manages a Chronik cluster from the command line.
+/// Inspects and manages Chronik, Apache Kafka and other Kafka-compatible clusters.
 ///
 /// Results go to standard output, everything else to standard error.
 #[derive(Debug, Parser)]
@@ -38,12 +39,26 @@ impl Cli {
     pub(crate) fn parse_words(
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Cli, clap::Error> {
-        let mut command = Cli::command();
-        let matches = command.try_get_matches_from_mut(words)?;
+        let mut command = help::group_commands(Cli::command());
+        let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
+        let matches = command.try_get_matches_from_mut(&words)?;
         if let Some(message) = find_plus_sign(&command, &matches) {
             return Err(clap::Error::raw(ErrorKind::ValueValidation, message + "\n"));
         }
-        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+        let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+
+        // Of a repeated global flag, clap keeps only the values on one side of a subcommand. A lost property might be the
+        // one that turns TLS on.
+        let options = words.iter().take_while(|word| *word != "--");
+        let typed = options
+            .filter(|word| word.as_encoded_bytes().starts_with(b"-X"))
+            .count();
+        let kept = cli.global.access.property_flags.len();
+        if kept > 0 && typed > kept {
+            let message = "give all -X flags together, either before or after the command\n";
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+        }
+        Ok(cli)
     }
 }
 
@@ -92,9 +107,9 @@ const EXITS: &str = "Exit codes:
   130  interrupted
 
 Start here:
-  chronikctl cluster up          start three nodes on this machine
-  chronikctl status              show nodes, leaders and health
-  chronikctl raft status         list Raft groups that have a problem";
+  chronikctl tui -b HOST:9092              open the dashboard of any Kafka cluster
+  chronikctl doctor -F client.properties   find its problems, with the settings of Kafka's tools
+  chronikctl cluster up                    start three Chronik nodes on this machine";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -222,8 +237,10 @@ pub(crate) enum Command {
     )]
     Api(api::Args),
     /// Prints the JSON Schema for one `kind` of JSON output
-    #[command(after_help = "Examples:\n  chronikctl schema\n  chronikctl schema RaftStatus")]
-    Schema(schema::Args),
+    #[command(
+        after_help = "Examples:\n  chronikctl output-schema\n  chronikctl output-schema RaftStatus"
+    )]
+    OutputSchema(output_schema::Args),
     /// Lists all commands in machine-readable form
     #[command(after_help = "Examples:\n  chronikctl help-json | jq '.commands[].path'")]
     HelpJson(help_json::Args),
@@ -343,7 +360,7 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::Whoami => whoami::run(session).await.map(CommandOutput::from),
         Command::CanI(args) => can_i::run(session, args).await.map(CommandOutput::from),
         Command::Api(args) => api::run(session, args).await.map(CommandOutput::Printed),
-        Command::Schema(args) => schema::run(args).map(CommandOutput::Printed),
+        Command::OutputSchema(args) => output_schema::run(args).map(CommandOutput::Printed),
         Command::HelpJson(_) => Ok(help_json::run(&Cli::command())),
         Command::Completions(args) => Ok(completions::run(args)),
         Command::Doctor(args) => doctor::run(session, args).await.map(CommandOutput::from),

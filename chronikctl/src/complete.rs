@@ -36,11 +36,13 @@ const VARIABLE: &str = "CHRONIKCTL_COMPLETE";
 /// Timeout for fetching completion candidates.
 const MAX_WAIT: Duration = Duration::from_millis(800);
 /// Flags that select the cluster.
-const CLUSTER_FLAGS: [&str; 8] = [
+const CLUSTER_FLAGS: [&str; 10] = [
     "-c",
     "--context",
     "--admin",
     "-b",
+    "-F",
+    "-X",
     "--bootstrap-server",
     "-s",
     "--server",

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_admin::client::Timeouts;
-use chronik_context::{Access, Context, ContextFile, Login, NO_ADMIN, contexts_path, flag_name};
+use chronik_context::{
+    Access, Context, ContextFile, Login, NO_ADMIN, Properties, contexts_path, flag_name,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -22,6 +24,7 @@ pub(crate) const VARIABLES: &[(&str, &str)] = &[
     ("CHRONIKCTL_ADMIN", "admin addresses, as --admin"),
     ("CHRONIKCTL_SERVER", "Kafka addresses, as -b"),
     ("CHRONIKCTL_OUTPUT", "the output format, as -o"),
+    ("CHRONIKCTL_COMMAND_CONFIG", "the client properties, as -F"),
     ("CHRONIKCTL_TLS", "set to anything but 0: use TLS, as --tls"),
     ("CHRONIKCTL_TLS_CA", "the CAs to trust, as --tls-ca"),
     (
@@ -177,7 +180,12 @@ impl Settings {
     /// Puts flags, environment and the chosen context together.
     pub(crate) fn new(global: &Global, environment: &Environment) -> Result<Settings, Failure> {
         let paths = environment.paths();
-        let (mut context, mut sources) = context(global, environment, &paths.contexts)?;
+        // Properties that were given may name the cluster. Those of a context are read at first use, like its password.
+        let given = environment.access.clone().overridden_by(&global.access);
+        let properties = Properties::read(&given)?;
+        let (mut context, mut sources) =
+            context(global, environment, &properties, &paths.contexts)?;
+
         let mut exported = environment.access.clone();
         let mut typed = global.access.clone();
         let is_https = context.strip_schemes();
@@ -214,13 +222,18 @@ impl Settings {
         } else {
             None
         };
+        let mut login = Login::new(context.access.clone()).skipping(skipped_context);
+        if given.command_config.is_some() {
+            login = login.with_properties(properties);
+        }
+
         Ok(Settings {
             printer: printer(global, environment)?,
             timeouts: Timeouts {
                 connect: global.connect_timeout,
                 call: global.timeout,
             },
-            login: Login::new(context.access.clone()).skipping(skipped_context),
+            login,
             given_access,
             typed_access: typed,
             context,
@@ -322,6 +335,7 @@ pub(crate) fn format(typed: Option<Format>, environment: &Environment) -> Result
 fn context(
     global: &Global,
     environment: &Environment,
+    properties: &Properties,
     file: &Path,
 ) -> Result<(Context, Sources), Failure> {
     let exported = [
@@ -379,14 +393,15 @@ fn context(
         }
     };
     let own_addresses = [context.admin.as_slice(), &context.bootstrap].concat();
-    override_addresses(&mut context, &mut sources, global, environment);
+    override_addresses(&mut context, &mut sources, global, environment, properties)?;
 
     let mut stripped = context.clone();
     stripped.strip_schemes();
     let mut addresses = stripped.admin.iter().chain(&stripped.bootstrap);
     if !is_chosen && addresses.any(|address| !own_addresses.contains(address)) {
         // These may be of another cluster, which must not get the password of a context that is merely the current one.
-        context.is_tls_skipped = context.access.tls_files().is_some();
+        context.is_tls_skipped =
+            context.access.tls_files().is_some() || context.access.has_properties();
         context.access = Access::default();
     }
 
@@ -427,13 +442,37 @@ fn override_addresses(
     sources: &mut Sources,
     global: &Global,
     environment: &Environment,
-) {
+    properties: &Properties,
+) -> Result<(), Failure> {
     let mut admin = GivenAddresses::parse(global.admin.as_deref(), "--admin");
     let mut bootstrap = GivenAddresses::parse(global.server.as_deref(), "-b");
+    let in_properties =
+        || GivenAddresses::parse(properties.bootstrap_servers(), "bootstrap.servers");
+    if bootstrap.is_none() && global.access.has_properties() {
+        bootstrap = in_properties();
+    }
     // An address flag disables both exported addresses, which may belong to another cluster.
     if admin.is_none() && bootstrap.is_none() {
         admin = GivenAddresses::parse(environment.admin.as_deref(), "CHRONIKCTL_ADMIN");
-        bootstrap = GivenAddresses::parse(environment.server.as_deref(), "CHRONIKCTL_SERVER");
+        bootstrap = GivenAddresses::parse(environment.server.as_deref(), "CHRONIKCTL_SERVER")
+            .or_else(in_properties);
+    }
+
+    // Beside `-c`, the properties supply only the credentials, which must not go to a cluster that they do not name.
+    if let Some(name) = &global.context
+        && global.server.is_none()
+        && admin.is_none()
+        && let Some(named) = bootstrap.take()
+        && !named
+            .list
+            .iter()
+            .any(|address| context.bootstrap.contains(address))
+    {
+        let message = format!(
+            "-c {name} and bootstrap.servers in the client properties select different addresses"
+        );
+        return Err(Failure::usage(message)
+            .hint("omit -c, or unset the property with -X bootstrap.servers="));
     }
 
     // The same holds for the context's addresses. Either port of the given cluster reports the address of the other.
@@ -442,7 +481,11 @@ fn override_addresses(
         let bootstrap = bootstrap.unwrap_or_default();
         context.admin = admin.list;
         sources.admin = admin.source;
-        context.bootstrap = bootstrap.list;
+        context.bootstrap = bootstrap
+            .list
+            .iter()
+            .map(|address| kafka_address(address))
+            .collect();
         sources.bootstrap = bootstrap.source;
         context.is_admin_off = false;
         context.is_ad_hoc = true;
@@ -452,11 +495,24 @@ fn override_addresses(
     let source = match (global.admin.as_deref(), environment.admin.as_deref()) {
         (Some(NO_ADMIN), _) => "--admin",
         (None, Some(NO_ADMIN)) => "CHRONIKCTL_ADMIN",
-        _ => return,
+        _ => return Ok(()),
     };
     context.admin.clear();
     context.is_admin_off = true;
     sources.admin = source.to_owned();
+    Ok(())
+}
+
+/// Kafka's clients accept a protocol before the host, as in `SASL_SSL://host:9093`, and kcat also a host without a port.
+fn kafka_address(written: &str) -> String {
+    let address = written
+        .split_once("://")
+        .map_or(written, |(_, address)| address);
+    if address.contains(':') {
+        address.to_owned()
+    } else {
+        format!("{address}:9092")
+    }
 }
 
 /// Warns about keys that this version does not know.

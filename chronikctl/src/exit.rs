@@ -166,6 +166,8 @@ impl From<chronik_context::Error> for Failure {
             ErrorKind::Usage => Failure::usage(error.message),
             ErrorKind::Unauthenticated => Failure::new(Code::Unauthenticated, error.message),
             ErrorKind::WrongCluster => Failure::new(Code::WrongCluster, error.message),
+            ErrorKind::Unreachable => Failure::new(Code::Unreachable, error.message),
+            ErrorKind::Blocked => Failure::new(Code::Blocked, error.message),
             ErrorKind::Interrupted => Failure::interrupted(error.message),
         };
         failure.hint(error.hint)

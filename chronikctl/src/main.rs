@@ -13,6 +13,7 @@ mod direct;
 mod exit;
 #[cfg(test)]
 mod golden;
+mod help;
 mod kafka;
 mod output;
 mod quorum;

@@ -9,13 +9,26 @@ use serde_json::{Value, json};
 
 use crate::cli::Cli;
 use crate::commands::catalog::{COMMANDS, KINDS};
-use crate::commands::{help_json, schema};
+use crate::commands::{help_json, output_schema};
 use crate::exit::{EXITS, Failure};
 use crate::output::Report;
 
 #[test]
 fn the_clap_definition_is_valid() {
     Cli::command().debug_assert();
+}
+
+#[test]
+fn the_help_lists_every_command_once() {
+    let root = Cli::command();
+    let visible = root
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set());
+    let mut names: Vec<&str> = visible.map(|command| command.get_name()).collect();
+    names.sort_unstable();
+    let mut listed = crate::help::listed_commands();
+    listed.sort_unstable();
+    assert_eq!(listed, names);
 }
 
 #[test]
@@ -139,19 +152,19 @@ fn every_output_kind_has_a_valid_schema() {
     }
 
     for kind in kinds {
-        let schema = schema::of(kind).unwrap();
+        let schema = output_schema::of(kind).unwrap();
         jsonschema::meta::validate(&schema).unwrap_or_else(|error| panic!("{kind}: {error}"));
     }
 
     let health = chronik_admin::v1::Health::default();
     let mut envelope = json!(Report::of("Health", "c", &health).envelope());
-    let validator = jsonschema::validator_for(&schema::of("Health").unwrap()).unwrap();
+    let validator = jsonschema::validator_for(&output_schema::of("Health").unwrap()).unwrap();
     assert!(validator.is_valid(&envelope), "{envelope}");
 
     envelope["data"].as_object_mut().unwrap().remove("healthy");
     assert!(!validator.is_valid(&envelope), "{envelope}");
     let error = json!({ "kind": "Error", "v": 1, "error": Failure::usage("no").body() });
-    let validator = jsonschema::validator_for(&schema::of("Error").unwrap()).unwrap();
+    let validator = jsonschema::validator_for(&output_schema::of("Error").unwrap()).unwrap();
     assert!(validator.is_valid(&error), "{error}");
 }
 
@@ -170,7 +183,7 @@ fn schemas_list_required_fields() {
         }
     }
     for (kind, _) in KINDS {
-        examine(kind, &schema::of(kind).unwrap());
+        examine(kind, &output_schema::of(kind).unwrap());
     }
 }
 

@@ -105,14 +105,13 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
             r"chronikctl consume TOPIC --format '%p %o %v\n'",
         ),
         // rpk's -c and -s are global flags here, which then lack their value.
-        ("topic describe", "-p" | "-a" | "--context <NAME>" | "--server <HOST:PORT,..>")
-            if error.kind() != ErrorKind::ArgumentConflict =>
-        {
-            (
-                "partitions and config overrides are shown by default, and `config get` lists all settings",
-                "chronikctl config get --topic TOPIC",
-            )
-        }
+        (
+            "topic describe",
+            "-p" | "-a" | "--context <NAME>" | "--bootstrap-server <HOST:PORT,..>",
+        ) if error.kind() != ErrorKind::ArgumentConflict => (
+            "partitions and config overrides are shown by default, and `config get` lists all settings",
+            "chronikctl config get --topic TOPIC",
+        ),
         _ => return None,
     };
     let rendered = error.render().to_string();
@@ -185,12 +184,24 @@ fn flag_with_value<'a>(
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (long, None),
         };
-        return Some((find(&|flag| flag.get_long() == Some(name))?, value));
+        return Some((
+            find(&|flag| {
+                flag.get_long() == Some(name)
+                    || flag.get_all_aliases().unwrap_or_default().contains(&name)
+            })?,
+            value,
+        ));
     }
 
     // Flags without values may precede it in the same word.
     word.char_indices().skip(1).find_map(|(place, letter)| {
-        let flag = find(&|flag| flag.get_short() == Some(letter))?;
+        let flag = find(&|flag| {
+            flag.get_short() == Some(letter)
+                || flag
+                    .get_all_short_aliases()
+                    .unwrap_or_default()
+                    .contains(&letter)
+        })?;
         let rest = &word[place + letter.len_utf8()..];
         let value = rest.strip_prefix('=').unwrap_or(rest);
         Some((

@@ -1,7 +1,6 @@
 //! `doctor`: finds conditions on this machine that would distort a measurement, and suggests fixes.
 
 use std::fs;
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -54,7 +53,7 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<Exit, BenchError> {
     ];
 
     if let Some(bootstrap) = &arguments.bootstrap_servers {
-        checks.push(cluster(bootstrap, arguments.client_config.as_deref()));
+        checks.push(cluster(bootstrap, arguments));
     }
     for check in &checks {
         let word = if check.is_good { "good" } else { "BAD " };
@@ -174,8 +173,9 @@ fn drift() -> Check {
     }
 }
 
-fn cluster(bootstrap: &str, config: Option<&Path>) -> Check {
-    let brokers = read_properties(config, &[])
+fn cluster(bootstrap: &str, arguments: &DoctorArguments) -> Check {
+    let brokers = read_properties(arguments.client_config.as_deref(), &[])
+        .map(|given| arguments.context.add_credentials(given))
         .map(|user| ClientSettings::for_tools(bootstrap).with_user(user))
         .and_then(|client| Cluster::connect(bootstrap, &client))
         .and_then(|cluster| cluster.brokers());

@@ -227,7 +227,7 @@ fn judge_sides(
     let results = &sides[0].results;
     let mut comparison = compare(&base, results, None, &gates);
     let reruns = match comparison.exit {
-        Exit::Inconclusive => arguments.confirm,
+        Exit::Inconclusive => arguments.reruns,
         _ => 0,
     };
     for _ in 0..reruns {

@@ -28,7 +28,10 @@ pub(crate) struct TopicVerification<'a> {
 }
 
 pub(crate) fn run(arguments: &VerifyArguments, signals: &Signals) -> Result<Exit, BenchError> {
-    let user = read_properties(arguments.client_config.as_deref(), &arguments.properties)?;
+    let user = arguments.context.add_credentials(read_properties(
+        arguments.client_config.as_deref(),
+        &arguments.properties,
+    )?);
     let client = ClientSettings::for_tools(&arguments.bootstrap_servers).with_user(user);
     let reading = TopicVerification {
         bootstrap: &arguments.bootstrap_servers,

@@ -51,8 +51,8 @@ fn args(matches: &ArgMatches) -> Vec<String> {
     let mut args = Vec::new();
     for argument in command().get_arguments() {
         let id = argument.get_id().as_str();
-        let is_property = ["properties", "client_config"].contains(&id);
-        if is_property || matches.value_source(id) != Some(ValueSource::CommandLine) {
+        let is_local = ["properties", "client_config", "context", "confirm"].contains(&id);
+        if is_local || matches.value_source(id) != Some(ValueSource::CommandLine) {
             continue;
         }
         let option = match (argument.get_long(), argument.get_short()) {
@@ -90,6 +90,9 @@ pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
         .try_get_matches_from(args)
         .and_then(|matches| LoadArguments::from_arg_matches(&matches))
         .map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
+    if load.context.name.is_some() {
+        return reject("--context");
+    }
     if load.client_config.is_some() {
         return reject("--client-config");
     }

@@ -7,15 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use chronik_context::{Login, Port, Target, UNATTENDED};
 use chronik_local::{LocalError, foreign};
-use chronik_security::Secret;
-use chronik_security::credentials::Credentials;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::contain::UndoAction;
-use crate::kafka::{User, metadata};
+use crate::kafka::{Endpoint, User, metadata};
 use crate::scenario::Fault;
 use crate::workload::TOPIC;
 
@@ -25,9 +24,13 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Attachment {
+    /// A context of chronikctl, in place of `bootstrap` and `client_config`. A run stores only its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) context: Option<String>,
     /// `HOST:PORT` of any node.
+    #[serde(default)]
     pub(crate) bootstrap: String,
-    /// A file with librdkafka's TLS and SASL properties. A run stores only its path.
+    /// A file with a client's TLS and SASL properties. A run stores only its path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) client_config: Option<PathBuf>,
     #[serde(default)]
@@ -62,6 +65,10 @@ pub(crate) enum AttachError {
     },
     #[error("the client properties are not usable: {0}")]
     ClientConfig(String),
+    #[error(transparent)]
+    Context(#[from] chronik_context::Error),
+    #[error("name the cluster either by a context, or by an address and its client properties")]
+    Ambiguous,
     #[error("no node responds at {0}: {1}; a secured cluster needs credentials in --client-config")]
     Unreachable(String, String),
     #[error("the address {0}, which a node advertises, cannot be resolved")]
@@ -93,12 +100,24 @@ impl Attachment {
         })
     }
 
+    /// Returns the address of one node, with the user to connect as.
+    pub(crate) fn endpoint(&self) -> Result<Endpoint, AttachError> {
+        let has_address = !self.bootstrap.is_empty();
+        match &self.context {
+            None if has_address => {
+                Ok(read_client_config(self.client_config.as_deref())?.at(&self.bootstrap))
+            }
+            Some(name) if !has_address && self.client_config.is_none() => connect_to_context(name),
+            _ => Err(AttachError::Ambiguous),
+        }
+    }
+
     /// Returns all nodes, ordered by node id.
-    pub(super) fn nodes(&self, user: &User) -> Result<Vec<Node>, AttachError> {
-        let connected = user.at(&self.bootstrap).connect(METADATA_TIMEOUT);
+    pub(super) fn nodes(&self, endpoint: &Endpoint) -> Result<Vec<Node>, AttachError> {
+        let connected = endpoint.connect(METADATA_TIMEOUT);
         let mut brokers = connected
             .and_then(|mut connection| metadata(&mut connection, TOPIC, METADATA_TIMEOUT))
-            .map_err(|error| AttachError::Unreachable(self.bootstrap.clone(), error.to_string()))?
+            .map_err(|error| AttachError::Unreachable(endpoint.address.clone(), error.to_string()))?
             .brokers;
         brokers.sort_by_key(|broker| broker.id);
 
@@ -120,7 +139,7 @@ impl Attachment {
             Ok(Node::external(
                 number,
                 address,
-                user.at(broker.endpoint()),
+                endpoint.user.at(broker.endpoint()),
                 external,
             ))
         });
@@ -128,28 +147,24 @@ impl Attachment {
     }
 }
 
-/// The user that a file of librdkafka's properties describes; without a file, plaintext.
-pub(crate) fn read_client_config(path: Option<&Path>) -> Result<User, AttachError> {
-    let Some(path) = path else {
-        return Ok(User::default());
-    };
-    let read = || -> Result<User, String> {
-        let text = Secret::read(path).map_err(|error| error.to_string())?;
-        User::new(parse_properties(text.expose())?).map_err(|error| error.to_string())
-    };
-    read().map_err(AttachError::ClientConfig)
+/// Each process of a run reads the context and checks its pinned cluster id, so a password cannot come from a prompt.
+pub(crate) fn connect_to_context(name: &str) -> Result<Endpoint, AttachError> {
+    let target = Target::connect(name, "chronik-chaos", UNATTENDED)?;
+    Ok(User::with_connector(target.connector).at(target.address))
 }
 
-/// An error quotes nothing of the text, which holds a password.
-fn parse_properties(text: &str) -> Result<Credentials, String> {
-    let lines = (1..).zip(text.lines().map(str::trim));
-    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let properties = lines.map(|(number, line)| match line.split_once('=') {
-        Some((name, value)) => Ok((name.trim(), value.trim())),
-        None => Err(format!("line {number} is not NAME=VALUE")),
+/// The user that a file of client properties describes; without a file, plaintext.
+pub(crate) fn read_client_config(path: Option<&Path>) -> Result<User, AttachError> {
+    let login = Login::new(chronik_context::Access {
+        command_config: path.map(|path| path.display().to_string()),
+        ..chronik_context::Access::default()
     });
-    let properties = properties.collect::<Result<Vec<_>, _>>()?;
-    Credentials::from_kafka_properties(properties, None).map_err(|error| error.to_string())
+    let connector = login
+        .load(UNATTENDED)
+        .and_then(|()| login.connector(Port::Kafka));
+    connector
+        .map(User::with_connector)
+        .map_err(|error| AttachError::ClientConfig(error.message))
 }
 
 /// An external node, not started by this tool.
@@ -265,22 +280,7 @@ pub(super) fn signal(pid: u32, signal: Signal) -> Result<(), LocalError> {
 
 #[cfg(test)]
 mod tests {
-    use chronik_security::credentials::Sasl;
-    use proptest::prelude::*;
-
     use super::*;
-
-    proptest! {
-        #[test]
-        fn a_password_is_read_and_never_quoted(password in "pw-[!-~]{8,20}", other in ".*") {
-            let start = "# a comment\n\nsecurity.protocol = sasl_ssl\nsasl.mechanism=SCRAM-SHA-256\nsasl.username=u\n";
-            let credentials = parse_properties(&format!("{start}sasl.password={password}")).unwrap();
-            prop_assert_eq!(credentials.sasl, Some(Sasl::scram("u", password.as_str().into())));
-            let error = parse_properties(&format!("{start}sasl.password {password}")).unwrap_err();
-            prop_assert!(!error.contains("pw-"));
-            _ = parse_properties(&other);
-        }
-    }
 
     #[test]
     fn only_a_target_file_enables_process_faults() {

@@ -20,7 +20,7 @@ use chronik_local::{LocalError, free_port};
 use chronik_security::credentials::Connector;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use attach::{AttachError, Attachment, read_client_config};
+pub(crate) use attach::{AttachError, Attachment, connect_to_context, read_client_config};
 pub(crate) use formation::configure_join;
 pub(crate) use kafka::NO_DNS;
 pub(crate) use mutant::{Mutant, exec_mutant};
@@ -187,13 +187,13 @@ pub(crate) enum TargetError {
 impl Target {
     /// Discovers the nodes of an already running cluster.
     pub(crate) fn attach(attachment: &Attachment) -> Result<Target, TargetError> {
-        let user = read_client_config(attachment.client_config.as_deref())?;
+        let endpoint = attachment.endpoint()?;
         Ok(Target {
             kind: TargetKind::Attached(attachment.clone()),
-            nodes: attachment.nodes(&user)?,
+            nodes: attachment.nodes(&endpoint)?,
             secrets: None,
-            operator: user.clone(),
-            workload: user,
+            operator: endpoint.user.clone(),
+            workload: endpoint.user,
             mutant: None,
         })
     }

@@ -11,7 +11,7 @@ use chronik_local::{find_server, kafka, wait};
 
 use super::CommandError;
 use crate::cli::{RunOptions, TargetName};
-use crate::cluster::{AttachError, Attachment, TargetKind, read_client_config};
+use crate::cluster::{AttachError, Attachment, TargetKind};
 use crate::contain::enter::{Janitor, start_stage};
 use crate::report;
 use crate::run::Plan;
@@ -71,6 +71,14 @@ pub(crate) fn plan(
 /// Sets the number of shards, finds the operator's `chronikctl`, and secures the cluster if the options, the scenario
 /// or one of its faults asks for that, or says why it cannot be.
 pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan, CommandError> {
+    // A replay gets here too, with the context of the stored run.
+    if let TargetKind::Attached(attachment) = &plan.target
+        && let Some(name) = &attachment.context
+    {
+        chronik_context::Target::confirm_change(name, options.confirm.as_deref())
+            .map_err(|error| CommandError::Usage(error.to_string()))?;
+    }
+
     let scenario = &mut plan.scenario;
     if let (Some(shards), TargetKind::Chronik { .. }) = (&options.shards, &plan.target) {
         scenario
@@ -295,12 +303,22 @@ pub(super) fn target(options: &RunOptions) -> Result<TargetKind, CommandError> {
             let usage = |fault: AttachError| CommandError::Usage(output::chain(&fault));
             let mut found = Attachment::find(text).map_err(usage)?;
             if let Some(path) = options.client_config.clone().or(found.client_config.take()) {
-                read_client_config(Some(&path)).map_err(usage)?;
                 // `heal` and `replay` may run in another directory.
                 found.client_config = Some(std::path::absolute(&path).map_err(CommandError::file("find", &path))?);
             }
+            if let Some(name) = &options.context
+                && *found.context.get_or_insert_with(|| name.clone()) != *name
+            {
+                return Err(CommandError::Usage(format!("{text} is for another context than {name}")));
+            }
+
+            // A mistake in the credentials is reported now, and not from inside the run.
+            found.endpoint().map_err(usage)?;
             Ok(TargetKind::Attached(found))
         }
+        _ if options.context.is_some() => Err(CommandError::Usage(
+            "-c names an existing cluster; omit --target, or use `--target attach:FILE`".into(),
+        )),
         _ if options.client_config.is_some() => Err(CommandError::Usage(
             "--client-config needs `--target attach:...`; use --secure for nodes that chronik-chaos starts".into(),
         )),

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::read_client_config;
+use crate::cluster::{connect_to_context, read_client_config};
 use crate::workload::{TOPIC, remove_topic};
 
 const FILE: &str = "undo.list";
@@ -35,6 +35,7 @@ pub(crate) enum UndoAction {
     RemoveTopic {
         addresses: Vec<String>,
         client_config: Option<PathBuf>,
+        context: Option<String>,
     },
 }
 
@@ -169,9 +170,13 @@ impl UndoAction {
             UndoAction::RemoveTopic {
                 addresses,
                 client_config,
+                context,
             } => {
-                let user =
-                    read_client_config(client_config.as_deref()).map_err(io::Error::other)?;
+                let user = match context {
+                    Some(name) => connect_to_context(name).map(|endpoint| endpoint.user),
+                    None => read_client_config(client_config.as_deref()),
+                };
+                let user = user.map_err(io::Error::other)?;
                 let nodes: Vec<_> = addresses.iter().map(|address| user.at(address)).collect();
                 if remove_topic(&nodes) {
                     Ok(Some(format!("removed the topic `{TOPIC}`")))

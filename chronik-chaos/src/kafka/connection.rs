@@ -50,10 +50,14 @@ pub(crate) struct Connection {
 
 impl User {
     pub(crate) fn new(credentials: Credentials) -> Result<User, TlsError> {
-        Ok(User {
-            connector: Connector::new(credentials)?,
+        Connector::new(credentials).map(User::with_connector)
+    }
+
+    pub(crate) fn with_connector(connector: Connector) -> User {
+        User {
+            connector,
             refusal: Arc::default(),
-        })
+        }
     }
 
     pub(crate) fn credentials(&self) -> &Credentials {

@@ -122,16 +122,18 @@ impl Stage {
     }
 
     fn topic_removal(&self) -> UndoAction {
+        let attachment = match &self.world.target.kind {
+            TargetKind::Attached(attachment) => Some(attachment),
+            _ => None,
+        };
         UndoAction::RemoveTopic {
             addresses: self
                 .bootstrap
                 .iter()
                 .map(|node| node.address.clone())
                 .collect(),
-            client_config: match &self.world.target.kind {
-                TargetKind::Attached(attachment) => attachment.client_config.clone(),
-                _ => None,
-            },
+            client_config: attachment.and_then(|attachment| attachment.client_config.clone()),
+            context: attachment.and_then(|attachment| attachment.context.clone()),
         }
     }
 

@@ -85,6 +85,8 @@ pub struct Settings {
     pub has_private_bucket: bool,
     /// The node finds its cluster through `cluster.join` or DNS.
     pub uses_seeds: bool,
+    /// The advertised address of this node's admin API.
+    pub admin_address: String,
 }
 
 #[derive(Clone)]

@@ -402,7 +402,7 @@ async fn start_services(
     let remote = RemoteReader::new(bucket.clone(), &config, metrics.clone());
     let remote = RemoteReads::new(bucket.clone(), remote, shard.clone());
     let (broker, transaction_queue) = Broker::new(
-        broker_settings(&config, peer_context.boot),
+        broker_settings(&config, &addresses, peer_context.boot),
         started.shard,
         peer_context.peers.clone(),
         started.view,
@@ -1410,7 +1410,7 @@ fn kafka_address(config: &Config, listening: &Addresses) -> (String, u16) {
     (address.host().to_owned(), address.port())
 }
 
-fn broker_settings(config: &Config, boot: u64) -> broker::Settings {
+fn broker_settings(config: &Config, listening: &Addresses, boot: u64) -> broker::Settings {
     broker::Settings {
         node: NodeId(config.node.id.into()),
         boot,
@@ -1426,6 +1426,9 @@ fn broker_settings(config: &Config, boot: u64) -> broker::Settings {
         max_partitions: config.cluster.max_partitions,
         has_private_bucket: config.object_store.url.is_none(),
         uses_seeds: config.cluster.uses_seeds(),
+        admin_address: config
+            .advertised_admin_address(listening.admin.port())
+            .to_string(),
     }
 }
 

@@ -184,7 +184,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
         impact: Impact::Destructive,
         ..bare("api", Needs::Admin)
     },
-    bare("schema", Needs::Nothing),
+    bare("output-schema", Needs::Nothing),
     bare("help-json", Needs::Nothing),
     bare("completions", Needs::Nothing),
     read("bundle create", "Bundle", Needs::Admin),

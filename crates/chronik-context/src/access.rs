@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
+use crate::properties::parse_flag;
 use crate::source::Source;
 
 /// How to connect and log in. It says where a password or token is, and never holds one.
@@ -15,6 +16,14 @@ use crate::source::Source;
 #[command(next_help_heading = "TLS and login")]
 #[serde(default)]
 pub struct Access {
+    /// A client.properties of Kafka's tools, or a kcat.conf; the other flags override it
+    #[arg(short = 'F', long, global = true, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command_config: Option<String>,
+    /// A connection property that overrides the file's; never a secret
+    #[arg(short = 'X', global = true, value_name = "KEY=VALUE")]
+    #[serde(rename = "properties", skip_serializing_if = "Vec::is_empty")]
+    pub property_flags: Vec<String>,
     /// Use TLS; implied by the other --tls flags and by an https:// admin address
     #[arg(long, global = true)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -55,8 +64,9 @@ pub struct Access {
 
 impl Access {
     /// The settings with a value, by their keys in a context.
-    pub fn fields(&mut self) -> [(&'static str, &mut Option<String>); 8] {
+    pub fn fields(&mut self) -> [(&'static str, &mut Option<String>); 9] {
         [
+            ("command_config", &mut self.command_config),
             ("tls_ca", &mut self.tls_ca),
             ("tls_cert", &mut self.tls_cert),
             ("tls_key", &mut self.tls_key),
@@ -90,12 +100,26 @@ impl Access {
                 words.push(value);
             }
         }
+        for property in &self.property_flags {
+            words.extend(["-X".to_owned(), property.clone()]);
+        }
         words
+    }
+
+    /// Whether a part of the settings is in client properties.
+    pub fn has_properties(&self) -> bool {
+        self.command_config.is_some() || !self.property_flags.is_empty()
     }
 
     /// Applies settings of higher precedence. What belonged to a replaced user or certificate is dropped.
     #[must_use]
     pub fn overridden_by(mut self, other: &Access) -> Access {
+        // A file describes a whole connection.
+        if other.command_config.is_some() {
+            return other.clone();
+        }
+
+        self.property_flags.extend_from_slice(&other.property_flags);
         let is_other_user = other.sasl_user.is_some()
             && self.sasl_user.is_some()
             && other.sasl_user != self.sasl_user;
@@ -134,13 +158,23 @@ impl Access {
     pub fn with_absolute_paths(mut self) -> Access {
         for (key, value) in self.fields() {
             let prefix = match key {
-                "tls_ca" | "tls_cert" | "tls_key" => "",
+                "command_config" | "tls_ca" | "tls_cert" | "tls_key" => "",
                 "password_from" | "token_from" => "file:",
                 _ => continue,
             };
             let file = value.as_deref().and_then(|text| text.strip_prefix(prefix));
             if let Some(Ok(file)) = file.map(path::absolute) {
                 *value = Some(format!("{prefix}{}", file.display()));
+            }
+        }
+
+        for flag in &mut self.property_flags {
+            if let Ok((name, file)) = parse_flag(flag)
+                && name.ends_with(".location")
+                && file != "probe"
+                && let Ok(file) = path::absolute(file)
+            {
+                *flag = format!("{name}={}", file.display());
             }
         }
         self
@@ -164,6 +198,9 @@ impl Access {
 
     /// Fails if a secret was given in place of its source.
     pub fn check_sources(&self) -> Result<(), Error> {
+        for flag in &self.property_flags {
+            parse_flag(flag)?;
+        }
         self.source().map(drop)
     }
 

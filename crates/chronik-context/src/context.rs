@@ -77,6 +77,27 @@ impl Context {
         self.admin.clone()
     }
 
+    /// Rejects a read-only context and a wrong `--confirm`; returns whether `--confirm` names the context.
+    pub fn check_change(&self, confirm: Option<&str>) -> Result<bool, Error> {
+        let name = &self.name;
+        if self.read_only {
+            let message = format!("READ_ONLY: context {name} is read-only");
+            return Err(
+                Error::new(ErrorKind::Blocked, message).hint("choose another context with -c")
+            );
+        }
+
+        match confirm {
+            Some(typed) if typed != name => Err(Error::new(
+                ErrorKind::Blocked,
+                format!(
+                    "WRONG_CONFIRMATION: --confirm {typed} was given, but the context is {name}"
+                ),
+            )),
+            _ => Ok(confirm.is_some()),
+        }
+    }
+
     /// Rejects a cluster other than the pinned one. On first contact, it pins the cluster in the file of contexts.
     pub fn check_cluster(&self, cluster_id: &str, file: &Path) -> Result<(), Error> {
         if cluster_id.is_empty() {

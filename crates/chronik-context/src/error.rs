@@ -20,6 +20,10 @@ pub enum ErrorKind {
     Unauthenticated,
     /// The addresses lead to a cluster other than the pinned one.
     WrongCluster,
+    /// No broker responds.
+    Unreachable,
+    /// The context is read-only or protected.
+    Blocked,
     /// Ctrl-C at a prompt.
     Interrupted,
 }

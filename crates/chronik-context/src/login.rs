@@ -4,21 +4,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use chronik_security::api_token;
 use chronik_security::credentials::{Connector, Credentials, Sasl};
-use chronik_security::{Mechanism, Secret, api_token, jwt};
 
-use crate::prompt::prompt_secret;
-use crate::source::Source;
-use crate::{Access, Error, ErrorKind, Interaction, config};
+use crate::identity::{FAILED_RENEWAL, Identity};
+use crate::{Access, Error, ErrorKind, Interaction, Properties};
 
 /// For a command that runs while the terminal is in use.
 pub const UNATTENDED: Interaction = Interaction::Forbidden(Duration::from_secs(10));
-/// The shortest time between two reads of a source.
-const MIN_RENEWAL: Duration = Duration::from_secs(1);
-/// The pause after a command has failed to renew a token.
-const FAILED_RENEWAL: Duration = Duration::from_secs(10);
-/// For a token that does not say when it expires.
-const OPAQUE_RENEWAL: Duration = Duration::from_secs(300);
 /// How long refused credentials are not sent again. Nodes limit the failed logins of an address.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
 
@@ -26,6 +19,8 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub struct Login {
     access: Rc<Access>,
+    /// Set if they were read in advance. Their file may be a pipe, which can be read only once.
+    properties: Option<Rc<Properties>>,
     /// A failure is kept too, so that no prompt is repeated.
     loaded: Rc<RefCell<Option<Result<Loaded, Error>>>>,
     /// The security protocol of the Kafka listener, if the admin API has reported it.
@@ -43,6 +38,7 @@ pub enum Port {
 
 #[derive(Debug)]
 struct Loaded {
+    identity: Option<Identity>,
     connector: Connector,
     /// When to read the source again.
     renewal: Option<Instant>,
@@ -54,9 +50,25 @@ impl Login {
     pub fn new(access: Access) -> Login {
         Login {
             access: Rc::new(access),
+            properties: None,
             loaded: Rc::default(),
             kafka_protocol: None,
             skipped_context: None,
+        }
+    }
+
+    pub fn with_properties(self, properties: Properties) -> Login {
+        Login {
+            properties: Some(Rc::new(properties)),
+            ..self
+        }
+    }
+
+    /// Whether connections use TLS. Client properties count once the credentials are loaded.
+    pub fn uses_tls(&self) -> bool {
+        match &*self.loaded.borrow() {
+            Some(Ok(loaded)) => loaded.connector.credentials().tls.is_some(),
+            _ => self.access.tls_files().is_some(),
         }
     }
 
@@ -78,17 +90,17 @@ impl Login {
     /// Reads the credentials, unless that was done before.
     pub fn load(&self, interaction: Interaction) -> Result<(), Error> {
         let mut loaded = self.loaded.borrow_mut();
-        let loaded = loaded.get_or_insert_with(|| Loaded::read(&self.access, interaction));
+        let loaded = loaded.get_or_insert_with(|| self.read(interaction));
         loaded.as_ref().map(drop).map_err(Error::clone)
     }
 
     /// The credentials for a connection that is opened now.
     pub fn connector(&self, port: Port) -> Result<Connector, Error> {
         let mut loaded = self.loaded.borrow_mut();
-        let loaded = loaded.get_or_insert_with(|| Loaded::read(&self.access, Interaction::Allowed));
+        let loaded = loaded.get_or_insert_with(|| self.read(Interaction::Allowed));
         let loaded = loaded.as_mut().map_err(|failure| failure.clone())?;
         if loaded.renewal.is_some_and(|at| at <= Instant::now()) {
-            loaded.renew(&self.access);
+            loaded.renew();
         }
 
         match (&loaded.refusals[port as usize], port) {
@@ -105,6 +117,7 @@ impl Login {
         let failure = failure.hint(match (&access.sasl_user, &access.token_from, &access.tls_cert) {
             (Some(user), ..) => format!("check the password of {user}; chronikctl context show --explain says where it comes from"),
             (_, Some(_), _) => "get a new token; chronikctl context show --explain says where it comes from".to_owned(),
+            _ if access.has_properties() => "check the login in the client properties; chronikctl context show --explain names their file".to_owned(),
             (.., Some(_)) => "check the client certificate, or log in with --sasl-user NAME".to_owned(),
             _ => "log in with --sasl-user NAME, --token-from SOURCE or --tls-cert FILE; chronikctl context add saves them".to_owned(),
         });
@@ -118,6 +131,9 @@ impl Login {
     /// The failure for TLS handshakes that no node has accepted: a setting must change, so a retry is useless.
     pub fn tls_failure(&self, explanation: &str) -> Error {
         let failure = Error::new(ErrorKind::Unauthenticated, explanation);
+        if self.access.has_properties() {
+            return failure.hint("check security.protocol and the ssl properties; the broker's certificate and host name are always verified");
+        }
         if let (Some(name), None) = (&self.skipped_context, self.access.tls_files()) {
             return failure.hint(format!(
                 "context {name} was skipped, because it does not list this address; add -c {name} for its TLS and login settings, or --tls-ca FILE"
@@ -126,6 +142,24 @@ impl Login {
         failure.hint(match self.access.tls_files() {
             None => "add --tls-ca FILE with the cluster's CA, or --tls for a public one; chronikctl context add saves it",
             Some(_) => "check --tls-ca, --tls-cert and the addresses; chronikctl context show --explain says where they come from",
+        })
+    }
+
+    fn read(&self, interaction: Interaction) -> Result<Loaded, Error> {
+        let properties = match &self.properties {
+            Some(properties) => Rc::clone(properties),
+            None => Rc::new(Properties::read(&self.access)?),
+        };
+        let tls = properties.tls(&self.access)?;
+        let identity = Identity::resolve(&self.access, &properties, interaction)?;
+        let login = identity.as_ref().map(|identity| identity.read(interaction));
+        let (sasl, pause) = login.transpose()?.unzip();
+
+        Ok(Loaded {
+            identity,
+            connector: new_connector(Credentials { tls, sasl }, &properties.sasl_extensions()?)?,
+            renewal: renewal_after(pause.flatten()),
+            refusals: [None, None],
         })
     }
 
@@ -142,97 +176,53 @@ impl Login {
         match (tls.is_none() || protocol.ends_with("ssl"), sasl) {
             (true, Some(_)) => Ok(connector.clone()),
             (true, None) => Ok(connector.without_login()),
-            (false, sasl) => new_connector(Credentials {
-                tls: None,
-                sasl: sasl.cloned(),
-            }),
+            (false, sasl) => new_connector(
+                Credentials {
+                    tls: None,
+                    sasl: sasl.cloned(),
+                },
+                connector.sasl_extensions(),
+            ),
         }
     }
 }
 
 impl Loaded {
-    fn read(access: &Access, interaction: Interaction) -> Result<Loaded, Error> {
-        let (sasl, pause) = read_sasl(access, interaction)?.unzip();
-        let tls = access.tls_files();
-        Ok(Loaded {
-            connector: new_connector(Credentials { tls, sasl })?,
-            renewal: pause
-                .flatten()
-                .and_then(|pause| Instant::now().checked_add(pause)),
-            refusals: [None, None],
-        })
-    }
-
     /// If the source fails, the present secret stays in use: it may still be valid.
-    fn renew(&mut self, access: &Access) {
-        let credentials = |connector: &Connector| connector.credentials().clone();
-        let is_same = |new: &Loaded| credentials(&new.connector) == credentials(&self.connector);
-        match Loaded::read(access, UNATTENDED) {
-            Ok(new) if is_same(&new) => self.renewal = new.renewal,
-            Ok(new) => *self = new,
-            Err(_) => self.renewal = Some(Instant::now() + FAILED_RENEWAL),
+    fn renew(&mut self) {
+        let pause = self.replace_secret().unwrap_or(Some(FAILED_RENEWAL));
+        self.renewal = renewal_after(pause);
+    }
+
+    /// Returns the pause before the next renewal.
+    fn replace_secret(&mut self) -> Result<Option<Duration>, Error> {
+        let Some(identity) = &self.identity else {
+            return Ok(None);
+        };
+
+        let (sasl, pause) = identity.read(UNATTENDED)?;
+        let mut credentials = self.connector.credentials().clone();
+        if credentials.sasl.as_ref() != Some(&sasl) {
+            credentials.sasl = Some(sasl);
+            self.connector = new_connector(credentials, self.connector.sasl_extensions())?;
+            self.refusals = [None, None];
         }
+        Ok(pause)
     }
 }
 
-/// Also returns the time after which the source is to be read again.
-fn read_sasl(
-    access: &Access,
-    interaction: Interaction,
-) -> Result<Option<(Sasl, Option<Duration>)>, Error> {
-    let Some(mechanism) = access.mechanism()? else {
-        return Ok(None);
-    };
+fn renewal_after(pause: Option<Duration>) -> Option<Instant> {
+    Instant::now().checked_add(pause?)
+}
 
-    let is_token = mechanism == Mechanism::OauthBearer;
-    let user = access.sasl_user.clone().unwrap_or_default();
-    let source = access.source()?;
-    let secret = match (&source, interaction) {
-        (Some(source), _) => {
-            Some(source.read(if is_token { "token" } else { "password" }, interaction)?)
-        }
-        (None, Interaction::Allowed) => prompt_secret(&format!("Password for {user}:"))?,
-        (None, Interaction::Forbidden(_)) => None,
-    };
-
-    let secret = secret.ok_or_else(|| {
-        Error::usage(format!(
-            "no password for user {user}, and no terminal for a prompt"
-        ))
-        .hint("add --password-from file:PATH, env:NAME or command:LINE")
+fn new_connector(
+    credentials: Credentials,
+    extensions: &[(String, String)],
+) -> Result<Connector, Error> {
+    let connector = Connector::new(credentials).map_err(|error| {
+        Error::usage(error.to_string()).hint("chronikctl context show --explain")
     })?;
-
-    let pause = match source {
-        // A pipe can be read only once.
-        Some(Source::File(path)) if path.is_file() => Some(MIN_RENEWAL),
-        Some(Source::Command(_)) if is_token => Some(renewal_pause(&secret, config::wall_ms())),
-        _ => None,
-    };
-
-    let sasl = if is_token {
-        Sasl::Token(secret)
-    } else {
-        Sasl::Password {
-            mechanism,
-            user,
-            password: secret,
-        }
-    };
-    Ok(Some((sasl, pause)))
-}
-
-/// Three quarters of the token's remaining life: before a Kafka connection would log in again with it.
-fn renewal_pause(token: &Secret, now_ms: u64) -> Duration {
-    match jwt::unverified_expiry_ms(token).map(|expiry| expiry.checked_sub(now_ms)) {
-        Some(Some(left)) => Duration::from_millis(left / 4 * 3).max(MIN_RENEWAL),
-        Some(None) => FAILED_RENEWAL,
-        None => OPAQUE_RENEWAL,
-    }
-}
-
-fn new_connector(credentials: Credentials) -> Result<Connector, Error> {
-    Connector::new(credentials)
-        .map_err(|error| Error::usage(error.to_string()).hint("chronikctl context show --explain"))
+    Ok(connector.with_sasl_extensions(extensions.to_vec()))
 }
 
 #[cfg(test)]
@@ -291,16 +281,5 @@ mod tests {
         assert!(token(Port::Kafka).is_none() && token(Port::Admin).is_some());
         make_renewal_due(&login);
         assert_eq!(token(Port::Kafka), Some(Sasl::Token("secret-2".into())));
-    }
-
-    #[test]
-    fn a_jwt_is_renewed_before_it_expires() {
-        let token = jwt::TestSigner::new("key")
-            .sign(&serde_json::json!({ "exp": 1_100 }))
-            .into();
-        assert_eq!(renewal_pause(&token, 1_000_000), Duration::from_secs(75));
-        assert_eq!(renewal_pause(&token, 1_099_999), MIN_RENEWAL);
-        assert_eq!(renewal_pause(&token, 2_000_000), FAILED_RENEWAL);
-        assert_eq!(renewal_pause(&"opaque".into(), 0), OPAQUE_RENEWAL);
     }
 }

@@ -329,7 +329,7 @@ fn a_dead_address_is_named_with_the_next_step() {
 fn two_clusters_are_compared_in_alternating_runs() {
     let cluster = TestCluster::start();
     let mut load = cluster.load(&format!(
-        "--interleave {} --topic turns --rate 300 --warmup 200ms --duration 1s --repeat 2 --confirm 0 --fail-on throughput=-50",
+        "--interleave {} --topic turns --rate 300 --warmup 200ms --duration 1s --repeat 2 --reruns 0 --fail-on throughput=-50",
         cluster.bootstrap()
     ));
     load.end_with(0);

@@ -46,7 +46,8 @@ fn assert_commands_name_the_lost_quorum(three: &Three) {
     let admin = three.admin(3);
     let server = three.cluster.bootstrap();
     let admin = ["--admin", &admin];
-    let server = ["--server", &server];
+    let server = format!("--bootstrap-server={server}");
+    let server = ["--admin=none", &server];
     let table = [
         (admin, "health"),
         (admin, "raft step-down --group orders/0 --yes"),

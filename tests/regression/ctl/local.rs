@@ -220,7 +220,7 @@ fn demo_pid(up: &Ended) -> u32 {
 fn assert_matches_schema(ended: &Ended, ctl: &impl Fn(&[&str]) -> Ended) {
     let output = ended.json();
     let kind = output["kind"].as_str().expect("a kind");
-    let schema = ctl(&["schema", kind]).json();
+    let schema = ctl(&["output-schema", kind]).json();
     let validator = jsonschema::validator_for(&schema).expect("a schema");
     let errors = validator.iter_errors(&output);
     let errors: Vec<String> = errors.map(|error| error.to_string()).collect();

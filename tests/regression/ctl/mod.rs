@@ -5,6 +5,7 @@ mod any_kafka;
 mod backup;
 mod bucket;
 mod bucket_owner;
+mod connecting;
 mod contract;
 mod dashboard;
 mod disk;

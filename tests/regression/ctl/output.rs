@@ -77,7 +77,7 @@ fn json_output_conforms_to_its_schema() {
         let output = json.json();
         let kind = output["kind"].as_str().expect("a kind").to_owned();
         let validator = schemas.entry(kind.clone()).or_insert_with(|| {
-            let schema = three.run(&["schema", &kind]);
+            let schema = three.run(&["output-schema", &kind]);
             jsonschema::validator_for(&schema.json()).expect("a schema")
         });
         let errors: Vec<String> = validator
@@ -153,12 +153,12 @@ fn invalid_arguments_exit_with_2() {
         &["raft", "step-down"],
         &["raft", "step-down", "--group", "meta", "-w"],
         &["health", "--wait=soon"],
-        &["schema", "Colour"],
+        &["output-schema", "Colour"],
         &["-c", "nothing", "status"],
         &["-c", "nothing", "topic", "list"],
         &["context", "use", "nothing"],
         &["context", "add", "empty"],
-        &["--server", "127.0.0.1:1", "raft", "status"],
+        &["--admin", "none", "raft", "status"],
         &["api", "get", "raft/status", "group"],
         &["rebalance", "throttle", "fast"],
         &["rebalance", "apply", "plan.json", "--throttle", "50"],
@@ -254,7 +254,9 @@ fn contexts_pin_their_cluster_and_protect_it() {
 
     let wrong = ctl(&["status", "-o", "json"]);
     assert_eq!(wrong.error_code(), (11, "WRONG_CLUSTER".to_owned()));
-    let kafka = ["context", "add", "plain", "--kafka", "--server", &bootstrap];
+    let kafka = [
+        "context", "add", "plain", "-b", &bootstrap, "--admin", "none",
+    ];
     assert_eq!(ctl(&kafka).code, 0);
 
     let topics = ctl(&[

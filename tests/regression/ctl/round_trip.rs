@@ -114,8 +114,8 @@ fn check_refusals(shell: &Shell<'_>) {
     // The first context becomes the current one.
     shell.succeed(
         "ctl context add open --kafka
-        ctl context add guarded --kafka --protect
-        ctl context add frozen --kafka --read-only",
+        ctl context add guarded --protect
+        ctl context add frozen --read-only",
     );
     for (script, code, message) in [
         ("echo x | ctl produce ordres", 1, "did you mean orders?"),

@@ -345,7 +345,7 @@ fn a_running_consumer_logs_in_with_a_replaced_token() {
 
     let kafka = broker.bootstrap();
     home.succeed(&format!(
-        "context add jwt --kafka --server {kafka} --tls-ca ca.crt --token-from file:token"
+        "context add jwt -b {kafka} --tls-ca ca.crt --token-from file:token"
     ));
     home.check_round_trip();
 
@@ -439,7 +439,7 @@ fn the_kafka_verbs_work_with_a_secured_apache_kafka() {
         .unwrap();
     let login = "--tls-ca certs/ca.crt --sasl-user admin --password-from file:certs/admin.password";
     home.succeed(&format!(
-        "context add kafka --kafka --server {} {login}",
+        "context add kafka -b {} {login}",
         kafka.bootstrap()
     ));
     home.check_round_trip();

@@ -186,7 +186,7 @@ pub(crate) fn run(command: &mut Command, dir: &TestDir) -> Ended {
 
 /// Saves the context `old`.
 pub(crate) fn add_source(home: &TestDir, bootstrap: &str) {
-    let arguments = ["context", "add", "old", "--kafka", "--server", bootstrap];
+    let arguments = ["context", "add", "old", "-b", bootstrap];
     let added = run(command(home).args(arguments), home);
     assert_eq!(added.code, 0, "{added:?}");
 }

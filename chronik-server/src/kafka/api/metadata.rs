@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_admin::{CTL_CLIENT_ID, OBSERVERS_TAG};
+use chronik_admin::{ADMIN_ADDRESS_TAG, CTL_CLIENT_ID, OBSERVERS_TAG};
 use chronik_core::catalog::{CatalogError, Partition, Topic, name};
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::security::Resource;
@@ -91,7 +91,15 @@ pub(in crate::kafka) async fn handle(
 
     let cluster_operations = request.include_cluster_authorized_operations
         && CLUSTER_OPERATIONS_IN.contains(&context.version());
-    MetadataResponse::default()
+    let mut response = MetadataResponse::default();
+    if context.client_id() == CTL_CLIENT_ID {
+        let address = context.broker().settings().admin_address.clone();
+        response
+            .unknown_tagged_fields
+            .insert(ADMIN_ADDRESS_TAG, address.into());
+    }
+
+    response
         .with_brokers(brokers(context, &view))
         .with_cluster_id(Some(text(&view.catalog.cluster_id)))
         .with_controller_id(controller(context, &view))

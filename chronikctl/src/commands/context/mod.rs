@@ -33,7 +33,7 @@ pub(crate) enum Context {
     },
     /// Saves a context, replacing any with the same name
     #[command(
-        after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add secure --admin kafka-1:9292 --tls-ca ca.crt --sasl-user alice --password-from 'command:pass show kafka'\n  chronikctl context add legacy -b kafka:9092"
+        after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add secure --admin kafka-1:9292 --tls-ca ca.crt --sasl-user alice --password-from 'command:pass show kafka'\n  chronikctl context add legacy -b kafka:9092\n  chronikctl context add hosted -F client.properties --read-only"
     )]
     Add(Add),
     /// Selects the context for all later commands
@@ -175,6 +175,13 @@ fn show_sources(session: &Session) -> Result<Report, Failure> {
             Cell::maybe(sources.access.get(key)),
         ]);
     }
+    for property in &context.access.property_flags {
+        table.row(vec![
+            "property".into(),
+            property.as_str().into(),
+            "-X".into(),
+        ]);
+    }
 
     report.tables = vec![table];
     Ok(report)
@@ -209,7 +216,9 @@ fn add_context(session: &Session, add: &Add) -> Result<Report, Failure> {
 
     // The new context inherits no credentials from the current one.
     let access = session.settings.given_access.clone().with_absolute_paths();
-    access.mechanism()?;
+    if !access.has_properties() {
+        access.mechanism()?;
+    }
     let context = chronik_context::Context {
         access,
         name: add.name.clone(),
@@ -309,6 +318,7 @@ fn row(named: &NamedContext) -> Vec<Cell> {
 /// `tls,certificate,alice`.
 fn describe_login(access: &Access) -> String {
     let parts = [
+        access.has_properties().then_some("properties"),
         access.tls_files().map(|_| "tls"),
         access.tls_cert.as_ref().map(|_| "certificate"),
         access.token_from.as_ref().map(|_| "token"),

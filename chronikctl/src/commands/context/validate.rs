@@ -53,8 +53,7 @@ pub(super) async fn run(session: &Session) -> Report {
     .await;
     let mut addresses: Vec<Address> = admin.into_iter().chain(kafka).collect();
     let broker = session.broker().await.ok();
-    let has_admin_tls =
-        broker.is_some_and(Broker::has_admin) && context.access.tls_files().is_some();
+    let has_admin_tls = broker.is_some_and(Broker::has_admin) && session.settings.login.uses_tls();
     let identity = if has_admin_tls {
         session.identify().await.ok()
     } else {

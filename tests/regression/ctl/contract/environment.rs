@@ -176,12 +176,12 @@ impl TestEnv {
         let mut text = "current = \"test\"\n".to_owned();
         for (name, admin, kafka, cluster, more) in contexts {
             text += &format!(
-                "[contexts.{name}]\ntype = \"chronik\"\nadmin = {admin:?}\nbootstrap = {kafka:?}\n\
+                "[contexts.{name}]\nadmin = {admin:?}\nbootstrap = {kafka:?}\n\
                  cluster_id = \"{cluster}\"\n{more}\n"
             );
         }
 
-        text += &format!("[contexts.plain]\ntype = \"kafka\"\nbootstrap = {kafka:?}\n");
+        text += &format!("[contexts.plain]\nadmin = [\"none\"]\nbootstrap = {kafka:?}\n");
         for (name, address) in [("nowhere", &nowhere), ("slow", &slow)] {
             text +=
                 &format!("[contexts.{name}]\nadmin = [{address:?}]\nbootstrap = [{address:?}]\n");

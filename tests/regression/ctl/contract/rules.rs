@@ -124,7 +124,7 @@ impl CommandContract<'_> {
         };
 
         let kind = json["kind"].as_str()?;
-        let schema = self.env.run(&format!("chronikctl schema {kind}"));
+        let schema = self.env.run(&format!("chronikctl output-schema {kind}"));
         let schema = parse(&schema.stdout).expect("a schema");
         let validator = jsonschema::validator_for(&schema).expect("a valid schema");
         let errors = validator.iter_errors(&json).map(|error| error.to_string());
@@ -288,7 +288,7 @@ impl CommandContract<'_> {
             "journal",
             "man",
             "produce",
-            "schema",
+            "output-schema",
             "tui",
         ];
 
@@ -301,7 +301,7 @@ impl CommandContract<'_> {
 }
 
 fn matches_error_schema(env: &TestEnv, json: &Value) -> bool {
-    let schema = env.run("chronikctl schema Error");
+    let schema = env.run("chronikctl output-schema Error");
     let schema = parse(&schema.stdout).expect("a schema");
     jsonschema::is_valid(&schema, json)
 }

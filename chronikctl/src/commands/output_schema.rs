@@ -1,4 +1,4 @@
-//! `chronikctl schema`: prints the JSON schema of an output kind.
+//! `chronikctl output-schema`: prints the JSON schema of an output kind.
 
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Failure> {
 /// The schema of the whole object that a command prints.
 pub(crate) fn of(kind: &str) -> Result<Value, Failure> {
     let (name, schema) = catalog::kind(kind).ok_or_else(|| {
-        Failure::usage(format!("there is no kind {kind:?}")).hint("chronikctl schema")
+        Failure::usage(format!("there is no kind {kind:?}")).hint("chronikctl output-schema")
     })?;
     if name == "Error" {
         return Ok(json!({
