@@ -3,7 +3,7 @@
 use crate::args::Consent;
 use crate::change::items::{Item, items};
 use crate::change::verify::{self, VERIFY_TIMEOUT};
-use crate::change::{self, Plan};
+use crate::change::{self, Plan, Target, Value};
 use crate::cluster::groups::requests::{self, committed, coordinator, describe};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
@@ -41,6 +41,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         "delete group {group} and its {}",
         plural(count as u64, "committed offset")
     ));
+
+    for (topic, offsets) in &positions {
+        for (number, offset) in offsets {
+            let target = Target::Offset {
+                group: group.clone(),
+                partition: format!("{topic}/{number}"),
+            };
+            plan.record(target, *offset, Value::Absent);
+        }
+    }
 
     let act = async {
         requests::delete(&mut kafka, coordinator, group).await?;
