@@ -20,7 +20,7 @@ use crate::help;
 use crate::output::print;
 use crate::session::Session;
 use crate::views::status;
-use crate::{quorum, tui};
+use crate::{commands, tui};
 
 /// Inspects and manages Chronik, Apache Kafka and other Kafka-compatible clusters.
 ///
@@ -125,7 +125,7 @@ pub(crate) enum Command {
     Health(health::Args),
     /// Checks one metric for a monitoring system: exits 0 ok, 1 warning, 2 critical, 3 unknown
     #[command(
-        after_help = "Examples:\n  chronikctl check raft\n  chronikctl check disk --warn 70 --crit 85\n  chronikctl check lag --crit 5000 -f prometheus\n  chronikctl check clock -f json"
+        after_help = "Examples:\n  chronikctl check raft\n  chronikctl check disk --warn 70 --crit 85\n  chronikctl check lag --crit 10s -f prometheus\n  chronikctl check clock -f json"
     )]
     Check(check::Args),
     /// Waits for a condition; exits 10 on timeout
@@ -291,7 +291,7 @@ pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandO
     };
 
     if needs_quorum {
-        quorum::explain_outcome(session, outcome).await
+        commands::explain_outcome(session, outcome).await
     } else {
         outcome
     }

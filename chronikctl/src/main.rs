@@ -9,14 +9,12 @@ mod commands;
 mod complete;
 mod config;
 mod diagnosis;
-mod direct;
 mod exit;
 #[cfg(test)]
 mod golden;
 mod help;
 mod kafka;
 mod output;
-mod quorum;
 mod records;
 mod session;
 #[cfg(test)]

@@ -6,7 +6,9 @@ use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, NodeRow, OperationList, RaftStatus, TransactionList};
 use serde::{Deserialize, Serialize};
 
+use super::admin::evidence::Evidence;
 use super::groups::Groups;
+use super::transactions::Producer;
 use super::{Part, Reading, Unavailable, Why};
 use crate::exit::Failure;
 
@@ -29,6 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) groups: Groups,
     pub(crate) reassignments: Reading<Vec<Reassignment>>,
     pub(crate) transactions: Reading<TransactionList>,
+    pub(crate) hanging_transactions: Reading<Vec<Producer>>,
     /// What only Chronik's admin API tells; absent without it.
     pub(crate) admin: Option<Admin>,
     /// When each part was last loaded. The lists above mean nothing until their part is here.
@@ -48,6 +51,9 @@ pub(crate) struct Admin {
     pub(crate) raft: RaftStatus,
     /// With `Part::Reassignments`.
     pub(crate) operations: OperationList,
+    /// The contents of a support bundle, which `doctor` collects. They include the nodes' logs and metrics.
+    #[serde(skip)]
+    pub(crate) evidence: Option<Box<Evidence>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -219,6 +225,22 @@ impl Cluster {
         self.nodes.iter().find(|node| node.id == id)
     }
 
+    /// Fails unless a broker or a controller has this id.
+    pub(crate) fn require_member(&self, id: NodeId) -> Result<(), Failure> {
+        let mut voters = self
+            .quorum
+            .known()
+            .into_iter()
+            .flat_map(|quorum| &quorum.voters);
+        if self.node(id).is_some() || voters.any(|voter| voter.id == id) {
+            return Ok(());
+        }
+        Err(
+            Failure::new(Code::NotFound, format!("there is no node {id}"))
+                .hint("chronikctl node list"),
+        )
+    }
+
     /// What Chronik's admin API says about a node.
     pub(crate) fn node_row(&self, id: NodeId) -> Option<&NodeRow> {
         let rows = &self.admin.as_ref()?.view.nodes;
@@ -346,6 +368,8 @@ impl Cluster {
             }
             Part::Reassignments => self.reassignments = Reading::Unknown(why),
             Part::Transactions => self.transactions = Reading::Unknown(why),
+            Part::HangingTransactions => self.hanging_transactions = Reading::Unknown(why),
+            Part::HiddenTopics => {}
             // These are lists, which are shown with their age.
             Part::Topics | Part::Nodes | Part::Groups | Part::ReplicaLag | Part::Raft => {}
         }

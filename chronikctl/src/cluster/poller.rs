@@ -71,6 +71,11 @@ impl<'a> Poller<'a> {
         &self.cluster
     }
 
+    /// Connects, and tells whether the admin API is the source. If not, the Kafka protocol is.
+    pub(crate) async fn uses_admin(&mut self) -> Result<bool, Failure> {
+        Ok(self.refresh(&Want::default()).await?.admin.is_some())
+    }
+
     /// Loads the parts that are due. After a failure the model keeps what it had.
     pub(crate) async fn poll(&mut self, want: &Want) -> Result<&Cluster, Failure> {
         let outcome = Box::pin(self.run_round(want, Pace::Bounded)).await;
@@ -363,6 +368,18 @@ impl<'a> Poller<'a> {
                 admin::replication::load_operations(sources, cluster).await
             }
             Part::Reassignments => kafka::replication::load_reassignments(sources, cluster).await,
+            Part::HiddenTopics if has_admin_topics => Ok(()),
+            Part::HiddenTopics => kafka::metadata::check_sees_all_topics(sources, cluster).await,
+            Part::HangingTransactions => {
+                let names: Vec<String> = cluster
+                    .topics
+                    .iter()
+                    .map(|topic| topic.name.clone())
+                    .collect();
+                let hanging = transactions::hanging(sources.kafka().await?, &names).await?;
+                cluster.hanging_transactions = Reading::Measured(hanging);
+                Ok(())
+            }
             Part::Transactions => {
                 cluster.transactions =
                     Reading::Measured(transactions::list(sources.kafka().await?).await?);

@@ -93,7 +93,9 @@ impl Scale {
                 (self.partitions * 1000 / self.offsets_per_second()).max(PASS_MS)
             }
             Part::Sizes => pass_ms.max(SIZES_MS),
-            Part::Configs | Part::NodeConfigs => CONFIGS_MS,
+            Part::Configs | Part::NodeConfigs | Part::HangingTransactions | Part::HiddenTopics => {
+                CONFIGS_MS
+            }
             _ if self.partitions > SMALL_CLUSTER => pass_ms,
             Part::Topics | Part::ReplicaLag | Part::Raft if self.has_admin => STATUS_MS,
             _ => VISIBLE_MS,

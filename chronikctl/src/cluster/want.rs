@@ -38,6 +38,10 @@ pub(crate) enum Part {
     Reassignments,
     /// Transactions that are open.
     Transactions,
+    /// Transactions that are open in a partition although no coordinator knows them. This asks about every partition.
+    HangingTransactions,
+    /// Has no values, but is unavailable if ACLs may hide topics, which Metadata does without a word.
+    HiddenTopics,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,6 +75,8 @@ impl Part {
             Part::Raft => "Raft groups",
             Part::Reassignments => "reassignments",
             Part::Transactions => "transactions",
+            Part::HangingTransactions => "hanging transactions",
+            Part::HiddenTopics => "whether there are more topics",
         }
     }
 
@@ -85,6 +91,8 @@ impl Part {
             Part::NodeConfigs => "DescribeConfigs on the cluster",
             Part::Groups => "Describe on groups",
             Part::Transactions => "Describe on transactional ids",
+            Part::HangingTransactions => "Read on topics",
+            Part::HiddenTopics => "Describe on all topics",
         }
     }
 }
@@ -127,7 +135,9 @@ impl Want {
         let mut complete = self.clone();
         for part in &self.parts {
             let needed: &[Part] = match part {
-                Part::Configs | Part::Offsets | Part::Sizes => &[Part::Topics],
+                Part::Configs | Part::Offsets | Part::Sizes | Part::HangingTransactions => {
+                    &[Part::Topics]
+                }
                 Part::Rates if has_admin => &[Part::Topics],
                 _ if has_admin => &[],
                 Part::Rates => &[Part::Topics, Part::Configs, Part::Offsets, Part::Sizes],
@@ -136,7 +146,7 @@ impl Want {
                 Part::Nodes | Part::Quorum | Part::NodeConfigs | Part::ReplicaLag => {
                     &[Part::Topics]
                 }
-                Part::Topics | Part::Reassignments | Part::Transactions => &[],
+                Part::Topics | Part::Reassignments | Part::Transactions | Part::HiddenTopics => &[],
             };
             complete.parts.extend(needed);
         }

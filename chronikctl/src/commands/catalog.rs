@@ -4,8 +4,8 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 
 use super::{
-    bundle, cert, check, cluster, consume, context, doctor, explain, group, journal, leaders,
-    migrate, node, partition, raft, rebalance, snapshot, storage, topic, version,
+    bundle, cert, check, cluster, consume, context, explain, group, journal, leaders, migrate,
+    node, partition, raft, rebalance, snapshot, storage, topic, version,
 };
 use crate::change::{self, Plan};
 use crate::exit::ErrorBody;
@@ -46,14 +46,14 @@ pub(crate) struct Entry {
 /// All commands, in the order of the help.
 pub(crate) const COMMANDS: &[Entry] = &[
     read("status", "ClusterStatus", Needs::Admin),
-    read("health", "Health", Needs::Admin),
-    read("check", "Check", Needs::Admin),
-    read("wait leader", "RaftStatus", Needs::Admin),
-    read("wait caught-up", "RaftStatus", Needs::Admin),
-    read("wait healthy", "Health", Needs::Admin),
+    read("health", "Health", Needs::Kafka),
+    read("check", "Check", Needs::Kafka),
+    read("wait leader", "RaftStatus", Needs::Kafka),
+    read("wait caught-up", "RaftStatus", Needs::Kafka),
+    read("wait healthy", "Health", Needs::Kafka),
     read("wait operation", "OperationList", Needs::Admin),
-    read("explain partition", "Explanation", Needs::Admin),
-    read("explain node", "Explanation", Needs::Admin),
+    read("explain partition", "Explanation", Needs::Kafka),
+    read("explain node", "Explanation", Needs::Kafka),
     read("explain group", "Explanation", Needs::Kafka),
     read("explain operation", "Explanation", Needs::Admin),
     read("raft status", "RaftStatus", Needs::Admin),
@@ -88,7 +88,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     write("node log-level", "LogLevel", Needs::Admin),
     write("node drain", "OperationList", Needs::Admin),
     write("node undrain", "OperationList", Needs::Admin),
-    read("node restart-check", "RestartCheck", Needs::Admin),
+    read("node restart-check", "RestartCheck", Needs::Kafka),
     destructive("node decommission", "NodeRemoved", Needs::Admin),
     write("snapshot create", "SnapshotList", Needs::Admin),
     read("snapshot list", "SnapshotList", Needs::Admin),
@@ -138,7 +138,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     bare("consume", Needs::Kafka),
     bare("tui", Needs::Admin),
     read("cluster status", "ClusterStatus", Needs::Admin),
-    read("cluster health", "Health", Needs::Admin),
+    read("cluster health", "Health", Needs::Kafka),
     write("cluster rolling-restart", "RollingRestart", Needs::Admin),
     write("cluster up", "LocalCluster", Needs::Nothing),
     write("cluster down", "LocalCluster", Needs::Nothing),
@@ -189,7 +189,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     bare("completions", Needs::Nothing),
     read("bundle create", "Bundle", Needs::Admin),
     read("bundle analyze", "Diagnosis", Needs::Nothing),
-    read("doctor", "Diagnosis", Needs::Admin),
+    read("doctor", "Diagnosis", Needs::Kafka),
     read("journal", "Journal", Needs::Nothing),
     bare("man", Needs::Nothing),
     read("version", "Version", Needs::Nothing),
@@ -232,7 +232,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
         "DeletionsAllowed",
         schema::<chronik_admin::v1::DeletionsAllowed>,
     ),
-    ("Diagnosis", schema::<doctor::Diagnosis>),
+    ("Diagnosis", schema::<crate::views::diagnosis::Diagnosis>),
     ("Error", schema::<ErrorBody<'static>>),
     ("Explanation", schema::<explain::Explanation>),
     ("Group", schema::<group::GroupDescription>),
@@ -267,7 +267,10 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("RaftStatus", schema::<chronik_admin::v1::RaftStatus>),
     ("ReassignmentList", schema::<partition::ReassignmentList>),
     ("Record", schema::<consume::Record<'static>>),
-    ("RestartCheck", schema::<node::RestartCheck>),
+    (
+        "RestartCheck",
+        schema::<crate::diagnosis::restart::RestartCheck>,
+    ),
     ("Restoration", schema::<chronik_admin::v1::Restoration>),
     ("RestoreStatus", schema::<chronik_admin::v1::RestoreStatus>),
     (

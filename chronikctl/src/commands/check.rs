@@ -2,32 +2,30 @@
 
 use std::fmt;
 
-use chronik_admin::FindingCode;
 use chronik_admin::client::Client;
-use chronik_admin::v1::{
-    ClockRequest, Clocks, ClusterView, GroupLagRequest, NodeRow, RaftGroup, RaftStatus,
-};
-use clap::ValueEnum;
+use chronik_admin::v1::ClockRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::CommandOutput;
-use crate::cluster::admin;
+use crate::args;
+use crate::cluster::{Poller, Want, lost_quorum};
+use crate::diagnosis::MAX_LAG_MS;
+use crate::diagnosis::measure::{Measurement, Metric, Value, measure, measure_clocks, parts};
 use crate::exit::{Failure, Verdict};
-use crate::output::{Format, Printer, Report, Tone, listed, print};
-use crate::quorum;
+use crate::output::{Format, Printer, Report, Tone, print};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The metric to check
     metric: Metric,
-    /// Warning threshold, inclusive; by default any non-zero value, for disk 80, groups 1000, clock 500
-    #[arg(long, value_name = "VALUE")]
-    warn: Option<u64>,
-    /// Critical threshold, inclusive; by default any non-zero value, for disk 90, lag and groups 10000, clock 1000
-    #[arg(long, value_name = "VALUE")]
-    crit: Option<u64>,
+    /// Warning threshold, inclusive; by default any non-zero value, for disk 80, groups 1000, lag 5s, clock 500ms
+    #[arg(long, value_name = "VALUE", value_parser = Threshold::parse)]
+    warn: Option<Threshold>,
+    /// Critical threshold, inclusive; by default any non-zero value, for disk 90, groups 10000, lag 30s, clock 1s
+    #[arg(long, value_name = "VALUE", value_parser = Threshold::parse)]
+    crit: Option<Threshold>,
     /// Monitoring system to format the output for
     #[arg(
         short,
@@ -40,27 +38,10 @@ pub(crate) struct Args {
     format: Monitor,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, JsonSchema, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Metric {
-    /// Raft groups with any problem
-    Raft,
-    /// Leaderless or under-replicated partitions
-    Partitions,
-    /// Lag in records of the consumer group that is furthest behind
-    Groups,
-    /// Usage of the fullest disk, in percent
-    Disk,
-    /// Largest clock skew between two nodes, in milliseconds
-    Clock,
-    /// Unreachable nodes
-    Nodes,
-    /// Raft groups without a leader
-    Leaderless,
-    /// Under-replicated Raft groups
-    UnderReplicated,
-    /// Lag of the slowest replica, in entries
-    Lag,
+#[derive(Clone, Copy, Debug)]
+enum Threshold {
+    Number(u64),
+    Millis(u64),
 }
 
 /// The name of this subcommand.
@@ -79,6 +60,7 @@ enum Monitor {
 pub(crate) struct Check {
     metric: Metric,
     status: Status,
+    /// This and the thresholds are milliseconds for lag and clock.
     value: Option<u64>,
     warn: u64,
     crit: u64,
@@ -92,15 +74,6 @@ enum Status {
     Warning,
     Critical,
     Unknown,
-}
-
-/// The data behind a measured value; each source is queried only if it is needed.
-struct Measurement {
-    cluster_id: String,
-    value: u64,
-    message: String,
-    /// Nodes that should have responded and did not: without them the status cannot be OK.
-    unreachable: Vec<u64>,
 }
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput, Failure> {
@@ -156,50 +129,71 @@ pub(crate) fn report_failure(printer: &Printer, failure: &Failure) -> u8 {
 /// Runs the check. An unreachable cluster is a result here: UNKNOWN, the fourth exit code.
 async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
     let (warn, crit) = thresholds(args);
+    if let Err(message) = check_units(args) {
+        return (String::new(), unknown(args, message));
+    }
     if warn > crit {
         let message = format!("--warn {warn} is above --crit {crit}");
         return (String::new(), unknown(args, message));
     }
 
-    let measurement = match measure(session, args.metric).await {
-        Ok(measurement) => measurement,
+    let (cluster_id, measurement) = match take_measurement(session, args.metric).await {
+        Ok(measured) => measured,
         Err(failure) => {
-            let failure = quorum::explain_failure(session, failure).await;
+            let failure = lost_quorum::explain_failure(session, failure).await;
             return (String::new(), unknown(args, failure.error.message));
         }
     };
 
     let status = match measurement.value {
-        value if value >= crit => Status::Critical,
-        value if value >= warn => Status::Warning,
-        _ if !measurement.unreachable.is_empty() => Status::Unknown,
-        _ => Status::Ok,
+        Value::Number(value) if value >= crit => Status::Critical,
+        Value::Number(value) if value >= warn => Status::Warning,
+        Value::TooHigh => Status::Warning,
+        Value::Number(_) | Value::Normal if measurement.gap.is_none() => Status::Ok,
+        _ => Status::Unknown,
     };
-
-    let message = match &measurement.unreachable[..] {
-        [] => measurement.message,
-        unreachable => format!(
-            "{}; no data from node {}",
-            measurement.message,
-            listed(unreachable)
-        ),
+    let value = match measurement.value {
+        Value::Number(value) => Some(value),
+        _ => None,
+    };
+    let message = match measurement.gap {
+        Some(gap) => format!("{}; {gap}", measurement.message),
+        None => measurement.message,
     };
 
     let check = Check {
         metric: args.metric,
         status,
-        value: Some(measurement.value),
+        value,
         warn,
         crit,
         message,
     };
-    (measurement.cluster_id, check)
+    (cluster_id, check)
+}
+
+fn check_units(args: &Args) -> Result<(), String> {
+    for threshold in [args.warn, args.crit].into_iter().flatten() {
+        match (args.metric, threshold) {
+            (Metric::Lag, Threshold::Number(_)) => {
+                return Err("the thresholds of replica lag are times, such as 5s; for consumer lag, use `check groups`".to_owned());
+            }
+            (Metric::Lag | Metric::Clock, _) | (_, Threshold::Number(_)) => {}
+            (metric, Threshold::Millis(_)) => {
+                return Err(format!(
+                    "the thresholds of {} are numbers, not times",
+                    metric.name()
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn thresholds(args: &Args) -> (u64, u64) {
-    let (warn, crit) = match args.metric {
+    let (default_warn, default_crit) = match args.metric {
         Metric::Disk => (80, 90),
-        Metric::Lag => (1, 10_000),
+        Metric::Lag => (MAX_LAG_MS, 30_000),
         Metric::Groups => (1_000, 10_000),
         Metric::Clock => (500, 1_000),
         Metric::Raft
@@ -208,198 +202,34 @@ fn thresholds(args: &Args) -> (u64, u64) {
         | Metric::Leaderless
         | Metric::UnderReplicated => (1, 1),
     };
-    let crit = args.crit.unwrap_or(crit.max(args.warn.unwrap_or(0)));
-    (args.warn.unwrap_or(warn.min(crit)), crit)
+
+    let warn = args.warn.map(Threshold::value);
+    let crit = args
+        .crit
+        .map_or(default_crit.max(warn.unwrap_or(0)), Threshold::value);
+    (warn.unwrap_or(default_warn.min(crit)), crit)
 }
 
-async fn measure(session: &Session, metric: Metric) -> Result<Measurement, Failure> {
-    match metric {
-        Metric::Nodes | Metric::Disk => {
-            let (_, view) = admin::view(session).await?;
-            let ((value, message), unreachable) = match metric {
-                Metric::Nodes => (count_unreachable(&view), Vec::new()),
-                _ => (fullest_disk(&view), without_disk(&view)),
-            };
-            Ok(Measurement {
-                cluster_id: view.cluster_id,
-                value,
-                message,
-                unreachable,
-            })
-        }
-        Metric::Clock => measure_clock_skew(session).await,
-        Metric::Groups => measure_consumer_lag(session).await,
-        _ => {
-            let (_, status) = admin::raft_status(session, "", needs_all_groups(metric)).await?;
-            session.check_cluster(&status.cluster_id)?;
-            let (value, message) = measure_raft_groups(metric, &status);
-            Ok(Measurement {
-                cluster_id: status.cluster_id,
-                value,
-                message,
-                unreachable: Vec::new(),
-            })
-        }
+/// Returns the cluster's id with the measurement.
+async fn take_measurement(
+    session: &Session,
+    metric: Metric,
+) -> Result<(String, Measurement), Failure> {
+    let mut poller = Poller::new(session);
+    let has_admin = poller.uses_admin().await?;
+    if has_admin && matches!(metric, Metric::Clock) {
+        let call = |client: Client| async move {
+            let mut node = client.node();
+            client.with_timeout(node.clock(ClockRequest {})).await
+        };
+        let (_, clocks) = session.query(call).await?;
+        session.check_cluster(&clocks.cluster_id)?;
+        let measurement = measure_clocks(&clocks);
+        return Ok((clocks.cluster_id, measurement));
     }
-}
 
-/// The lag check also covers healthy Raft groups.
-fn needs_all_groups(metric: Metric) -> bool {
-    matches!(metric, Metric::Lag)
-}
-
-async fn measure_clock_skew(session: &Session) -> Result<Measurement, Failure> {
-    let call = |client: Client| async move {
-        let mut node = client.node();
-        client.with_timeout(node.clock(ClockRequest {})).await
-    };
-    let (_, clocks) = session.query(call).await?;
-    session.check_cluster(&clocks.cluster_id)?;
-
-    let (value, message) = max_clock_skew(&clocks);
-    Ok(Measurement {
-        cluster_id: clocks.cluster_id,
-        value,
-        message,
-        unreachable: Vec::new(),
-    })
-}
-
-async fn measure_consumer_lag(session: &Session) -> Result<Measurement, Failure> {
-    let call = |client: Client| async move {
-        let mut groups = client.groups();
-        client
-            .with_timeout(groups.lag(GroupLagRequest::default()))
-            .await
-    };
-    let (_, lags) = session.query(call).await?;
-    session.check_cluster(&lags.cluster_id)?;
-
-    let (value, message) = match lags.groups.iter().max_by_key(|group| group.lag) {
-        Some(worst) if worst.lag > 0 => (
-            worst.lag,
-            format!(
-                "consumer group {} lags by {} records",
-                worst.group, worst.lag
-            ),
-        ),
-        _ => (0, "no consumer group has lag".to_owned()),
-    };
-
-    Ok(Measurement {
-        cluster_id: lags.cluster_id,
-        value,
-        message,
-        unreachable: lags.unreachable_nodes,
-    })
-}
-
-/// Returns the largest skew between two clocks, less the measurement uncertainty.
-pub(crate) fn max_clock_skew(clocks: &Clocks) -> (u64, String) {
-    let known = clocks.nodes.iter().filter_map(|clock| {
-        let uncertainty = i64::try_from(clock.uncertainty_ms?).unwrap_or(i64::MAX);
-        Some((clock.node_id, clock.ahead_ms?, uncertainty))
-    });
-    let known: Vec<(u64, i64, i64)> = known.collect();
-    let pairs = known.iter().flat_map(|first| {
-        known.iter().map(move |second| {
-            let distance = second.1 - first.1 - first.2 - second.2;
-            (distance, first.0, second.0)
-        })
-    });
-
-    match pairs.max() {
-        Some((distance, behind, ahead)) if distance > 0 => (
-            distance.unsigned_abs(),
-            format!("the clock of node {ahead} is {distance} ms ahead of node {behind}"),
-        ),
-        _ => (0, "no measurable clock skew".to_owned()),
-    }
-}
-
-fn count_unreachable(view: &ClusterView) -> (u64, String) {
-    let unreachable = view.nodes.iter().filter(|row| !row.reachable).count();
-    let total = view.nodes.len();
-    let message = format!("{unreachable} of {total} nodes are unreachable");
-    (unreachable as u64, message)
-}
-
-fn without_disk(view: &ClusterView) -> Vec<u64> {
-    let has_reported = |row: &&NodeRow| row.status.as_ref().is_some_and(|node| node.disk.is_some());
-    let unreachable = view.nodes.iter().filter(|row| !has_reported(row));
-    unreachable.map(|row| row.node_id).collect()
-}
-
-fn fullest_disk(view: &ClusterView) -> (u64, String) {
-    let disks = view.nodes.iter().filter_map(|row| {
-        let disk = row.status.as_ref()?.disk.as_ref()?;
-        Some((u64::from(disk.used_percent), row.node_id))
-    });
-    match disks.max() {
-        Some((used, node)) => (used, format!("{used} % used on node {node}")),
-        None => (0, "no node reported disk usage".to_owned()),
-    }
-}
-
-fn measure_raft_groups(metric: Metric, status: &RaftStatus) -> (u64, String) {
-    let total = status.total_groups;
-    let count = |is_match: &dyn Fn(&RaftGroup) -> bool| {
-        status.groups.iter().filter(|group| is_match(group)).count() as u64
-    };
-    match metric {
-        Metric::Raft => {
-            let count = count(&|group| !group.problems.is_empty());
-            (
-                count,
-                format!("{count} of {total} Raft groups have a problem"),
-            )
-        }
-        Metric::Partitions => {
-            let is_match = |group: &RaftGroup| {
-                let is_degraded = group.has_problem(FindingCode::Leaderless)
-                    || group.has_problem(FindingCode::UnderReplicated);
-                is_degraded && group.name != "meta"
-            };
-            let count = count(&is_match);
-            let total = total.saturating_sub(1);
-            let message =
-                format!("{count} of {total} partitions are leaderless or under-replicated");
-            (count, message)
-        }
-        Metric::Lag => worst_lag(status),
-        Metric::Leaderless => {
-            let count = count(&|group| group.has_problem(FindingCode::Leaderless));
-            (
-                count,
-                format!("{count} of {total} Raft groups are leaderless"),
-            )
-        }
-        _ => {
-            let count = count(&|group| group.has_problem(FindingCode::UnderReplicated));
-            (
-                count,
-                format!("{count} of {total} Raft groups are under-replicated"),
-            )
-        }
-    }
-}
-
-fn worst_lag(status: &RaftStatus) -> (u64, String) {
-    let views = status.groups.iter().flat_map(|group| {
-        let views = group.views.iter();
-        views.map(move |view| (&group.name, view))
-    });
-    let lags = views.flat_map(|(name, view)| {
-        let peers = view.progress.iter();
-        peers.map(move |peer| (peer.lag_entries, peer.node_id, name))
-    });
-    match lags.max_by_key(|(lag, ..)| *lag) {
-        Some((lag, node, name)) if lag > 0 => (
-            lag,
-            format!("node {node} is {lag} entries behind on {name}"),
-        ),
-        _ => (0, "no replica lag".to_owned()),
-    }
+    let cluster = poller.refresh(&Want::of(parts(metric, has_admin))).await?;
+    Ok((cluster.id.clone(), measure(cluster, metric)))
 }
 
 /// Formats the result for Prometheus: the value, and the status as its exit code.
@@ -452,11 +282,22 @@ fn report(cluster_id: &str, check: &Check) -> Report {
     report
 }
 
-impl Metric {
-    /// Returns the name as typed on the command line.
-    fn name(self) -> String {
-        let value = self.to_possible_value().expect("no variant is hidden");
-        value.get_name().to_owned()
+impl Threshold {
+    fn parse(text: &str) -> Result<Threshold, String> {
+        if let Some(number) = args::integer(text) {
+            return Ok(Threshold::Number(number));
+        }
+        let time = args::duration(text)
+            .map_err(|_| "expected a number, or a time such as 5s".to_owned())?;
+        Ok(Threshold::Millis(
+            u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+        ))
+    }
+
+    fn value(self) -> u64 {
+        match self {
+            Threshold::Number(value) | Threshold::Millis(value) => value,
+        }
     }
 }
 
@@ -479,40 +320,5 @@ impl fmt::Display for Status {
             Status::Critical => "CRITICAL",
             Status::Unknown => "UNKNOWN",
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use chronik_admin::v1::NodeClock;
-
-    use super::*;
-
-    #[test]
-    fn clock_skew_excludes_the_measurement_uncertainty() {
-        let clock = |node_id, ahead_ms, uncertainty_ms| NodeClock {
-            node_id,
-            ahead_ms: Some(ahead_ms),
-            uncertainty_ms: Some(uncertainty_ms),
-            ..NodeClock::default()
-        };
-
-        let clocks = |nodes| Clocks {
-            nodes,
-            ..Clocks::default()
-        };
-        let unreachable = NodeClock {
-            node_id: 3,
-            ..NodeClock::default()
-        };
-        let skew = max_clock_skew(&clocks(vec![
-            clock(1, 0, 0),
-            clock(2, -700, 20),
-            unreachable,
-        ]));
-        let expected = "the clock of node 1 is 680 ms ahead of node 2";
-        assert_eq!(skew, (680, expected.to_owned()));
-        let near = super::max_clock_skew(&clocks(vec![clock(1, 0, 0), clock(2, 15, 20)]));
-        assert_eq!(near.0, 0);
     }
 }

@@ -36,8 +36,10 @@ pub(crate) mod upgrade;
 pub(crate) mod version;
 pub(crate) mod wait;
 
-use crate::exit::Verdict;
-use crate::output::Report;
+use crate::cluster::lost_quorum;
+use crate::exit::{Failure, Verdict};
+use crate::output::{Report, Warning, note};
+use crate::session::Session;
 
 /// The result of a command.
 pub(crate) enum CommandOutput {
@@ -51,4 +53,33 @@ impl From<Report> for CommandOutput {
     fn from(report: Report) -> CommandOutput {
         CommandOutput::Report(Box::new(report))
     }
+}
+
+/// Replaces a failure that a lost quorum explains, and adds a warning to a partial or negative result.
+pub(crate) async fn explain_outcome(
+    session: &Session,
+    outcome: Result<CommandOutput, Failure>,
+) -> Result<CommandOutput, Failure> {
+    let mut output = match outcome {
+        Ok(output) => output,
+        Err(failure) => return Err(lost_quorum::explain_failure(session, failure).await),
+    };
+    let verdict = match &output {
+        CommandOutput::Report(report) => report.verdict,
+        CommandOutput::Printed(verdict) => *verdict,
+    };
+    if matches!(verdict, Verdict::SomeFailed | Verdict::No)
+        && let Some(lost) = lost_quorum::probe(session).await
+    {
+        let message = format!("{}; see {}", lost.error.message, lost.error.hint);
+        match &mut output {
+            CommandOutput::Report(report) => report.warnings.push(Warning {
+                code: "NO_QUORUM".to_owned(),
+                message,
+            }),
+            CommandOutput::Printed(_) => note(&format!("warning: {message}")),
+        }
+    }
+
+    Ok(output)
 }

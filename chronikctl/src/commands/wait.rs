@@ -1,20 +1,20 @@
 //! `chronikctl wait`: blocks a script until a condition holds. It also waits for nodes that are not reachable yet.
 
-use std::future::Future;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use chronik_admin::v1::RaftStatus;
+use chronik_admin::v1::RaftGroup;
 use clap::Subcommand;
-use tokio::time::sleep;
 
-use super::health;
 use crate::args::duration;
 use crate::change::operation;
-use crate::cluster::admin;
+use crate::cluster::{Part, Poller, Want, admin};
+use crate::diagnosis::{META, general, is_complete};
 use crate::exit::{Failure, Verdict};
-use crate::output::Report;
+use crate::output::{Cell, Column, Report, Rows, Table, Tone};
 use crate::session::Session;
-use crate::views;
+use crate::views::reading::report_unavailable;
+use crate::views::wait::until;
+use crate::views::{self, health};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Wait {
@@ -59,26 +59,20 @@ pub(crate) struct Within {
     within: Duration,
 }
 
-/// Interval between polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+#[derive(Clone, Copy)]
+enum Condition {
+    HasLeader,
+    IsCaughtUp,
+}
 
 pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Report, Failure> {
     match wait {
         Wait::Leader(args) => {
-            let has_leader = |status: &RaftStatus| {
-                let mut groups = status.groups.iter();
-                groups.all(|group| group.leader.is_some())
-            };
-            let poll = || poll(session, &args.group, has_leader);
-            until(args.within.within, poll).await
+            wait_for(session, &args.group, Condition::HasLeader, &args.within).await
         }
         Wait::CaughtUp(args) => {
             let group = args.group.as_deref().unwrap_or_default();
-            let is_caught_up = |status: &RaftStatus| {
-                let mut groups = status.groups.iter();
-                groups.all(|group| group.problems.is_empty())
-            };
-            until(args.within.within, || poll(session, group, is_caught_up)).await
+            wait_for(session, group, Condition::IsCaughtUp, &args.within).await
         }
         Wait::Healthy(args) => {
             let args = health::Args::waiting(args.within);
@@ -88,33 +82,117 @@ pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Report, Failur
     }
 }
 
-/// Polls until the condition holds. Retryable errors are retried.
-pub(super) async fn until<F>(within: Duration, poll: impl Fn() -> F) -> Result<Report, Failure>
-where
-    F: Future<Output = Result<Report, Failure>>,
-{
-    let deadline = Instant::now() + within;
-    loop {
-        let is_last = Instant::now() >= deadline;
-        match poll().await {
-            Ok(report) if report.verdict == Verdict::Yes || is_last => return Ok(report),
-            Err(failure) if is_last || !failure.error.retryable => return Err(failure),
-            _ => sleep(POLL_INTERVAL).await,
+/// Waits for one Raft group or partition, or for all if the name is empty.
+async fn wait_for(
+    session: &Session,
+    name: &str,
+    condition: Condition,
+    within: &Within,
+) -> Result<Report, Failure> {
+    let mut poller = Poller::new(session);
+    let poll = async || {
+        if poller.uses_admin().await? {
+            poll_raft_groups(session, name, condition).await
+        } else {
+            poll_partitions(&mut poller, name, condition).await
         }
-    }
+    };
+    Box::pin(until(session, within.within, poll)).await
 }
 
-/// Checks one Raft group, or all that have a problem.
-async fn poll(
+async fn poll_raft_groups(
     session: &Session,
-    group: &str,
-    is_satisfied: impl Fn(&RaftStatus) -> bool,
+    name: &str,
+    condition: Condition,
 ) -> Result<Report, Failure> {
-    let (_, status) = admin::raft_status(session, group, false).await?;
+    let (_, status) = admin::raft_status(session, name, false).await?;
     session.check_cluster(&status.cluster_id)?;
+
     let mut report = views::raft::render(&status);
-    if !is_satisfied(&status) {
+    if !status.groups.iter().all(|group| condition.holds_for(group)) {
         report.verdict = Verdict::No;
     }
     Ok(report)
+}
+
+async fn poll_partitions(
+    poller: &mut Poller<'_>,
+    name: &str,
+    condition: Condition,
+) -> Result<Report, Failure> {
+    let want = match name {
+        "" => Want::of(&[
+            Part::Topics,
+            Part::Nodes,
+            Part::Quorum,
+            Part::Reassignments,
+            Part::HiddenTopics,
+        ]),
+        META => Want::of(&[Part::Topics, Part::Nodes, Part::Quorum]),
+        _ => Want::of(&[Part::Topics, Part::Nodes, Part::Reassignments])
+            .topic(general::topic_of(name)?),
+    };
+    let cluster = poller.refresh(&want).await?;
+    let status = general::replication_status(cluster, name)?;
+
+    let mut report = Report::of("RaftStatus", &cluster.id, &status);
+    report.rows = Rows::Field("groups");
+    report_unavailable(&mut report, cluster);
+    let subject = if name.is_empty() {
+        "every partition"
+    } else {
+        name
+    };
+    let pending: Vec<&RaftGroup> = status
+        .groups
+        .iter()
+        .filter(|group| !condition.holds_for(group))
+        .collect();
+    if pending.is_empty() {
+        let tone = if is_complete(cluster) {
+            Tone::Good
+        } else {
+            Tone::Plain
+        };
+        report
+            .headlines
+            .push((tone, format!("{subject} {}", condition.describe())));
+        return Ok(report);
+    }
+
+    let mut table = Table::new(&[
+        Column::text("partition"),
+        Column::number("leader"),
+        Column::text("problems"),
+    ]);
+    for group in pending {
+        table.row(vec![
+            group.name.as_str().into(),
+            Cell::maybe(group.leader),
+            Cell::toned(Tone::Bad, group.problems.join(", ")),
+        ]);
+    }
+    report.headlines.push((
+        Tone::Bad,
+        format!("timed out waiting until {subject} {}", condition.describe()),
+    ));
+    report.tables.push(table);
+    report.verdict = Verdict::No;
+    Ok(report)
+}
+
+impl Condition {
+    fn holds_for(self, group: &RaftGroup) -> bool {
+        match self {
+            Condition::HasLeader => group.leader.is_some(),
+            Condition::IsCaughtUp => group.problems.is_empty(),
+        }
+    }
+
+    fn describe(self) -> &'static str {
+        match self {
+            Condition::HasLeader => "has a leader",
+            Condition::IsCaughtUp => "has all its replicas in sync",
+        }
+    }
 }

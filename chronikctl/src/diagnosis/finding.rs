@@ -5,6 +5,7 @@ use chronik_admin::{FindingCode, Severity};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::MAX_EXAMPLES;
 use crate::output::Tone;
 
 /// One problem of a cluster.
@@ -24,6 +25,11 @@ pub(crate) struct Finding {
     pub(crate) consequences: Vec<Consequence>,
     #[serde(skip)]
     pub(crate) subject: Subject,
+    /// How many nodes, topics or partitions are affected, and the first few of them, as `health` lists them.
+    #[serde(skip)]
+    count: u64,
+    #[serde(skip)]
+    examples: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -62,6 +68,8 @@ impl Finding {
             next: String::new(),
             consequences: Vec::new(),
             subject: Subject::Cluster,
+            count: 0,
+            examples: Vec::new(),
         }
     }
 
@@ -75,6 +83,23 @@ impl Finding {
 
     pub(crate) fn about(mut self, subject: Subject) -> Finding {
         self.subject = subject;
+        self
+    }
+
+    /// Whether the finding or one of its consequences has this code.
+    pub(super) fn mentions(&self, code: &str) -> bool {
+        self.code == code || self.consequences.iter().any(|symptom| symptom.code == code)
+    }
+
+    pub(super) fn affecting(
+        mut self,
+        items: impl ExactSizeIterator<Item = impl ToString>,
+    ) -> Finding {
+        self.count = items.len() as u64;
+        self.examples = items
+            .take(MAX_EXAMPLES)
+            .map(|item| item.to_string())
+            .collect();
         self
     }
 
@@ -110,6 +135,32 @@ impl From<&Reason> for Finding {
             finding.next(&reason.hint)
         } else {
             finding.advise(&reason.hint)
+        }
+    }
+}
+
+impl From<&Finding> for Reason {
+    fn from(finding: &Finding) -> Reason {
+        let hint = if finding.next.is_empty() {
+            &finding.advice
+        } else {
+            &finding.next
+        };
+        Reason {
+            code: finding.code.clone(),
+            count: finding.count,
+            message: finding.message.clone(),
+            hint: hint.clone(),
+            items: finding.examples.clone(),
+        }
+    }
+}
+
+impl From<Finding> for Consequence {
+    fn from(symptom: Finding) -> Consequence {
+        Consequence {
+            code: symptom.code,
+            message: symptom.message,
         }
     }
 }

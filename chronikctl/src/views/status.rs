@@ -2,15 +2,14 @@
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
-    ClockRequest, Clocks, ClusterView, ClusterViewRequest, NodeRow, NodeStatus, System,
-    SystemRequest,
+    ClockRequest, Clocks, ClusterView, ClusterViewRequest, NodeRow, System, SystemRequest,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::direct;
+use crate::cluster::admin::direct::probe_unreachable_nodes;
 use crate::exit::Failure;
-use crate::output::{Cell, Column, Report, Table, Tone, Warning, bytes, duration_ms, plural};
+use crate::output::{Cell, Column, Report, Table, Tone, bytes, duration_ms, plural};
 use crate::session::Session;
 
 #[derive(Debug, Default, clap::Args)]
@@ -85,7 +84,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         report.data = serde_json::to_value(status).expect("a status serializes to JSON");
     }
 
-    report.warnings = probe_unreachable_nodes(session, &client, &view).await;
+    report.warnings = probe_unreachable_nodes(session, client.address(), &view).await;
     Ok(report)
 }
 
@@ -156,67 +155,6 @@ pub(crate) fn nodes(rows: &[NodeRow]) -> Table {
         table.row(node(row));
     }
     table
-}
-
-/// Directly probes the nodes that the queried node cannot reach: if they respond, the network between them is
-/// partitioned, or they belong to another cluster.
-pub(crate) async fn probe_unreachable_nodes(
-    session: &Session,
-    queried: &Client,
-    view: &ClusterView,
-) -> Vec<Warning> {
-    let unreachable: Vec<&NodeRow> = view.nodes.iter().filter(|row| !row.reachable).collect();
-    let mut warnings: Vec<Warning> = unreachable
-        .iter()
-        .map(|row| Warning {
-            code: "NODE_UNREACHABLE".to_owned(),
-            message: format!(
-                "node {} is unreachable from node {}: {}",
-                row.node_id,
-                view.queried_node,
-                row.error.as_deref().unwrap_or_default()
-            ),
-        })
-        .collect();
-
-    if unreachable.is_empty() {
-        return warnings;
-    }
-
-    let addresses = session.settings.context.admin.iter();
-    let others = addresses.filter(|address| *address != queried.address());
-    for status in direct::query_statuses(session, others).await.into_values() {
-        if unreachable.iter().any(|row| row.node_id == status.node_id) {
-            warnings.push(explain_response(view, &status));
-        }
-    }
-
-    warnings
-}
-
-/// Says why a node responds to this machine although the queried node cannot reach it.
-fn explain_response(view: &ClusterView, status: &NodeStatus) -> Warning {
-    let node = status.node_id;
-    let queried = view.queried_node;
-    let theirs = &status.cluster_id;
-    let ours = &view.cluster_id;
-    let is_same_cluster = theirs == ours && status.history_id == view.history_id;
-    if theirs.is_empty() || ours.is_empty() || is_same_cluster {
-        Warning {
-            code: "NETWORK_PARTITION".to_owned(),
-            message: format!(
-                "node {node} is unreachable from node {queried} but reachable from this machine: check the network between them"
-            ),
-        }
-    } else {
-        Warning {
-            code: "OTHER_CLUSTER".to_owned(),
-            message: format!(
-                "node {node} responds, but it belongs to cluster {theirs} (history {}) and node {queried} to cluster {ours} (history {}): check the admin addresses and each node's `node.data_dir`, and delete no data",
-                status.history_id, view.history_id
-            ),
-        }
-    }
 }
 
 fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
@@ -300,11 +238,7 @@ fn reasons(view: &ClusterView) -> Vec<(Tone, String)> {
                 format!("! {}  {}{next}", reason.code, reason.message),
             )
         })
-        .chain(
-            view.health
-                .iter()
-                .flat_map(crate::commands::health::warning_lines),
-        )
+        .chain(view.health.iter().flat_map(super::health::warning_lines))
         .collect()
 }
 

@@ -78,6 +78,41 @@ fn explain_reports_a_consumer_group_without_members() {
 }
 
 #[test]
+fn the_kafka_port_is_enough_to_find_a_dead_node() {
+    let mut three = Three::with_topic("orders");
+    let expect = |three: &Three, line: &str, code: i32, text: &str| {
+        let mut command = three.command();
+        command.args(["-b", &three.cluster.bootstrap(), "--admin", "none"]);
+        command.args(line.split(' '));
+        let mut output = None;
+        let outcome = wait::until(line, CHANGE_BOUND, || {
+            let output = output.insert(command.output().unwrap());
+            let has_text = String::from_utf8_lossy(&output.stdout).contains(text);
+            (output.status.code() == Some(code) && has_text).then_some(())
+        });
+        assert!(outcome.is_ok(), "{line}: {output:?}");
+    };
+
+    expect(&three, "health", 0, "healthy: 3/3 nodes");
+    expect(&three, "check lag", 0, "every replica is in the ISR");
+    expect(&three, "check lag --warn 5", 3, "are times");
+    expect(&three, "check clock", 3, "UNKNOWN");
+    expect(&three, "node restart-check 1", 0, "is safe to stop");
+
+    three.cluster.node_mut(3).kill().unwrap();
+    expect(&three, "wait leader orders/0", 0, "has a leader");
+    expect(&three, "health", NO, "node 3 is down");
+    expect(&three, "doctor", NO, "causes UNDER_REPLICATED");
+    expect(&three, "explain partition orders/0", 0, "NODE_UNREACHABLE");
+    expect(&three, "check nodes", 2, "1 of 3 nodes");
+    expect(&three, "node restart-check 1", 11, "WOULD_LOSE_QUORUM");
+
+    three.cluster.node_mut(3).start().unwrap();
+    expect(&three, "wait caught-up", 0, "in sync");
+    three.finish();
+}
+
+#[test]
 fn shell_completion_offers_names_from_the_cluster() {
     let three = Three::with_topic("orders");
     let admin = three.admin(1);

@@ -1,6 +1,7 @@
 //! Single calls to the admin API that many commands need.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 use chronik_admin::client::{Client, Events};
 use chronik_admin::v1::{
@@ -9,6 +10,7 @@ use chronik_admin::v1::{
 };
 use chronik_admin::{AdminError, Code};
 
+use crate::cluster::access;
 use crate::exit::Failure;
 use crate::session::Session;
 
@@ -89,4 +91,28 @@ fn wanted_ms(status: &NodeStatus, request: EventsRequest) -> u64 {
         0 => request.within_ms,
         after_ms => status.now_ms.saturating_sub(after_ms),
     }
+}
+
+/// Returns a message for each node that runs on its previous TLS files, because it has refused those on its disk.
+pub(crate) async fn fetch_refused_files(
+    session: &Session,
+) -> Result<BTreeMap<u64, String>, Failure> {
+    let nodes = match access::status(session).await {
+        Ok((_, status)) => status.nodes,
+        // A version without this method has no TLS either.
+        Err(failure) if matches!(failure.error.code, Code::InvalidArgument | Code::NotFound) => {
+            Vec::new()
+        }
+        Err(failure) => return Err(failure),
+    };
+
+    let refused = nodes.into_iter().filter_map(|node| {
+        let id = node.node_id;
+        let error = node.ports.into_iter().find_map(|port| port.reload_error)?;
+        Some((
+            id,
+            format!("node {id} would not start again with its TLS files: {error}"),
+        ))
+    });
+    Ok(refused.collect())
 }

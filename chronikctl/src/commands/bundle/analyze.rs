@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use super::archive;
-use crate::commands::doctor::{self, Evidence};
+use crate::cluster::admin::evidence::Evidence;
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
+use crate::views::diagnosis;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -26,9 +27,9 @@ pub(super) fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     }
 
     let evidence = Evidence::read(&files);
-    Ok(doctor::render(
+    Ok(diagnosis::render(
         &session.settings,
         &path.to_string(),
-        &evidence,
+        &evidence.into_cluster(),
     ))
 }

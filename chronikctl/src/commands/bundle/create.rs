@@ -9,9 +9,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use super::collect::{self, EXCLUDED};
-use super::{Collected, archive};
+use super::archive;
 use crate::args::duration;
+use crate::cluster::admin::collect::{self, Collected, EXCLUDED};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes};
 use crate::session::Session;

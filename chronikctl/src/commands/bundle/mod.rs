@@ -2,7 +2,6 @@
 
 mod analyze;
 mod archive;
-mod collect;
 mod create;
 
 use clap::Subcommand;
@@ -11,7 +10,6 @@ use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use collect::{Collected, collect};
 pub(crate) use create::BundleSummary;
 
 #[derive(Debug, Subcommand)]

@@ -11,9 +11,10 @@ mod up;
 
 use clap::Subcommand;
 
-use crate::commands::{CommandOutput, health};
+use crate::commands::CommandOutput;
 use crate::exit::Failure;
 use crate::session::Session;
+use crate::views::health;
 use crate::views::status;
 
 pub(crate) use local::LocalCluster;

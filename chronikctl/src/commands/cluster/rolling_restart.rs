@@ -21,8 +21,8 @@ use crate::args::{Checks, Consent, duration};
 use crate::change::{self, Plan};
 use crate::clock;
 use crate::cluster::admin;
-use crate::commands::node::restart_check::{self, RELOAD_FAILED};
 use crate::diagnosis::raft::leader;
+use crate::diagnosis::restart::{self, RELOAD_FAILED};
 use crate::exit::Failure;
 use crate::output::{Progress, Report, Tone, note, plural};
 use crate::session::Session;
@@ -123,13 +123,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     plan.check("NODE_UNREACHABLE", is_allowed, message);
 
     let (_, groups) = admin::raft_status(session, "", true).await?;
-    let mut refused = restart_check::fetch_refused_files(session).await?;
+    let mut refused = admin::fetch_refused_files(session).await?;
     for row in &pending {
         if let Some(message) = refused.remove(&row.node_id) {
             plan.check(RELOAD_FAILED, false, message);
         }
         // Waiting resolves the other risks.
-        if let Some((check, message)) = restart_check::find_lasting_risk(row.node_id, &groups) {
+        if let Some((check, message)) = restart::raft::find_lasting_risk(row.node_id, &groups) {
             let message = format!("node {}: {message}", row.node_id);
             if !args.consent.force_unsafe {
                 let hint = if check == FindingCode::UnderMinIsr.name() {
@@ -200,9 +200,7 @@ async fn restart_all(
         wait_for(args, id, Code::Blocked, async || {
             // The files may have changed since the plan.
             if args.consent.checks != Checks::Warn
-                && let Some(message) = restart_check::fetch_refused_files(session)
-                    .await?
-                    .remove(&id)
+                && let Some(message) = admin::fetch_refused_files(session).await?.remove(&id)
             {
                 return Ok(Some(format!(
                     "not safe to stop: {RELOAD_FAILED}: {message}"
@@ -210,9 +208,9 @@ async fn restart_all(
             }
             let (_, view) = admin::view(session).await?;
             let (_, mut groups) = admin::raft_status(session, "", true).await?;
-            restart_check::discount_stalled_nodes(id, &view, &mut groups);
-            let risk = restart_check::find_passing_risk(id, &groups);
-            let lasting = restart_check::find_lasting_risk(id, &groups);
+            restart::raft::discount_stalled_nodes(id, &view, &mut groups);
+            let risk = restart::raft::find_passing_risk(id, &groups);
+            let lasting = restart::raft::find_lasting_risk(id, &groups);
             let risk = if args.consent.force_unsafe {
                 risk
             } else {

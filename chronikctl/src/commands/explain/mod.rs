@@ -6,20 +6,17 @@ mod node;
 mod operation;
 mod partition;
 
-use chronik_admin::FindingCode;
-use chronik_admin::v1::{ClusterView, Reason};
 use clap::Subcommand;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::cluster::Cluster;
 use crate::config::Settings;
-use crate::diagnosis::Finding;
+use crate::diagnosis::{Finding, is_complete};
 use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
 use crate::session::Session;
-
-pub(crate) use node::{DISK_FULL_PERCENT, HALF_FAILED, Subject, node_causes, unreachable_cause};
-pub(crate) use partition::{remedy_for_lost_data, remedy_for_lost_majority};
+use crate::views::reading::report_unavailable;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Explain {
@@ -56,10 +53,14 @@ pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Report, 
     }
 }
 
-/// Returns the reason with this code for which the cluster is unhealthy.
-pub(crate) fn find_reason(view: &ClusterView, code: FindingCode) -> Option<&Reason> {
-    let mut reasons = view.health.iter().flat_map(|health| &health.reasons);
-    reasons.find(|reason| reason.code == code.name())
+/// Renders an explanation together with what the cluster did not tell.
+fn render_with_gaps(settings: &Settings, cluster: &Cluster, explanation: Explanation) -> Report {
+    let mut report = render(settings, &cluster.id, explanation);
+    if !is_complete(cluster) {
+        report.headlines[0].0 = Tone::Strong;
+    }
+    report_unavailable(&mut report, cluster);
+    report
 }
 
 fn render(settings: &Settings, cluster_id: &str, mut explanation: Explanation) -> Report {

@@ -5,7 +5,7 @@ mod describe;
 mod drain;
 mod list;
 mod log_level;
-pub(crate) mod restart_check;
+mod restart_check;
 
 use clap::Subcommand;
 
@@ -14,7 +14,6 @@ use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use list::NodeList;
-pub(crate) use restart_check::RestartCheck;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
@@ -42,7 +41,7 @@ pub(crate) enum Node {
         after_help = "Examples:\n  chronikctl node undrain 4 --yes"
     )]
     Undrain(drain::Args),
-    /// Checks whether a node is safe to stop; exits 11 if a partition would become unavailable, or the node has refused its TLS files
+    /// Checks whether a node is safe to stop; exits 11 if a partition would become unavailable, if the node has refused its TLS files, or if a check cannot be made
     #[command(
         after_help = "Examples:\n  chronikctl node restart-check 3\n  chronikctl node restart-check 3 && ssh node3 systemctl restart chronik"
     )]

@@ -1,17 +1,11 @@
 //! `chronikctl node restart-check`: checks whether a node can be stopped now without loss of availability.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use chronik_admin::v1::{ClusterView, RaftGroup, RaftStatus};
-use chronik_admin::{Code, FindingCode};
-use schemars::JsonSchema;
-use serde::Serialize;
-
-use crate::cluster::{access, admin};
-use crate::diagnosis::raft::leader;
+use crate::cluster::{Cluster, Poller, Want, admin};
+use crate::diagnosis::restart::{self, RELOAD_FAILED, Reason, RestartCheck};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, plural};
 use crate::session::Session;
+use crate::views::reading::report_unavailable;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -19,40 +13,19 @@ pub(crate) struct Args {
     node: u64,
 }
 
-/// Whether a node can be stopped safely, and the reasons if not.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct RestartCheck {
-    node_id: u64,
-    safe: bool,
-    /// Number of Raft groups that the node leads; their leadership is transferred first.
-    leader_count: u64,
-    reasons: Vec<Reason>,
-}
-
-#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
-struct Reason {
-    /// WOULD_LOSE_QUORUM, UNDER_MIN_ISR, LAST_REPLICA, LEADERLESS or RELOAD_FAILED.
-    check: &'static str,
-    count: u64,
-    /// Description of the first case.
-    message: String,
-    /// The first few affected Raft groups.
-    groups: Vec<String>,
-    /// Suggested next command.
-    next: String,
-}
-
-const MAX_EXAMPLES: usize = 5;
-pub(crate) const RELOAD_FAILED: &str = "RELOAD_FAILED";
-
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (_, view) = admin::view(session).await?;
-    admin::find_node(&view, args.node)?;
-    let (_, mut groups) = admin::raft_status(session, "", true).await?;
-    discount_stalled_nodes(args.node, &view, &mut groups);
-    let mut checked = check(args.node, &view, &groups);
-    if let Some(message) = fetch_refused_files(session).await?.remove(&args.node) {
-        checked.safe = false;
+    let mut poller = Poller::new(session);
+    let want = Want::of(restart::parts(poller.uses_admin().await?));
+    let cluster = poller.refresh(&want).await?;
+    cluster.require_member(args.node)?;
+
+    let mut checked = restart::check(cluster, args.node);
+    if cluster.admin.is_some()
+        && let Some(message) = admin::fetch_refused_files(session)
+            .await?
+            .remove(&args.node)
+    {
+        checked.safe = Some(false);
         checked.reasons.push(Reason {
             check: RELOAD_FAILED,
             count: 0,
@@ -62,211 +35,35 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         });
     }
 
-    Ok(render(&view.cluster_id, &checked))
+    Ok(render(cluster, &checked))
 }
 
-/// Marks the replicas on other nodes with a stalled disk or a frozen thread as unreachable, so that no check counts
-/// them. Such a node may respond, and stays in sync in an idle Raft group, but it cannot acknowledge a write.
-pub(crate) fn discount_stalled_nodes(node: u64, view: &ClusterView, groups: &mut RaftStatus) {
-    let causes = [FindingCode::DiskStalled, FindingCode::ThreadFrozen];
-    let mut stalled = BTreeSet::new();
-    for status in view.nodes.iter().filter_map(|row| row.status.as_ref()) {
-        if status.disk_stalled {
-            stalled.insert(status.node_id);
-        }
-        for peer in &status.peers {
-            let cause = peer.cause.as_deref();
-            if causes.iter().any(|code| cause == Some(code.name())) {
-                stalled.insert(peer.node_id);
-            }
-        }
-    }
-
-    for replica in groups.groups.iter_mut().flat_map(|group| &mut group.views) {
-        if replica.node_id != node && stalled.contains(&replica.node_id) {
-            replica.reachable = false;
-        }
-    }
-}
-
-/// Returns a message for each node that runs on its previous TLS files, because it has refused those on its disk.
-pub(crate) async fn fetch_refused_files(
-    session: &Session,
-) -> Result<BTreeMap<u64, String>, Failure> {
-    let nodes = match access::status(session).await {
-        Ok((_, status)) => status.nodes,
-        // A version without this method has no TLS either.
-        Err(failure) if matches!(failure.error.code, Code::InvalidArgument | Code::NotFound) => {
-            Vec::new()
-        }
-        Err(failure) => return Err(failure),
-    };
-
-    let refused = nodes.into_iter().filter_map(|node| {
-        let id = node.node_id;
-        let error = node.ports.into_iter().find_map(|port| port.reload_error)?;
-        Some((
-            id,
-            format!("node {id} would not start again with its TLS files: {error}"),
-        ))
-    });
-    Ok(refused.collect())
-}
-
-/// Returns the name and message of a failed check that waiting cannot resolve.
-pub(crate) fn find_lasting_risk(node: u64, groups: &RaftStatus) -> Option<(&'static str, String)> {
-    let mut groups = groups
-        .groups
-        .iter()
-        .filter(|group| needs_every_voter(group));
-    groups.find_map(|group| find_risk(node, group))
-}
-
-/// Returns the name and message of a failed check that may pass later.
-pub(crate) fn find_passing_risk(node: u64, groups: &RaftStatus) -> Option<(&'static str, String)> {
-    let mut groups = groups
-        .groups
-        .iter()
-        .filter(|group| !needs_every_voter(group));
-    groups.find_map(|group| find_risk(node, group))
-}
-
-fn needs_every_voter(group: &RaftGroup) -> bool {
-    leader(group).is_some_and(|leader| {
-        // A minimum above the number of voters means that replicas are still being added.
-        leader.voters.len() < 3 || leader.voters.len() == min_insync_replicas(group)
-    })
-}
-
-fn min_insync_replicas(group: &RaftGroup) -> usize {
-    group.min_insync_replicas.unwrap_or(1) as usize
-}
-
-fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
-    let mut found: BTreeMap<&'static str, Vec<(String, String)>> = BTreeMap::new();
-    for group in &groups.groups {
-        if let Some((check, message)) = find_risk(node, group) {
-            let reasons = found.entry(check).or_default();
-            reasons.push((group.name.clone(), message));
-        }
-    }
-
-    let reasons = found.into_iter().map(|(check, found)| {
-        let examples = found.iter().take(MAX_EXAMPLES);
-        Reason {
-            check,
-            count: found.len() as u64,
-            message: found[0].1.clone(),
-            groups: examples.map(|(group, _)| group.clone()).collect(),
-            next: match check {
-                "LAST_REPLICA" => format!("chronikctl node drain {node} --dry-run"),
-                _ => format!("chronikctl explain partition {}", found[0].0),
-            },
-        }
-    });
-    let reasons: Vec<Reason> = reasons.collect();
-    let mut statuses = view.nodes.iter().filter_map(|row| row.status.as_ref());
-    let own = statuses.find(|status| status.node_id == node);
-
-    RestartCheck {
-        node_id: node,
-        safe: reasons.is_empty(),
-        leader_count: own.map_or(0, |status| status.leaders),
-        reasons,
-    }
-}
-
-/// Returns the reason, if any, why stopping the node is unsafe for one Raft group.
-fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
-    let name = &group.name;
-    let Some(leader) = leader(group) else {
-        let mut voters = group.views.iter().flat_map(|view| &view.voters);
-        let takes_part = voters.any(|voter| *voter == node);
-        let message = format!("{name} has no leader, and may need this node to elect one");
-        return if takes_part {
-            Some(("LEADERLESS", message))
-        } else {
-            None
-        };
-    };
-    if let Some(message) = find_risk_to_reassignment(node, group) {
-        return Some(("WOULD_LOSE_QUORUM", message));
-    }
-    if !leader.voters.contains(&node) {
-        return None;
-    }
-    if leader.voters.len() == 1 {
-        return Some((
-            "LAST_REPLICA",
-            format!("{name} has its only replica on this node"),
-        ));
-    }
-
-    let is_in_sync = |voter: &u64| {
-        let mut views = group.views.iter();
-        let responses = views.any(|view| view.node_id == *voter && view.reachable);
-        let mut peers = leader.progress.iter();
-        let in_sync = peers.any(|peer| peer.node_id == *voter && peer.in_sync);
-        responses && in_sync
-    };
-
-    let others = leader.voters.iter().filter(|voter| **voter != node);
-    let alive = others.filter(|voter| is_in_sync(voter)).count();
-    let needed = leader.voters.len() / 2 + 1;
-    if alive < needed {
-        let message =
-            format!("{name} would have {alive} of the {needed} in-sync voters that a quorum needs");
-        return Some(("WOULD_LOSE_QUORUM", message));
-    }
-
-    let minimum = min_insync_replicas(group);
-    if alive < minimum {
-        let message = format!(
-            "{name} would have {alive} in-sync replicas and reject writes with acks=all, because its min.insync.replicas is {minimum}"
-        );
-        return Some((FindingCode::UnderMinIsr.name(), message));
-    }
-    None
-}
-
-/// A reassignment may switch to its target voters between this check and the stop, so they need a quorum too.
-fn find_risk_to_reassignment(node: u64, group: &RaftGroup) -> Option<String> {
-    let targets = &group.target_voters;
-    if !targets.contains(&node) {
-        return None;
-    }
-
-    let others = group.views.iter().filter(|view| view.node_id != node);
-    let alive = others
-        .filter(|view| view.reachable && targets.contains(&view.node_id))
-        .count();
-    let needed = targets.len() / 2 + 1;
-    if alive >= needed {
-        return None;
-    }
-    Some(format!(
-        "{} is being reassigned, and would have {alive} of the {needed} new voters that a quorum needs",
-        group.name
-    ))
-}
-
-fn render(cluster_id: &str, checked: &RestartCheck) -> Report {
+fn render(cluster: &Cluster, checked: &RestartCheck) -> Report {
     let node = checked.node_id;
-    let (tone, line) = if checked.safe {
-        let leader_count = plural(checked.leader_count, "Raft group");
-        (
+    let has_admin = cluster.admin.is_some();
+    let led = plural(
+        checked.leader_count,
+        if has_admin { "Raft group" } else { "partition" },
+    );
+    let headline = match checked.safe {
+        Some(true) => (
             Tone::Good,
-            format!(
-                "node {node} is safe to stop; leadership of {leader_count} will move to other nodes"
-            ),
-        )
-    } else {
-        (Tone::Bad, format!("node {node} is NOT safe to stop"))
+            format!("node {node} is safe to stop; leadership of {led} will move to other nodes"),
+        ),
+        Some(false) => (Tone::Bad, format!("node {node} is NOT safe to stop")),
+        None => (
+            Tone::Warn,
+            format!("it is unknown whether node {node} is safe to stop"),
+        ),
     };
 
     let columns = [
         Column::text("check"),
-        Column::number("raft groups"),
+        Column::number(if has_admin {
+            "raft groups"
+        } else {
+            "partitions"
+        }),
         Column::text("message"),
         Column::text("examples"),
         Column::text("next").wide(),
@@ -282,99 +79,12 @@ fn render(cluster_id: &str, checked: &RestartCheck) -> Report {
         ]);
     }
 
-    let mut report = Report::of("RestartCheck", cluster_id, checked);
-    report.headlines.push((tone, line));
-    if !checked.safe {
+    let mut report = Report::of("RestartCheck", &cluster.id, checked);
+    report.headlines.push(headline);
+    report_unavailable(&mut report, cluster);
+    if checked.safe != Some(true) {
         report.verdict = Verdict::Blocked;
         report.tables.push(table);
     }
     report
-}
-
-#[cfg(test)]
-mod tests {
-    use chronik_admin::v1::{Progress, RaftView};
-
-    use super::*;
-
-    fn group(name: &str, in_sync: &[(u64, bool)]) -> RaftGroup {
-        let voters: Vec<u64> = in_sync.iter().map(|(node, _)| *node).collect();
-        let progress = in_sync.iter().map(|(node, in_sync)| Progress {
-            node_id: *node,
-            in_sync: *in_sync,
-            ..Progress::default()
-        });
-        let mut views: Vec<RaftView> = voters
-            .iter()
-            .map(|node| RaftView {
-                node_id: *node,
-                reachable: true,
-                role: "follower".to_owned(),
-                ..RaftView::default()
-            })
-            .collect();
-        views[0].role = "leader".to_owned();
-        views[0].progress = progress.collect();
-        views[0].voters = voters;
-
-        RaftGroup {
-            name: name.to_owned(),
-            views,
-            ..RaftGroup::default()
-        }
-    }
-
-    #[test]
-    fn a_node_is_not_safe_to_stop_if_writes_need_it() {
-        let mut five = group(
-            "orders/0",
-            &[(1, true), (2, true), (3, true), (4, true), (5, false)],
-        );
-        five.min_insync_replicas = Some(3);
-        assert_eq!(find_risk(2, &five), None);
-        five.min_insync_replicas = Some(4);
-        assert_eq!(find_risk(2, &five).unwrap().0, "UNDER_MIN_ISR");
-        assert_eq!(find_risk(5, &five), None);
-
-        // Waiting helps only if the minimum leaves a replica to spare.
-        assert!(!needs_every_voter(&five));
-        five.min_insync_replicas = Some(5);
-        assert!(needs_every_voter(&five));
-    }
-
-    #[test]
-    fn a_node_is_not_safe_to_stop_if_it_is_about_to_become_a_needed_voter() {
-        let mut moving = group("orders/0", &[(1, true), (2, true), (3, false)]);
-        moving.views[2].reachable = false;
-        moving.target_voters = vec![1, 3, 4];
-        assert_eq!(find_risk(4, &moving).unwrap().0, "WOULD_LOSE_QUORUM");
-
-        moving.target_voters = vec![1, 2, 4];
-        assert_eq!(find_risk(4, &moving), None);
-    }
-
-    #[test]
-    fn a_node_is_safe_to_stop_while_the_others_form_a_quorum() {
-        let healthy = group("orders/0", &[(1, true), (2, true), (3, true)]);
-        assert_eq!(find_risk(2, &healthy), None);
-        assert_eq!(find_risk(4, &healthy), None);
-        let degraded = group("orders/1", &[(1, true), (2, true), (3, false)]);
-        assert_eq!(find_risk(3, &degraded), None);
-        assert_eq!(find_risk(2, &degraded).unwrap().0, "WOULD_LOSE_QUORUM");
-
-        let alone = group("orders/2", &[(2, true)]);
-        assert_eq!(find_risk(2, &alone).unwrap().0, "LAST_REPLICA");
-        let mut leaderless = group("orders/3", &[(1, true), (2, true)]);
-        leaderless.views[0].role = "candidate".to_owned();
-        assert_eq!(find_risk(2, &leaderless).unwrap().0, "LEADERLESS");
-
-        let status = RaftStatus {
-            groups: vec![healthy, degraded, alone],
-            ..RaftStatus::default()
-        };
-        let checked = check(2, &ClusterView::default(), &status);
-        assert!(!checked.safe);
-        let found: Vec<&str> = checked.reasons.iter().map(|reason| reason.check).collect();
-        assert_eq!(found, ["LAST_REPLICA", "WOULD_LOSE_QUORUM"]);
-    }
 }

@@ -8,6 +8,8 @@ use super::referee::partitions_of;
 /// The exit code of a negative answer.
 const NO: i32 = 10;
 
+const BLOCKED: i32 = 11;
+
 pub(super) fn run(console: &mut Console<'_>) {
     check_health(console);
     check_topics(console);
@@ -29,13 +31,12 @@ fn check_health(console: &mut Console<'_>) {
     console.expect(&format!("wait caught-up --within {within}"), &[verdict]);
     console.succeed("wait leader orders/0 --within 90s");
 
-    for line in [
-        "health",
-        "cluster health",
-        "explain node 3",
-        "explain partition orders/0",
-    ] {
+    for line in ["health", "cluster health"] {
         console.expect(line, &[verdict]);
+    }
+    for line in ["explain node 3", "explain partition orders/0"] {
+        let ended = console.succeed(line);
+        console.check(ended.stdout.contains("NODE_UNREACHABLE") == is_down, &ended);
     }
     for line in [
         "status",
@@ -55,7 +56,7 @@ fn check_health(console: &mut Console<'_>) {
 
     // Without the right to read `min.insync.replicas`, a restart is not known to be safe.
     let is_safe = console.situation == Situation::Healthy;
-    console.expect("node restart-check 1", &[if is_safe { 0 } else { NO }]);
+    console.expect("node restart-check 1", &[if is_safe { 0 } else { BLOCKED }]);
 
     let has_quorum = console.broker != Broker::OldestKafka;
     console.expect("raft status meta", &[if has_quorum { 0 } else { 2 }]);

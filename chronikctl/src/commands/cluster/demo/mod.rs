@@ -11,19 +11,15 @@ use chronik_admin::Code;
 use chronik_context::ContextFile;
 use chronik_local::Launch;
 use futures_util::future::join_all;
-use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::CreateTopicsRequest;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use self::clients::Target;
-use self::shop::{RETENTION, STREAMS, SUBSCRIBERS, Stream};
+use self::shop::{RETENTION, STREAMS, SUBSCRIBERS};
 use super::local::LocalCluster;
+use crate::change::topics::{self, NewTopic};
 use crate::cluster::kafka::lookup::Offsets;
-use crate::commands::topic::CREATE_TOPICS;
 use crate::exit::{Failure, Verdict};
-use crate::kafka::{outcome, text, topic_name};
 use crate::output::note;
 use crate::records::Member;
 use crate::session::Session;
@@ -100,28 +96,21 @@ pub(super) fn describe(cluster: &LocalCluster, pid: u32) -> String {
 
 /// Topics that exist are left as they are.
 async fn create_topics(target: &Target, replicas: i16) -> Result<(), Failure> {
-    let config = |(name, value): (&str, &str)| {
-        CreatableTopicConfig::default()
-            .with_name(text(name))
-            .with_value(Some(text(value)))
-    };
-    let topic = |stream: &Stream| {
-        CreatableTopic::default()
-            .with_name(topic_name(stream.topic))
-            .with_num_partitions(stream.partitions)
-            .with_replication_factor(replicas)
-            .with_configs(RETENTION.map(config).into())
-    };
+    let wanted = STREAMS.map(|stream| NewTopic {
+        name: stream.topic.to_owned(),
+        partitions: Some(stream.partitions),
+        replicas: Some(replicas),
+        configs: RETENTION
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into(),
+    });
 
     let mut kafka = target.connect().await?;
-    let request = CreateTopicsRequest::default()
-        .with_topics(STREAMS.map(topic).into())
-        .with_timeout_ms(kafka.timeout_ms());
-    let response = kafka.call_controller(CREATE_TOPICS, &request).await?;
-    for topic in response.topics {
-        if topic.error_code != ResponseError::TopicAlreadyExists.code() {
-            let message = topic.error_message.as_ref();
-            outcome(topic.error_code, "topic", &topic.name, message)?;
+    for created in topics::create(&mut kafka, &wanted, false).await? {
+        if let Err(failure) = created.outcome
+            && failure.error.code != Code::AlreadyExists
+        {
+            return Err(failure);
         }
     }
 

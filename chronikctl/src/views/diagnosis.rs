@@ -1,36 +1,17 @@
-//! `chronikctl doctor`: a numbered list of causes, each with its evidence, its consequences and the next command to run.
-//!
-//! It collects the contents of a support bundle and examines only those, so that analyzing a bundle gives the same
-//! findings.
+//! The numbered list of findings that `doctor` and `bundle analyze` print.
 
-mod evidence;
-mod examine;
-mod outage;
-mod security;
-
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use chronik_admin::{FindingCode, Severity};
+use chronik_admin::Severity;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::args::duration;
-use crate::commands::bundle;
+use super::reading::report_unavailable;
+use crate::clock;
+use crate::cluster::admin::evidence::{Evidence, Gap};
+use crate::cluster::{Cluster, History, Why};
 use crate::config::Settings;
-use crate::diagnosis::{Consequence, Finding};
-use crate::exit::{Failure, Verdict};
+use crate::diagnosis::{Consequence, Finding, diagnose, is_complete};
+use crate::exit::Verdict;
 use crate::output::{Report, Rows, Tone, plural};
-use crate::session::Session;
-
-pub(crate) use evidence::Evidence;
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    /// How far back to examine events and logged warnings; defaults to one day
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    since: Option<Duration>,
-}
 
 /// The result of the diagnosis.
 #[derive(Serialize, JsonSchema)]
@@ -53,40 +34,13 @@ struct NumberedFinding {
     problem: Finding,
 }
 
-#[derive(Clone, Debug, Serialize, JsonSchema)]
-pub(crate) struct Gap {
-    file: String,
-    reason: String,
-}
-
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let collected = bundle::collect(session, args.since).await?;
-    let mut files = BTreeMap::new();
-    let mut gaps = Vec::new();
-    for (name, content) in collected.files {
-        match content {
-            Ok(content) => _ = files.insert(name, content),
-            Err(reason) => gaps.push(Gap { file: name, reason }),
-        }
-    }
-
-    let mut evidence = Evidence::read(&files);
-    evidence.taken_at = collected.taken_at;
-    evidence.gaps.extend(gaps);
-    let mut report = render(&session.settings, "live", &evidence);
-    report.warnings = collected.warnings;
-
-    // The findings include the unreachable nodes.
-    report
-        .warnings
-        .retain(|warning| warning.code != FindingCode::NodeUnreachable.name());
-    Ok(report)
-}
-
-/// Builds the diagnosis from the collected evidence.
-pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> Report {
-    let mut problems = examine::examine(evidence);
-    problems.sort_by_key(|problem| problem.severity());
+/// Diagnoses a cluster as it was at one moment.
+pub(crate) fn render(settings: &Settings, source: &str, cluster: &Cluster) -> Report {
+    let evidence = cluster
+        .admin
+        .as_ref()
+        .and_then(|admin| admin.evidence.as_deref());
+    let problems = diagnose(cluster, &History::default());
     let numbered = problems.into_iter().zip(1..);
     let findings = numbered.map(|(mut problem, number)| {
         problem.next = settings.with_cluster_flags(&problem.next);
@@ -99,21 +53,25 @@ pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> 
 
     let diagnosis = Diagnosis {
         source: source.to_owned(),
-        taken_at: evidence.taken_at.clone(),
+        taken_at: evidence.map_or_else(clock::now, |evidence| evidence.taken_at.clone()),
         findings: findings.collect(),
-        gaps: evidence.gaps.clone(),
+        gaps: evidence
+            .map(|evidence| evidence.gaps.clone())
+            .unwrap_or_default(),
     };
-    let mut report = Report::of("Diagnosis", &evidence.cluster_id(), &diagnosis);
+    let mut report = Report::of("Diagnosis", &cluster.id, &diagnosis);
     report.rows = Rows::Field("findings");
 
     let counts = diagnosis.findings.iter();
     let serious = counts.filter(|finding| finding.severity < Severity::Note);
     let (tone, verdict) = match serious.count() {
-        0 => (Tone::Good, Verdict::Yes),
+        0 if is_complete(cluster) => (Tone::Good, Verdict::Yes),
+        0 => (Tone::Plain, Verdict::Yes),
         _ => (Tone::Bad, Verdict::No),
     };
     let found = match diagnosis.findings.len() as u64 {
-        0 => "no problems found".to_owned(),
+        0 if is_complete(cluster) => "no problems found".to_owned(),
+        0 => "no problems found in what could be checked".to_owned(),
         count => plural(count, "finding"),
     };
     let headline = format!("{found} ({source}, {})", diagnosis.taken_at);
@@ -122,6 +80,25 @@ pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> 
         report.footers.extend(lines(finding));
     }
 
+    if let Some(evidence) = evidence {
+        report_gaps(&mut report, evidence);
+    }
+    report_unavailable(&mut report, cluster);
+    for gap in cluster
+        .unavailable
+        .iter()
+        .filter(|gap| gap.why == Why::NotOffered)
+    {
+        report
+            .footers
+            .push((Tone::Dim, format!("not checked: {}", gap.message)));
+    }
+
+    report.verdict = verdict;
+    report
+}
+
+fn report_gaps(report: &mut Report, evidence: &Evidence) {
     // The finding about an unreachable node implies that its files are missing.
     let unreachable = evidence
         .view
@@ -132,13 +109,10 @@ pub(crate) fn render(settings: &Settings, source: &str, evidence: &Evidence) -> 
         .map(|row| format!("node-{}/", row.node_id))
         .collect();
     let is_implied = |gap: &Gap| folders.iter().any(|folder| gap.file.starts_with(folder));
-    for gap in diagnosis.gaps.iter().filter(|gap| !is_implied(gap)) {
+    for gap in evidence.gaps.iter().filter(|gap| !is_implied(gap)) {
         let line = format!("not checked: {} ({})", gap.file, gap.reason);
         report.footers.push((Tone::Dim, line));
     }
-
-    report.verdict = verdict;
-    report
 }
 
 fn lines(finding: &NumberedFinding) -> Vec<(Tone, String)> {

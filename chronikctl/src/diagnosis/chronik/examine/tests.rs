@@ -10,10 +10,10 @@ use clap::Parser;
 
 use super::*;
 use crate::cli::Cli;
-use crate::commands::doctor::render;
 use crate::config::{Environment, Settings};
 use crate::exit::Verdict;
 use crate::output::Report;
+use crate::views::diagnosis::render;
 
 const ADMIN: &str = "[::1]:9292,b:9292";
 
@@ -21,7 +21,7 @@ const ADMIN: &str = "[::1]:9292,b:9292";
 fn report(evidence: &Evidence) -> Report {
     let cli = Cli::try_parse_from(["chronikctl", "--admin", ADMIN, "doctor"]).unwrap();
     let settings = Settings::new(&cli.global, &Environment::default()).unwrap();
-    render(&settings, "live", evidence)
+    render(&settings, "live", &evidence.clone().into_cluster())
 }
 
 /// Asserts that every finding has a remedy, and that its command passes a shell and the parser as printed.
@@ -440,7 +440,7 @@ fn every_suggested_command_parses_as_printed() {
 
     let found = BTreeSet::from_iter(codes(&evidence));
     let expected = "DAMAGED DISK_FULL DISK_USAGE_HIGH DRAINED LAGGING LEADERLESS LOG_WARNINGS MAJORITY_LOST \
-                    MEMORY_LOW NODE_NOT_READY NO_ACTIVE_MEMBERS NO_CLUSTER OFFSET_OUT_OF_RANGE PEER_UNREACHABLE \
+                    MEMORY_LOW NODE_NOT_READY NO_CLUSTER PEER_UNREACHABLE \
                     REASSIGNING REASSIGNMENT_STALLED TWO_LEADERS TWO_REPLICAS";
     assert_eq!(found, expected.split(' ').map(str::to_owned).collect());
     assert_commands_parse(&evidence);

@@ -9,17 +9,16 @@ use std::time::Duration;
 use chronik_admin::Code;
 use chronik_admin::FindingCode;
 use chronik_admin::client::Timeouts;
-use chronik_admin::v1::ClusterView;
+use chronik_admin::v1::{ClusterView, Reason};
 use chronik_context::Interaction;
 use futures_util::future::join_all;
 use kafka_protocol::messages::MetadataResponse;
 use tokio::time::timeout;
 
 use crate::cluster::admin;
-use crate::commands::{CommandOutput, explain};
-use crate::exit::{Failure, Verdict};
+use crate::exit::Failure;
 use crate::kafka::Kafka;
-use crate::output::{Warning, nodes_are, note};
+use crate::output::nodes_are;
 use crate::session::Session;
 
 /// The beginning of the message, here and in the health that a node reports.
@@ -30,35 +29,6 @@ const BROKER_TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(1),
     call: Duration::from_secs(1),
 };
-
-/// Replaces a failure that a lost quorum explains, and adds a warning to a partial or negative result.
-pub(crate) async fn explain_outcome(
-    session: &Session,
-    outcome: Result<CommandOutput, Failure>,
-) -> Result<CommandOutput, Failure> {
-    let mut output = match outcome {
-        Ok(output) => output,
-        Err(failure) => return Err(explain_failure(session, failure).await),
-    };
-    let verdict = match &output {
-        CommandOutput::Report(report) => report.verdict,
-        CommandOutput::Printed(verdict) => *verdict,
-    };
-    if matches!(verdict, Verdict::SomeFailed | Verdict::No)
-        && let Some(lost) = probe(session).await
-    {
-        let message = format!("{}; see {}", lost.error.message, lost.error.hint);
-        match &mut output {
-            CommandOutput::Report(report) => report.warnings.push(Warning {
-                code: "NO_QUORUM".to_owned(),
-                message,
-            }),
-            CommandOutput::Printed(_) => note(&format!("warning: {message}")),
-        }
-    }
-
-    Ok(output)
-}
 
 /// Returns the failure unchanged unless the cluster is unavailable for lack of a quorum.
 pub(crate) async fn explain_failure(session: &Session, failure: Failure) -> Failure {
@@ -81,11 +51,18 @@ pub(crate) fn reported_loss(view: &ClusterView) -> Option<&str> {
     if !view.health.as_ref()?.quorum_lost {
         return None;
     }
-    let reason = explain::find_reason(view, FindingCode::NodeUnreachable)?;
+    let reason = find_reason(view, FindingCode::NodeUnreachable)?;
     Some(&reason.message)
 }
 
-async fn probe(session: &Session) -> Option<Failure> {
+/// Returns the reason with this code for which the cluster is unhealthy.
+pub(crate) fn find_reason(view: &ClusterView, code: FindingCode) -> Option<&Reason> {
+    let mut reasons = view.health.iter().flat_map(|health| &health.reasons);
+    reasons.find(|reason| reason.code == code.name())
+}
+
+/// Returns the failure to report if a Chronik cluster has lost its quorum.
+pub(crate) async fn probe(session: &Session) -> Option<Failure> {
     let settings = &session.settings;
     // A command that has needed no password so far must not prompt for one now.
     settings
@@ -118,6 +95,10 @@ async fn probe_brokers(session: &Session) -> Option<String> {
         .await
         .ok()?;
     session.check_cluster(&kafka.cluster_id).ok()?;
+    // Kafka's controllers need not be brokers, so silent brokers say nothing about their quorum.
+    if !kafka.is_chronik() {
+        return None;
+    }
 
     let metadata = kafka.metadata(None).await.ok()?;
     let probes = metadata.brokers.iter().map(|broker| async move {

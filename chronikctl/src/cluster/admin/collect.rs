@@ -10,13 +10,12 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::direct;
 use crate::clock;
 use crate::cluster::admin;
-use crate::direct;
 use crate::exit::Failure;
 use crate::output::{Steps, Warning};
 use crate::session::Session;
-use crate::views::status;
 
 /// The data collected from a cluster at one time.
 pub(crate) struct Collected {
@@ -28,7 +27,7 @@ pub(crate) struct Collected {
 }
 
 /// What a bundle never contains.
-pub(super) const EXCLUDED: [&str; 5] = [
+pub(crate) const EXCLUDED: [&str; 5] = [
     "records",
     "passwords, tokens and keys",
     "metadata and assignments of consumer groups",
@@ -61,6 +60,7 @@ fn cluster_routes(since_ms: u64, is_large: bool) -> Vec<(&'static str, String)> 
         ("raft-status.json", status),
         ("topics.json", "/v1/topics?internal=true"),
         ("groups-lag.json", "/v1/groups/lag"),
+        ("transactions.json", "/v1/transactions"),
         ("operations.json", "/v1/placement/operations"),
         ("clocks.json", "/v1/node/clock"),
         ("config-diff.json", "/v1/configs/diff?all=true"),
@@ -132,7 +132,7 @@ pub(crate) async fn collect(
             .await;
         files.push((DIRECT_STATUSES.to_owned(), statuses));
 
-        let probe = status::probe_unreachable_nodes(session, &client, &view);
+        let probe = direct::probe_unreachable_nodes(session, client.address(), &view);
         (files, steps.step("direct node probes", probe).await)
     };
     let (files, warnings) = steps.with_progress(count, work).await;

@@ -4,40 +4,50 @@ use std::collections::BTreeMap;
 
 use chronik_admin::v1::{
     Clocks, ClusterView, ConfigDiff, GroupLags, LogDigest, OperationList, RaftHistory, RaftStatus,
-    SecurityStatus, System,
+    SecurityStatus, System, TransactionList,
 };
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::Gap;
-use crate::direct::Statuses;
+use super::direct::Statuses;
+use crate::cluster::{Admin, Cluster, Reading, Why};
 
-/// All data available for diagnosis.
-#[derive(Default)]
+/// Data that could not be examined.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub(crate) struct Gap {
+    pub(crate) file: String,
+    pub(crate) reason: String,
+}
+
+/// The contents of a support bundle.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Evidence {
-    pub(super) taken_at: String,
-    pub(super) view: ClusterView,
-    pub(super) raft: RaftStatus,
+    pub(crate) taken_at: String,
+    pub(crate) view: ClusterView,
+    pub(crate) raft: RaftStatus,
     /// The same status, taken a moment later.
-    pub(super) later: RaftStatus,
-    pub(super) history: RaftHistory,
-    pub(super) clocks: Clocks,
-    pub(super) configs: ConfigDiff,
-    pub(super) operations: OperationList,
-    pub(super) lags: GroupLags,
-    pub(super) security: SecurityStatus,
+    pub(crate) later: RaftStatus,
+    pub(crate) history: RaftHistory,
+    pub(crate) clocks: Clocks,
+    pub(crate) configs: ConfigDiff,
+    pub(crate) operations: OperationList,
+    pub(crate) lags: GroupLags,
+    pub(crate) transactions: Option<TransactionList>,
+    pub(crate) security: SecurityStatus,
     /// What the nodes said when they were asked directly.
-    pub(super) direct: Statuses,
-    pub(super) nodes: BTreeMap<u64, NodeEvidence>,
-    pub(super) gaps: Vec<Gap>,
+    pub(crate) direct: Statuses,
+    pub(crate) nodes: BTreeMap<u64, NodeEvidence>,
+    pub(crate) gaps: Vec<Gap>,
 }
 
 /// The data that one node reported about itself.
-#[derive(Default)]
-pub(super) struct NodeEvidence {
-    pub(super) system: System,
-    pub(super) digest: LogDigest,
-    pub(super) metrics: String,
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct NodeEvidence {
+    pub(crate) system: System,
+    pub(crate) digest: LogDigest,
+    pub(crate) metrics: String,
 }
 
 impl Evidence {
@@ -58,6 +68,7 @@ impl Evidence {
         reader.json("config-diff.json", &mut evidence.configs);
         reader.json("operations.json", &mut evidence.operations);
         reader.json("groups-lag.json", &mut evidence.lags);
+        reader.json("transactions.json", &mut evidence.transactions);
         reader.json("security-status.json", &mut evidence.security);
         reader.json("direct-statuses.json", &mut evidence.direct);
 
@@ -75,14 +86,26 @@ impl Evidence {
         evidence
     }
 
-    pub(super) fn cluster_id(&self) -> String {
-        self.view.cluster_id.clone()
+    /// Returns a model with what a diagnosis needs.
+    pub(crate) fn into_cluster(mut self) -> Cluster {
+        Cluster {
+            id: self.view.cluster_id.clone(),
+            is_chronik: true,
+            groups: std::mem::take(&mut self.lags).into(),
+            transactions: Reading::measured_or(self.transactions.take(), Why::NotLoaded),
+            admin: Some(Admin {
+                view: self.view.clone(),
+                evidence: Some(Box::new(self)),
+                ..Admin::default()
+            }),
+            ..Cluster::default()
+        }
     }
 }
 
 impl NodeEvidence {
     /// The sum of all series of a metric.
-    pub(super) fn metric(&self, name: &str) -> f64 {
+    pub(crate) fn metric(&self, name: &str) -> f64 {
         let lines = self.metrics.lines().filter_map(|line| {
             let rest = line.strip_prefix(name)?;
             let is_match = rest.starts_with(['{', ' ']);

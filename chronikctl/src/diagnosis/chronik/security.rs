@@ -3,10 +3,9 @@
 use chronik_admin::FindingCode;
 use chronik_admin::v1::PortSecurity;
 
-use super::Evidence;
-use super::examine::MAX_EXAMPLES;
 use crate::clock;
-use crate::diagnosis::Finding;
+use crate::cluster::admin::evidence::Evidence;
+use crate::diagnosis::{Finding, MAX_EXAMPLES};
 use crate::output::plural;
 
 const EXPIRY_WARNING_MS: u64 = 30 * 24 * 60 * 60 * 1000;

@@ -6,12 +6,12 @@ use chronik_admin::FindingCode;
 use chronik_admin::WaitCode;
 use chronik_admin::v1::{ClusterView, RaftGroup, ReassignmentProgress};
 
-use crate::commands::explain;
+use super::node::{HALF_FAILED, unreachable_cause};
+use crate::cluster::admin::direct::Statuses;
+use crate::cluster::lost_quorum::{NO_QUORUM, find_reason, reported_loss};
 use crate::diagnosis::raft::leader;
-use crate::diagnosis::{Consequence, Finding, MAX_LAG_MS};
-use crate::direct::Statuses;
+use crate::diagnosis::{Consequence, Finding, MAX_LAG_MS, Subject};
 use crate::output::nodes_are;
-use crate::quorum::{self, NO_QUORUM};
 
 /// The nodes that take no part in the cluster, and the symptoms attributed to them so far.
 pub(super) struct Outage {
@@ -28,8 +28,8 @@ impl Outage {
     pub(super) fn of(view: &ClusterView, direct: &Statuses) -> Outage {
         let rows = view.nodes.iter().filter(|row| row.status.is_none());
         let unreachable = rows.map(|row| row.node_id).collect();
-        let has_lost_quorum = quorum::reported_loss(view).is_some();
-        let reported = |code| explain::find_reason(view, code).map(Finding::from);
+        let has_lost_quorum = reported_loss(view).is_some();
+        let reported = |code| find_reason(view, code).map(Finding::from);
         let only_copy = reported(FindingCode::OnlyCopy);
         let has_only_copy = only_copy.is_some();
         let foreign = only_copy.or_else(|| reported(FindingCode::OtherCluster));
@@ -119,8 +119,8 @@ impl Outage {
 /// Returns a cause for each node that does not respond for a reason that its peers know.
 fn describe_half_failed_nodes(view: &ClusterView) -> Vec<Finding> {
     let rows = view.nodes.iter().filter(|row| row.status.is_none());
-    rows.map(|row| explain::unreachable_cause(row, view))
-        .filter(|cause| explain::HALF_FAILED.contains(&cause.kind()))
+    rows.map(|row| unreachable_cause(row, view))
+        .filter(|cause| HALF_FAILED.contains(&cause.kind()))
         .collect()
 }
 
@@ -162,15 +162,16 @@ fn describe_down_nodes(
 ) -> Option<Finding> {
     let rows = view.nodes.iter().filter(|row| row.status.is_none());
     let mut down: Vec<(u64, Finding)> = rows
-        .map(|row| (row.node_id, explain::unreachable_cause(row, view)))
+        .map(|row| (row.node_id, unreachable_cause(row, view)))
         .filter(|(_, cause)| cause.kind() == FindingCode::NodeUnreachable)
         .map(|(node, cause)| (node, add_direct_response(cause, node, view, direct)))
         .collect();
-    let next = format!("chronikctl explain node {}", down.first()?.0);
+    let first = down.first()?.0;
+    let next = format!("chronikctl explain node {first}");
     let prefix = if is_quorum_lost { NO_QUORUM } else { "" };
     let subject = nodes_are(down.iter().map(|(node, _)| node));
     let message = format!("{prefix}{subject} unreachable");
-    let cause = match down.len() {
+    let mut cause = match down.len() {
         1 => down.remove(0).1,
         _ => {
             let evidence = down.iter();
@@ -181,5 +182,6 @@ fn describe_down_nodes(
                 .advise("check the processes and the logs of these nodes")
         }
     };
-    Some(Finding { message, ..cause }.next(next))
+    cause.message = message;
+    Some(cause.about(Subject::Node(first)).next(next))
 }

@@ -5,28 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_admin::v1::{LeaderChanged, LogSummary, RaftGroup, RaftView};
 use chronik_admin::{FindingCode, LogCode, Persistence};
 
-use super::evidence::{Evidence, NodeEvidence};
+use super::node::{HALF_FAILED, Naming, node_causes};
 use super::outage::Outage;
+use super::partition::{remedy_for_lost_data, remedy_for_lost_majority};
 use super::security::check_security;
+use super::separate;
 use crate::clock;
-use crate::commands::check;
-use crate::commands::explain::{self, Subject};
-use crate::diagnosis::Finding;
+use crate::cluster::admin::evidence::{Evidence, NodeEvidence};
+use crate::diagnosis::measure::max_clock_skew;
 use crate::diagnosis::raft::{evidence, leader};
-use crate::direct;
+use crate::diagnosis::{
+    DISK_FULL_PERCENT, DISK_WARNING_PERCENT, ELECTIONS_WITHIN_MS, Finding, MANY_ELECTIONS,
+    MAX_EXAMPLES, Subject,
+};
 use crate::output::{bytes, duration_ms, operand, plural};
 
-/// Maximum number of examples per finding.
-pub(super) const MAX_EXAMPLES: usize = 5;
 /// Time within which a new term should have reached all replicas.
 const TERM_PROPAGATION_MS: u64 = 10_000;
-/// This many leader changes in the window are more than operators and restarts cause.
-const MANY_ELECTIONS: usize = 5;
-const ELECTIONS_WITHIN_MS: u64 = 10 * 60 * 1000;
 /// A larger clock skew disturbs log comparison and time-based retention.
 const MAX_CLOCK_SKEW_MS: u64 = 500;
-/// Disk usage beyond this deserves attention.
-const DISK_WARNING_PERCENT: u32 = 80;
 const FILES_NEAR_LIMIT_PERCENT: u64 = 80;
 const MEMORY_LOW_PERCENT: u64 = 5;
 const MEMORY_NEAR_LIMIT_PERCENT: u64 = 90;
@@ -58,7 +55,6 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Finding> {
         check_configs,
         find_nodes_without_join_address,
         check_versions,
-        check_consumer_groups,
         check_processes,
         check_security,
     ];
@@ -123,18 +119,22 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Finding> {
             FindingCode::NodeUnreachable,
             FindingCode::OtherCluster,
         ];
-        let mut named = explain::node_causes(row, view, Subject::Named);
+        let mut named = node_causes(row, view, Naming::Named);
         named.retain(|cause| !reported.contains(&cause.kind()));
         if row.status.is_none() {
             // The outage reports why a node does not respond.
-            named.retain(|cause| !explain::HALF_FAILED.contains(&cause.kind()));
+            named.retain(|cause| !HALF_FAILED.contains(&cause.kind()));
         }
         add_full_wal(evidence, row.node_id, &mut named);
-        causes.append(&mut named);
+        causes.extend(
+            named
+                .into_iter()
+                .map(|cause| cause.about(Subject::Node(row.node_id))),
+        );
 
         let disk = row.status.as_ref().and_then(|status| status.disk.as_ref());
         let fills = disk.filter(|disk| {
-            (DISK_WARNING_PERCENT + 1..=explain::DISK_FULL_PERCENT).contains(&disk.used_percent)
+            (DISK_WARNING_PERCENT + 1..=DISK_FULL_PERCENT).contains(&disk.used_percent)
         });
         causes.extend(fills.map(|disk| {
             let free = bytes(disk.available_bytes);
@@ -221,11 +221,13 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Finding> {
             lines.map(move |line| format!("{}: {line}", group.name))
         });
         let first = &groups[0].name;
-        let cause = Finding::reported(problem, format!("{count} {what}")).with(shown);
+        let cause = Finding::reported(problem, format!("{count} {what}"))
+            .about(Subject::Partition(first.clone()))
+            .with(shown);
         let next = format!("chronikctl explain partition {}", operand(first));
         match code {
-            FindingCode::MajorityLost => explain::remedy_for_lost_majority(cause, first),
-            FindingCode::DataLost => explain::remedy_for_lost_data(cause, first),
+            FindingCode::MajorityLost => remedy_for_lost_majority(cause, first),
+            FindingCode::DataLost => remedy_for_lost_data(cause, first),
             FindingCode::Damaged => cause.advise("see docs/runbooks/damaged-log.md").next(next),
             _ => cause.next(next),
         }
@@ -241,7 +243,7 @@ fn find_separate_clusters(of: &Evidence) -> Vec<Finding> {
     let Some(health) = &of.view.health else {
         return Vec::new();
     };
-    let Some(reason) = direct::find_separate_clusters(&of.direct, health) else {
+    let Some(reason) = separate::find_separate_clusters(&of.direct, health) else {
         return Vec::new();
     };
     vec![Finding::from(&reason).with(reason.items)]
@@ -469,7 +471,7 @@ fn check_elections(of: &Evidence) -> Vec<Finding> {
 }
 
 fn check_clocks(of: &Evidence) -> Vec<Finding> {
-    let (skew_ms, message) = check::max_clock_skew(&of.clocks);
+    let (skew_ms, message) = max_clock_skew(&of.clocks);
     if skew_ms < MAX_CLOCK_SKEW_MS {
         return Vec::new();
     }
@@ -581,39 +583,6 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Finding> {
             outage.attribute(cause)
         } else {
             causes.push(cause.next(format!("chronikctl explain operation {id}")))
-        }
-    }
-
-    causes
-}
-
-fn check_consumer_groups(of: &Evidence) -> Vec<Finding> {
-    let mut causes = Vec::new();
-    for group in &of.lags.groups {
-        let name = &group.group;
-        let next = format!("chronikctl explain group {}", operand(name));
-        if group.below_start > 0 {
-            let partitions = plural(group.below_start, "partition");
-            let message = format!(
-                "consumer group {name} missed records: they were deleted from {partitions} before it consumed them"
-            );
-            causes.push(Finding::new(FindingCode::OffsetOutOfRange, message).next(next.clone()));
-        }
-
-        if group.beyond_end > 0 {
-            let partitions = plural(group.beyond_end, "partition");
-            let message = format!(
-                "consumer group {name} may skip records: its committed offsets are beyond the end of {partitions}"
-            );
-            causes.push(Finding::new(FindingCode::OffsetOutOfRange, message).next(next.clone()));
-        }
-
-        if group.members == 0 && group.lag > 0 {
-            let message = format!(
-                "consumer group {name} has no active members and lags by {} records",
-                group.lag
-            );
-            causes.push(Finding::new(FindingCode::NoActiveMembers, message).next(next));
         }
     }
 
