@@ -214,7 +214,7 @@ pub(crate) fn confirm_stream(
 ) -> Result<(), Failure> {
     let context = &session.settings.context;
     let name = &context.name;
-    if check_context(session, typed)? || !context.protect {
+    if context.check_change(typed)? || !context.protect {
         return Ok(());
     }
 
@@ -230,26 +230,8 @@ pub(crate) fn confirm_stream(
     }
 }
 
-/// Rejects a read-only context and a wrong `--confirm`; returns whether `--confirm` names the context.
-fn check_context(session: &Session, typed: Option<&str>) -> Result<bool, Failure> {
-    let context = &session.settings.context;
-    let name = &context.name;
-    if context.read_only {
-        let message = format!("READ_ONLY: context {name} is read-only");
-        return Err(Failure::new(Code::Blocked, message).hint("choose another context with -c"));
-    }
-
-    match typed {
-        Some(typed) if typed != name => Err(Failure::new(
-            Code::Blocked,
-            format!("WRONG_CONFIRMATION: --confirm {typed} was given, but the context is {name}"),
-        )),
-        _ => Ok(typed.is_some()),
-    }
-}
-
 async fn propose(session: &Session, dashboard: &Dashboard, plan: &Plan) -> Result<(), Failure> {
-    check_context(session, None)?;
+    session.settings.context.check_change(None)?;
     let (confirm, confirmed) = oneshot::channel();
     let lines = plan.lines();
     _ = dashboard.proposals.send(Proposal { lines, confirm }).await;
@@ -261,7 +243,7 @@ async fn propose(session: &Session, dashboard: &Dashboard, plan: &Plan) -> Resul
 fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Failure> {
     let context = &session.settings.context;
     let name = &context.name;
-    if check_context(session, consent.confirm.as_deref())? {
+    if context.check_change(consent.confirm.as_deref())? {
         return Ok(());
     }
 

@@ -181,7 +181,7 @@ impl TestEnv {
             );
         }
 
-        text += &format!("[contexts.plain]\nadmin = [\"none\"]\nbootstrap = {kafka:?}\n");
+        text += &format!("[contexts.plain]\nbootstrap = {kafka:?}\n");
         for (name, address) in [("nowhere", &nowhere), ("slow", &slow)] {
             text +=
                 &format!("[contexts.{name}]\nadmin = [{address:?}]\nbootstrap = [{address:?}]\n");

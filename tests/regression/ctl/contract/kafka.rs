@@ -9,6 +9,7 @@ use kafka_protocol::indexmap::IndexMap;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
+use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
@@ -106,40 +107,58 @@ fn handle_request(cluster: &FakeCluster, node: u64, frame: Bytes) -> BytesMut {
         version,
     };
 
-    match ApiKey::try_from(key).expect("a known request") {
-        ApiKey::Metadata => request.reply(metadata),
-        ApiKey::Produce => request.reply(produce),
-        ApiKey::Fetch => request.reply(fetch),
-        ApiKey::ListOffsets => request.reply(list_offsets),
-        ApiKey::DescribeConfigs => request.reply(describe_configs),
-        ApiKey::IncrementalAlterConfigs => request.reply(alter_configs),
-        ApiKey::CreateTopics => request.reply(create_topics),
-        ApiKey::DeleteTopics => request.reply(delete_topics),
-        ApiKey::CreatePartitions => request.reply(create_partitions),
-        ApiKey::DeleteRecords => request.reply(delete_records),
-        ApiKey::DescribeLogDirs => request.reply(log_dirs),
-        ApiKey::ElectLeaders => request.reply(elect),
-        ApiKey::ListPartitionReassignments => request.reply(reassignments),
-        ApiKey::AlterPartitionReassignments => request.reply(reassign),
-        ApiKey::FindCoordinator => request.reply(find_coordinator),
-        ApiKey::ListGroups => request.reply(list_groups),
-        ApiKey::DescribeGroups => request.reply(describe_groups),
-        ApiKey::ApiVersions => {
-            request.reply(|_, _, _: ApiVersionsRequest| ApiVersionsResponse::default())
-        }
-        ApiKey::OffsetFetch => request.reply(offset_fetch),
-        ApiKey::OffsetCommit => request.reply(offset_commit),
-        ApiKey::ListTransactions => request.reply(transactions::list),
-        ApiKey::DescribeTransactions => request.reply(transactions::describe),
-        ApiKey::InitProducerId => request.reply(transactions::fence),
-        ApiKey::DeleteGroups => request.reply(delete_groups),
-        ApiKey::DescribeAcls => request.reply(nothing::<DescribeAclsRequest>),
-        ApiKey::DescribeClientQuotas => request.reply(nothing::<DescribeClientQuotasRequest>),
-        ApiKey::DescribeUserScramCredentials => {
-            request.reply(nothing::<DescribeUserScramCredentialsRequest>)
-        }
-        other => panic!("{other:?} is not implemented by the fake cluster"),
-    }
+    let offered = HANDLERS.iter().find(|(api, _)| *api as i16 == key);
+    let (_, handler) = offered.expect("the tool sends only requests that are offered");
+    handler(request)
+}
+
+type Handler = fn(KafkaRequest<'_>) -> BytesMut;
+
+/// The requests that the fake cluster offers.
+#[rustfmt::skip]
+const HANDLERS: &[(ApiKey, Handler)] = &[
+    (ApiKey::Metadata, |request| request.reply(metadata)),
+    (ApiKey::Produce, |request| request.reply(produce)),
+    (ApiKey::Fetch, |request| request.reply(fetch)),
+    (ApiKey::ListOffsets, |request| request.reply(list_offsets)),
+    (ApiKey::DescribeConfigs, |request| request.reply(describe_configs)),
+    (ApiKey::IncrementalAlterConfigs, |request| request.reply(alter_configs)),
+    (ApiKey::CreateTopics, |request| request.reply(create_topics)),
+    (ApiKey::DeleteTopics, |request| request.reply(delete_topics)),
+    (ApiKey::CreatePartitions, |request| request.reply(create_partitions)),
+    (ApiKey::DeleteRecords, |request| request.reply(delete_records)),
+    (ApiKey::DescribeLogDirs, |request| request.reply(log_dirs)),
+    (ApiKey::ElectLeaders, |request| request.reply(elect)),
+    (ApiKey::ListPartitionReassignments, |request| request.reply(reassignments)),
+    (ApiKey::AlterPartitionReassignments, |request| request.reply(reassign)),
+    (ApiKey::FindCoordinator, |request| request.reply(find_coordinator)),
+    (ApiKey::ListGroups, |request| request.reply(list_groups)),
+    (ApiKey::DescribeGroups, |request| request.reply(describe_groups)),
+    (ApiKey::ApiVersions, |request| request.reply(api_versions)),
+    (ApiKey::OffsetFetch, |request| request.reply(offset_fetch)),
+    (ApiKey::OffsetCommit, |request| request.reply(offset_commit)),
+    (ApiKey::ListTransactions, |request| request.reply(transactions::list)),
+    (ApiKey::DescribeTransactions, |request| request.reply(transactions::describe)),
+    (ApiKey::InitProducerId, |request| request.reply(transactions::fence)),
+    (ApiKey::DeleteGroups, |request| request.reply(delete_groups)),
+    (ApiKey::DescribeAcls, |request| request.reply(nothing::<DescribeAclsRequest>)),
+    (ApiKey::DescribeClientQuotas, |request| request.reply(nothing::<DescribeClientQuotasRequest>)),
+    (ApiKey::DescribeUserScramCredentials, |request| request.reply(nothing::<DescribeUserScramCredentialsRequest>)),
+];
+
+/// Like Kafka 2.8, the fake cluster takes only one group in a request for a coordinator or for offsets.
+fn api_versions(_: &FakeCluster, _: u64, _: ApiVersionsRequest) -> ApiVersionsResponse {
+    let offered = HANDLERS.iter().map(|(api, _)| {
+        let max_version = match api {
+            ApiKey::FindCoordinator => 3,
+            ApiKey::OffsetFetch => 7,
+            _ => i16::MAX,
+        };
+        ApiVersion::default()
+            .with_api_key(*api as i16)
+            .with_max_version(max_version)
+    });
+    ApiVersionsResponse::default().with_api_keys(offered.collect())
 }
 
 /// A request as received by one node.
