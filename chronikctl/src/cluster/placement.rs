@@ -20,14 +20,12 @@ pub(crate) struct Reassignment {
     pub(crate) removing: Vec<i32>,
 }
 
-const LIST_REASSIGNMENTS: i16 = 0;
-
 /// Returns all reassignments in progress in the cluster.
 pub(crate) async fn reassignments(kafka: &mut Kafka) -> Result<Vec<Reassignment>, Failure> {
     let request = ListPartitionReassignmentsRequest::default()
         .with_timeout_ms(kafka.timeout_ms())
         .with_topics(None);
-    let response = kafka.call_controller(LIST_REASSIGNMENTS, &request).await?;
+    let response = kafka.send_controller(&request).await?;
     let message = response
         .error_message
         .as_ref()

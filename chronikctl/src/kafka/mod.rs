@@ -238,39 +238,6 @@ impl Kafka {
         queue.connection = connection.ok();
     }
 
-    // BEGIN OLD
-    pub(crate) async fn call_any<R: Versioned>(
-        &mut self,
-        _: i16,
-        request: &R,
-    ) -> Result<R::Response, Failure> {
-        self.send_any(request).await
-    }
-    pub(crate) async fn call_controller<R: Versioned>(
-        &mut self,
-        _: i16,
-        request: &R,
-    ) -> Result<R::Response, Failure> {
-        self.send_controller(request).await
-    }
-    pub(crate) async fn call<R: Versioned>(
-        &mut self,
-        node: i32,
-        _: i16,
-        request: &R,
-    ) -> Result<R::Response, Failure> {
-        self.send(node, request).await
-    }
-    pub(crate) async fn call_within<R: Versioned>(
-        &mut self,
-        node: i32,
-        _: i16,
-        request: &R,
-        wait: Duration,
-    ) -> Result<R::Response, Failure> {
-        self.send_within(node, request, wait).await
-    }
-
     /// Returns the connection to a broker, which it opens if necessary.
     async fn connection(&mut self, node: i32) -> Result<&mut Connection, Failure> {
         let present = self.connections.remove(&node);

@@ -11,8 +11,6 @@ use crate::cluster::kafka::lookup::Offsets;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check};
 
-const FETCH: i16 = 11;
-
 /// What to fetch.
 pub(crate) struct Fetch<'a> {
     pub(crate) topic: &'a str,
@@ -45,7 +43,7 @@ impl Fetch<'_> {
             .with_min_bytes(1)
             .with_max_bytes(self.partition_bytes * 16)
             .with_isolation_level(self.isolation as i8);
-        let response = kafka.call(broker, FETCH, &request).await?;
+        let response = kafka.send(broker, &request).await?;
         check(response.error_code, self.topic, None)?;
 
         let mut fetched = Vec::new();

@@ -22,12 +22,6 @@ use crate::exit::Failure;
 use crate::kafka::{Kafka, Versioned, check, is_retriable, rejection, text};
 use crate::output::note;
 
-const OFFSET_COMMIT: i16 = 7;
-const JOIN_GROUP: i16 = 5;
-const SYNC_GROUP: i16 = 3;
-const HEARTBEAT: i16 = 3;
-const LEAVE_GROUP: i16 = 2;
-
 const ILLEGAL_GENERATION: i16 = 22;
 const INCONSISTENT_GROUP_PROTOCOL: i16 = 23;
 const UNKNOWN_MEMBER_ID: i16 = 25;
@@ -104,9 +98,7 @@ impl<'a> Member<'a> {
 
         let wait = REBALANCE_TIMEOUT;
         let joined = self
-            .call(kafka, JOIN_GROUP, &request, wait, |response| {
-                response.error_code
-            })
+            .call(kafka, &request, wait, |response| response.error_code)
             .await?;
         if matches!(joined.error_code, 0 | MEMBER_ID_REQUIRED) {
             self.id = joined.member_id;
@@ -128,9 +120,7 @@ impl<'a> Member<'a> {
             .with_member_id(self.id.clone())
             .with_assignments(assignments);
         let synced = self
-            .call(kafka, SYNC_GROUP, &request, wait, |response| {
-                response.error_code
-            })
+            .call(kafka, &request, wait, |response| response.error_code)
             .await?;
         if !self.check_membership(synced.error_code)? {
             return Ok(None);
@@ -165,9 +155,7 @@ impl<'a> Member<'a> {
             .with_member_id(self.id.clone());
         let wait = kafka.timeout();
         let response = self
-            .call(kafka, HEARTBEAT, &request, wait, |response| {
-                response.error_code
-            })
+            .call(kafka, &request, wait, |response| response.error_code)
             .await?;
         self.last_heartbeat = Instant::now();
         self.check_membership(response.error_code)
@@ -193,9 +181,7 @@ impl<'a> Member<'a> {
         .with_member_id(self.id.clone());
 
         let wait = kafka.timeout();
-        let response = self
-            .call(kafka, OFFSET_COMMIT, &request, wait, first_error)
-            .await?;
+        let response = self.call(kafka, &request, wait, first_error).await?;
         let is_committed = self.check_membership(first_error(&response))?;
         if is_committed {
             self.committed.extend(changed);
@@ -217,9 +203,7 @@ impl<'a> Member<'a> {
                 .with_member_id(self.id.clone());
             let wait = kafka.timeout();
             let response = self
-                .call(kafka, LEAVE_GROUP, &request, wait, |response| {
-                    response.error_code
-                })
+                .call(kafka, &request, wait, |response| response.error_code)
                 .await?;
             self.check_membership(response.error_code)?;
         }
@@ -253,14 +237,13 @@ impl<'a> Member<'a> {
     async fn call<R: Versioned>(
         &mut self,
         kafka: &mut Kafka,
-        version: i16,
         request: &R,
         wait: Duration,
         error_code: fn(&R::Response) -> i16,
     ) -> Result<R::Response, Failure> {
         let what = format!("group {}", self.group);
         let send = async |kafka: &mut Kafka, node| {
-            let response = kafka.call_within(node, version, request, wait).await?;
+            let response = kafka.send_within(node, request, wait).await?;
             match error_code(&response) {
                 code if is_retriable(code) => Err(rejection(code, &what, None)),
                 _ => Ok(response),

@@ -38,7 +38,6 @@ pub(crate) type Unsent = BTreeMap<i32, (u64, Bytes)>;
 /// A failure, and whether a retry is safe because nothing can have been appended.
 type Rejection = (Failure, bool);
 
-const PRODUCE: i16 = 8;
 /// Kafka's error codes for a timeout, and for too few replicas after the leader appended the batch.
 const MAYBE_APPENDED: [i16; 2] = [7, 20];
 /// Retry interval while a partition has no leader.
@@ -112,7 +111,7 @@ async fn send_to_leader(
     produced: &mut Produced,
 ) -> Result<(), Rejection> {
     let request = requests::produce(&produced.topic, data, kafka.timeout());
-    let response = kafka.call(leader, PRODUCE, &request).await;
+    let response = kafka.send(leader, &request).await;
     let topics = response.map_err(|failure| (failure, false))?.responses;
     let mut outcome = Ok(());
 

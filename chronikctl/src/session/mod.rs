@@ -5,6 +5,7 @@ mod broker;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::time::{Duration, Instant};
 
 use chronik_admin::client::{self, Client};
 use chronik_admin::v1::{ClusterView, Identity, KafkaListener, WhoAmIRequest};
@@ -28,6 +29,8 @@ pub(crate) struct Session {
     /// Set if the command is an action of the dashboard.
     pub(crate) dashboard: Option<Dashboard>,
     discovery: RefCell<Option<Discovery>>,
+    /// Left by the discovery, so that the command does not log in again, or wait for the same timeout again.
+    spare: RefCell<Option<Attempt>>,
     /// The brokers that the cluster has listed, through which a session outlives its bootstrap broker.
     known_brokers: RefCell<Vec<String>>,
 }
@@ -45,12 +48,22 @@ pub(crate) struct Proposal {
     pub(crate) confirm: oneshot::Sender<()>,
 }
 
+/// The outcome of connecting to the bootstrap addresses.
+struct Attempt {
+    ended_at: Instant,
+    kafka: Result<Box<Kafka>, Failure>,
+}
+
+/// How long an [`Attempt`] stands in for a new one.
+const SPARE_LIFETIME: Duration = Duration::from_millis(200);
+
 impl Session {
     pub(crate) fn new(settings: Settings) -> Session {
         Session {
             settings,
             dashboard: None,
             discovery: RefCell::default(),
+            spare: RefCell::default(),
             known_brokers: RefCell::default(),
         }
     }
@@ -97,9 +110,29 @@ impl Session {
     }
 
     async fn discover(&self) -> Result<Discovery, Failure> {
-        let kafka = self.connect_to_bootstrap().await?;
-        self.check_cluster(&kafka.cluster_id)?;
-        Ok(Discovery::run(&self.settings, &kafka).await)
+        let attempt = self.spare_or_new_attempt().await;
+        let discovery = match &attempt.kafka {
+            Ok(kafka) => {
+                self.check_cluster(&kafka.cluster_id)?;
+                Ok(Discovery::run(&self.settings, kafka).await)
+            }
+            Err(failure) => Err(failure.clone()),
+        };
+        self.spare.replace(Some(attempt));
+        discovery
+    }
+
+    async fn spare_or_new_attempt(&self) -> Attempt {
+        if let Some(spare) = self.spare.take()
+            && spare.ended_at.elapsed() < SPARE_LIFETIME
+        {
+            return spare;
+        }
+        let kafka = Box::pin(self.connect_to_bootstrap()).await.map(Box::new);
+        Attempt {
+            ended_at: Instant::now(),
+            kafka,
+        }
     }
 
     /// Looks for another node, after the one whose admin address was discovered has failed.
@@ -108,6 +141,7 @@ impl Session {
             return None;
         }
 
+        self.spare.take();
         let discovery = Box::pin(self.discover()).await.ok()?;
         let address = discovery.admin.clone().ok()?;
         if failed.contains(&address) {
@@ -173,7 +207,7 @@ impl Session {
     pub(crate) async fn kafka(&self) -> Result<Kafka, Failure> {
         let context = &self.settings.context;
         if !context.bootstrap.is_empty() || context.admin.is_empty() {
-            return Box::pin(self.connect_to_bootstrap()).await;
+            return Ok(*self.spare_or_new_attempt().await.kafka?);
         }
 
         let (bootstrap, login) = Box::pin(self.discover_kafka()).await?;

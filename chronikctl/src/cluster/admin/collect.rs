@@ -147,7 +147,7 @@ pub(crate) async fn collect(
 
 /// Returns the status at each address of the context, and at those of the nodes that the queried node cannot reach.
 async fn collect_direct_statuses(session: &Session, view: &ClusterView) -> Result<Vec<u8>, String> {
-    let mut addresses = session.settings.context.admin.clone();
+    let mut addresses = session.admin_addresses().await;
     addresses.extend(
         view.nodes
             .iter()

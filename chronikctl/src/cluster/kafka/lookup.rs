@@ -17,12 +17,8 @@ use crate::kafka::{Kafka, check, topic_name};
 /// Offsets by partition; partitions whose leader does not respond are missing.
 pub(crate) type Offsets = BTreeMap<i32, i64>;
 
-const LIST_OFFSETS: i16 = 5;
-
 /// Retry interval while a partition has no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-const DESCRIBE_LOG_DIRS: i16 = 1;
 
 /// Returns a topic's metadata, or an error if it does not exist.
 pub(crate) async fn find(kafka: &mut Kafka, name: &str) -> Result<MetadataResponseTopic, Failure> {
@@ -58,7 +54,7 @@ pub(crate) async fn offsets(
     let mut offsets = Offsets::new();
     for (leader, partitions) in by_leader {
         let request = requests::list_offsets(topic, partitions, timestamp);
-        let Ok(response) = kafka.call(leader, LIST_OFFSETS, &request).await else {
+        let Ok(response) = kafka.send(leader, &request).await else {
             continue;
         };
 
@@ -156,7 +152,7 @@ pub(crate) async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> 
             .with_topic(topic_name(topic))
             .with_partitions(partitions);
         let request = DescribeLogDirsRequest::default().with_topics(Some(vec![wanted]));
-        let Ok(response) = kafka.call(leader, DESCRIBE_LOG_DIRS, &request).await else {
+        let Ok(response) = kafka.send(leader, &request).await else {
             continue;
         };
         let topics = response.results.into_iter().flat_map(|dir| dir.topics);
