@@ -23,7 +23,11 @@ impl History {
             self.baseline = Baseline::default();
             return Vec::new();
         }
+        self.compare(cluster)
+    }
 
+    /// Returns what has changed since the last state, whatever its source.
+    pub(crate) fn compare(&mut self, cluster: &Cluster) -> Vec<ClusterEvent> {
         let events = self.baseline.advance(cluster);
         for event in &events {
             if self.events.len() == MAX_EVENTS {

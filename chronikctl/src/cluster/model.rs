@@ -105,7 +105,7 @@ pub(crate) struct Disk {
 }
 
 /// The Raft group that holds the cluster's metadata. Kafka's controllers need not be brokers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub(crate) struct Quorum {
     pub(crate) leader: Option<NodeId>,
@@ -115,7 +115,9 @@ pub(crate) struct Quorum {
     pub(crate) observers: Vec<QuorumMember>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
 #[serde(default)]
 pub(crate) struct QuorumMember {
     pub(crate) id: NodeId,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use chronik_admin::Code;
+use chronik_admin::client::Client;
 
 use super::admin::usage::Counters;
 use super::schedule::{Attempt, REFUSED_MS, SMALL_CLUSTER, Scale, Schedule, Step};
@@ -74,6 +75,11 @@ impl<'a> Poller<'a> {
     /// Connects, and tells whether the admin API is the source. If not, the Kafka protocol is.
     pub(crate) async fn uses_admin(&mut self) -> Result<bool, Failure> {
         Ok(self.refresh(&Want::default()).await?.admin.is_some())
+    }
+
+    /// The connection to the admin API, if the last round has used it.
+    pub(crate) fn admin(&self) -> Option<Client> {
+        self.sources.admin()
     }
 
     /// Loads the parts that are due. After a failure the model keeps what it had.

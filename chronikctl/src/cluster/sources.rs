@@ -197,13 +197,8 @@ impl<'a> Sources<'a> {
     ) -> Result<MetadataResponse, Failure> {
         let mut outcome = self.kafka().await?.metadata(topics).await;
         if is_disconnected(&outcome) {
-            // The client has moved on to another broker that it knows.
+            // The client now moves on to another broker.
             outcome = self.kafka().await?.metadata(topics).await;
-        }
-        if is_disconnected(&outcome) {
-            // The cluster may have come back with other brokers behind the bootstrap address.
-            let kafka = Box::pin(self.session.verified_kafka()).await?;
-            outcome = self.kafka.insert(kafka).metadata(topics).await;
         }
 
         let metadata = outcome?;

@@ -11,15 +11,16 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::args::duration;
 use crate::clock;
-use crate::cluster::admin;
+use crate::cluster::{History, Part, Poller, Want, admin};
 use crate::exit::{Failure, Verdict};
 use crate::output::{BrokenPipe, Format, Printer, note, print};
 use crate::session::Session;
 use crate::views::events::tone;
+use crate::views::reading::warnings;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Start with the events of this past period, as far as the node has retained them
+    /// Start with the events of this past period, as far as the node has retained them (Chronik only)
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
     /// Only these kinds
@@ -49,6 +50,71 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
 
+    let mut poller = Box::new(Poller::new(session));
+    if poller.uses_admin().await? {
+        follow_stream(session, args).await
+    } else {
+        Box::pin(follow_differences(&mut poller, printer, args)).await
+    }
+}
+
+/// The Kafka protocol has no events, so they are the differences between polls.
+async fn follow_differences(
+    poller: &mut Poller<'_>,
+    printer: &Printer,
+    args: &Args,
+) -> Result<Verdict, Failure> {
+    let want = Want::of(&[
+        Part::Topics,
+        Part::Nodes,
+        Part::Quorum,
+        Part::Configs,
+        Part::Reassignments,
+    ]);
+    let mut history = History::default();
+    let cluster = poller.poll(&want).await?;
+    history.compare(cluster);
+    if args.since.is_some() {
+        note("only Chronik's admin API has past events, so --since has no effect");
+    }
+    for warning in warnings(cluster) {
+        note(&format!("warning: {}", warning.message));
+    }
+    note("watching for changes from now on");
+
+    let until = Instant::now() + args.span.unwrap_or(FOREVER);
+    let mut left = args.count.unwrap_or(usize::MAX);
+    while left > 0 {
+        let poll = async {
+            sleep(poller.pause()).await;
+            poller
+                .poll(&want)
+                .await
+                .map(|cluster| history.compare(cluster))
+        };
+        let events = match timeout_at(until, poll).await {
+            Err(_) => break,
+            Ok(Ok(events)) => events,
+            Ok(Err(failure)) if failure.error.retryable => {
+                note(&format!("no response: {}", failure.error.message));
+                continue;
+            }
+            Ok(Err(failure)) => return Err(failure),
+        };
+
+        for event in events.iter().filter(|event| args.wants(event)).take(left) {
+            left -= 1;
+            if let Err(BrokenPipe) = print(&line(printer, event)) {
+                return Ok(Verdict::Yes);
+            }
+        }
+    }
+
+    Ok(Verdict::Yes)
+}
+
+async fn follow_stream(session: &Session, args: &Args) -> Result<Verdict, Failure> {
+    let printer = &session.settings.printer;
     let span = args.span.unwrap_or(FOREVER);
     let mut until = Instant::now() + span;
     let within = args.since.map_or(0, |since| since.as_millis());

@@ -23,7 +23,7 @@ pub(crate) use finding::{Consequence, Finding, Subject};
 /// A replica that has been behind its leader for longer is lagging. The nodes' health check has the same threshold.
 pub(crate) const MAX_LAG_MS: u64 = 5_000;
 /// A fuller disk makes a cluster unhealthy. The nodes' health check has the same threshold.
-const DISK_FULL_PERCENT: u32 = 90;
+pub(crate) const DISK_FULL_PERCENT: u32 = 90;
 /// Disk usage beyond this deserves attention.
 const DISK_WARNING_PERCENT: u32 = 80;
 /// Maximum number of examples per finding.

@@ -1,6 +1,7 @@
 //! Renderings of the model that several commands share.
 
 pub(crate) mod access;
+pub(crate) mod brokers;
 pub(crate) mod diagnosis;
 pub(crate) mod events;
 pub(crate) mod groups;

@@ -39,27 +39,31 @@ pub(crate) fn isr_cell(partition: &Partition) -> Cell {
     Cell::toned(tone, node_list(&partition.in_sync))
 }
 
-/// Lists every gap for scripts, and warns once about each cause. What a broker does not offer is no reason to warn.
+/// Lists every gap for scripts, and warns about it.
 pub(crate) fn report_unavailable(report: &mut Report, cluster: &Cluster) {
-    for gap in &cluster.unavailable {
-        report.unavailable.push(serde_json::json!(gap));
+    report
+        .unavailable
+        .extend(cluster.unavailable.iter().map(|gap| serde_json::json!(gap)));
+    report.warnings.extend(warnings(cluster));
+}
 
+/// Names each cause of a gap once. What a broker does not offer is no reason to warn.
+pub(crate) fn warnings(cluster: &Cluster) -> Vec<Warning> {
+    let mut warnings: Vec<Warning> = Vec::new();
+    for gap in &cluster.unavailable {
         let (code, message) = match gap.why {
             Why::NotOffered | Why::NotLoaded => continue,
             Why::Denied => ("DENIED", describe_denial(cluster, gap)),
             Why::Unreachable => ("INCOMPLETE", gap.message.clone()),
         };
-        if report
-            .warnings
-            .iter()
-            .all(|warning| warning.message != message)
-        {
-            report.warnings.push(Warning {
+        if warnings.iter().all(|warning| warning.message != message) {
+            warnings.push(Warning {
                 code: code.to_owned(),
                 message,
             });
         }
     }
+    warnings
 }
 
 /// Tells scripts why some fields of a part are null, although the part was loaded.

@@ -2,36 +2,44 @@
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
-    ClockRequest, Clocks, ClusterView, ClusterViewRequest, NodeRow, System, SystemRequest,
+    ClockRequest, Clocks, ClusterView, Health, NodeRow, System, SystemRequest,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::brokers::{self, BrokerStatus};
+use super::reading::report_unavailable;
 use crate::cluster::admin::direct::probe_unreachable_nodes;
+use crate::cluster::{Cluster, Part, Poller, Want};
+use crate::diagnosis::HEALTH_PARTS;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Table, Tone, bytes, duration_ms, plural};
 use crate::session::Session;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Args {
-    /// Also show hosts, processes and clocks
+    /// Also show hosts, processes and clocks (Chronik only)
     #[arg(long)]
     extra: bool,
 }
 
 /// Every node, and the overall health.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct ClusterStatus<'a> {
-    #[serde(flatten)]
-    view: &'a ClusterView,
-    /// Present only if requested.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    extra: Option<Extra>,
+#[serde(untagged)]
+pub(crate) enum ClusterStatus<'a> {
+    Admin {
+        #[serde(flatten)]
+        view: &'a ClusterView,
+        /// Present only if requested.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        extra: Option<Extra>,
+    },
+    Kafka(&'a BrokerStatus),
 }
 
 /// Details that cost an additional request to each node.
 #[derive(Serialize, JsonSchema)]
-struct Extra {
+pub(crate) struct Extra {
     systems: Vec<System>,
     clocks: Clocks,
 }
@@ -64,28 +72,41 @@ const COLUMNS: [Column; 13] = [
 ];
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let view = |client: Client| async move {
-        let mut cluster = client.cluster();
-        client
-            .with_timeout(cluster.view(ClusterViewRequest {}))
-            .await
+    let mut poller = Box::new(Poller::new(session));
+    poller.poll(&Want::of(&[Part::Nodes])).await?;
+    let (Some(client), Some(admin)) = (poller.admin(), &poller.cluster().admin) else {
+        if args.extra {
+            return Err(Failure::not_offered(
+                "--extra needs Chronik's admin API: the Kafka protocol does not describe hosts",
+            ));
+        }
+        return Ok(render_brokers(poller.poll(&Want::of(&HEALTH_PARTS)).await?));
     };
-    let (client, view) = session.query(view).await?;
-    session.check_cluster(&view.cluster_id)?;
 
-    let mut report = render(&view);
+    let view = &admin.view;
+    let mut report = render(view);
     if args.extra {
-        let extra = fetch_extra(&client, &view).await?;
+        let extra = fetch_extra(&client, view).await?;
         report.tables.push(extra_table(&extra));
-        let status = ClusterStatus {
-            view: &view,
+        let status = ClusterStatus::Admin {
+            view,
             extra: Some(extra),
         };
         report.data = serde_json::to_value(status).expect("a status serializes to JSON");
     }
 
-    report.warnings = probe_unreachable_nodes(session, client.address(), &view).await;
+    report.warnings = probe_unreachable_nodes(session, client.address(), view).await;
     Ok(report)
+}
+
+fn render_brokers(cluster: &Cluster) -> Report {
+    let status = BrokerStatus::of(cluster);
+    let mut report = Report::of("ClusterStatus", &cluster.id, &ClusterStatus::Kafka(&status));
+    report.headlines = status.headlines(cluster);
+    report.tables.push(brokers::table(cluster));
+    report.footers = reasons(&status.health);
+    report_unavailable(&mut report, cluster);
+    report
 }
 
 /// Fetches host and clock information; unreachable nodes are omitted.
@@ -140,11 +161,11 @@ fn extra_table(extra: &Extra) -> Table {
 
 /// Builds the output for the cluster status.
 pub(crate) fn render(view: &ClusterView) -> Report {
-    let status = ClusterStatus { view, extra: None };
+    let status = ClusterStatus::Admin { view, extra: None };
     let mut report = Report::of("ClusterStatus", &view.cluster_id, &status);
     report.headlines = headlines(view);
     report.tables.push(nodes(&view.nodes));
-    report.footers = reasons(view);
+    report.footers = view.health.iter().flat_map(reasons).collect();
     report
 }
 
@@ -225,9 +246,10 @@ fn balance(view: &ClusterView) -> String {
     format!("leaders {} (skew {skew})   {lag}", words.join("/"))
 }
 
-fn reasons(view: &ClusterView) -> Vec<(Tone, String)> {
-    let reasons = view.health.iter().flat_map(|health| &health.reasons);
-    reasons
+fn reasons(health: &Health) -> Vec<(Tone, String)> {
+    health
+        .reasons
+        .iter()
         .map(|reason| {
             let next = match reason.hint.as_str() {
                 "" => String::new(),
@@ -238,7 +260,7 @@ fn reasons(view: &ClusterView) -> Vec<(Tone, String)> {
                 format!("! {}  {}{next}", reason.code, reason.message),
             )
         })
-        .chain(view.health.iter().flat_map(super::health::warning_lines))
+        .chain(super::health::warning_lines(health))
         .collect()
 }
 

@@ -21,6 +21,7 @@ mod majorities;
 mod migrate;
 mod operations;
 mod output;
+mod polling;
 mod raft;
 mod reassignments;
 mod records;

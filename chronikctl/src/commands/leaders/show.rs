@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::cluster::{self, NodeId, Part, Want};
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
@@ -20,7 +21,7 @@ pub(crate) struct LeaderDistribution {
 
 #[derive(Default, Serialize, JsonSchema)]
 struct NodeLeaders {
-    node_id: i32,
+    node_id: NodeId,
     leaders: usize,
     /// Number of partitions for which this node is the preferred leader.
     preferred: usize,
@@ -36,27 +37,26 @@ const COLUMNS: [Column; 5] = [
 ];
 
 pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
-    let mut kafka = session.verified_kafka().await?;
-    let metadata = kafka.metadata(None).await?;
-    let mut shares: BTreeMap<i32, NodeLeaders> = BTreeMap::new();
+    let cluster = cluster::load(session, &Want::of(&[Part::Topics])).await?;
+    let mut shares: BTreeMap<NodeId, NodeLeaders> = BTreeMap::new();
     let mut not_preferred = 0;
     let mut leaderless = 0;
-    for node in kafka.nodes() {
-        shares.entry(node).or_default();
+    for node in &cluster.nodes {
+        shares.entry(node.id).or_default();
     }
 
-    for partition in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
-        let leader = partition.leader_id.0;
-        match leader {
-            ..0 => leaderless += 1,
-            leader => shares.entry(leader).or_default().leaders += 1,
+    for (_, partition) in cluster.partitions() {
+        match partition.leader {
+            None => leaderless += 1,
+            Some(leader) => shares.entry(leader).or_default().leaders += 1,
         }
-        if let Some(preferred) = partition.replica_nodes.first() {
-            shares.entry(preferred.0).or_default().preferred += 1;
-            not_preferred += usize::from(leader >= 0 && leader != preferred.0);
+        if let Some(preferred) = partition.replicas.first() {
+            shares.entry(*preferred).or_default().preferred += 1;
+            not_preferred +=
+                usize::from(partition.leader.is_some_and(|leader| leader != *preferred));
         }
-        for replica in &partition.replica_nodes {
-            shares.entry(replica.0).or_default().replicas += 1;
+        for replica in &partition.replicas {
+            shares.entry(*replica).or_default().replicas += 1;
         }
     }
 
@@ -68,7 +68,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
         not_preferred,
         leaderless,
     };
-    Ok(report(&kafka.cluster_id, &shares))
+    Ok(report(&cluster.id, &shares))
 }
 
 fn report(cluster_id: &str, shares: &LeaderDistribution) -> Report {

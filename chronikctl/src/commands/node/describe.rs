@@ -1,12 +1,16 @@
 //! `chronikctl node describe`: shows the details of one node.
 
 use chronik_admin::Code;
-use chronik_admin::v1::{NodeRow, NodeStatus};
+use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use crate::cluster::admin;
+use crate::cluster::{Cluster, Node, Part, Poller, Want, admin};
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Table, Tone, bytes, duration_ms};
 use crate::session::Session;
+use crate::views::brokers::{BrokerRow, disk_cell};
+use crate::views::reading::{cell, report_unavailable};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -14,9 +18,78 @@ pub(crate) struct Args {
     node: u64,
 }
 
+/// One node.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum NodeDescription<'a> {
+    Admin(&'a NodeRow),
+    Kafka(&'a BrokerRow),
+}
+
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (_, view) = admin::view(session).await?;
-    let row = admin::find_node(&view, args.node)?;
+    let mut poller = Box::new(Poller::new(session));
+    let cluster = poller.poll(&Want::of(&[Part::Nodes])).await?;
+    if let Some(admin) = &cluster.admin {
+        return describe_member(&admin.view, args);
+    }
+
+    let want = Want::of(&[Part::Nodes, Part::Quorum, Part::NodeConfigs, Part::Sizes]);
+    describe_broker(poller.poll(&want).await?, args)
+}
+
+/// Shows what the Kafka protocol tells.
+fn describe_broker(cluster: &Cluster, args: &Args) -> Result<Report, Failure> {
+    let id = args.node;
+    let Some(node) = cluster.node(id) else {
+        return Err(
+            Failure::new(Code::NotFound, format!("there is no node {id}"))
+                .hint("chronikctl node list"),
+        );
+    };
+    if let Some(why) = &node.error {
+        return Err(Failure::new(Code::Unreachable, format!("node {id}: {why}"))
+            .hint(format!("chronikctl explain node {id}")));
+    }
+
+    let mut report = Report::of(
+        "Node",
+        &cluster.id,
+        &NodeDescription::Kafka(&BrokerRow::of(node)),
+    );
+    let role = if cluster.controller.get() == Some(id) {
+        ", the controller"
+    } else {
+        ""
+    };
+    report
+        .headlines
+        .push((Tone::Good, format!("node {id}: ready{role}")));
+    report.tables.push(broker_properties(node));
+    report_unavailable(&mut report, cluster);
+    Ok(report)
+}
+
+fn broker_properties(node: &Node) -> Table {
+    let mut table = Table::new(&[Column::text("property"), Column::text("value")]);
+    let mut property = |what: &str, value: Cell| table.row(vec![what.into(), value]);
+    property("kafka", Cell::maybe(node.address.as_ref()));
+    property("rack", Cell::maybe(node.rack.as_ref()));
+    property("leaders", cell(node.leaders));
+    property("replicas", cell(node.replicas));
+    property("size", cell(node.size_bytes.map(bytes)));
+
+    for disk in node.disks.known().into_iter().flatten() {
+        property("data", disk.path.as_str().into());
+        property("disk", disk_cell(disk));
+    }
+    for (name, value) in node.overrides.known().into_iter().flatten() {
+        property("dynamic setting", format!("{name}={value}").into());
+    }
+    table
+}
+
+fn describe_member(view: &ClusterView, args: &Args) -> Result<Report, Failure> {
+    let row = admin::find_node(view, args.node)?;
     let Some(status) = &row.status else {
         let why = row.error.as_deref().unwrap_or("no response");
         let unreachable = row.unreachable_ms.map(duration_ms);
@@ -33,7 +106,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         )));
     };
 
-    let mut report = Report::of("Node", &view.cluster_id, row);
+    let mut report = Report::of("Node", &view.cluster_id, &NodeDescription::Admin(row));
     let (tone, state) = if status.ready {
         (Tone::Good, "ready".to_owned())
     } else {

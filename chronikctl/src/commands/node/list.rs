@@ -4,10 +4,13 @@ use chronik_admin::v1::NodeRow;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::admin;
+use crate::cluster::admin::direct::probe_unreachable_nodes;
+use crate::cluster::{Part, Poller, Want};
 use crate::exit::Failure;
 use crate::output::{Report, Rows};
 use crate::session::Session;
+use crate::views::brokers::{self, BrokerRow};
+use crate::views::reading::report_unavailable;
 use crate::views::status;
 
 #[derive(Debug, clap::Args)]
@@ -15,16 +18,34 @@ pub(crate) struct Args {}
 
 /// All members.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NodeList<'a> {
-    nodes: &'a [NodeRow],
+#[serde(untagged)]
+pub(crate) enum NodeList<'a> {
+    Admin { nodes: &'a [NodeRow] },
+    Kafka { nodes: Vec<BrokerRow> },
 }
 
 pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
-    let (client, view) = admin::view(session).await?;
-    let nodes = NodeList { nodes: &view.nodes };
-    let mut report = Report::of("NodeList", &view.cluster_id, &nodes);
+    let mut poller = Box::new(Poller::new(session));
+    poller.poll(&Want::of(&[Part::Nodes])).await?;
+
+    if let Some(admin) = &poller.cluster().admin {
+        let view = &admin.view;
+        let mut report = Report::of(
+            "NodeList",
+            &view.cluster_id,
+            &NodeList::Admin { nodes: &view.nodes },
+        );
+        report.rows = Rows::Field("nodes");
+        report.tables.push(status::nodes(&view.nodes));
+        report.warnings = probe_unreachable_nodes(session, &admin.address, view).await;
+        return Ok(report);
+    }
+
+    let cluster = poller.poll(&Want::of(&[Part::Nodes, Part::Sizes])).await?;
+    let nodes = cluster.nodes.iter().map(BrokerRow::of).collect();
+    let mut report = Report::of("NodeList", &cluster.id, &NodeList::Kafka { nodes });
     report.rows = Rows::Field("nodes");
-    report.tables.push(status::nodes(&view.nodes));
-    report.warnings = status::probe_unreachable_nodes(session, &client, &view).await;
+    report.tables.push(brokers::table(cluster));
+    report_unavailable(&mut report, cluster);
     Ok(report)
 }

@@ -13,6 +13,7 @@ use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
 
+pub(crate) use describe::NodeDescription;
 pub(crate) use list::NodeList;
 
 #[derive(Debug, Subcommand)]

@@ -5,13 +5,14 @@ use chronik_admin::v1::{RaftGroup, RaftView};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::admin;
-use crate::cluster::kafka::lookup::offset_bounds;
+use crate::cluster::{Cluster, NodeId, NodeState, Part, Partition, Poller, Want, admin};
 use crate::diagnosis::raft::in_term;
 use crate::exit::Failure;
-use crate::output::{Report, Tone};
+use crate::output::{Cell, Column, Report, Table, Tone};
 use crate::session::Session;
 use crate::views;
+use crate::views::brokers::state_cell;
+use crate::views::reading::{node_list, report_unavailable};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -28,38 +29,109 @@ pub(crate) struct PartitionDescription {
     start: Option<i64>,
     end: Option<i64>,
     in_sync: Vec<u64>,
-    /// Each node's view of the Raft group.
-    group: RaftGroup,
+    /// Each node's view of the Raft group; absent without an admin API.
+    group: Option<RaftGroup>,
+    /// Only without an admin API.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replicas: Vec<Replica>,
 }
+
+#[derive(Serialize, JsonSchema)]
+struct Replica {
+    node_id: NodeId,
+    state: NodeState,
+    leader: bool,
+    in_sync: bool,
+    /// Known only for a replica outside the ISR whose broker responds.
+    lag_records: Option<u64>,
+}
+
+const REPLICA_COLUMNS: [Column; 5] = [
+    Column::number("node"),
+    Column::text("state"),
+    Column::text("role"),
+    Column::text("in sync"),
+    Column::number("lag"),
+];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (topic, number) = &args.partition;
     let name = format!("{topic}/{number}");
-    let (_, status) = admin::raft_status(session, &name, true).await?;
-    session.check_cluster(&status.cluster_id)?;
+    let not_found = Failure::new(Code::NotFound, format!("there is no partition {name}"))
+        .hint("chronikctl partition list");
 
-    let group = status.groups.into_iter().next().ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("there is no partition {name}"))
-            .hint("chronikctl partition list")
-    })?;
-    let (start, end) = match session.kafka().await {
-        Ok(mut kafka) => offset_bounds(&mut kafka, topic).await,
-        // The replicas' views are useful even without the offsets.
-        Err(_) => Default::default(),
+    let mut want = Want::of(&[Part::Topics, Part::Nodes, Part::Offsets]).topic(topic);
+    let mut group = None;
+    let mut poller = Box::new(Poller::new(session));
+    if poller.uses_admin().await? {
+        let (_, status) = admin::raft_status(session, &name, true).await?;
+        group = status.groups.into_iter().next();
+    } else {
+        want.parts.insert(Part::ReplicaLag);
+    }
+    let cluster = poller.refresh(&want).await?;
+    let partition = cluster.partition(topic, *number).ok_or(not_found)?;
+
+    let (in_sync, replicas) = match &group {
+        Some(group) => (in_sync(&group.views), Vec::new()),
+        None => (
+            partition.in_sync.clone(),
+            describe_replicas(cluster, partition),
+        ),
     };
     let described = PartitionDescription {
         name,
-        start: start.get(number).copied(),
-        end: end.get(number).copied(),
-        in_sync: in_sync(&group.views),
+        start: partition.start_offset.get(),
+        end: partition.end_offset.get(),
+        in_sync,
         group,
+        replicas,
     };
-    let mut report = Report::of("Partition", &status.cluster_id, &described);
-    report.headlines.push(headline(&described));
 
-    let groups = std::slice::from_ref(&described.group);
-    report.tables.push(views::raft::groups(groups));
+    let mut report = Report::of("Partition", &cluster.id, &described);
+    report.headlines.push(headline(&described, partition));
+    report.tables.push(match &described.group {
+        Some(group) => views::raft::groups(std::slice::from_ref(group)),
+        None => replica_table(&described.replicas),
+    });
+    report_unavailable(&mut report, cluster);
     Ok(report)
+}
+
+fn describe_replicas(cluster: &Cluster, partition: &Partition) -> Vec<Replica> {
+    let replicas = partition.replicas.iter().map(|&node_id| {
+        let lag = partition.lagging.iter().find(|lag| lag.node == node_id);
+        Replica {
+            node_id,
+            state: cluster
+                .node(node_id)
+                .map_or(NodeState::Down, |node| node.state),
+            leader: partition.leader == Some(node_id),
+            in_sync: partition.in_sync.contains(&node_id),
+            lag_records: lag.and_then(|lag| lag.entries.get()),
+        }
+    });
+    replicas.collect()
+}
+
+fn replica_table(replicas: &[Replica]) -> Table {
+    let mut table = Table::new(&REPLICA_COLUMNS);
+    for replica in replicas {
+        let role = if replica.leader { "leader" } else { "follower" };
+        let in_sync = if replica.in_sync {
+            Cell::from("yes")
+        } else {
+            Cell::toned(Tone::Bad, "NO")
+        };
+        table.row(vec![
+            replica.node_id.into(),
+            state_cell(replica.state),
+            role.into(),
+            in_sync,
+            Cell::maybe(replica.lag_records),
+        ]);
+    }
+    table
 }
 
 fn in_sync(views: &[RaftView]) -> Vec<u64> {
@@ -68,22 +140,28 @@ fn in_sync(views: &[RaftView]) -> Vec<u64> {
     in_sync.map(|peer| peer.node_id).collect()
 }
 
-fn headline(described: &PartitionDescription) -> (Tone, String) {
+fn headline(described: &PartitionDescription, partition: &Partition) -> (Tone, String) {
     let known =
         |offset: Option<i64>| offset.map_or_else(|| "?".to_owned(), |item| item.to_string());
-    let in_sync: Vec<String> = described.in_sync.iter().map(u64::to_string).collect();
-    let (tone, leader) = match described.group.leader {
+    let (leader, term) = match &described.group {
+        Some(group) => (group.leader, in_term(group.term)),
+        None => (
+            partition.leader,
+            format!(" in epoch {}", partition.leader_epoch),
+        ),
+    };
+    let (tone, leader) = match leader {
         Some(node) => (Tone::Strong, format!("led by node {node}")),
         None => (Tone::Bad, "LEADERLESS".to_owned()),
     };
+
     let line = format!(
-        "{}: {leader}{}, ISR {}, offsets {} to {}",
+        "{}: {leader}{term}, ISR {}, offsets {} to {}",
         described.name,
-        in_term(described.group.term),
-        if in_sync.is_empty() {
+        if described.in_sync.is_empty() {
             "?".to_owned()
         } else {
-            in_sync.join(",")
+            node_list(&described.in_sync)
         },
         known(described.start),
         known(described.end),

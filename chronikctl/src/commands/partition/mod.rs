@@ -24,7 +24,7 @@ pub(crate) enum Partition {
         after_help = "Examples:\n  chronikctl partition list --leaderless\n  chronikctl partition list --under-replicated --on 3\n  chronikctl partition list --topic orders -o jsonl"
     )]
     List(list::Args),
-    /// Shows one partition's offsets and the Raft state of each replica
+    /// Shows one partition's offsets and the state of each replica
     #[command(after_help = "Examples:\n  chronikctl partition describe orders/3")]
     Describe(describe::Args),
     /// Lists reassignments in progress

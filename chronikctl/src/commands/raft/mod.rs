@@ -14,12 +14,13 @@ use crate::session::Session;
 
 pub(crate) use change_leader::LeaderChange;
 pub(crate) use member::MemberChange;
+pub(crate) use status::RaftOutput;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Raft {
     /// Shows each node's view of the Raft groups; by default only those with a problem
     #[command(
-        after_help = "Examples:\n  chronikctl raft status\n  chronikctl raft status --group orders/3 -w\n  chronikctl raft status --all -o jsonl"
+        after_help = "Examples:\n  chronikctl raft status\n  chronikctl raft status meta    # also on Kafka\n  chronikctl raft status --group orders/3 -w\n  chronikctl raft status --all -o jsonl"
     )]
     Status(status::Args),
     /// Lists leader changes with their reason and the time without a leader

@@ -2,22 +2,21 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use kafka_protocol::messages::BrokerId;
+use chronik_admin::Code;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::time::sleep;
 
-use super::lag;
-use super::usage::{self, Sampling, Usage};
-use crate::cluster::configs::topic_settings;
-use crate::cluster::kafka::lookup::{self, EARLIEST, LATEST, Offsets, find, leaders, offsets};
+use super::figures::{Figures, Sampling, report_gaps};
+use crate::cluster::{self, Cluster, NodeId, Part, Partition, Topic, Want};
 use crate::diagnosis::MAX_LAG_MS;
 use crate::exit::Failure;
-use crate::kafka::{Kafka, observers};
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms, readable_value};
+use crate::output::{
+    Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms, plural, readable_value,
+};
 use crate::session::Session;
+use crate::views::reading::{isr_cell, leader_cell, node_list, rounded, text};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -46,22 +45,22 @@ pub(crate) struct TopicDescription {
     name: String,
     internal: bool,
     #[serde(flatten)]
-    usage: Usage,
-    partitions: Vec<Partition>,
-    /// Settings overridden on the topic; all others have their default.
-    configs: BTreeMap<String, String>,
+    figures: Figures,
+    partitions: Vec<PartitionRow>,
+    /// Settings overridden on the topic; all others have their default. Absent if they cannot be read.
+    configs: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Partition {
+struct PartitionRow {
     partition: i32,
-    leader: Option<i32>,
+    leader: Option<NodeId>,
     leader_epoch: i32,
-    replicas: Vec<i32>,
-    in_sync: Vec<i32>,
+    replicas: Vec<NodeId>,
+    in_sync: Vec<NodeId>,
     /// The nodes of its non-voting replicas; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    observers: Vec<i32>,
+    observers: Vec<NodeId>,
     /// Absent while the partition has no leader.
     start_offset: Option<i64>,
     end_offset: Option<i64>,
@@ -69,7 +68,7 @@ struct Partition {
     size_bytes: Option<u64>,
     /// The growth of the end offset.
     records_in_per_second: Option<u64>,
-    /// Lag of the slowest replica, in entries and in time. Absent without an admin API.
+    /// Lag of the slowest replica, in entries and in time. Kafka tells only the records that a replica outside the ISR lacks.
     lag_entries: Option<u64>,
     lag_ms: Option<u64>,
 }
@@ -90,127 +89,96 @@ const COLUMNS: [Column; 12] = [
     Column::text(BEHIND).wide(),
 ];
 const RATE: &str = "records/s";
-/// The columns that only the admin API fills.
 const LAG: &str = "replica lag";
 const BEHIND: &str = "replica lag time";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let mut kafka = session.verified_kafka().await?;
-    let topic = find(&mut kafka, &args.topic).await?;
-    let leaders = leaders(&topic);
-    let start = offsets(&mut kafka, &args.topic, &leaders, EARLIEST).await;
-    let sizes = lookup::sizes(&mut kafka, &args.topic).await;
-    let needs_rates = args.sort == Order::Rate || session.settings.printer.shows(RATE);
-    let sample = if needs_rates {
-        Some(args.sampling.sample)
-    } else {
-        None
-    };
-    let ((end, rates), (mut measured, usage_warning)) = tokio::join!(
-        sample_ends(&mut kafka, &args.topic, &leaders, sample),
-        usage::measure(session, sample, &["topic size", "topic traffic"])
-    );
-    let configs = topic_settings(&mut kafka, &args.topic).await?;
-    let groups = lag::groups(session, &[LAG, BEHIND], true).await;
-    let known = groups.as_ref().ok().and_then(Option::as_deref);
-    let set = configs
-        .into_iter()
-        .filter(|config| config.source == "topic");
-    let nodes = |nodes: &[BrokerId]| nodes.iter().map(|node| node.0).collect();
-    let partitions = topic.partitions.iter().map(|partition| {
-        let index = partition.partition_index;
-        let slowest = lag::slowest(known.unwrap_or_default(), &args.topic, index);
-        Partition {
-            partition: index,
-            leader: leaders.get(&index).copied(),
-            leader_epoch: partition.leader_epoch,
-            replicas: nodes(&partition.replica_nodes),
-            in_sync: nodes(&partition.isr_nodes),
-            observers: observers(partition),
-            start_offset: start.get(&index).copied(),
-            end_offset: end.get(&index).copied(),
-            size_bytes: sizes.get(&index).copied(),
-            records_in_per_second: rates.get(&index).copied(),
-            lag_entries: slowest.map(|replica| replica.lag_entries),
-            lag_ms: slowest.map(|replica| replica.lag_ms),
-        }
-    });
+    let printer = &session.settings.printer;
+    let mut want =
+        Want::of(&[Part::Topics, Part::Configs, Part::Offsets, Part::Sizes]).topic(&args.topic);
+    want.sample = args.sampling.sample;
+    if args.sort == Order::Rate || printer.shows(RATE) {
+        want.parts.insert(Part::Rates);
+    }
+    if printer.shows(LAG) || printer.shows(BEHIND) {
+        want.parts.insert(Part::Raft);
+    }
 
-    let mut described = TopicDescription {
-        name: args.topic.clone(),
-        internal: topic.is_internal,
-        usage: measured.remove(&args.topic).unwrap_or_default(),
-        partitions: partitions.collect(),
-        configs: set.map(|config| (config.name, config.value)).collect(),
+    let cluster = cluster::load(session, &want).await?;
+    let Some(topic) = cluster.topic(&args.topic) else {
+        return Err(
+            Failure::new(Code::NotFound, format!("there is no topic {}", args.topic))
+                .hint("chronikctl topic list"),
+        );
     };
-
-    described.partitions.sort_by_key(|partition| {
-        let figure = match args.sort {
+    let mut partitions: Vec<&Partition> = topic.partitions.iter().collect();
+    partitions.sort_by_key(|partition| {
+        Reverse(match args.sort {
             Order::Partition => None,
-            Order::Size => partition.size_bytes,
-            Order::Rate => partition.records_in_per_second,
-        };
-        (Reverse(figure), partition.partition)
+            Order::Size => partition.size_bytes.get(),
+            Order::Rate => rounded(partition.records_per_second).get(),
+        })
     });
 
-    let mut report = Report::of("Topic", &kafka.cluster_id, &described);
+    let mut table = Table::new(&COLUMNS);
+    let mut rows = Vec::new();
+    for partition in partitions {
+        let row = describe_partition(&cluster, partition);
+        table.row(cells(partition, &row));
+        rows.push(row);
+    }
+    if cluster.admin.is_none() {
+        table.hide(&[BEHIND]);
+    }
+
+    let described = TopicDescription {
+        name: topic.name.clone(),
+        internal: topic.is_internal,
+        figures: Figures::of(topic),
+        partitions: rows,
+        configs: topic.config.known().map(|config| config.overrides.clone()),
+    };
+    let mut report = Report::of("Topic", &cluster.id, &described);
     report.rows = Rows::Field("partitions");
-    report.headlines = headlines(&described, args.sampling.sample);
-    report.tables.push(table(&described));
+    report.headlines = headlines(topic, args.sampling.sample);
+    report.tables.push(table);
     report.footers = described.partitions.iter().filter_map(lag_footer).collect();
-    report.warnings.extend(groups.err());
-    report.warnings.extend(usage_warning);
+    report_gaps(&mut report, &cluster);
     Ok(report)
 }
 
-/// Returns the end offsets, and their growth per second if there is a time to measure it over.
-async fn sample_ends(
-    kafka: &mut Kafka,
-    topic: &str,
-    leaders: &BTreeMap<i32, i32>,
-    sample: Option<Duration>,
-) -> (Offsets, BTreeMap<i32, u64>) {
-    let before = offsets(kafka, topic, leaders, LATEST).await;
-    let Some(sample) = sample else {
-        return (before, BTreeMap::new());
+fn describe_partition(cluster: &Cluster, partition: &Partition) -> PartitionRow {
+    let (lag_entries, lag_ms) = match partition.slowest_replica() {
+        Some(lag) => (lag.entries.get(), lag.ms.get()),
+        None if cluster.has(Part::Raft) && partition.leader.is_some() => (Some(0), Some(0)),
+        None => (None, None),
     };
 
-    let started = Instant::now();
-    sleep(sample).await;
-
-    // A leader that did not respond would cost a second timeout.
-    let mut responsive = leaders.clone();
-    responsive.retain(|partition, _| before.contains_key(partition));
-    let after = offsets(kafka, topic, &responsive, LATEST).await;
-    let seconds = started.elapsed().as_secs_f64();
-    let rates = after.iter().filter_map(|(partition, end)| {
-        let added = end - before.get(partition)?;
-        Some((*partition, (added as f64 / seconds).round() as u64))
-    });
-    let rates = rates.collect();
-    (after, rates)
+    PartitionRow {
+        partition: partition.index,
+        leader: partition.leader,
+        leader_epoch: partition.leader_epoch,
+        replicas: partition.replicas.clone(),
+        in_sync: partition.in_sync.clone(),
+        observers: partition.observers.clone(),
+        start_offset: partition.start_offset.get(),
+        end_offset: partition.end_offset.get(),
+        size_bytes: partition.size_bytes.get(),
+        records_in_per_second: rounded(partition.records_per_second).get(),
+        lag_entries,
+        lag_ms,
+    }
 }
 
-fn headlines(topic: &TopicDescription, sample: Duration) -> Vec<(Tone, String)> {
+fn headlines(topic: &Topic, sample: Duration) -> Vec<(Tone, String)> {
     let mut lines = vec![(Tone::Strong, format!("topic {}", topic.name))];
-    let usage = topic.usage;
+    let remote_bytes = topic.remote_bytes.get().filter(|size| *size > 0);
     let figures = [
-        usage
-            .size_bytes
-            .map(|size| format!("{} in all replicas", bytes(size))),
-        usage
-            .remote_bytes
-            .filter(|size| *size > 0)
-            .map(|size| format!("{} in the bucket", bytes(size))),
-        usage
-            .records_in_per_second
-            .map(|rate| format!("{rate} records/s")),
-        usage
-            .bytes_in_per_second
-            .map(|rate| format!("{}/s in", bytes(rate))),
-        usage
-            .bytes_out_per_second
-            .map(|rate| format!("{}/s out", bytes(rate))),
+        text(topic.size_bytes.map(bytes)).map(|size| format!("{size} in all replicas")),
+        remote_bytes.map(|size| format!("{} in the bucket", bytes(size))),
+        text(rounded(topic.rates.records_in)).map(|rate| format!("{rate} records/s")),
+        text(rounded(topic.rates.bytes_in).map(bytes)).map(|rate| format!("{rate}/s in")),
+        text(rounded(topic.rates.bytes_out).map(bytes)).map(|rate| format!("{rate}/s out")),
     ];
     let figures: Vec<String> = figures.into_iter().flatten().collect();
     if !figures.is_empty() {
@@ -223,9 +191,11 @@ fn headlines(topic: &TopicDescription, sample: Duration) -> Vec<(Tone, String)> 
         format!("rates were sampled over {sample}; --sample sets this time"),
     ));
 
-    if !topic.configs.is_empty() {
-        let set = topic
-            .configs
+    if let Some(config) = topic.config.known()
+        && !config.overrides.is_empty()
+    {
+        let set = config
+            .overrides
             .iter()
             .map(|(name, value)| format!("{name}={}", readable_value(name, value)));
         lines.push((
@@ -238,57 +208,35 @@ fn headlines(topic: &TopicDescription, sample: Duration) -> Vec<(Tone, String)> 
 }
 
 /// Reports a lagging replica, which may still be in the ISR.
-fn lag_footer(partition: &Partition) -> Option<(Tone, String)> {
-    let behind = duration_ms(partition.lag_ms.filter(|ms| *ms > MAX_LAG_MS)?);
+fn lag_footer(partition: &PartitionRow) -> Option<(Tone, String)> {
+    let behind = match (partition.lag_ms, partition.lag_entries) {
+        (Some(ms), _) if ms > MAX_LAG_MS => duration_ms(ms),
+        (None, Some(records)) if records > 0 => plural(records, "record"),
+        _ => return None,
+    };
     let index = partition.partition;
     let line = format!("partition {index}: a replica is {behind} behind the leader");
     Some((Tone::Warn, line))
 }
 
-fn table(topic: &TopicDescription) -> Table {
-    let mut table = Table::new(&COLUMNS);
-    let list = |nodes: &[i32]| {
-        nodes
-            .iter()
-            .map(i32::to_string)
-            .collect::<Vec<_>>()
-            .join(",")
-    };
-
-    for partition in &topic.partitions {
-        let leader = match partition.leader {
-            Some(leader) => Cell::from(leader),
-            None => Cell::toned(Tone::Bad, "NONE"),
-        };
-        let in_sync = if partition.in_sync.len() < partition.replicas.len() {
-            Cell::toned(Tone::Bad, list(&partition.in_sync))
-        } else {
-            Cell::from(list(&partition.in_sync))
-        };
-        let mut replicas = list(&partition.replicas);
-        if !partition.observers.is_empty() {
-            replicas = format!("{replicas} (observers {})", list(&partition.observers));
-        }
-
-        let records = match (partition.start_offset, partition.end_offset) {
-            (Some(start), Some(end)) => Some(end - start),
-            _ => None,
-        };
-        table.row(vec![
-            partition.partition.into(),
-            leader,
-            partition.leader_epoch.into(),
-            replicas.into(),
-            in_sync,
-            Cell::maybe(partition.start_offset),
-            Cell::maybe(partition.end_offset),
-            Cell::maybe(records),
-            Cell::maybe(partition.size_bytes.map(bytes)),
-            Cell::maybe(partition.records_in_per_second),
-            Cell::maybe(partition.lag_entries),
-            Cell::maybe(partition.lag_ms.filter(|ms| *ms > 0).map(duration_ms)),
-        ]);
+fn cells(partition: &Partition, row: &PartitionRow) -> Vec<Cell> {
+    let mut replicas = node_list(&row.replicas);
+    if !row.observers.is_empty() {
+        replicas = format!("{replicas} (observers {})", node_list(&row.observers));
     }
 
-    table
+    vec![
+        row.partition.into(),
+        leader_cell(partition),
+        row.leader_epoch.into(),
+        replicas.into(),
+        isr_cell(partition),
+        Cell::maybe(row.start_offset),
+        Cell::maybe(row.end_offset),
+        Cell::maybe(partition.records()),
+        Cell::maybe(row.size_bytes.map(bytes)),
+        Cell::maybe(row.records_in_per_second),
+        Cell::maybe(row.lag_entries),
+        Cell::maybe(row.lag_ms.filter(|ms| *ms > 0).map(duration_ms)),
+    ]
 }

@@ -2,17 +2,15 @@
 
 use std::cmp::Reverse;
 
-use chronik_admin::v1::RaftGroup;
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::lag;
-use super::usage::{self, Sampling, Usage};
-use crate::cluster::kafka::lookup::name_of;
+use super::figures::{Figures, Sampling, report_gaps};
+use crate::cluster::{self, Cluster, Part, Topic, Want};
 use crate::exit::Failure;
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, bytes, note};
+use crate::output::{Cell, Column, Printer, Report, Rows, Table, Tone, bytes, note};
 use crate::session::Session;
+use crate::views::reading::{cell, rounded};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -57,78 +55,85 @@ struct TopicSummary {
     /// Number of partitions with a lagging replica. Absent without an admin API.
     lagging: Option<usize>,
     #[serde(flatten)]
-    usage: Usage,
+    figures: Figures,
 }
 
 const HEALTH: &str = "health";
-// The columns that only the admin API fills.
 const LAGGING: &str = "replica-lagging";
 const SIZE: &str = "size";
 const RATES: [&str; 3] = ["records/s", "in/s", "out/s"];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let mut kafka = session.verified_kafka().await?;
-    let metadata = kafka.metadata(None).await?;
-    let topics = metadata.topics.iter();
-    let topics = topics.filter(|topic| args.internal || !topic.is_internal);
-    let mut topics: Vec<TopicSummary> = topics.map(summary).collect();
-    topics.sort_by(|first, second| first.name.cmp(&second.name));
-
-    // Both columns count the lagging partitions, but only one is empty without them.
-    let needs_lag = if session.settings.printer.shows(LAGGING) {
-        [LAGGING]
-    } else {
-        [HEALTH]
-    };
-    let (groups, usage_warning) = tokio::join!(
-        lag::groups(session, &needs_lag, false),
-        add_usage(session, args, &mut topics)
-    );
+    let cluster = cluster::load(session, &want(&session.settings.printer, args)).await?;
+    let topics = cluster
+        .topics
+        .iter()
+        .filter(|topic| args.internal || !topic.is_internal);
+    let mut topics: Vec<&Topic> = topics.collect();
     topics.sort_by_key(|topic| {
         Reverse(match args.sort {
             Order::Name => None,
-            Order::Size => topic.usage.size_bytes,
-            Order::Rate => topic.usage.records_in_per_second,
-            Order::In => topic.usage.bytes_in_per_second,
-            Order::Out => topic.usage.bytes_out_per_second,
+            Order::Size => topic.size_bytes.get(),
+            Order::Rate => rounded(topic.rates.records_in).get(),
+            Order::In => rounded(topic.rates.bytes_in).get(),
+            Order::Out => rounded(topic.rates.bytes_out).get(),
         })
     });
-    if let Ok(Some(groups)) = &groups {
-        topics
-            .iter_mut()
-            .for_each(|topic| topic.lagging = Some(lagging(groups, &topic.name)));
-    }
 
     let mut table = Table::new(&table_columns(args.sort));
-    for topic in &topics {
-        let count = |count: usize| match count {
-            0 => Cell::from(0),
-            count => Cell::toned(Tone::Bad, count),
-        };
+    let mut summaries = Vec::new();
+    for topic in topics {
+        let summary = summarize(&cluster, topic);
         table.row(vec![
             topic.name.as_str().into(),
-            health(topic),
-            topic.partitions.into(),
-            topic.replication_factor.into(),
-            Cell::maybe(topic.usage.size_bytes.map(bytes)),
-            Cell::maybe(topic.usage.records_in_per_second),
-            Cell::maybe(topic.usage.bytes_in_per_second.map(bytes)),
-            Cell::maybe(topic.usage.bytes_out_per_second.map(bytes)),
-            count(topic.leaderless),
-            count(topic.under_replicated),
-            topic.lagging.map_or_else(Cell::none, count),
+            health(&summary),
+            summary.partitions.into(),
+            summary.replication_factor.into(),
+            cell(topic.size_bytes.map(bytes)),
+            cell(rounded(topic.rates.records_in)),
+            cell(rounded(topic.rates.bytes_in).map(bytes)),
+            cell(rounded(topic.rates.bytes_out).map(bytes)),
+            problem_count(summary.leaderless),
+            problem_count(summary.under_replicated),
+            summary.lagging.map_or_else(Cell::none, problem_count),
         ]);
+        summaries.push(summary);
+    }
+    if cluster.admin.is_none() {
+        if args.sort == Order::Out {
+            return Err(Failure::not_offered(
+                "--sort out needs Chronik's admin API: the Kafka protocol does not tell bytes out",
+            ));
+        }
+        table.hide(&[RATES[2], LAGGING]);
     }
 
-    if topics.is_empty() {
+    if summaries.is_empty() {
         note("no topics");
     }
-    let mut report = Report::of("TopicList", &kafka.cluster_id, &TopicList { topics });
+    let mut report = Report::of("TopicList", &cluster.id, &TopicList { topics: summaries });
     report.rows = Rows::Field("topics");
     report.tables.push(table);
-    report.warnings.extend(groups.err());
-    report.warnings.extend(usage_warning);
+    report_gaps(&mut report, &cluster);
     Ok(report)
+}
+
+/// Asks only for what is shown or sorted by.
+fn want(printer: &Printer, args: &Args) -> Want {
+    let mut want = Want::of(&[Part::Topics]);
+    want.sample = args.sampling.sample;
+    if printer.shows(HEALTH) || printer.shows(LAGGING) {
+        want.parts.insert(Part::ReplicaLag);
+    }
+    if args.sort == Order::Size || printer.shows(SIZE) {
+        want.parts.insert(Part::Sizes);
+    }
+    if !matches!(args.sort, Order::Name | Order::Size)
+        || RATES.iter().any(|rate| printer.shows(rate))
+    {
+        want.parts.insert(Part::Rates);
+    }
+    want
 }
 
 /// The default columns fit a terminal of 80; health comes first so that a long name does not push it out.
@@ -168,64 +173,34 @@ fn health(topic: &TopicSummary) -> Cell {
     }
 }
 
-/// Adds the sizes and rates if they are needed. The warning says why they are missing or too low.
-async fn add_usage(session: &Session, args: &Args, topics: &mut [TopicSummary]) -> Option<Warning> {
-    let printer = &session.settings.printer;
-    let mut columns = Vec::new();
-    if args.sort == Order::Size || printer.shows(SIZE) {
-        columns.push(SIZE);
-    }
+fn problem_count(count: usize) -> Cell {
+    let tone = if count == 0 { Tone::Plain } else { Tone::Bad };
+    Cell::toned(tone, count)
+}
 
-    let needs_rates = !matches!(args.sort, Order::Name | Order::Size)
-        || RATES.iter().any(|rate| printer.shows(rate));
-    if needs_rates {
-        columns.extend(RATES);
-    }
-
-    if columns.is_empty() {
+/// Counts the partitions in which Chronik reports a lagging replica.
+fn count_lagging(cluster: &Cluster, topic: &Topic) -> Option<usize> {
+    if !cluster.has(Part::ReplicaLag) {
         return None;
     }
 
-    let sample = if needs_rates && !topics.is_empty() {
-        Some(args.sampling.sample)
-    } else {
-        None
-    };
-    let (mut measured, warning) = usage::measure(session, sample, &columns).await;
-    for topic in topics {
-        topic.usage = measured.remove(&topic.name).unwrap_or_default();
-    }
-    warning
+    let prefix = format!("{}/", topic.name);
+    let groups = cluster.admin.as_ref()?.raft.groups.iter();
+    let lagging = groups.filter(|group| {
+        group.name.starts_with(&prefix) && group.problems.iter().any(|problem| problem == "LAGGING")
+    });
+    Some(lagging.count())
 }
 
-/// Counts a topic's partitions with a lagging replica.
-fn lagging(groups: &[RaftGroup], topic: &str) -> usize {
-    let is_of_it = |group: &&RaftGroup| {
-        let name = group.name.rsplit_once('/');
-        name.is_some_and(|(name, _)| name == topic)
-    };
-    groups
-        .iter()
-        .filter(is_of_it)
-        .filter(|group| group.problems.iter().any(|problem| problem == "LAGGING"))
-        .count()
-}
-
-fn summary(topic: &MetadataResponseTopic) -> TopicSummary {
-    let partitions = || topic.partitions.iter();
-    let replicas = partitions().map(|partition| partition.replica_nodes.len());
+fn summarize(cluster: &Cluster, topic: &Topic) -> TopicSummary {
     TopicSummary {
-        name: name_of(topic),
+        name: topic.name.clone(),
         internal: topic.is_internal,
         partitions: topic.partitions.len(),
-        replication_factor: replicas.max().unwrap_or(0),
-        leaderless: partitions()
-            .filter(|partition| partition.leader_id.0 < 0)
-            .count(),
-        under_replicated: partitions()
-            .filter(|partition| partition.isr_nodes.len() < partition.replica_nodes.len())
-            .count(),
-        lagging: None,
-        usage: Usage::default(),
+        replication_factor: topic.replication_factor(),
+        leaderless: topic.leaderless(),
+        under_replicated: topic.under_replicated(),
+        lagging: count_lagging(cluster, topic),
+        figures: Figures::of(topic),
     }
 }

@@ -5,11 +5,10 @@ mod alter;
 mod create;
 mod delete;
 mod describe;
-mod lag;
+mod figures;
 mod list;
 mod set_replication_factor;
 mod trim;
-mod usage;
 
 use clap::Subcommand;
 
