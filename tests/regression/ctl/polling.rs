@@ -14,7 +14,8 @@ const PARTITIONS: u64 = 60;
 fn polling_all_offsets_wakes_no_partition() {
     let dir = test_dir();
     let cluster = tolerant_options(&dir)
-        .with("raft.tick", "500ms")
+        .with("raft.tick", "250ms")
+        .with("raft.heartbeat_ticks", "4")
         .cluster_with_joiners(ALL.len(), 0);
     let three = Three::of(cluster.unwrap(), dir);
     let created = three.run(&[
