@@ -110,7 +110,7 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Topics.Partitions" => respond(partition_states(cluster, &request.read())),
         "Configs.Diff" => respond(config_diff(cluster, request.read())),
         "Groups.Describe" => describe_group(&request.read()),
-        "Transactions.List" => respond(chronik_admin::v1::TransactionList::default()),
+        "Transactions.List" => respond(TransactionList::default()),
         "Groups.Lag" => respond(group_lags()),
         other => match method.service {
             "Backup" => super::backup::handle(cluster, other, request),
