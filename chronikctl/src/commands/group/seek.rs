@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::args::{Consent, integer};
 use crate::change::items::{Item, worst};
-use crate::change::{self, Plan, Target};
+use crate::change::{self, Plan};
 use crate::cluster::groups::requests::{TopicOffsets, commit, committed, coordinator, describe};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
@@ -94,7 +94,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     for step in &seek.moves {
         let from = describe_offset(step.from);
         plan.change(format!("{}: {from} -> {}", step.name(), step.to));
-        let target = Target::Offset {
+        let target = change::Target::Offset {
             group: args.group.clone(),
             partition: step.name(),
         };

@@ -12,7 +12,7 @@ use crate::change::access::AccessChange;
 use crate::change::{Change, Target};
 use crate::cluster::access;
 use crate::exit::Failure;
-use crate::output::{Column, Report, Table, Tone, bytes};
+use crate::output::{Column, Report, Table, Tone};
 use crate::session::Session;
 use crate::views::access::{describe_entity, format_quota};
 
