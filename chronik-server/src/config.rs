@@ -327,10 +327,12 @@ config_table! {
 
     /// The write-ahead log, which is also the log that clients read.
     wal: Wal {
-        /// Size of new segment files; existing segments keep their size and stay readable.
-        segment_size: Size = "128MiB", range "8MiB" to "2GiB", change Restart;
-        /// The window: once the WAL is larger than this, or than a quarter of the disk, its oldest records move to cold files, which belong to one partition each. Records that expire inside the window are written only once.
+        /// Size of new segment files; existing segments keep their size and stay readable. Empty means 1/4096 of the disk, rounded up to a power of two between 128MiB and 1GiB.
+        segment_size: Option<Size> = "", range "8MiB" to "2GiB", change Restart;
+        /// The window: a partition whose batches average under 8KiB moves them to cold files of its own once they are this far behind the head of the WAL. Larger batches do not move for their age.
         keep_bytes: Size = "64GiB", range "8MiB" to "64TiB", change Restart;
+        /// Memory for the index of the WAL, which takes 146 bytes for each partition in each segment. Near this limit, the partitions with the least data per segment move to cold files. With `0B` every record moves once its segment is full, and so is written twice.
+        index_bytes: Size = "512MiB", range "0B" to "1TiB", change Restart;
         /// Number of preallocated segment files, so that rolling to a new segment does not delay writes. While fsyncs are large and gain nothing from preallocation, one is enough. The last one is the reserve for a full disk.
         preallocated_segments: u32 = "2", range "1" to "64", change Restart;
         /// How segments are written: `direct` bypasses the page cache, `buffered` uses it, `auto` is direct wherever supported.

@@ -185,7 +185,7 @@ impl Broker {
         self.shard.count()
     }
 
-    /// The rate to which producers must be slowed while the WAL is far beyond its window.
+    /// The rate to which producers must be slowed while moves to cold files cannot keep up.
     pub fn producer_limit(&self) -> ProducerLimit {
         self.shard.producer_limit()
     }

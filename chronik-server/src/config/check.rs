@@ -193,9 +193,10 @@ fn segment_alignment(config: &Config) -> Option<Violation> {
     let aligned = |size: Size| size.bytes().is_multiple_of(BLOCK_BYTES);
     let (path, size) = [
         ("wal.segment_size", config.wal.segment_size),
-        ("wal.frame_max", config.wal.frame_max),
+        ("wal.frame_max", Some(config.wal.frame_max)),
     ]
     .into_iter()
+    .filter_map(|(path, size)| Some((path, size?)))
     .find(|(_, size)| !aligned(*size))?;
     let rounded = Size(size.bytes().next_multiple_of(BLOCK_BYTES));
     Some((
@@ -206,13 +207,15 @@ fn segment_alignment(config: &Config) -> Option<Violation> {
 
 fn segment_size(config: &Config) -> Option<Violation> {
     let wal = &config.wal;
-    if wal.segment_size.bytes() >= 2 * wal.frame_max.bytes() {
+    // A size that is derived from the disk holds two of the largest frames.
+    let segment_size = wal.segment_size?;
+    if segment_size.bytes() >= 2 * wal.frame_max.bytes() {
         return None;
     }
 
     let message = format!(
         "`wal.segment_size` = {} must hold at least two frames of `wal.frame_max` = {}",
-        wal.segment_size, wal.frame_max
+        segment_size, wal.frame_max
     );
     Some(("wal.segment_size", message))
 }

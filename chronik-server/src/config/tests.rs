@@ -179,7 +179,7 @@ fn tracing_needs_an_http_url_and_a_fraction() {
 #[test]
 fn quantities_carry_units() {
     let config = accepted("[wal]\nsegment_size = \"64 MiB\"\nlinger_max = \"2ms\"\n");
-    assert_eq!(config.wal.segment_size, Size(64 << 20));
+    assert_eq!(config.wal.segment_size, Some(Size(64 << 20)));
     assert_eq!(config.wal.linger_max, Duration::from_millis(2));
     assert!(rejection("[wal]\nsegment_size = \"64MB\"\n").contains("unknown unit `MB`"));
     assert!(rejection("[raft]\nsnapshot_interval = \"5M\"\n").contains("unknown unit `M`"));

@@ -150,16 +150,18 @@ impl RepairQueue {
             consent: consent.clone(),
             ..plan_job(replica, replicas, log, damaged, is_alive)
         };
-        let has_damaged_segment = job
+        let last_damaged_in_wal = job
             .files
             .iter()
-            .any(|file| matches!(file.damage.file, FileId::Segment(_)));
-        if job.method == Method::Copy && has_damaged_segment {
+            .filter(|file| matches!(file.damage.file, FileId::Segment(_)))
+            .map(|file| file.damage.last_index)
+            .max();
+        if job.method == Method::Copy && let Some(last_index) = last_damaged_in_wal {
             // A WAL segment is shared by all groups and cannot be replaced, so the entries first move to cold files. If the
             // WAL rejects the move, the repair fails too, and both are retried.
             _ = log
                 .writer()
-                .move_to_cold(vec![(group.0, job.log.committed)]);
+                .move_to_cold(vec![(group.0, last_index.min(job.log.committed))]);
         }
 
         if self.jobs.try_send(job).is_ok() {

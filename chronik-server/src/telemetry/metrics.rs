@@ -21,7 +21,7 @@ use kafka_protocol::messages::ApiKey;
 
 pub use label::{
     AbortCause, BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label,
-    Listener, Operation, PauseCause, PeerNode, PeerRefusal, Pool, ProducePhase, Queue, QuotaKind,
+    Listener, MoveCause, Operation, PauseCause, PeerNode, PeerRefusal, Pool, ProducePhase, Queue, QuotaKind,
     SegmentState, SeriesKind, ShardNumber, TopicPhase, Version, Visit,
 };
 pub use pool::PoolGauge;
@@ -507,9 +507,17 @@ metrics_table! {
         checkpoint_bytes: Counter = "chronik_wal_checkpoint_bytes_total";
         /// Size of the segments in the WAL, without spare ones.
         size: Gauge = "chronik_wal_size_bytes";
-        /// The window: `wal.keep_bytes`, or a quarter of the disk if that is less.
+        /// The part of that size which holds deleted or moved records and padding.
+        dead: Gauge = "chronik_wal_dead_bytes";
+        /// Memory of the WAL's index, calculated from its number of entries.
+        index: Gauge = "chronik_wal_index_bytes";
+        /// The budget for that memory: `wal.index_bytes`.
+        index_budget: Gauge = "chronik_wal_index_budget_bytes";
+        /// Bytes of entries that have left the WAL for cold files, by the rule that chose them.
+        moved: Family<MoveCause, Counter> = "chronik_wal_moved_bytes_total";
+        /// The window, behind which small batches move to cold files: `wal.keep_bytes`.
         window: Gauge = "chronik_wal_window_bytes";
-        /// By how much the WAL exceeds its window.
+        /// Bytes of entries that are due to move to cold files because of waste, small batches or memory.
         backlog: Gauge = "chronik_wal_backlog_bytes";
         /// Segments that should have left the WAL, but hold uncommitted or damaged entries.
         pinned_segments: Gauge = "chronik_wal_pinned_segments";

@@ -166,6 +166,8 @@ pub enum ReplaceError {
     Gone,
     #[error("another replacement is running, or the entries have not been moved to cold files yet")]
     Busy,
+    #[error("{} MiB of older records are moving to cold files first", .bytes >> 20)]
+    Moving { bytes: u64 },
     #[error("the entries are not known to be committed")]
     Uncommitted,
     #[error("the WAL has stopped")]

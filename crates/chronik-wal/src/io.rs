@@ -207,12 +207,10 @@ pub(crate) fn free_bytes(directory: &Path) -> u64 {
     }
 }
 
-/// Size of the file system of `directory`; unlimited if the file system does not report it.
-pub(crate) fn disk_bytes(directory: &Path) -> u64 {
-    match rustix::fs::statvfs(directory) {
-        Ok(space) if space.f_blocks > 0 => space.f_blocks.saturating_mul(space.f_frsize),
-        _ => u64::MAX,
-    }
+/// Size of the file system of `directory`, if it reports one.
+pub(crate) fn disk_bytes(directory: &Path) -> Option<u64> {
+    let space = rustix::fs::statvfs(directory).ok()?;
+    Some(space.f_blocks.saturating_mul(space.f_frsize))
 }
 
 /// Whether an error says that there is no space left.

@@ -13,8 +13,8 @@
 //! requested by the owner, stores every group as of one log sequence number (LSN). A segment that has no live entries
 //! as of the checkpoint on disk, and whose last frame the checkpoint covers, is reused once no plan holds it.
 //!
-//! The segments are a bounded window. The mover copies
-//! committed entries from the oldest segments, and from mostly dead ones, to files that belong to one group each, so a
+//! Most entries stay in their segment until retention deletes them. Only where a [`MoveRule`] says that it pays, the mover
+//! copies committed entries to *cold files*, which belong to one group each. So a
 //! group's log is cold files and then segments, without a gap. The checkpoint lists those files. The order is always: sync
 //! files and directories, change the manifest, checkpoint, and only then recycle or unlink. A [`Replacement`] rewrites
 //! cold files for compaction and repair, and a [`Scrub`] verifies a file; both run on the caller's thread.
@@ -99,7 +99,7 @@ pub use limits::{OBJECT_MAX_BYTES, OBJECT_TAIL_BYTES};
 pub use mover::replacement::{Replacement, Rewritten};
 pub use mover::scrub::{Scrub, ScrubStep};
 pub use mover::store::ColdStore;
-pub use options::{IoMode, Options, Stage, StageHook};
+pub use options::{IoMode, Options, Stage, StageHook, segment_bytes_for_disk};
 pub use read::block_cache::Prefetch;
 pub use read::index::{ColdPiece, Extent, From, Index, Retention};
 pub use read::plan::Plan;
@@ -111,5 +111,5 @@ pub use recovery::{
 };
 #[doc(hidden)]
 pub use recovery::{fuzz_script, fuzz_segment};
-pub use stats::Stats;
+pub use stats::{MoveRule, Stats};
 pub use write::writer::Writer;

@@ -42,8 +42,15 @@ pub(crate) const LOG_BYTES_PER_CHECKPOINT_BYTE: u64 = 32;
 /// The checkpoints that replacements cause stay below this rate.
 pub(crate) const CHECKPOINT_BYTES_PER_S: u64 = 2 << 20;
 
-/// With more spans than this in memory, the oldest segments are moved to cold files.
-pub(crate) const WINDOW_MAX_SPANS: u64 = 500_000;
+/// The memory that a span takes in the manifest and in the owner's index together, as measured.
+pub(crate) const SPAN_MEMORY_BYTES: u64 = 146;
+
+/// Below this size, reading one group's entries from segments costs more than 1.5 bytes per byte, because a disk reads
+/// whole sectors.
+pub(crate) const SMALL_ENTRY_BYTES: u64 = 8 << 10;
+
+/// What a round costs for each group besides its entries: padding to a sector, and at first a directory.
+pub(crate) const GROUP_COST_BYTES: u64 = BLOCK_BYTES as u64;
 
 /// The most that one round moves.
 pub(crate) const ROUND_MAX_BYTES: u64 = 4 << 30;
@@ -72,10 +79,10 @@ pub(crate) const MOVE_RETRY: Duration = Duration::from_secs(1);
 /// Producers are never slowed to less than this.
 pub(crate) const RATE_LIMIT_MIN_BYTES_PER_S: u64 = 1 << 20;
 
-/// A log that has not rolled for this long gives up the spare segments beyond its bound.
+/// The shortest time without a roll after which a log gives up its extra spare segments.
 pub(crate) const IDLE_AFTER: Duration = Duration::from_secs(5);
 
-/// How long a repair waits for the mover to reach the damage.
+/// How long a repair waits for the mover to reach the damage. The move goes on afterwards, and the repair is retried.
 pub(crate) const LEASE_WAIT: Duration = Duration::from_secs(30);
 
 /// The mover and the scrubber read this much of a segment at once, and this many rows of each group. They skip all
@@ -94,11 +101,15 @@ pub(crate) const READ_GAP_BYTES: u64 = BLOCK_BYTES as u64;
 /// takes one read.
 pub(crate) const READ_MAX_BYTES: u64 = (WINDOW_BYTES - 2 * BLOCK_BYTES) as u64;
 
-/// A segment is sparse, and may be moved early, when less than this share of it is live.
-pub(crate) const SPARSE_PERCENT: u64 = 50;
+/// The dead bytes that segments may hold, as a share of all live bytes; the same while the disk is short; and the share from
+/// which the mover hurries.
+pub(crate) const WASTE_PERCENT: u64 = 30;
+pub(crate) const WASTE_PERCENT_WHEN_SHORT: u64 = 2;
+pub(crate) const WASTE_PERCENT_URGENT: u64 = 40;
 
-/// The same on a full disk, where a smaller gain is worth a copy.
-pub(crate) const SPARSE_PERCENT_WHEN_FULL: u64 = 75;
+/// The disk is short when less than this share of the space that the log can use is free. Spares are given up earlier.
+pub(crate) const SHORT_FREE_PERCENT: u64 = 10;
+pub(crate) const SPARES_FREE_PERCENT: u64 = 20;
 
 /// The ballast is at most as long as this many segments.
 pub(crate) const BALLAST_MAX_SEGMENTS: u64 = 3;

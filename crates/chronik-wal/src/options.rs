@@ -1,9 +1,16 @@
 //! Options for opening a log.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+use crate::io::disk_bytes;
+
+/// By default a disk holds about this many segments, within these bounds for their size.
+const SEGMENTS_PER_DISK: u64 = 4096;
+const DEFAULT_SEGMENT_MIN_BYTES: u64 = 128 << 20;
+const DEFAULT_SEGMENT_MAX_BYTES: u64 = 1 << 30;
 
 /// How segments are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -27,8 +34,12 @@ pub struct Options {
     /// Length of new segment files, a multiple of 4 KiB. Existing segments keep theirs, and a
     /// record that is longer gets a segment of its own.
     pub segment_bytes: u64,
-    /// Beyond this size the oldest segments are moved to cold files. It is capped at a quarter of the disk.
+    /// The window: groups with small entries move to cold files once they are this far behind the head of the log.
     pub keep_bytes: u64,
+    /// The memory for the index of sealed segments. Entries move to cold files to keep within it; all of them if it is 0.
+    pub index_bytes: u64,
+    /// Freed segments are kept for reuse, as many as the log has used within this time.
+    pub spare_period: Duration,
     /// Number of preallocated segments that the maintenance thread keeps ready.
     pub preallocated_segments: usize,
     /// How segments are written.
@@ -51,8 +62,10 @@ impl Options {
         Self {
             dir: dir.into(),
             node_uuid,
-            segment_bytes: 128 << 20,
+            segment_bytes: DEFAULT_SEGMENT_MIN_BYTES,
             keep_bytes: 64 << 30,
+            index_bytes: 512 << 20,
+            spare_period: Duration::from_secs(10),
             preallocated_segments: 2,
             io: IoMode::Auto,
             frame_max: 4 << 20,
@@ -62,6 +75,18 @@ impl Options {
             on_stage: StageHook::default(),
         }
     }
+}
+
+/// The size of segments that suits the disk of a directory. The index grows with their number, so a large disk gets large
+/// ones.
+pub fn segment_bytes_for_disk(dir: &Path) -> u64 {
+    disk_bytes(dir).map_or(DEFAULT_SEGMENT_MIN_BYTES, segment_bytes_for)
+}
+
+/// A power of two, because some file systems report a size that varies, and spares of another size are discarded.
+fn segment_bytes_for(disk_bytes: u64) -> u64 {
+    let bytes = (disk_bytes / SEGMENTS_PER_DISK).next_power_of_two();
+    bytes.clamp(DEFAULT_SEGMENT_MIN_BYTES, DEFAULT_SEGMENT_MAX_BYTES)
 }
 
 /// A point in a round of the mover, or in a replacement.
@@ -124,5 +149,16 @@ impl StageHook {
 impl fmt::Debug for StageHook {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("StageHook").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_grow_with_the_disk() {
+        let mib = [0, 500, 1000, 4000, 50_000].map(|gb| segment_bytes_for(gb * 1_000_000_000) >> 20);
+        assert_eq!(mib, [128, 128, 256, 1024, 1024]);
     }
 }

@@ -3,8 +3,25 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::limits::SPAN_MEMORY_BYTES;
 use crate::maintenance::preallocation_rate::Written;
 use crate::record::GroupUid;
+
+/// Why entries move from segments to cold files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MoveRule {
+    /// They keep segments alive that hold too many dead bytes.
+    Waste,
+    /// They are behind the window, and too small to be read efficiently from between those of other groups.
+    SmallBatches,
+    /// The index has reached its budget.
+    Memory,
+    /// Compaction or a repair needs them in cold files.
+    Requested,
+}
+
+/// Bytes for each [`MoveRule`], in the order of its variants.
+pub(crate) type BytesByRule = [u64; 4];
 
 /// A snapshot of the counters.
 #[derive(Debug, Clone, Default)]
@@ -34,8 +51,15 @@ pub struct Stats {
     pub recycled: u64,
     /// Length of all segments in the log.
     pub wal_bytes: u64,
-    /// The bound of the WAL, after the cap for the size of the disk.
+    /// The part of the sealed segments that holds no live entry.
+    pub dead_bytes: u64,
+    /// See [`crate::Options::keep_bytes`].
     pub keep_bytes: u64,
+    /// Bytes of the entries that are due to move to cold files.
+    pub backlog_bytes: u64,
+    /// The memory of all spans, and its budget.
+    pub index_bytes: u64,
+    pub index_budget_bytes: u64,
     /// Runs of one group's entries in one segment; each takes memory.
     pub spans: u64,
     pub cold_files: u64,
@@ -56,6 +80,14 @@ pub struct Stats {
     pub disk_full: bool,
     pub durable_lsn: u64,
     pub checkpoint_lsn: u64,
+    moved_by_rule: BytesByRule,
+}
+
+impl Stats {
+    /// Bytes of the entries that completed rounds have moved for this rule.
+    pub fn moved_for(&self, rule: MoveRule) -> u64 {
+        self.moved_by_rule[rule as usize]
+    }
 }
 
 /// Quarters of powers of two: bucket 4e + q holds `2^e * (4 + q) / 4` and above.
@@ -75,7 +107,11 @@ pub(crate) struct Counters {
     pub(crate) checkpoints: AtomicU64,
     pub(crate) recycled: AtomicU64,
     pub(crate) wal_bytes: AtomicU64,
+    pub(crate) dead_bytes: AtomicU64,
     pub(crate) keep_bytes: AtomicU64,
+    pub(crate) backlog_bytes: AtomicU64,
+    pub(crate) index_budget_bytes: AtomicU64,
+    pub(crate) moved_by_rule: [AtomicU64; 4],
     pub(crate) spans: AtomicU64,
     pub(crate) cold_files: AtomicU64,
     pub(crate) cold_bytes: AtomicU64,
@@ -100,7 +136,7 @@ pub(crate) struct Counters {
     queued_bytes: AtomicU64,
     /// Only the maintenance thread clears it.
     disk_full: AtomicBool,
-    /// The mover has fallen behind the log.
+    /// The mover has fallen behind the log, has space to free, or holds up a repair.
     behind: AtomicBool,
     /// A round uses the space of the ballast.
     ballast_lent: AtomicBool,
@@ -244,7 +280,12 @@ impl Counters {
             checkpoints: get(&self.checkpoints),
             recycled: get(&self.recycled),
             wal_bytes: get(&self.wal_bytes),
+            dead_bytes: get(&self.dead_bytes),
             keep_bytes: get(&self.keep_bytes),
+            backlog_bytes: get(&self.backlog_bytes),
+            index_budget_bytes: get(&self.index_budget_bytes),
+            index_bytes: get(&self.spans) * SPAN_MEMORY_BYTES,
+            moved_by_rule: self.moved_by_rule.each_ref().map(get),
             spans: get(&self.spans),
             cold_files: get(&self.cold_files),
             cold_bytes: get(&self.cold_bytes),

@@ -8,7 +8,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_wal::{Index, Stats};
 
 use crate::shard::replica::{Replica, ReplicaTable};
-use crate::telemetry::metrics::{Metrics, Pool, Queue, SegmentState};
+use crate::telemetry::metrics::{Metrics, MoveCause, Pool, Queue, SegmentState};
 
 /// Measures the age of reassignments, for which the catalog has no timestamp.
 #[derive(Default)]
@@ -140,7 +140,10 @@ fn publish_storage(metrics: &Metrics, stats: &Stats) {
     wal.size.set_unsigned(stats.wal_bytes);
     wal.window.set_unsigned(stats.keep_bytes);
     wal.backlog
-        .set_unsigned(stats.wal_bytes.saturating_sub(stats.keep_bytes));
+        .set_unsigned(stats.backlog_bytes);
+    wal.dead.set_unsigned(stats.dead_bytes);
+    wal.index.set_unsigned(stats.index_bytes);
+    wal.index_budget.set_unsigned(stats.index_budget_bytes);
     wal.pinned_segments.set_unsigned(stats.pinned_segments);
     cold.files.set_unsigned(stats.cold_files);
     cold.size.set_unsigned(stats.cold_bytes);
@@ -151,6 +154,15 @@ fn publish_storage(metrics: &Metrics, stats: &Stats) {
     wal.direct_io.set(stats.direct_io.into());
     wal.disk_full.set(stats.disk_full.into());
     metrics.queue.record_depth(Queue::Wal, stats.queue);
+
+    for (cause, rule) in [
+(MoveCause::Waste, MoveRule::Waste),
+(MoveCause::SmallBatches, MoveRule::SmallBatches),
+(MoveCause::Memory, MoveRule::Memory),
+(MoveCause::Requested, MoveRule::Requested),
+] {
+ wal.moved.at(cause).follow(stats.moved_for(rule));
+}
 
     for (state, count) in [
         (SegmentState::Open, stats.segments_unsealed),

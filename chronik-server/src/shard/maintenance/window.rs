@@ -1,6 +1,6 @@
-//! Reacts to a WAL that has outgrown its *window*, the size that it is meant to keep.
+//! Reacts to a WAL whose moves to cold files fall behind or are blocked.
 //!
-//! Beyond the window, the WAL moves its oldest entries to cold files and recycles their segments. If that cannot keep
+//! The WAL moves some entries to cold files, for example the small ones behind its *window*. If that cannot keep
 //! up with the writes, the WAL computes a rate limit, which this file passes on to the producers' connections. If
 //! entries that cannot move keep the segments from being recycled, it warns and names their partition.
 
@@ -83,16 +83,16 @@ impl WindowMonitor {
             return;
         }
 
-        let wal_bytes = stats.wal_bytes;
-        let keep_bytes = stats.keep_bytes;
+        // A segment is often pinned for a moment, until its last entries are committed.
+        let is_mostly_dead = stats.dead_bytes > stats.wal_bytes / 2;
         if stats.rate_limit.is_some() && shard.is_first() {
             warn!(
-                wal_bytes,
-                keep_bytes,
+                backlog_bytes = stats.backlog_bytes,
                 "the WAL grows faster than its records move to cold files; slowing producers until the disk keeps up"
             );
         } else if let Some(group) = stats.pinned_by
-            && wal_bytes / 2 > keep_bytes
+            && stats.pinned_segments > 1
+            && is_mostly_dead
             && shard.owns(GroupUid(group))
         {
             let partition = replicas.name(GroupUid(group));

@@ -101,8 +101,14 @@ impl DirectoryIdentity {
     /// Returns the settings of the log in this directory.
     pub(crate) fn log_options(&self, config: &Config) -> chronik_wal::Options {
         let mut options = chronik_wal::Options::new(&config.node.data_dir, self.node_uuid);
-        options.segment_bytes = config.wal.segment_size.bytes();
+        options.segment_bytes = match config.wal.segment_size {
+            Some(size) => size.bytes(),
+            None => chronik_wal::segment_bytes_for_disk(&config.node.data_dir),
+        };
         options.keep_bytes = config.wal.keep_bytes.bytes();
+        options.index_bytes = config.wal.index_bytes.bytes();
+        // However often retention runs, it takes a checkpoint to free segments. The default allows for that.
+        options.spare_period = options.spare_period.max(2 * config.retention.check_interval);
         options.preallocated_segments = config.wal.preallocated_segments as usize;
         options.frame_max = config.wal.frame_max.bytes() as usize;
         options.linger_max = config.wal.linger_max;

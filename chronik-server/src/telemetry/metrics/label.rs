@@ -198,7 +198,7 @@ labels! {
         ConnectionCreationRate = "connection_creation_rate",
         /// Changes of the catalog.
         MetadataChanges = "metadata_changes",
-        /// Bytes of produce requests, while the WAL holds twice `wal.keep_bytes`.
+        /// Bytes of produce requests, while moves to cold files cannot keep up.
         WalBacklog = "wal_backlog",
     }
 
@@ -340,6 +340,18 @@ labels! {
         ConsumerLag = "consumer_lag",
         /// One per consumer group.
         ConsumerStatus = "consumer_status",
+    }
+
+    /// Why entries move to cold files.
+    MoveCause = "rule" {
+        /// The segments hold too many dead bytes.
+        Waste = "waste",
+        /// Small batches are behind `wal.keep_bytes`.
+        SmallBatches = "small_batches",
+        /// The index is near `wal.index_bytes`.
+        Memory = "memory",
+        /// Compaction or a repair needs them there.
+        Requested = "requested",
     }
 
     /// What a segment file is.

@@ -19,10 +19,12 @@ pub(crate) struct Args {
     node: Option<u64>,
 }
 
-const NODE_COLUMNS: [Column; 12] = [
+const NODE_COLUMNS: [Column; 14] = [
     Column::number("node"),
     Column::number("wal"),
-    Column::number("window"),
+    Column::number("dead"),
+    Column::number("window").wide(),
+    Column::number("index").wide(),
     Column::number("to-move"),
     Column::number("cold"),
     Column::number("files"),
@@ -132,7 +134,9 @@ fn node_row(node: &NodeStorage) -> Vec<Cell> {
     vec![
         node.node_id.into(),
         bytes(node.wal_bytes).into(),
+        bytes(node.wal_dead_bytes).into(),
         bytes(node.wal_keep_bytes).into(),
+        format!("{} of {}", bytes(node.wal_index_bytes), bytes(node.wal_index_budget_bytes)).into(),
         bytes(node.move_backlog_bytes).into(),
         bytes(node.cold_bytes).into(),
         node.cold_files.into(),
@@ -194,7 +198,7 @@ fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
 
     if let Some(limit) = node.produce_rate_limit {
         notes.push(format!(
-            "the WAL holds twice its window, so producers are slowed to {}/s",
+            "moves to cold files do not keep up, so producers are slowed to {}/s",
             bytes(limit)
         ));
     }

@@ -14,7 +14,7 @@ use crate::maintenance::remove_if_exists;
 pub(crate) const SURPLUS: usize = 2;
 
 /// A file at least as long as a segment that is deleted when the disk is full. It makes room for what
-/// frees segments: a checkpoint, and a round that moves the live entries of sparse segments.
+/// frees segments: a checkpoint, and a round that moves the live entries of an old segment.
 pub(crate) const BALLAST_NAME: &str = "ballast";
 
 /// The maintenance thread's view of the pool directory.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::format::segment::Segment;
 use crate::io::{AlignedBuffer, start_reading, usize_of};
-use crate::limits::{BLOCK_BYTES, READ_MAX_BYTES, WINDOW_BYTES};
+use crate::limits::{BLOCK_BYTES, READ_MAX_BYTES, SMALL_ENTRY_BYTES, WINDOW_BYTES};
 
 mod prefetch;
 #[cfg(test)]
@@ -34,9 +34,13 @@ const LONG_PIECE_BYTES: u64 = WINDOW / 4;
 /// may wait behind it.
 const WINDOWS_PER_READ: usize = 4;
 
-/// A window is loaded once one in this many of its bytes is wanted. A third is usual with three replicas, because each
-/// node leads a third of what it holds; and small pieces cost forty times as much per byte when read on their own.
+/// A window is loaded once one in this many of its bytes is wanted in small pieces, which cost forty times as much per
+/// byte when read on their own.
 const DENSE_SHARE: u64 = 8;
+
+/// Larger pieces are cheap to read exactly, at about 1.3 bytes per byte. Their window is loaded only if that reads no more,
+/// which is when one request wants this much of it. With three replicas a node leads only a third of what it holds.
+const DENSE_PERCENT_OF_LARGE_PIECES: u64 = 75;
 
 /// The block cache of one log. Its total memory is bounded, including what readers still hold.
 #[derive(Debug, Default)]
@@ -53,7 +57,7 @@ pub(crate) struct BlockCache {
 struct LruState {
     windows: Vec<Window>,
     clock: u64,
-    /// Bytes that recent requests wanted of windows that are not cached, least recently wanted first.
+    /// Bytes of small pieces that recent requests wanted of windows that are not cached, least recently wanted first.
     demand: VecDeque<(WindowKey, u64)>,
 }
 
@@ -79,6 +83,8 @@ struct WantedWindow<'a> {
     key: WindowKey,
     end: u64,
     bytes: u64,
+    /// The part of `bytes` that is in small pieces.
+    small_bytes: u64,
 }
 
 /// Memory that no window uses at present.
@@ -215,12 +221,14 @@ impl BlockCache {
         let demand = &mut lock(&self.lru).demand;
         let known = demand.iter().position(|(key, _)| *key == wanted.key);
         let known = known.and_then(|at| demand.remove(at));
-        wanted.bytes += known.map_or(0, |(_, bytes)| bytes);
+        wanted.small_bytes += known.map_or(0, |(_, bytes)| bytes);
         if wanted.is_dense() {
             return true;
         }
 
-        demand.push_back((wanted.key, wanted.bytes));
+        if wanted.small_bytes > 0 {
+ demand.push_back((wanted.key, wanted.small_bytes));
+}
         if demand.len() > self.max_windows {
             demand.pop_front();
         }
@@ -362,7 +370,7 @@ impl CacheCursor<'_> {
 impl WantedWindow<'_> {
     fn is_dense(&self) -> bool {
         let len = WINDOW.min(self.segment.written() - self.key.start);
-        self.bytes * DENSE_SHARE >= len
+        self.small_bytes * DENSE_SHARE >= len || self.bytes * 100 >= len * DENSE_PERCENT_OF_LARGE_PIECES
     }
 }
 
@@ -446,6 +454,8 @@ fn wanted_windows<'a>(
         if end > segment.written() || end - start >= LONG_PIECE_BYTES {
             continue;
         }
+
+        let is_small = end - start < SMALL_ENTRY_BYTES;
         for from in (start - start % WINDOW..end).step_by(WINDOW_BYTES) {
             let key = WindowKey::of(segment, from);
             let end = end.min(from + WINDOW);
@@ -455,6 +465,7 @@ fn wanted_windows<'a>(
                 key,
                 end,
                 bytes,
+                small_bytes: if is_small { bytes } else { 0 },
             };
             if !wanted_windows
                 .last_mut()
@@ -476,6 +487,7 @@ fn merge<'a>(other: &mut WantedWindow<'a>, kept: &mut WantedWindow<'a>) -> bool 
     if is_same {
         kept.end = kept.end.max(other.end);
         kept.bytes += other.bytes;
+        kept.small_bytes += other.small_bytes;
     }
     is_same
 }

@@ -13,9 +13,6 @@ use crate::format::segment::Segment;
 use crate::read::index::{From, Index};
 use crate::record::{GroupUid, Row, Trim};
 
-/// The segment of the placeholders between sealed segments. It has no files.
-pub(super) const NO_SEGMENT: u32 = 0;
-
 /// Entries of one group that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostEntries {

@@ -38,7 +38,7 @@ use chronik_fault::injected;
 
 use super::files::{Flaw, SegmentFile, UNKNOWN_LSN};
 use super::header;
-use super::lost::{FilePosition, Losses, LostEntries, NO_SEGMENT};
+use super::lost::{FilePosition, Losses, LostEntries};
 use super::salvage::Salvage;
 use super::scan::{Scan, ScanEnd, ScanError};
 use super::start::Unsealed;
@@ -56,7 +56,7 @@ use crate::options::Options;
 use crate::read::index::Index;
 use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, Kind, Row, Trim};
-use crate::write::manifest::LogManifest;
+use crate::write::manifest::{LogManifest, NO_SEGMENT};
 
 /// The state of a recovery. The caller reads the results from the fields that it can see.
 pub(super) struct Replay<'a> {

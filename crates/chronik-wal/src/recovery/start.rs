@@ -14,7 +14,7 @@ use crate::error::OpenError;
 use crate::event::WalEvent;
 use crate::format::index_file::SealEvent;
 use crate::format::segment::{Layout, Segment};
-use crate::io::{disk_bytes, open_write};
+use crate::io::open_write;
 use crate::limits::{BLOCK_BYTES, QUEUE_COMMANDS, QUEUE_REPORTS};
 use crate::maintenance::jobs::{JobReceiver, Jobs};
 use crate::maintenance::pool::Pool;
@@ -30,6 +30,7 @@ use crate::record::GroupUid;
 use crate::stats::Counters;
 use crate::write::appender::{Active, Appender, Command, LoopState, Moves, NextSegment};
 use crate::write::manifest::LogManifest;
+use crate::write::manifest::rules::Rules;
 use crate::write::writer::Writer;
 
 impl Recovered {
@@ -70,13 +71,8 @@ impl Recovered {
         // The previous process may have stopped before it had freed everything.
         counters.set_wants_checkpoint(true);
 
-        // The window takes at most a quarter of the disk, and holds at least one segment.
-        let keep_bytes = parts
-            .options
-            .keep_bytes
-            .min(disk_bytes(&parts.layout.log) / 4);
-        let keep_bytes = keep_bytes.max(parts.options.segment_bytes);
-        Counters::set(&counters.keep_bytes, keep_bytes);
+        Counters::set(&counters.keep_bytes, Rules::new(&parts.options).keep_bytes());
+        Counters::set(&counters.index_budget_bytes, parts.options.index_bytes);
         Counters::set(&counters.durable_lsn, durable_lsn);
         Counters::set(&counters.checkpoint_lsn, self.checkpoint_lsn);
 
@@ -117,6 +113,7 @@ impl Recovered {
             .map(|full| Job::Seal(full.into_seal_job()))
             .collect();
         let log = parts.layout.log.clone();
+        let moves = Moves::new(rounds, mover, &parts.options, parts.spares.len());
         let mut appender = Appender {
             state: LoopState::new(parts.options.frame_max, backlog),
             options: parts.options,
@@ -132,7 +129,7 @@ impl Recovered {
             files: parts.files,
             jobs: parts.jobs,
             maintenance,
-            moves: Moves::new(rounds, mover, keep_bytes),
+            moves,
             sink,
         };
         appender.count_segments();

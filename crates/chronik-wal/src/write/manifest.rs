@@ -3,6 +3,7 @@
 
 mod cold;
 pub(crate) mod rounds;
+pub(crate) mod rules;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,8 +17,13 @@ use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
 use crate::mover::held::HeldFile;
 use crate::record::{GroupUid, Kind, Row, Trim};
+use crate::stats::MoveRule;
 
 use self::cold::GroupCold;
+use self::rules::DueEntries;
+
+/// The segment of the placeholders between sealed segments. It has no files.
+pub(crate) const NO_SEGMENT: u32 = 0;
 
 /// A group as of the newest record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -97,6 +103,8 @@ struct LogState {
     cold: GroupCold,
     /// The entries after the cold files.
     spans: VecDeque<Span>,
+    /// The sum of their bytes.
+    span_bytes: u64,
 }
 
 /// A segment of the log as the WAL thread sees it.
@@ -106,11 +114,23 @@ pub(crate) struct SegmentUse {
     pub(crate) last_lsn: u64,
     pub(crate) sealed: bool,
     pub(crate) file_bytes: u64,
-    /// Its live entries are to be moved to cold files.
-    is_due: bool,
+    /// Why all its live entries are to be moved to cold files.
+    due: Option<MoveRule>,
     pub(crate) live_spans: u64,
     live_entries: u64,
     live_bytes: u64,
+}
+
+impl SegmentUse {
+    /// The bytes of a sealed segment that are deleted, moved, or padding.
+    pub(crate) fn dead_bytes(&self) -> u64 {
+        self.file_bytes.saturating_sub(self.live_bytes)
+    }
+
+    /// Whether it takes a move to free it. One without live entries needs only a checkpoint.
+    fn is_movable(&self) -> bool {
+        self.sealed && self.live_spans > 0
+    }
 }
 
 /// The number and the total length of the cold files of all groups.
@@ -141,6 +161,8 @@ pub(crate) struct LogManifest {
     cold_totals: ColdTotals,
     /// The owner may be waiting for entries to be moved.
     has_wanted: bool,
+    /// What the rules want moved besides whole segments.
+    due_groups: FxHashMap<GroupUid, DueEntries>,
 }
 
 impl LogManifest {
@@ -167,7 +189,7 @@ impl LogManifest {
             last_lsn,
             sealed,
             file_bytes,
-            is_due: false,
+            due: None,
             live_spans: 0,
             live_entries: 0,
             live_bytes: 0,
@@ -338,6 +360,7 @@ impl LogManifest {
                 last.last_index = row.last_index();
                 last.next_offset = row.next_offset();
                 last.bytes += bytes;
+                group.span_bytes += bytes;
                 if let Some(used) = self.segments.get_mut(&segment) {
                     used.live_entries += u64::from(row.entries());
                     used.live_bytes += bytes;
@@ -391,6 +414,7 @@ impl LogManifest {
         used.live_bytes += span.bytes;
         used.live_entries += span.entries();
         used.live_spans += 1;
+        group.span_bytes += span.bytes;
         group.spans.push_back(span);
     }
 
@@ -407,10 +431,10 @@ impl LogManifest {
             if span.first_index < index {
                 span.cut_to(span.first_index, index - 1);
                 span.next_offset = next_offset;
-                release(&mut self.segments, before, Some(*span));
+                group.span_bytes -= release(&mut self.segments, before, Some(*span));
                 return;
             }
-            release(&mut self.segments, before, None);
+            group.span_bytes -= release(&mut self.segments, before, None);
             group.spans.pop_back();
         }
     }
@@ -427,10 +451,10 @@ impl LogManifest {
             let before = *span;
             if span.last_index > index {
                 span.cut_to(index + 1, span.last_index);
-                release(&mut self.segments, before, Some(*span));
+                group.span_bytes -= release(&mut self.segments, before, Some(*span));
                 return;
             }
-            release(&mut self.segments, before, None);
+            group.span_bytes -= release(&mut self.segments, before, None);
             group.spans.pop_front();
             if group.spans.len() < group.spans.capacity() / 4 {
                 group.spans.shrink_to(2 * group.spans.len());
@@ -472,22 +496,56 @@ impl LogManifest {
             .collect()
     }
 
-    /// Whether a checkpoint may free space, at once or through a round for sparse segments.
-    pub(crate) fn has_reclaimable(&self, is_disk_full: bool) -> bool {
-        let is_reclaimable = |used: &SegmentUse| {
-            let is_sparse = !used.is_due && used.is_sparse(is_disk_full);
-            is_sparse || (used.sealed && used.live_spans == 0)
+    /// Whether a checkpoint would free space at once.
+    pub(crate) fn has_reclaimable(&self) -> bool {
+        let mut segments = self.segments.values();
+        !self.dropped.is_empty() || segments.any(|used| used.sealed && used.live_spans == 0)
+    }
+
+    /// Has all entries moved out of a segment.
+    pub(crate) fn drain_segment(&mut self, number: u32) {
+        if let Some(used) = self.segments.get_mut(&number) {
+            used.due = Some(MoveRule::Requested);
+        }
+    }
+
+    /// The bytes that a group has in segments before the one with the entry `index`.
+    pub(crate) fn span_bytes_before(&self, uid: GroupUid, index: u64) -> u64 {
+        let Some(group) = self.groups.get(&uid) else {
+            return 0;
         };
-        !self.dropped.is_empty() || self.segments.values().any(is_reclaimable)
+        let older = group.spans.iter().take_while(|span| span.last_index < index);
+        older.map(|span| span.bytes).sum()
+    }
+
+    /// The live entries of a segment.
+    fn spans_in(&self, number: u32) -> Vec<(GroupUid, Span)> {
+        // A group's spans are in the order of their segments, except for the placeholders of lost entries.
+        let is_ordered = !self.segments.contains_key(&NO_SEGMENT);
+        let mut found = Vec::new();
+        for (uid, group) in &self.groups {
+            let spans = &group.spans;
+            let candidates = if is_ordered {
+                let from = spans.partition_point(|span| span.segment < number);
+                from..spans.partition_point(|span| span.segment <= number)
+            } else {
+                0..spans.len()
+            };
+            let inside = spans.range(candidates).filter(|span| span.segment == number);
+            found.extend(inside.map(|span| (*uid, *span)));
+        }
+        found
     }
 }
 
-/// Updates the counts of a span's segment after the span was cut, or removed if `after` is `None`.
-fn release(segments: &mut BTreeMap<u32, SegmentUse>, before: Span, after: Option<Span>) {
+/// Updates the counts of a span's segment after the span was cut, or removed if `after` is `None`. Returns the bytes that
+/// have died.
+fn release(segments: &mut BTreeMap<u32, SegmentUse>, before: Span, after: Option<Span>) -> u64 {
+    let dead_bytes = before.bytes - after.map_or(0, |span| span.bytes);
     let Some(segment) = segments.get_mut(&before.segment) else {
-        return;
+        return dead_bytes;
     };
-    segment.live_bytes -= before.bytes - after.map_or(0, |span| span.bytes);
+    segment.live_bytes -= dead_bytes;
     segment.live_entries -= before.entries() - after.map_or(0, |span| span.entries());
     if after.is_none() {
         segment.live_spans -= 1;
@@ -497,4 +555,5 @@ fn release(segments: &mut BTreeMap<u32, SegmentUse>, before: Span, after: Option
         segment.live_spans > 0 || (segment.live_entries == 0 && segment.live_bytes == 0),
         "a segment without spans, which may be recycled, has no live entries"
     );
+    dead_bytes
 }

@@ -85,8 +85,7 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
         self.cold_store.clone()
     }
 
-    /// The bytes per second that producers should be slowed to, while the WAL holds twice its bound and the mover is
-    /// working that off.
+    /// The bytes per second that producers should be slowed to, while the mover's backlog grows or the disk is short.
     pub fn rate_limit(&self) -> Option<u64> {
         self.counters.rate_limit()
     }

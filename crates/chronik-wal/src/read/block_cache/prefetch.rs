@@ -103,6 +103,7 @@ impl Prefetch {
             key,
             end: key.start + WINDOW,
             bytes: WINDOW,
+            small_bytes: 0,
         });
         cache.pin_or_load(wanted_windows.take_while(|wanted| wanted.end <= end));
     }

@@ -35,23 +35,23 @@ fn segment_of(blocks: usize) -> (Segment, NamedTempFile, Vec<u8>) {
     (segment, file, bytes)
 }
 
-/// Returns a piece that makes the window of `position` dense, as far as it is written.
-fn dense(segment: &Segment, position: u64) -> (&Segment, Range<u64>) {
+/// Splits a range into small pieces.
+fn small_pieces(segment: &Segment, range: Range<u64>) -> Vec<(&Segment, Range<u64>)> {
+    let end = range.end;
+    let starts = range.step_by(BLOCK_BYTES);
+    starts.map(|start| (segment, start..end.min(start + BLOCK))).collect()
+}
+
+/// Returns pieces that make the window of `position` dense, as far as it is written.
+fn dense(segment: &Segment, position: u64) -> Vec<(&Segment, Range<u64>)> {
     let start = position - position % WINDOW;
-    (
-        segment,
-        start..segment.written().min(start + WINDOW / DENSE_SHARE),
-    )
+    small_pieces(segment, start..segment.written().min(start + WINDOW / DENSE_SHARE))
 }
 
 /// Reads a piece in a request that wants much of its windows.
 fn get(windows: &BlockCache, segment: &Segment, start: u64, end: u64) -> Option<Bytes> {
-    let pieces = [
-        dense(segment, start),
-        dense(segment, end),
-        (segment, start..end),
-    ];
-    let mut cursor = windows.cursor_for(pieces.into_iter());
+    let pieces = [dense(segment, start), dense(segment, end), vec![(segment, start..end)]];
+    let mut cursor = windows.cursor_for(pieces.into_iter().flatten());
     cursor.piece(segment, start, end).expect("it can be read")
 }
 
@@ -130,7 +130,7 @@ fn a_pinned_window_is_not_evicted() {
     file.as_file().write_all_at(&[0; 100], 0).expect("written");
     let starts = [2 * WINDOW, 3 * WINDOW, 0];
     let pieces = starts.map(|start| dense(&segment, start));
-    let mut cursor = windows.cursor_for(pieces.into_iter());
+    let mut cursor = windows.cursor_for(pieces.into_iter().flatten());
     file.as_file().set_len(0).expect("truncated");
     for start in starts {
         let piece = cursor.piece(&segment, start, start + 100).unwrap();
@@ -145,7 +145,7 @@ fn a_window_is_loaded_once_recent_requests_want_an_eighth_of_it() {
     let windows = BlockCache::new(false, 2 * WINDOW_BYTES);
     let is_cached = |window: u64| {
         let Range { start, end } = window * WINDOW..window * WINDOW + WINDOW / 32;
-        let mut cursor = windows.cursor_for([(&segment, start..end)].into_iter());
+        let mut cursor = windows.cursor_for(small_pieces(&segment, start..end).into_iter());
         cursor.piece(&segment, start, end).unwrap().is_some()
     };
 
@@ -155,13 +155,28 @@ fn a_window_is_loaded_once_recent_requests_want_an_eighth_of_it() {
 }
 
 #[test]
+fn large_pieces_are_read_exactly_unless_one_request_wants_most_of_their_window() {
+    const PIECE: u64 = WINDOW / 128;
+    let (segment, _file, _bytes) = segment_of(512);
+    segment.set_written(u64::MAX);
+    let windows = BlockCache::new(false, 2 * WINDOW_BYTES);
+    let is_cached = |count: u64| {
+        let pieces = (0..count).map(|nth| (&segment, nth * PIECE..(nth + 1) * PIECE));
+        let mut cursor = windows.cursor_for(pieces);
+        cursor.piece(&segment, 0, PIECE).unwrap().is_some()
+    };
+
+    assert_eq!([43, 95, 95, 96].map(is_cached), [false, false, false, true]);
+}
+
+#[test]
 fn a_short_file_bypasses_the_cache() {
     let (segment, _file, _bytes) = segment_of(2);
     segment.set_written(u64::MAX);
     let windows = BlockCache::new(false, 4 * WINDOW_BYTES);
     assert!(get(&windows, &segment, 8000, 9000).is_none());
     let pieces = [8000..9000, WINDOW..WINDOW + 100];
-    let mut cursor = windows.cursor_for(pieces.iter().map(|piece| dense(&segment, piece.start)));
+    let mut cursor = windows.cursor_for(pieces.iter().flat_map(|piece| dense(&segment, piece.start)));
     for Range { start, end } in pieces {
         assert_eq!(cursor.piece(&segment, start, end).unwrap(), None);
     }
@@ -207,7 +222,7 @@ impl Client {
 
     fn request_bytes(&mut self, windows: &[u64], len: u64) -> Option<Prefetch> {
         let ends = windows.iter().map(|window| window * WINDOW + len);
-        let pieces = ends.clone().map(|end| (&*self.segment, end - len..end));
+        let pieces = ends.clone().flat_map(|end| small_pieces(&self.segment, end - len..end));
         let cursor = self.windows.cursor_for(pieces);
         let stops = ends.map(|end| (&self.segment, end));
         self.prefetch_state.step(&self.windows, &cursor, stops)
@@ -303,7 +318,7 @@ proptest! {
         segment.set_written(bytes.len() as u64);
         let windows = BlockCache::new(false, budget_windows * WINDOW_BYTES);
         let known = pieces.iter().take(known);
-        let mut cursor = windows.cursor_for(known.map(|&(start, len)| (&segment, start..start + len)));
+        let mut cursor = windows.cursor_for(known.flat_map(|&(start, len)| small_pieces(&segment, start..start + len)));
         let mut retained = Vec::new();
         for (start, len) in pieces {
             if let Some(piece) = cursor.piece(&segment, start, start + len).unwrap() {

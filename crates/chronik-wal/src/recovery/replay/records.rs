@@ -13,7 +13,8 @@ use super::{Replay, row_at, seal_event};
 use crate::format::frame::RecordView;
 use crate::format::index_file::{RowRange, SealEvent};
 use crate::record::{GroupUid, Kind, Row, Trim};
-use crate::recovery::lost::{CheckpointedLog, Gap, NO_SEGMENT, NextEntry};
+use crate::recovery::lost::{CheckpointedLog, Gap, NextEntry};
+use crate::write::manifest::NO_SEGMENT;
 use crate::recovery::salvage::{MAX_GAP_ENTRIES, fill_gap_with_erased_rows};
 
 /// Where the checkpoint says that the log of a group begins and ends.

@@ -57,10 +57,6 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub(super) fn lsn(&self) -> u64 {
-        self.lsn
-    }
-
     pub(super) fn file_bytes(&self) -> u64 {
         self.file_bytes
     }

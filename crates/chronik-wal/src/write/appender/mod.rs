@@ -7,6 +7,8 @@ mod checkpoints;
 mod frames;
 mod reclaim;
 mod segments;
+mod spares;
+mod throttle;
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -204,7 +206,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
         let timers = [
             self.moves.retry_at,
-            self.moves.idle_at,
+            self.moves.spare_demand.idle_at(),
             self.state.checkpoints.request_at(),
         ];
         let received = match timers.into_iter().flatten().min() {
@@ -227,7 +229,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
 
         let is_retry_due = take_expired(&mut self.moves.retry_at);
-        let has_become_idle = take_expired(&mut self.moves.idle_at);
+        let has_become_idle = self.moves.spare_demand.expire(Instant::now());
         if is_retry_due || has_become_idle {
             self.start_round();
             self.count_segments();
@@ -492,7 +494,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             .add_segment(Arc::clone(&segment), u64::MAX, false, segment_bytes);
 
         self.counters.rolled();
-        self.note_roll();
+        self.moves.spare_demand.note_roll(Instant::now());
         self.count_segments();
         (self.sink)(WalEvent::Segment(SegmentChange::Opened(segment)));
         Ok(true)

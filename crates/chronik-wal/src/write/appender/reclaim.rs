@@ -3,7 +3,7 @@
 //! A segment can be reused when none of its entries is live. Retention kills most entries, and the mover copies the rest to
 //! cold files. One *round* of the mover goes through these steps, and the next begins only after the last:
 //!
-//! 1. `start_round` marks old or mostly dead segments, and sends their live entries to the mover.
+//! 1. `start_round` sends the entries that the rules marked at the last checkpoint to the mover.
 //! 2. `on_moved` adds the synced cold files to the manifest, and asks the owner for a checkpoint.
 //! 3. `take_checkpoint` sends the manifest to the maintenance thread, which writes it.
 //! 4. `on_checkpointed` retires the segments. A crash before this step finds the entries in them again.
@@ -23,22 +23,22 @@ use chronik_fault::injected;
 
 use super::Appender;
 use super::checkpoints::AcceptedReplacement;
+use super::spares::SpareDemand;
+use super::throttle::Throttle;
 use crate::error::{ReplaceError, WalError};
 use crate::event::{SegmentChange, WalEvent};
 use crate::format::checkpoint::Checkpoint;
-use crate::io::{free_bytes, usize_of};
-use crate::limits::{
-    BALLAST_MAX_SEGMENTS, BLOCK_BYTES, IDLE_AFTER, MOVE_BYTES_PER_S, MOVE_RETRY,
-    RATE_LIMIT_MIN_BYTES_PER_S,
-};
+use crate::io::free_bytes;
+use crate::limits::{BALLAST_MAX_SEGMENTS, BLOCK_BYTES, MOVE_RETRY, SHORT_FREE_PERCENT, SPARES_FREE_PERCENT};
 use crate::maintenance::pool::SURPLUS;
 use crate::maintenance::{CheckpointJob, Job, Report};
 use crate::mover::store::{LeaseRequest, Request, Wanted};
 use crate::mover::{Moved, Round};
-use crate::options::Stage;
+use crate::options::{Options, Stage};
 use crate::record::{GroupUid, MovePolicy};
-use crate::stats::Counters;
-use crate::write::manifest::rounds::{self, Space, Window};
+use crate::stats::{BytesByRule, Counters};
+use crate::write::manifest::rounds::{self, Space};
+use crate::write::manifest::rules::Rules;
 
 /// The WAL thread's knowledge of the mover.
 #[derive(Debug)]
@@ -46,41 +46,41 @@ pub(crate) struct Moves {
     /// `None` once the log is closing.
     pub(super) rounds: Option<SyncSender<Round>>,
     pub(super) thread: JoinHandle<()>,
-    /// The size of the window: how much of the log stays in segments.
-    keep_bytes: u64,
+    rules: Rules,
+    throttle: Throttle,
+    pub(super) spare_demand: SpareDemand,
     /// The mover has removed the cold files that the checkpoint does not list. No file is created before that.
     is_swept: bool,
     /// The space that the running round may take; 0 if there is none.
     pub(super) running_bytes: u64,
-    /// The space that the last round was allowed to take, until its segments are released.
-    unreleased_bytes: u64,
-    /// The speed of the last large round.
-    bytes_per_s: u64,
-    /// Whether the WAL has reached its bound, so that it needs the segments of a round again.
-    has_filled_window: bool,
+    running_by_rule: BytesByRule,
+    /// The waste has been far beyond its bound, and is not back within it yet.
+    is_freeing_space: bool,
+    /// A repair has asked for a move, which may not be complete yet.
+    is_repair_waiting: bool,
     /// The segment that was rolled for a move. One round takes it together with the older ones, once it is sealed.
     pub(super) awaited_seal: Option<u32>,
     pub(super) retry_at: Option<Instant>,
-    /// When the log will count as idle unless it rolls before then; `None` if it is idle already.
-    pub(super) idle_at: Option<Instant>,
     /// Replacements that wait for a lease on their cold files.
     waiting: Vec<LeaseRequest>,
 }
 
 impl Moves {
-    pub(crate) fn new(rounds: SyncSender<Round>, thread: JoinHandle<()>, keep_bytes: u64) -> Self {
+    pub(crate) fn new(rounds: SyncSender<Round>, thread: JoinHandle<()>, options: &Options, spares: usize) -> Self {
+        let rules = Rules::new(options);
         Self {
             rounds: Some(rounds),
             thread,
-            keep_bytes,
+            rules,
+            throttle: Throttle::new(rules.keep_bytes(), options.segment_bytes),
+            spare_demand: SpareDemand::new(options.spare_period, spares, Instant::now()),
             is_swept: false,
             running_bytes: 0,
-            unreleased_bytes: 0,
-            bytes_per_s: MOVE_BYTES_PER_S,
-            has_filled_window: false,
+            running_by_rule: BytesByRule::default(),
+            is_freeing_space: false,
+            is_repair_waiting: false,
             awaited_seal: None,
             retry_at: None,
-            idle_at: None,
             waiting: Vec::new(),
         }
     }
@@ -94,23 +94,9 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             return;
         }
 
-        self.moves.unreleased_bytes = 0;
         if self.moves.retry_at.is_some() || self.moves.awaited_seal.is_some() {
             return;
         }
-
-        let covered_lsn = self.state.checkpoints.lsn();
-        match rounds::mark_oldest(&mut self.manifest, self.moves.keep_bytes, covered_lsn) {
-            Window::WithinBound => {}
-            Window::Marked => self.moves.has_filled_window = true,
-            Window::NeedsCheckpoint => return self.request_checkpoint(),
-        }
-
-        rounds::mark_sparse(
-            &mut self.manifest,
-            covered_lsn,
-            self.counters.is_disk_full(),
-        );
 
         let mut free = 0;
         let plan = rounds::plan(&mut self.manifest, || {
@@ -132,6 +118,9 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
         if plan.lacks_space {
             self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
+        } else if plan.round.is_none() {
+            self.moves.throttle.note_idle();
+            self.moves.is_repair_waiting = false;
         }
 
         if let (Some(mut round), Some(mover)) = (plan.round, &self.moves.rounds) {
@@ -142,11 +131,35 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             };
 
             let bytes = round.disk_bytes;
+            let by_rule = rounds::count_by_rule(&self.manifest, &round);
             if mover.try_send(round).is_ok() {
                 self.moves.running_bytes = bytes;
-                self.moves.unreleased_bytes = bytes;
+                self.moves.running_by_rule = by_rule;
+                self.moves.throttle.note_round(bytes);
             }
         }
+        self.publish_backlog();
+    }
+
+    /// Marks what is due to move.
+    fn apply_rules(&mut self) {
+        let is_disk_short = self.is_disk_short();
+        let marked = self.moves.rules.mark_due(&mut self.manifest, is_disk_short);
+        self.moves.throttle.set_backlog(marked.bytes);
+        self.moves.is_freeing_space = marked.has_waste && (marked.is_waste_urgent || self.moves.is_freeing_space);
+    }
+
+    fn is_disk_short(&self) -> bool {
+        self.has_less_free_than(SHORT_FREE_PERCENT)
+    }
+
+    /// The share is of the space that the log can use, so other files on a shared disk do not count.
+    fn has_less_free_than(&self, percent: u64) -> bool {
+        let free = free_bytes(&self.layout.log);
+        let used = self.counters.wal_bytes.load(Ordering::Relaxed)
+            + self.manifest.cold_totals().bytes
+            + self.spares.len() as u64 * self.options.segment_bytes;
+        self.counters.is_disk_full() || free < free.saturating_add(used) / 100 * percent
     }
 
     fn on_swept(&mut self) -> Result<(), WalError> {
@@ -167,8 +180,14 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             Counters::add(&self.counters.failed_rounds, 1);
             self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
             (self.sink)(WalEvent::MoveFailed(error));
-        } else if planned_bytes >= rounds::round_bytes(self.moves.keep_bytes) / 2 {
-            self.moves.bytes_per_s = moved.bytes_per_s;
+        } else {
+            for (counter, bytes) in self.counters.moved_by_rule.iter().zip(self.moves.running_by_rule) {
+                Counters::add(counter, bytes);
+            }
+            // The time of a small round is mostly that of its syncs.
+            if planned_bytes >= self.options.segment_bytes / 2 {
+                self.moves.throttle.set_mover_rate(moved.bytes_per_s);
+            }
         }
 
         let mut changed = Vec::new();
@@ -284,7 +303,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             Request::List(reply) => _ = reply.try_send(self.manifest.list_files()),
             Request::Hold(file, reply) => _ = reply.try_send(self.manifest.hold(file)),
             Request::Drain(segment) => {
-                rounds::mark(&mut self.manifest, vec![segment]);
+                self.manifest.drain_segment(segment);
                 self.start_round();
             }
         }
@@ -308,15 +327,23 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 let _ = request.reply.try_send(lease);
             } else if let Wanted::Repair(index) = request.wanted {
                 unreached.push((request.group, index));
-                self.moves.waiting.push(request);
+
+                // A long move would keep the caller from other repairs. It goes on, and the caller tries again later.
+                let bytes = self.manifest.span_bytes_before(request.group, index);
+                if bytes > self.moves.rules.round_bytes() {
+                    let _ = request.reply.try_send(Err(ReplaceError::Moving { bytes }));
+                } else {
+                    self.moves.waiting.push(request);
+                }
             }
         }
 
-        if unreached.is_empty() {
-            Ok(())
-        } else {
-            self.move_to_cold(unreached)
+        if !unreached.is_empty() {
+            self.moves.is_repair_waiting = true;
+            self.move_to_cold(unreached)?;
+            self.publish_backlog();
         }
+        Ok(())
     }
 
     /// The ballast must hold a round of one full segment and its checkpoint, so that a full disk can always be emptied.
@@ -330,51 +357,29 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         Counters::set(&self.counters.ballast_bytes, bytes);
     }
 
-    /// Hurries the mover, and then slows producers, as the WAL outgrows its bound. Pinned segments do not count: slowing
-    /// producers would not free them.
+    /// Tells the mover whether to hurry, and the owner whether to slow producers.
     fn publish_backlog(&self) {
-        let keep_bytes = self.moves.keep_bytes;
-        let moving_bytes = self.moves.unreleased_bytes;
-        let backlog = match moving_bytes {
-            0 => 0,
-            _ => moving_bytes + rounds::window_bytes(&self.manifest),
-        };
-        self.counters.set_behind(backlog > keep_bytes / 2 * 3);
-        let limit = rate_limit(backlog, keep_bytes, self.moves.bytes_per_s);
+        let throttle = &self.moves.throttle;
+        let is_disk_short = self.is_disk_short();
+        let is_awaited = self.moves.is_freeing_space || self.moves.is_repair_waiting;
+        self.counters.set_behind(is_awaited || is_disk_short || throttle.is_mover_behind());
+
+        let limit = throttle.rate_limit(is_disk_short);
         Counters::set(&self.counters.rate_limit, limit.unwrap_or(0));
+        Counters::set(&self.counters.backlog_bytes, throttle.backlog_bytes());
     }
 
-    /// A round frees many segments at once. They stay as spares, or their successors would have to be written with zeros
-    /// first; but not beyond the bound of an idle log, or if the next round needs their space.
-    fn limit_spares(&mut self, wal_bytes: u64) {
+    /// Keeps as many freed segments as the log is likely to need, while the disk has space for them.
+    fn limit_spares(&mut self) {
         let mut limit = self.options.preallocated_segments + SURPLUS;
-        let round_bytes = rounds::round_bytes(self.moves.keep_bytes);
-        if free_bytes(&self.layout.log) / 3 >= round_bytes {
-            if !self.moves.has_filled_window {
-                // Spares that an earlier process left behind stay until they are used.
-                return;
-            }
-            let growth = if self.moves.idle_at.is_some() {
-                2 * round_bytes
-            } else {
-                0
-            };
-            let bytes = (self.moves.keep_bytes + growth).saturating_sub(wal_bytes);
-            limit = limit.max(usize_of(
-                bytes.min(2 * round_bytes) / self.options.segment_bytes,
-            ));
+        if !self.has_less_free_than(SPARES_FREE_PERCENT) {
+            limit = limit.max(self.moves.spare_demand.segments());
         }
 
         Counters::set(&self.counters.spare_limit, limit as u64);
         while self.spares.len() > limit {
             let spare = self.spares.pop_back().expect("there are too many");
             self.state.backlog.push_back(Job::RemoveSpare(spare));
-        }
-    }
-
-    pub(super) fn note_roll(&mut self) {
-        if self.moves.has_filled_window {
-            self.moves.idle_at = Some(Instant::now() + IDLE_AFTER);
         }
     }
 
@@ -413,6 +418,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         };
         self.state.backlog.push_back(Job::Checkpoint(job));
         self.dispatch_jobs();
+        self.apply_rules();
         self.start_round();
     }
 
@@ -461,7 +467,12 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.counters.wants_checkpoint()
         };
 
-        if !has_asked && self.manifest.has_reclaimable(is_disk_full) {
+        if has_asked {
+            return;
+        }
+
+        let rules = &self.moves.rules;
+        if self.manifest.has_reclaimable() || rules.has_unmarked_waste(&self.manifest, self.is_disk_short()) {
             self.counters.set_wants_checkpoint(true);
             if is_disk_full {
                 self.request_checkpoint();
@@ -498,7 +509,10 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 (self.sink)(WalEvent::Segment(SegmentChange::Sealed { segment, ranges }));
 
                 let sealed_bytes = self.options.segment_bytes;
-                if self.state.checkpoints.note_sealed_segment(sealed_bytes) {
+                let is_due = self.state.checkpoints.note_sealed_segment(sealed_bytes);
+                // The rules are applied at checkpoints, and the index must not outgrow its budget until the next one.
+                let is_mover_idle = self.moves.running_bytes == 0;
+                if is_due || (is_mover_idle && self.moves.rules.is_index_full(&self.manifest)) {
                     self.request_checkpoint();
                 }
             }
@@ -539,23 +553,26 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let mut unsealed = 0;
         let mut sealed = 0;
         let mut bytes = 0;
+        let mut dead_bytes = 0;
         let mut spans = 0;
         for used in self.manifest.segments() {
             bytes += used.file_bytes;
             spans += used.live_spans;
             if used.sealed {
                 sealed += 1;
+                dead_bytes += used.dead_bytes();
             } else {
                 unsealed += 1;
             }
         }
 
-        self.limit_spares(bytes);
+        Counters::set(&self.counters.wal_bytes, bytes);
+        self.limit_spares();
         self.publish_backlog();
         let cold = self.manifest.cold_totals();
         Counters::set(&self.counters.cold_files, cold.files);
         Counters::set(&self.counters.cold_bytes, cold.bytes);
-        Counters::set(&self.counters.wal_bytes, bytes);
+        Counters::set(&self.counters.dead_bytes, dead_bytes);
         Counters::set(&self.counters.spans, spans);
         Counters::set(&self.counters.segments_unsealed, unsealed);
         Counters::set(&self.counters.segments_sealed, sealed);
@@ -582,26 +599,4 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 /// The space for writing a checkpoint, which may have grown by the files of a round.
 fn checkpoint_space(file_bytes: u64) -> u64 {
     2 * (file_bytes + BLOCK_BYTES as u64)
-}
-
-/// The rate for producers once the backlog is twice the bound. It halves with every further half of the bound, because
-/// the mover's rate is that of its last round, or a guess after a start, and the disk may be much slower now.
-fn rate_limit(backlog: u64, keep_bytes: u64, moved_bytes_per_s: u64) -> Option<u64> {
-    let excess = backlog.checked_sub(2 * keep_bytes + 1)?;
-    let halvings = (excess / (keep_bytes / 2).max(1)).min(63);
-    Some(((moved_bytes_per_s / 5 * 4) >> halvings).max(RATE_LIMIT_MIN_BYTES_PER_S))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_rate_limit_tightens_while_the_backlog_grows() {
-        let limit = |backlog| rate_limit(backlog, 100, 100 << 20);
-        assert_eq!(limit(200), None);
-        assert_eq!(limit(201), Some(80 << 20));
-        assert_eq!(limit(301), Some(20 << 20));
-        assert_eq!(limit(u64::MAX), Some(RATE_LIMIT_MIN_BYTES_PER_S));
-    }
 }

@@ -405,14 +405,10 @@ impl LogManifest {
         match file {
             FileId::Segment(number) => {
                 let used = self.segments.get(&number).filter(|used| used.sealed)?;
-                let spans = self.groups.iter().flat_map(|(uid, group)| {
-                    let inside = group.spans.iter().filter(|span| span.segment == number);
-                    inside.map(|span| (*uid, *span))
-                });
                 Some(Scrubbed::Segment(Source {
                     segment: Arc::clone(&used.segment),
                     file_bytes: used.file_bytes,
-                    spans: spans.collect(),
+                    spans: self.spans_in(number),
                 }))
             }
             FileId::Cold { group, .. } => {
