@@ -1,4 +1,4 @@
-//! Records that outlive the WAL's window move to cold files, where clients, followers and retention still reach them.
+//! Clients, followers and retention still reach the records that have moved to cold files.
 
 mod scale;
 
@@ -81,7 +81,7 @@ fn records_in_cold_files_are_read_searched_and_deleted() {
 #[test]
 fn a_new_replica_catches_up_from_cold_files() {
     let dir = test_dir();
-    let options = small_window(&dir).with("wal.keep_bytes", "8MiB");
+    let options = small_window(&dir);
     let mut cluster = options.cluster(3).unwrap();
     cluster.start().unwrap();
     create_unreplicated_topic(cluster.node(1), "orders", 1);
@@ -112,9 +112,10 @@ fn a_new_replica_catches_up_from_cold_files() {
 /// Waits until this process has written that many bytes, and the WAL is back within its window.
 fn await_window(node: &Node, written_bytes: u64) {
     wait::until("a WAL within its window", BOUND, || {
-        let is_current = counter(node, "chronik_wal_bytes_total") >= written_bytes
-            && counter(node, "chronik_wal_window_bytes") > 0;
-        (is_current && counter(node, "chronik_wal_backlog_bytes") == 0).then_some(())
+        let is_current = counter(node, "chronik_wal_bytes_total") >= written_bytes;
+        let is_small =
+            counter(node, "chronik_wal_size_bytes") <= counter(node, "chronik_wal_window_bytes");
+        (is_current && is_small).then_some(())
     })
     .unwrap();
 }

@@ -191,7 +191,7 @@ fn damage_is_named_and_the_other_records_are_exported() {
 fn cold_files_are_verified_exported_and_surveyed_for_a_recovery() {
     let dir = test_dir();
     let options = tolerant_options(&dir).with("wal.segment_size", "8MiB");
-    let mut node = options.with("wal.keep_bytes", "32MiB").start().unwrap();
+    let mut node = options.with("wal.index_bytes", "0B").start().unwrap();
     let fill = "ctl topic create orders -p 1 -r 1 --config retention.ms=-1 --yes
         echo the oldest record | kcat -b $BROKER -P -t orders
         ctl topic create filler -p 1 -r 1 --yes

@@ -153,7 +153,7 @@ impl World {
 
         let held = with
             .stage
-            .map(|stage| stage::hold(self, &active.victims.nodes, stage));
+            .map(|stage| stage::hold(self, &active.victims.nodes, stage, with.rule));
         let held = held.transpose()?;
         if let Some(Err(_)) = held {
             stage::release(self, &std::mem::take(&mut active.victims).nodes);

@@ -10,8 +10,8 @@ use chronik_local::wait;
 use super::operator::TIMEOUT;
 use super::{Active, NemesisError, Proof, World};
 use crate::cluster::STAGE_FILE;
-use crate::cluster::admin::request_scrub;
-use crate::scenario::MoveStage;
+use crate::cluster::admin::{read_metric, request_scrub};
+use crate::scenario::{MoveRule, MoveStage};
 
 /// A node whose WAL thread is held takes no writes, so once a majority is held the others may never reach the stage.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(4);
@@ -19,7 +19,18 @@ const OTHERS_TIMEOUT: Duration = Duration::from_secs(4);
 const SETTLE: Duration = Duration::from_millis(200);
 
 /// Waits until the nodes stop at the stage; the proof needs only one of them.
-pub(super) fn hold(world: &World, nodes: &[u32], stage: MoveStage) -> Result<Proof, NemesisError> {
+pub(super) fn hold(
+    world: &World,
+    nodes: &[u32],
+    stage: MoveStage,
+    rule: Option<MoveRule>,
+) -> Result<Proof, NemesisError> {
+    if let Some(rule) = rule
+        && let Err(reason) = await_rule(world, nodes, rule)
+    {
+        return Ok(Err(reason));
+    }
+
     for number in nodes {
         fs::write(stage_file(world, *number), stage.name())
             .map_err(Active::node_error("arm the fail point", *number))?;
@@ -51,6 +62,26 @@ pub(super) fn hold(world: &World, nodes: &[u32], stage: MoveStage) -> Result<Pro
     });
     sleep(SETTLE);
     Ok(Ok(format!("{} held at {name}", list_held().join(" "))))
+}
+
+/// Waits until each of the nodes has moved a good part of a segment for this rule since its start. The metadata log alone
+/// would prove little.
+fn await_rule(world: &World, nodes: &[u32], rule: MoveRule) -> Result<(), String> {
+    const MIN_BYTES: u64 = 1 << 20;
+    let quoted = serde_json::to_string(&rule).expect("a rule always serializes");
+    let series = format!("chronik_wal_moved_bytes_total{{rule={quoted}}}");
+
+    let admins = world.target.admin_endpoints();
+    for number in nodes {
+        let admin = &admins[*number as usize - 1];
+        let moved = world.on_client_host(|_| {
+            wait::until("a move", TIMEOUT, || {
+                read_metric(admin, &series).filter(|bytes| *bytes >= MIN_BYTES)
+            })
+        });
+        moved.map_err(|late| format!("n{number}, rule {quoted}: {late}"))?;
+    }
+    Ok(())
 }
 
 pub(super) fn release(world: &World, nodes: &[u32]) {

@@ -121,6 +121,9 @@ pub(crate) struct Parameters {
     /// If set, the fault waits until its nodes are at this stage of a move to cold files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stage: Option<MoveStage>,
+    /// With `stage`: the fault first waits until its nodes have moved records for this rule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rule: Option<MoveRule>,
     /// What fills the disk; defaults to a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) filler: Option<Filler>,
@@ -203,6 +206,15 @@ impl MoveStage {
     pub(crate) fn is_of_replacement(self) -> bool {
         matches!(self, Self::ReplacementWritten | Self::ReplacementSynced)
     }
+}
+
+/// Why a node moves records to cold files. The names are the values of the label `rule` in the server's metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum MoveRule {
+    Waste,
+    SmallBatches,
+    Memory,
 }
 
 /// What takes the space of a full disk.

@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use builtin::BUILTIN;
-pub(crate) use fault::{Damage, DataFile, Fault, Filler, MoveStage, Parameters, ProbeRequest};
+pub(crate) use fault::{
+    Damage, DataFile, Fault, Filler, MoveRule, MoveStage, Parameters, ProbeRequest,
+};
 pub(crate) use operator::{Formation, OperatorCommand};
 pub(crate) use selector::{Cluster, Cut, NodeSet};
 pub(crate) use soak::Soak;
@@ -366,6 +368,9 @@ impl Scenario {
             let id = step.id.as_deref().unwrap_or("a step");
             if step.at.is_some() == step.after.is_some() {
                 return Err(format!("{id} needs either `at` or `after`"));
+            }
+            if step.with.rule.is_some() && step.with.stage.is_none() {
+                return Err(format!("{id}: `rule` needs a `stage`"));
             }
             if step.with.damage == Some(Damage::Remove) && step.with.file != Some(DataFile::Cold) {
                 return Err(format!("{id}: only cold files can be removed"));

@@ -156,7 +156,9 @@ impl RepairQueue {
             .filter(|file| matches!(file.damage.file, FileId::Segment(_)))
             .map(|file| file.damage.last_index)
             .max();
-        if job.method == Method::Copy && let Some(last_index) = last_damaged_in_wal {
+        if job.method == Method::Copy
+            && let Some(last_index) = last_damaged_in_wal
+        {
             // A WAL segment is shared by all groups and cannot be replaced, so the entries first move to cold files. If the
             // WAL rejects the move, the repair fails too, and both are retried.
             _ = log

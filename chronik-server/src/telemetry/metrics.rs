@@ -21,8 +21,8 @@ use kafka_protocol::messages::ApiKey;
 
 pub use label::{
     AbortCause, BucketOperation, Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label,
-    Listener, MoveCause, Operation, PauseCause, PeerNode, PeerRefusal, Pool, ProducePhase, Queue, QuotaKind,
-    SegmentState, SeriesKind, ShardNumber, TopicPhase, Version, Visit,
+    Listener, MoveCause, Operation, PauseCause, PeerNode, PeerRefusal, Pool, ProducePhase, Queue,
+    QuotaKind, SegmentState, SeriesKind, ShardNumber, TopicPhase, Version, Visit,
 };
 pub use pool::PoolGauge;
 pub use sampled::{

@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn segments_grow_with_the_disk() {
-        let mib = [0, 500, 1000, 4000, 50_000].map(|gb| segment_bytes_for(gb * 1_000_000_000) >> 20);
+        let mib =
+            [0, 500, 1000, 4000, 50_000].map(|gb| segment_bytes_for(gb * 1_000_000_000) >> 20);
         assert_eq!(mib, [128, 128, 256, 1024, 1024]);
     }
 }

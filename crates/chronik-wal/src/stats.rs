@@ -136,7 +136,7 @@ pub(crate) struct Counters {
     queued_bytes: AtomicU64,
     /// Only the maintenance thread clears it.
     disk_full: AtomicBool,
-    /// The mover has fallen behind the log, has space to free, or holds up a repair.
+    /// The mover has fallen behind the log, or the disk is short.
     behind: AtomicBool,
     /// A round uses the space of the ballast.
     ballast_lent: AtomicBool,

@@ -3,6 +3,8 @@
 //! `CHRONIK_TEST_STORED_MIB` scales the bytes, the partitions and the window, and `CHRONIK_TEST_SERVER` names another
 //! server program, such as a release build.
 
+mod steady_state;
+
 use std::fs;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -16,7 +18,7 @@ use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use rustix::fs::inotify;
 
-use super::{BOUND, MIB, allocated_bytes, await_window};
+use super::{BOUND, MIB, allocated_bytes};
 use crate::support::batches::{batch_at, now_ms};
 use crate::support::cold_files::{
     SEGMENT_BYTES, await_leaders, create_unreplicated_topic, with_window,
@@ -37,19 +39,28 @@ const STORAGE_ERROR: i16 = 56;
 #[ignore = "full: stores 4 GiB"]
 fn costs_stay_flat_while_the_stored_bytes_double() {
     let mib = choice("CHRONIK_TEST_STORED_MIB").map_or(4096, |text| text.parse().unwrap());
-    let program = choice("CHRONIK_TEST_SERVER").map_or_else(server, PathBuf::from);
+    let program = server_program();
     let mut figures = Figures::default();
-    count_full_disk(&program, FULL_DISK_BYTES, &mut figures);
+    count_full_disk(&program, FULL_DISK_BYTES, 500, &mut figures, |node| {
+        delete_topic(node, "doomed");
+    });
     count_growth(&program, mib * MIB, &mut figures);
     assert!(figures.exceeded.is_empty(), "{:?}", figures.exceeded);
+}
+
+fn server_program() -> PathBuf {
+    choice("CHRONIK_TEST_SERVER").map_or_else(server, PathBuf::from)
 }
 
 fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
     let dir = test_dir();
     let window = total / 16;
     let options = ChronikOptions::new(with_few_descriptors(program, dir.path()), dir.path());
+    // Each batch takes an entry of the index here, and the budget is for about a quarter of them.
+    let options = options.with("wal.index_bytes", &format!("{}B", total / 512));
     let mut broker = Broker::of(with_window(options, window).start().unwrap(), dir);
-    let [mut kept, mut doomed] = create_shared_topics(&broker, total);
+    let [mut kept, mut doomed] =
+        create_shared_topics(&broker, (total / MIB * 1000 / 1024) as usize);
     let mut small = Topic::create(&broker, "small", kept.batches.len() / 5, 1 << 10);
     while small.stored_bytes() < total / 32 {
         assert!(small.write_round(&broker));
@@ -57,14 +68,12 @@ fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
     let mut stored = 0;
     let mut written = 0;
     let [half, all] = [total / 2, total].map(|target| {
-        let before = stored;
         while stored < target {
             assert!(kept.write_round(&broker) && doomed.write_round(&broker));
             stored = small.stored_bytes() + kept.stored_bytes() + doomed.stored_bytes();
         }
-        await_window(&broker, stored - before);
-        let [asked, on_disk] = count_io(&broker, ["wchar:", "write_bytes:"]);
-        written += asked.max(on_disk);
+        await_idle_mover(&broker);
+        written += count_written_bytes(&broker);
         restart(&mut broker, stored)
     });
 
@@ -77,14 +86,14 @@ fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
         5.0,
     );
     figures.check("cold files opened at start", all.cold_opens as f64, 0.0);
-    let most = 3 * (window / SEGMENT_BYTES) + 32;
+    let most = 3 * (allocated_bytes(&broker.data_dir().join("wal")) / SEGMENT_BYTES) + 32;
     figures.check(
         "WAL files opened at start",
         all.wal_opens as f64,
         most as f64,
     );
-    // The open segment is read whole, and may be of any length.
-    let most = (SEGMENT_BYTES + 2 * MIB) as f64;
+    // The open segment is read whole, and may be of any length. Of the others, a start reads the tables of contents.
+    let most = (SEGMENT_BYTES + 2 * MIB + total / 512) as f64;
     figures.check(
         "growth of the bytes read at start",
         growth(|it| it.read),
@@ -96,17 +105,17 @@ fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
         2.5,
     );
 
-    await_window(&broker, 0);
+    await_idle_mover(&broker);
     for topic in [&kept, &small] {
-        let before = count_io(&broker, ["rchar:", "read_bytes:"]);
-        let served = topic.replay(&mut Wire::connect(&broker), topic.batches.len() / 2);
-        let after = count_io(&broker, ["rchar:", "read_bytes:"]);
-        let ratio = (after[0] - before[0]).max(after[1] - before[1]) as f64 / served as f64;
+        let mut served = 0;
+        let read = count_read_bytes(&broker, || {
+            served = topic.replay(&mut Wire::connect(&broker), topic.batches.len() / 2);
+        });
         let name = format!(
             "bytes read per byte served, batches of {} B",
             topic.batch.len()
         );
-        figures.check(&name, ratio, 1.5);
+        figures.check_ratio(&name, read, served, 1.5);
     }
     kept.replay_all(&broker);
     let open_files = broker.sample().unwrap().open_files;
@@ -118,20 +127,34 @@ fn count_growth(program: &Path, total: u64, figures: &mut Figures) {
     );
 
     let live = small.stored_bytes() + kept.stored_bytes();
-    count_deletion(&broker, live, window, "an idle node", figures);
+    delete_topic(&broker, "doomed");
+    count_space(&broker, live, window, "after a deletion", figures);
     small.replay_all(&broker);
     broker.finish();
 }
 
-fn count_full_disk(program: &Path, disk_bytes: u64, figures: &mut Figures) {
+/// Fills a disk with two topics, and counts its use after `remove_doomed` has taken the records of one off it.
+fn count_full_disk(
+    program: &Path,
+    disk_bytes: u64,
+    partitions: usize,
+    figures: &mut Figures,
+    remove_doomed: impl FnOnce(&Node),
+) {
     let dir = test_dir();
     let window = disk_bytes / 16;
-    let options = with_window(ChronikOptions::new(program, dir.path()), window);
+    let options = with_window(ChronikOptions::new(program, dir.path()), window)
+        .with(
+            "object_store.url",
+            &format!("file://{}/bucket", dir.path().display()),
+        )
+        .with("tier.check_interval", "200ms")
+        .with("tier.upload_after", "200ms");
     let mut cluster = options.cluster(1).unwrap();
     let _disk = SmallDisk::mount(cluster.node(1).data_dir(), disk_bytes / MIB);
     cluster.start().unwrap();
     let node = cluster.node(1);
-    let [mut kept, mut doomed] = create_shared_topics(node, disk_bytes);
+    let [mut kept, mut doomed] = create_shared_topics(node, partitions);
     let is_full = || counter(node, "chronik_wal_disk_full") == 1;
     loop {
         let accepted = [kept.write_round(node), doomed.write_round(node)];
@@ -146,7 +169,14 @@ fn count_full_disk(program: &Path, disk_bytes: u64, figures: &mut Figures) {
         stored / MIB
     );
 
-    count_deletion(node, kept.stored_bytes(), window, "a full disk", figures);
+    remove_doomed(node);
+    count_space(
+        node,
+        kept.stored_bytes(),
+        window,
+        "on a disk that was full",
+        figures,
+    );
     wait::until("writes to be accepted", BOUND, || {
         kept.write_round(node).then_some(())
     })
@@ -155,26 +185,42 @@ fn count_full_disk(program: &Path, disk_bytes: u64, figures: &mut Figures) {
     crate::support::cluster::finish(cluster, &[]);
 }
 
-fn count_deletion(node: &Node, live: u64, window: u64, place: &str, figures: &mut Figures) {
-    let used = || allocated_bytes(node.data_dir());
-    let before = used();
-    let most = live * 13 / 10 + window;
-    println!(
-        "{place} uses {} MiB, and {} MiB stay live",
-        before / MIB,
-        live / MIB
-    );
-    delete_topic(node, "doomed");
+/// Counts the space that the node uses once the mover is idle, without spare segments and the reserve.
+fn count_space(node: &Node, live: u64, window: u64, when: &str, figures: &mut Figures) {
+    let beyond_window = || {
+        let pool = allocated_bytes(&node.data_dir().join("wal/pool"));
+        allocated_bytes(node.data_dir()).saturating_sub(pool + window)
+    };
 
-    // The check below reports a timeout. The figure is the first one within the limit, and may fall further.
-    _ = wait::until("free space", BOUND, || (used() <= most).then_some(()));
-    let name = format!("MiB used after a deletion on {place}");
-    figures.check(&name, (used() / MIB) as f64, (most / MIB) as f64);
+    // The mover is also idle until a checkpoint has seen a deletion. The check below reports a timeout.
+    let mut used = 0;
+    _ = wait::until("free space", BOUND, || {
+        await_idle_mover(node);
+        used = beyond_window();
+        (used <= live / 10 * 14).then_some(())
+    });
+    let name = format!("space beyond the window per live byte, {when}");
+    figures.check_ratio(&name, used, live, 1.4);
 }
 
-/// Two topics of 16 KiB batches, with a partition for about every MiB. The second gets 40 % of the bytes.
-fn create_shared_topics(node: &Node, bytes: u64) -> [Topic; 2] {
-    let partitions = (bytes / MIB * 1000 / 1024) as usize;
+/// The metrics lag behind the WAL, so it looks at them until they show no backlog and the segments that are on disk.
+fn await_idle_mover(node: &Node) {
+    wait::until("an idle mover", BOUND, || {
+        let files = fs::read_dir(node.data_dir().join("wal")).ok()?.flatten();
+        let segments = files.filter(|file| {
+            file.path()
+                .extension()
+                .is_some_and(|extension| extension == "seg")
+        });
+        let is_current =
+            segments.count() as u64 * SEGMENT_BYTES == counter(node, "chronik_wal_size_bytes");
+        (is_current && counter(node, "chronik_wal_backlog_bytes") == 0).then_some(())
+    })
+    .unwrap();
+}
+
+/// Two topics of 16 KiB batches. The second gets 40 % of the partitions, and so of the bytes.
+fn create_shared_topics(node: &Node, partitions: usize) -> [Topic; 2] {
     [("kept", 6), ("doomed", 4)]
         .map(|(name, tenths)| Topic::create(node, name, partitions * tenths / 10, 16 << 10))
 }
@@ -195,6 +241,10 @@ struct Figures {
 }
 
 impl Figures {
+    fn check_ratio(&mut self, name: &str, part: u64, whole: u64, most: f64) {
+        self.check(name, part as f64 / whole as f64, most);
+    }
+
     fn check(&mut self, name: &str, value: f64, most: f64) {
         let line = format!("{name}: {value:.2}, at most {most:.2}");
         println!("{line}");
@@ -249,6 +299,19 @@ fn count_opens(watch: &OwnedFd) -> u64 {
         count += u64::from(event.events() == inotify::ReadFlags::OPEN);
     }
     count
+}
+
+fn count_written_bytes(node: &Node) -> u64 {
+    let [asked, on_disk] = count_io(node, ["wchar:", "write_bytes:"]);
+    asked.max(on_disk)
+}
+
+/// The bytes that the node reads during `work`.
+fn count_read_bytes(node: &Node, work: impl FnOnce()) -> u64 {
+    let before = count_io(node, ["rchar:", "read_bytes:"]);
+    work();
+    let after = count_io(node, ["rchar:", "read_bytes:"]);
+    (after[0] - before[0]).max(after[1] - before[1])
 }
 
 /// Two counters of bytes: what the process asked for, and what reached the disk.

@@ -160,7 +160,7 @@ fn damage_that_the_mover_finds_in_the_metadata_log_is_trimmed() {
     let mut node = small_segments(&dir).start().unwrap();
     write_records(&node, 1);
     seal_first_segment(&node, &[&node]);
-    node.set("wal.keep_bytes", "8MiB");
+    node.set("wal.index_bytes", "0B");
     restart_with(&mut node, |node| {
         flip(&first_segment(node, "seg"), b"retention.ms", 0)
     });
@@ -186,7 +186,7 @@ pub(super) fn skip(node: &Node, dir: &TestDir, topic: &str) -> Ended {
 
 /// Starts three nodes, each of which has all records in a cold file.
 fn with_cold_records(dir: &TestDir, cleanup_policy: &str) -> Cluster {
-    let options = small_segments(dir).with("wal.keep_bytes", "8MiB");
+    let options = small_segments(dir).with("wal.index_bytes", "0B");
     let mut cluster = options.cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
     for topic in [TOPIC, FILLER] {

@@ -1,4 +1,4 @@
-//! A node with a small WAL window, and numbered records that outlive it.
+//! A node with a small WAL, and numbered records that leave it for cold files.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -19,8 +19,9 @@ pub(crate) const RECORD_BYTES: u64 = 128 << 10;
 /// Of each topic: 20 MiB, so that some are in cold files and some in the WAL.
 pub(crate) const RECORDS: u64 = 160;
 
+/// Without memory for the index, even large batches move to cold files as soon as their segment is full.
 pub(crate) fn small_window(dir: &TestDir) -> ChronikOptions {
-    with_window(tolerant_options(dir), WINDOW_BYTES)
+    with_window(tolerant_options(dir), WINDOW_BYTES).with("wal.index_bytes", "0B")
 }
 
 pub(crate) fn with_window(options: ChronikOptions, bytes: u64) -> ChronikOptions {

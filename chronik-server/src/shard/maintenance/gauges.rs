@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_wal::{Index, Stats};
+use chronik_wal::{Index, MoveRule, Stats};
 
 use crate::shard::replica::{Replica, ReplicaTable};
 use crate::telemetry::metrics::{Metrics, MoveCause, Pool, Queue, SegmentState};
@@ -139,8 +139,7 @@ fn publish_storage(metrics: &Metrics, stats: &Stats) {
     wal.checkpoint_bytes.follow(stats.checkpoint_bytes);
     wal.size.set_unsigned(stats.wal_bytes);
     wal.window.set_unsigned(stats.keep_bytes);
-    wal.backlog
-        .set_unsigned(stats.backlog_bytes);
+    wal.backlog.set_unsigned(stats.backlog_bytes);
     wal.dead.set_unsigned(stats.dead_bytes);
     wal.index.set_unsigned(stats.index_bytes);
     wal.index_budget.set_unsigned(stats.index_budget_bytes);
@@ -156,13 +155,13 @@ fn publish_storage(metrics: &Metrics, stats: &Stats) {
     metrics.queue.record_depth(Queue::Wal, stats.queue);
 
     for (cause, rule) in [
-(MoveCause::Waste, MoveRule::Waste),
-(MoveCause::SmallBatches, MoveRule::SmallBatches),
-(MoveCause::Memory, MoveRule::Memory),
-(MoveCause::Requested, MoveRule::Requested),
-] {
- wal.moved.at(cause).follow(stats.moved_for(rule));
-}
+        (MoveCause::Waste, MoveRule::Waste),
+        (MoveCause::SmallBatches, MoveRule::SmallBatches),
+        (MoveCause::Memory, MoveRule::Memory),
+        (MoveCause::Requested, MoveRule::Requested),
+    ] {
+        wal.moved.at(cause).follow(stats.moved_for(rule));
+    }
 
     for (state, count) in [
         (SegmentState::Open, stats.segments_unsealed),

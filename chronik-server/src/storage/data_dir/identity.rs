@@ -108,7 +108,9 @@ impl DirectoryIdentity {
         options.keep_bytes = config.wal.keep_bytes.bytes();
         options.index_bytes = config.wal.index_bytes.bytes();
         // However often retention runs, it takes a checkpoint to free segments. The default allows for that.
-        options.spare_period = options.spare_period.max(2 * config.retention.check_interval);
+        options.spare_period = options
+            .spare_period
+            .max(2 * config.retention.check_interval);
         options.preallocated_segments = config.wal.preallocated_segments as usize;
         options.frame_max = config.wal.frame_max.bytes() as usize;
         options.linger_max = config.wal.linger_max;

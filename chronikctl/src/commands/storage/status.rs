@@ -136,7 +136,12 @@ fn node_row(node: &NodeStorage) -> Vec<Cell> {
         bytes(node.wal_bytes).into(),
         bytes(node.wal_dead_bytes).into(),
         bytes(node.wal_keep_bytes).into(),
-        format!("{} of {}", bytes(node.wal_index_bytes), bytes(node.wal_index_budget_bytes)).into(),
+        format!(
+            "{} of {}",
+            bytes(node.wal_index_bytes),
+            bytes(node.wal_index_budget_bytes)
+        )
+        .into(),
         bytes(node.move_backlog_bytes).into(),
         bytes(node.cold_bytes).into(),
         node.cold_files.into(),

@@ -227,8 +227,8 @@ impl BlockCache {
         }
 
         if wanted.small_bytes > 0 {
- demand.push_back((wanted.key, wanted.small_bytes));
-}
+            demand.push_back((wanted.key, wanted.small_bytes));
+        }
         if demand.len() > self.max_windows {
             demand.pop_front();
         }
@@ -370,7 +370,8 @@ impl CacheCursor<'_> {
 impl WantedWindow<'_> {
     fn is_dense(&self) -> bool {
         let len = WINDOW.min(self.segment.written() - self.key.start);
-        self.small_bytes * DENSE_SHARE >= len || self.bytes * 100 >= len * DENSE_PERCENT_OF_LARGE_PIECES
+        self.small_bytes * DENSE_SHARE >= len
+            || self.bytes * 100 >= len * DENSE_PERCENT_OF_LARGE_PIECES
     }
 }
 

@@ -10,7 +10,7 @@ use super::salvage::Salvage;
 use super::{corrupt, io_error};
 use crate::error::OpenError;
 use crate::format::checkpoint_copies::COPY_NAME;
-use crate::format::index_file::Directory;
+use crate::format::index_file::{Directory, RowRange};
 use crate::format::segment::{Layout, SegmentHeader, rows_path};
 use crate::io::{is_unreadable, open_read};
 use crate::limits::{BLOCK_BYTES, SEGMENT_MAX_BYTES};
@@ -41,10 +41,14 @@ pub(super) enum Flaw {
 }
 
 /// Returns the segment files in the order of their numbers.
+///
+/// The ranges for which `is_dead` holds are left out as each index file is read. Old segments may list many more of those
+/// than the index has memory for. To the replay this is the same as if they had been in a segment that was recycled.
 pub(super) fn list_segments(
     layout: &Layout,
     options: &Options,
     salvage: &mut Salvage,
+    is_dead: impl Fn(&RowRange) -> bool,
 ) -> Result<Vec<SegmentFile>, OpenError> {
     let directory = &layout.log;
     let failed = |source| io_error("read", directory, source);
@@ -74,7 +78,14 @@ pub(super) fn list_segments(
 
         if is_segment {
             match read_segment_file(segment, options, salvage) {
-                Ok(file) => found.extend(file),
+                Ok(Some(mut file)) => {
+                    if let Some(index_file) = &mut file.index_file {
+                        index_file.ranges.retain(|range| !is_dead(range));
+                        index_file.ranges.shrink_to_fit();
+                    }
+                    found.push(file);
+                }
+                Ok(None) => {}
                 Err(error) => salvage.fail_unless_read_only(error)?,
             }
         }

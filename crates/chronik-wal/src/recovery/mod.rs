@@ -159,7 +159,9 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
 
     let mut replay = Replay::begin(direct, &options, loaded.checkpoint, visitor);
     replay.salvage.healed.extend(loaded.damage);
-    let files = list_segments(&layout, &options, &mut replay.salvage)?;
+    let files = list_segments(&layout, &options, &mut replay.salvage, |range| {
+        range.last_lsn <= replay.checkpoint_lsn && replay.manifest.is_range_dead(range)
+    })?;
 
     // Cold files without a segment mean that the log's directory was lost. Starting with an empty log would delete them,
     // because its checkpoint would not list them.

@@ -71,7 +71,7 @@ pub fn open_read_only(
     };
     salvage.start_after(checkpoint.lsn);
 
-    let files = list_segments(&layout, options, &mut salvage)?;
+    let files = list_segments(&layout, options, &mut salvage, |_| false)?;
     let mut unscanned = Vec::new();
     for file in &files {
         if let Some(directory) = &file.index_file

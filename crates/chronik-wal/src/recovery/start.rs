@@ -71,7 +71,10 @@ impl Recovered {
         // The previous process may have stopped before it had freed everything.
         counters.set_wants_checkpoint(true);
 
-        Counters::set(&counters.keep_bytes, Rules::new(&parts.options).keep_bytes());
+        Counters::set(
+            &counters.keep_bytes,
+            Rules::new(&parts.options).keep_bytes(),
+        );
         Counters::set(&counters.index_budget_bytes, parts.options.index_bytes);
         Counters::set(&counters.durable_lsn, durable_lsn);
         Counters::set(&counters.checkpoint_lsn, self.checkpoint_lsn);

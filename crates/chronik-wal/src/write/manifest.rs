@@ -161,6 +161,8 @@ pub(crate) struct LogManifest {
     cold_totals: ColdTotals,
     /// The owner may be waiting for entries to be moved.
     has_wanted: bool,
+    /// Whether those entries went ahead of the backlog in the last plan.
+    is_turn_of_wanted: bool,
     /// What the rules want moved besides whole segments.
     due_groups: FxHashMap<GroupUid, DueEntries>,
 }
@@ -509,12 +511,29 @@ impl LogManifest {
         }
     }
 
+    /// Whether compaction or a repair may be waiting for the mover.
+    pub(crate) fn has_requested_moves(&self) -> bool {
+        self.has_wanted
+            || self
+                .segments()
+                .any(|used| used.due == Some(MoveRule::Requested))
+    }
+
+    /// Whether all entries of a range are trimmed or in cold files, or their group is destroyed.
+    pub(crate) fn is_range_dead(&self, range: &RowRange) -> bool {
+        let group = self.groups.get(&range.group);
+        group.is_none_or(|group| range.last_index() <= group.moved_index())
+    }
+
     /// The bytes that a group has in segments before the one with the entry `index`.
     pub(crate) fn span_bytes_before(&self, uid: GroupUid, index: u64) -> u64 {
         let Some(group) = self.groups.get(&uid) else {
             return 0;
         };
-        let older = group.spans.iter().take_while(|span| span.last_index < index);
+        let older = group
+            .spans
+            .iter()
+            .take_while(|span| span.last_index < index);
         older.map(|span| span.bytes).sum()
     }
 
@@ -531,7 +550,9 @@ impl LogManifest {
             } else {
                 0..spans.len()
             };
-            let inside = spans.range(candidates).filter(|span| span.segment == number);
+            let inside = spans
+                .range(candidates)
+                .filter(|span| span.segment == number);
             found.extend(inside.map(|span| (*uid, *span)));
         }
         found

@@ -273,7 +273,7 @@ fn a_round_leaves_nothing_to_a_log_that_begins_meanwhile() {
 }
 
 #[test]
-fn producers_are_slowed_while_the_log_holds_twice_its_bound() {
+fn producers_are_slowed_while_the_backlog_grows() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut options = options(dir.path());
     let gate = Gate::in_round(1, &mut options);
@@ -282,8 +282,8 @@ fn producers_are_slowed_while_the_log_holds_twice_its_bound() {
     gate.wait(&mut log);
     assert_eq!(log.writer.rate_limit(), None);
 
-    fill(&mut log, &[1], 120);
-    assert!(log.writer.rate_limit().is_some());
+    fill(&mut log, &[1], 200);
+    log.tick_until(|log| log.writer.rate_limit().is_some());
     drop(gate);
     log.tick_until(|log| log.writer.rate_limit().is_none());
     log.close();

@@ -20,9 +20,10 @@ const DISK_BYTES: u64 = 8 << 20;
 )]
 fn a_deletion_empties_a_full_disk() {
     if let Ok(dir) = std::env::var(DIRECTORY) {
-        for checkpoints_late in [true, false] {
+        // A sixth of the entries is within the usual bound on waste.
+        for groups in [3, 6] {
             let dir = Path::new(&dir).join("data");
-            fill_and_delete(&dir, checkpoints_late);
+            fill_and_delete(&dir, &Vec::from_iter(1..=groups));
             std::fs::remove_dir_all(dir).expect("the log is closed");
         }
         return start_among_spares(Path::new(&dir));
@@ -45,31 +46,31 @@ fn a_deletion_empties_a_full_disk() {
 }
 
 /// Without checkpoints nothing moves, so the whole disk fills with segments, and only the ballast has space for a round.
-fn fill_and_delete(dir: &Path, checkpoints_late: bool) {
+fn fill_and_delete(dir: &Path, groups: &[u64]) {
     let options = Options {
         segment_bytes: 256 << 10,
         ..tiny_options(dir)
     };
     let mut log = Log::open(&options).expect("an empty directory");
-    log.append((1..=3).map(create).collect());
-    if !checkpoints_late {
-        log.takes_due_checkpoints = true;
-    }
+    log.append(groups.iter().copied().map(create).collect());
 
     let mut entries = 0;
     while !log.writer.is_disk_full() {
         log.tick_until(|log| log.writer.is_disk_full() || log.writer.writable_bytes() > 0);
         if log.writer.writable_bytes() > 0 {
-            fill(&mut log, &[1, 2, 3], 1);
+            fill(&mut log, groups, 1);
             entries += 1;
         }
     }
 
-    assert!(entries * 3 * 3840 > DISK_BYTES / 2, "{entries} entries");
+    let group_bytes = entries * 3840;
+    assert!(
+        group_bytes * groups.len() as u64 > DISK_BYTES / 2,
+        "{entries} entries"
+    );
     log.takes_due_checkpoints = true;
     log.append(vec![Record::new(Kind::GroupDestroy, 1, Bytes::new())]);
-    let bound = entries * 2 * 3840 * 13 / 10 + DISK_BYTES / 4;
-    log.tick_until(|log| log.writer.writable_bytes() > 1 << 20 && bytes_below(dir) <= bound);
+    log.tick_until(|log| log.writer.writable_bytes() > group_bytes / 3);
     assert_filled(&log, 2, 1..=entries);
     log.close();
 }

@@ -14,6 +14,7 @@ mod model;
 mod mutants;
 mod objects;
 mod repair;
+mod rules;
 mod scale;
 mod settings;
 mod support;

@@ -93,9 +93,9 @@ fn a_window_of_4000_groups_writes_little() {
     fill_window(4000, 256 << 20, 8);
 }
 
-/// Stores several windows' worth of 16 KiB batches, with the proportions of 4,000 groups in a window of 256 MiB.
+/// Stores several windows' worth of batches that are just small enough to move, with the proportions of 4,000 groups in a window of 256 MiB.
 fn fill_window(groups: u64, keep_bytes: u64, windows: u64) {
-    const BATCH_BYTES: u64 = 16_500;
+    const BATCH_BYTES: u64 = 8000;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let segment_bytes = keep_bytes / 32;
     let options = Options {
@@ -114,7 +114,7 @@ fn fill_window(groups: u64, keep_bytes: u64, windows: u64) {
     let body = Bytes::from(vec![7; BATCH_BYTES as usize]);
     let entries = windows * keep_bytes / groups / BATCH_BYTES;
     for index in 1..=entries {
-        for some in uids.chunks(28) {
+        for some in uids.chunks(63) {
             log.append(
                 some.iter()
                     .map(|uid| entry(*uid, index, 1, index - 1, body.clone()))
@@ -124,6 +124,8 @@ fn fill_window(groups: u64, keep_bytes: u64, windows: u64) {
             log.tick_until(|log| log.writer.rate_limit().is_none());
         }
     }
+    log.tick_until(|log| log.writer.stats().segments_unsealed == 1);
+    log.checkpoint(vec![]);
     log.tick_until(|log| log.writer.stats().wal_bytes <= keep_bytes);
     let stats = log.writer.stats();
     let stored = entries * groups * BATCH_BYTES;

@@ -39,18 +39,27 @@ fn segment_of(blocks: usize) -> (Segment, NamedTempFile, Vec<u8>) {
 fn small_pieces(segment: &Segment, range: Range<u64>) -> Vec<(&Segment, Range<u64>)> {
     let end = range.end;
     let starts = range.step_by(BLOCK_BYTES);
-    starts.map(|start| (segment, start..end.min(start + BLOCK))).collect()
+    starts
+        .map(|start| (segment, start..end.min(start + BLOCK)))
+        .collect()
 }
 
 /// Returns pieces that make the window of `position` dense, as far as it is written.
 fn dense(segment: &Segment, position: u64) -> Vec<(&Segment, Range<u64>)> {
     let start = position - position % WINDOW;
-    small_pieces(segment, start..segment.written().min(start + WINDOW / DENSE_SHARE))
+    small_pieces(
+        segment,
+        start..segment.written().min(start + WINDOW / DENSE_SHARE),
+    )
 }
 
 /// Reads a piece in a request that wants much of its windows.
 fn get(windows: &BlockCache, segment: &Segment, start: u64, end: u64) -> Option<Bytes> {
-    let pieces = [dense(segment, start), dense(segment, end), vec![(segment, start..end)]];
+    let pieces = [
+        dense(segment, start),
+        dense(segment, end),
+        vec![(segment, start..end)],
+    ];
     let mut cursor = windows.cursor_for(pieces.into_iter().flatten());
     cursor.piece(segment, start, end).expect("it can be read")
 }
@@ -176,7 +185,8 @@ fn a_short_file_bypasses_the_cache() {
     let windows = BlockCache::new(false, 4 * WINDOW_BYTES);
     assert!(get(&windows, &segment, 8000, 9000).is_none());
     let pieces = [8000..9000, WINDOW..WINDOW + 100];
-    let mut cursor = windows.cursor_for(pieces.iter().flat_map(|piece| dense(&segment, piece.start)));
+    let mut cursor =
+        windows.cursor_for(pieces.iter().flat_map(|piece| dense(&segment, piece.start)));
     for Range { start, end } in pieces {
         assert_eq!(cursor.piece(&segment, start, end).unwrap(), None);
     }
@@ -222,7 +232,9 @@ impl Client {
 
     fn request_bytes(&mut self, windows: &[u64], len: u64) -> Option<Prefetch> {
         let ends = windows.iter().map(|window| window * WINDOW + len);
-        let pieces = ends.clone().flat_map(|end| small_pieces(&self.segment, end - len..end));
+        let pieces = ends
+            .clone()
+            .flat_map(|end| small_pieces(&self.segment, end - len..end));
         let cursor = self.windows.cursor_for(pieces);
         let stops = ends.map(|end| (&self.segment, end));
         self.prefetch_state.step(&self.windows, &cursor, stops)

@@ -14,8 +14,8 @@ use crate::format::frame::RecordView;
 use crate::format::index_file::{RowRange, SealEvent};
 use crate::record::{GroupUid, Kind, Row, Trim};
 use crate::recovery::lost::{CheckpointedLog, Gap, NextEntry};
-use crate::write::manifest::NO_SEGMENT;
 use crate::recovery::salvage::{MAX_GAP_ENTRIES, fill_gap_with_erased_rows};
+use crate::write::manifest::NO_SEGMENT;
 
 /// Where the checkpoint says that the log of a group begins and ends.
 struct LogBounds {

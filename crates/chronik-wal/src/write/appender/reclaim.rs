@@ -29,14 +29,16 @@ use crate::error::{ReplaceError, WalError};
 use crate::event::{SegmentChange, WalEvent};
 use crate::format::checkpoint::Checkpoint;
 use crate::io::free_bytes;
-use crate::limits::{BALLAST_MAX_SEGMENTS, BLOCK_BYTES, MOVE_RETRY, SHORT_FREE_PERCENT, SPARES_FREE_PERCENT};
+use crate::limits::{
+    BALLAST_MAX_SEGMENTS, BLOCK_BYTES, MOVE_RETRY, SHORT_FREE_PERCENT, SPARES_FREE_PERCENT,
+};
 use crate::maintenance::pool::SURPLUS;
 use crate::maintenance::{CheckpointJob, Job, Report};
 use crate::mover::store::{LeaseRequest, Request, Wanted};
 use crate::mover::{Moved, Round};
 use crate::options::{Options, Stage};
 use crate::record::{GroupUid, MovePolicy};
-use crate::stats::{BytesByRule, Counters};
+use crate::stats::{BytesByRule, Counters, MoveRule};
 use crate::write::manifest::rounds::{self, Space};
 use crate::write::manifest::rules::Rules;
 
@@ -56,8 +58,6 @@ pub(crate) struct Moves {
     running_by_rule: BytesByRule,
     /// The waste has been far beyond its bound, and is not back within it yet.
     is_freeing_space: bool,
-    /// A repair has asked for a move, which may not be complete yet.
-    is_repair_waiting: bool,
     /// The segment that was rolled for a move. One round takes it together with the older ones, once it is sealed.
     pub(super) awaited_seal: Option<u32>,
     pub(super) retry_at: Option<Instant>,
@@ -66,7 +66,12 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
-    pub(crate) fn new(rounds: SyncSender<Round>, thread: JoinHandle<()>, options: &Options, spares: usize) -> Self {
+    pub(crate) fn new(
+        rounds: SyncSender<Round>,
+        thread: JoinHandle<()>,
+        options: &Options,
+        spares: usize,
+    ) -> Self {
         let rules = Rules::new(options);
         Self {
             rounds: Some(rounds),
@@ -78,7 +83,6 @@ impl Moves {
             running_bytes: 0,
             running_by_rule: BytesByRule::default(),
             is_freeing_space: false,
-            is_repair_waiting: false,
             awaited_seal: None,
             retry_at: None,
             waiting: Vec::new(),
@@ -120,7 +124,6 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
         } else if plan.round.is_none() {
             self.moves.throttle.note_idle();
-            self.moves.is_repair_waiting = false;
         }
 
         if let (Some(mut round), Some(mover)) = (plan.round, &self.moves.rounds) {
@@ -132,10 +135,15 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
             let bytes = round.disk_bytes;
             let by_rule = rounds::count_by_rule(&self.manifest, &round);
+            round.is_awaited = self.moves.is_freeing_space || self.manifest.has_requested_moves();
             if mover.try_send(round).is_ok() {
                 self.moves.running_bytes = bytes;
                 self.moves.running_by_rule = by_rule;
-                self.moves.throttle.note_round(bytes);
+
+                // Requested moves are no part of the backlog, and say nothing about its trend.
+                if by_rule.iter().sum::<u64>() > by_rule[MoveRule::Requested as usize] {
+                    self.moves.throttle.note_round(bytes);
+                }
             }
         }
         self.publish_backlog();
@@ -146,7 +154,8 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let is_disk_short = self.is_disk_short();
         let marked = self.moves.rules.mark_due(&mut self.manifest, is_disk_short);
         self.moves.throttle.set_backlog(marked.bytes);
-        self.moves.is_freeing_space = marked.has_waste && (marked.is_waste_urgent || self.moves.is_freeing_space);
+        self.moves.is_freeing_space =
+            marked.has_waste && (marked.is_waste_urgent || self.moves.is_freeing_space);
     }
 
     fn is_disk_short(&self) -> bool {
@@ -181,7 +190,12 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
             (self.sink)(WalEvent::MoveFailed(error));
         } else {
-            for (counter, bytes) in self.counters.moved_by_rule.iter().zip(self.moves.running_by_rule) {
+            for (counter, bytes) in self
+                .counters
+                .moved_by_rule
+                .iter()
+                .zip(self.moves.running_by_rule)
+            {
                 Counters::add(counter, bytes);
             }
             // The time of a small round is mostly that of its syncs.
@@ -339,9 +353,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
 
         if !unreached.is_empty() {
-            self.moves.is_repair_waiting = true;
             self.move_to_cold(unreached)?;
-            self.publish_backlog();
         }
         Ok(())
     }
@@ -361,8 +373,8 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     fn publish_backlog(&self) {
         let throttle = &self.moves.throttle;
         let is_disk_short = self.is_disk_short();
-        let is_awaited = self.moves.is_freeing_space || self.moves.is_repair_waiting;
-        self.counters.set_behind(is_awaited || is_disk_short || throttle.is_mover_behind());
+        self.counters
+            .set_behind(is_disk_short || throttle.is_mover_behind());
 
         let limit = throttle.rate_limit(is_disk_short);
         Counters::set(&self.counters.rate_limit, limit.unwrap_or(0));
@@ -472,7 +484,9 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
 
         let rules = &self.moves.rules;
-        if self.manifest.has_reclaimable() || rules.has_unmarked_waste(&self.manifest, self.is_disk_short()) {
+        if self.manifest.has_reclaimable()
+            || rules.has_unmarked_waste(&self.manifest, self.is_disk_short())
+        {
             self.counters.set_wants_checkpoint(true);
             if is_disk_full {
                 self.request_checkpoint();

@@ -59,7 +59,9 @@ impl Throttle {
         self.round = Some(RoundStart {
             backlog_bytes,
             round_bytes,
-            has_grown: self.round.is_some_and(|last| backlog_bytes > last.backlog_bytes),
+            has_grown: self
+                .round
+                .is_some_and(|last| backlog_bytes > last.backlog_bytes),
         });
     }
 

@@ -39,20 +39,32 @@ pub(crate) struct RoundPlan {
 
 pub(crate) fn plan(manifest: &mut LogManifest, space: impl FnOnce() -> Space) -> RoundPlan {
     let due = |used: &SegmentUse| used.due.is_some();
-    if !manifest.has_wanted && manifest.due_groups.is_empty() && !manifest.segments.values().any(due) {
+    if !manifest.has_wanted
+        && manifest.due_groups.is_empty()
+        && !manifest.segments.values().any(due)
+    {
         return RoundPlan::default();
     }
 
     let mut groups = manifest.groups.values();
     manifest.has_wanted = groups.any(|group| group.cold.wanted_index > group.moved_index());
-    let manifest = &*manifest;
-    let selection = select(manifest, due, true);
+    let mut selection = select(manifest, due, Groups::All);
     let mut plan = RoundPlan {
         pinned_segments: selection.pinned.len() as u64,
         pinned_by: selection.pinned.values().next().copied(),
         awaits_commit: selection.awaits_commit,
         ..RoundPlan::default()
     };
+
+    // Rounds go from old to new, and the backlog of a large deletion takes hours. Compaction and repair get every other
+    // round meanwhile.
+    if manifest.has_wanted && selection.first_omitted.is_some() {
+        manifest.is_turn_of_wanted = !manifest.is_turn_of_wanted;
+        let wanted = select(manifest, |_| false, Groups::Wanted);
+        if manifest.is_turn_of_wanted && !wanted.sources.is_empty() {
+            selection = wanted;
+        }
+    }
 
     if !selection.sources.is_empty() {
         let space = space();
@@ -103,10 +115,20 @@ fn round_on_full_disk(manifest: &LogManifest, reserve_bytes: u64) -> Option<Roun
     };
 
     let round_of = |is_target: &dyn Fn(&SegmentUse) -> bool| {
-        let selection = select(manifest, is_target, false);
+        let selection = select(manifest, is_target, Groups::None);
         round_within(manifest, selection, reserve_bytes).filter(frees_a_segment)
     };
     round_of(&is_wasteful).or_else(|| round_of(&is_due))
+}
+
+/// The groups whose entries are selected even if they are in no target segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Groups {
+    None,
+    /// Those that compaction or a repair has asked for.
+    Wanted,
+    /// Also those that a rule has marked.
+    All,
 }
 
 /// Entries that may move.
@@ -125,7 +147,10 @@ impl Selection {
     /// Adds a span, and drops the newest sources that exceed one round. Millions of spans may be due after a deletion, and
     /// the WAL thread must not visit them all for each round.
     fn add_span(&mut self, uid: GroupUid, span: Span) {
-        self.sources.entry(span.segment).or_default().push((uid, span));
+        self.sources
+            .entry(span.segment)
+            .or_default()
+            .push((uid, span));
         self.bytes += span.bytes;
 
         while self.bytes > ROUND_MAX_BYTES
@@ -142,7 +167,7 @@ impl Selection {
 fn select(
     manifest: &LogManifest,
     is_target: impl Fn(&SegmentUse) -> bool,
-    with_wanted: bool,
+    groups: Groups,
 ) -> Selection {
     let targets = manifest.segments.iter().filter(|(_, used)| is_target(used));
     let targets: FxHashSet<u32> = targets.map(|(number, _)| *number).collect();
@@ -152,11 +177,18 @@ fn select(
     let mut selection = Selection::default();
     for (uid, group) in &manifest.groups {
         let count = group.spans.partition_point(|span| span.segment <= newest);
-        let last = group.spans.range(..count).rfind(|span| targets.contains(&span.segment));
+        let last = group
+            .spans
+            .range(..count)
+            .rfind(|span| targets.contains(&span.segment));
         let mut due_index = 0;
         let mut wanted_index = last.map_or(0, |span| span.last_index);
-        if with_wanted {
-            due_index = manifest.due_groups.get(uid).map_or(0, |due| due.last_index);
+        if groups == Groups::All
+            && let Some(due) = manifest.due_groups.get(uid)
+        {
+            due_index = due.last_index;
+        }
+        if groups != Groups::None {
             wanted_index = wanted_index.max(due_index).max(group.cold.wanted_index);
         }
 
@@ -171,7 +203,10 @@ fn select(
             if span.first_index > wanted_index || !manifest.segments[&span.segment].sealed {
                 break;
             }
-            if selection.first_omitted.is_some_and(|first| span.segment >= first) {
+            if selection
+                .first_omitted
+                .is_some_and(|first| span.segment >= first)
+            {
                 break;
             }
 

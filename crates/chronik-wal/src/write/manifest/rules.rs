@@ -172,7 +172,9 @@ impl Rules {
 
             if let Some(last_index) = last_index {
                 let rule = MoveRule::SmallBatches;
-                manifest.due_groups.insert(*uid, DueEntries { rule, last_index });
+                manifest
+                    .due_groups
+                    .insert(*uid, DueEntries { rule, last_index });
             }
         }
     }
@@ -208,7 +210,9 @@ impl Rules {
 
             if last_index > marked_index {
                 let rule = MoveRule::Memory;
-                manifest.due_groups.insert(uid, DueEntries { rule, last_index });
+                manifest
+                    .due_groups
+                    .insert(uid, DueEntries { rule, last_index });
             }
             if is_enough(due) {
                 return;
