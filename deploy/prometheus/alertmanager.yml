@@ -18,7 +18,7 @@ inhibit_rules:
   # The symptoms of a lost quorum. Alerts that name a node still arrive.
   - source_matchers: ['alertname="ChronikNoMetadataLeader"']
     target_matchers:
-      - alertname=~"Chronik(OfflinePartitions|UnderMinIsrPartitions|UnderReplicatedPartitions|ReassignmentStuck|RequestErrors|Timeouts|ConsumerLag)"
+      - alertname=~"Chronik(OfflinePartitions|UnderMinIsrPartitions|UnderReplicatedPartitions|ReassignmentStuck|RequestErrors|Timeouts|Consumer.*)"
     equal: [cluster]
 
 receivers:

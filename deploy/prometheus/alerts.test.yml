@@ -309,6 +309,74 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", group="billing", topic="orders", severity="warning"}', value: 1 }
 
+  # The series of a is replaced by another meanwhile; the group in b recovers.
+  - name: ChronikConsumerFallingBehind
+    interval: 15s
+    input_series:
+      - { series: 'chronik_consumer_status{cluster="a", instance="a1", group="billing", status="STALLED"}', values: 1+0x3 stale }
+      - { series: 'chronik_consumer_status{cluster="a", instance="a2", group="billing", status="SKEWED"}', values: _x4 1+0x60 }
+      - { series: 'chronik_consumer_status{cluster="b", instance="b1", group="billing", status="STALLED"}', values: 1+0x3 stale }
+      - { series: 'chronik_consumer_status{cluster="b", instance="b1", group="billing", status="OK"}', values: _x4 1+0x60 }
+    promql_expr_test:
+      - expr: &ConsumerFallingBehind sum without (alertname, alertstate) (ALERTS{alertname="ChronikConsumerFallingBehind", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: *ConsumerFallingBehind
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{cluster="a", group="billing", severity="warning"}', value: 1 }
+
+  # The series of a is replaced by another meanwhile; the group in b recovers.
+  - name: ChronikConsumerRebalancing
+    interval: 15s
+    input_series:
+      - { series: 'chronik_consumer_status{cluster="a", instance="a1", group="billing", status="REBALANCING"}', values: 1+0x3 stale }
+      - { series: 'chronik_consumer_status{cluster="a", instance="a2", group="billing", status="REBALANCING"}', values: _x4 1+0x60 }
+      - { series: 'chronik_consumer_status{cluster="b", instance="b1", group="billing", status="REBALANCING"}', values: 1+0x3 stale }
+      - { series: 'chronik_consumer_status{cluster="b", instance="b1", group="billing", status="OK"}', values: _x4 1+0x60 }
+    promql_expr_test:
+      - expr: &ConsumerRebalancing sum without (alertname, alertstate) (ALERTS{alertname="ChronikConsumerRebalancing", alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: *ConsumerRebalancing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{cluster="a", group="billing", severity="warning"}', value: 1 }
+
+  # The lag grows only in a. In b, the consumer has begun at the end of an idle partition.
+  - name: ChronikConsumerNotCommitting
+    interval: 15s
+    input_series:
+      - { series: 'chronik_consumer_status{cluster="a", instance="a1", group="billing", status="NO_COMMITS"}', values: 1+0x60 }
+      - { series: 'chronik_consumer_status{cluster="b", instance="b1", group="billing", status="NO_COMMITS"}', values: 1+0x60 }
+      - { series: 'chronik_consumer_lag_records{cluster="a", instance="a1", group="billing", topic="orders"}', values: 50+5x60 }
+      - { series: 'chronik_consumer_lag_records{cluster="b", instance="b1", group="billing", topic="orders"}', values: 50+0x60 }
+    promql_expr_test:
+      - expr: &ConsumerNotCommitting sum without (alertname, alertstate) (ALERTS{alertname="ChronikConsumerNotCommitting", alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
+      - expr: *ConsumerNotCommitting
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="a", group="billing", severity="warning"}', value: 1 }
+
+  # The series of a is replaced by another meanwhile; the group in b recovers.
+  - name: ChronikConsumerLosingRecords
+    interval: 15s
+    input_series:
+      - { series: 'chronik_consumer_status{cluster="a", instance="a1", group="billing", status="AT_RISK"}', values: 1+0x3 stale }
+      - { series: 'chronik_consumer_status{cluster="a", instance="a2", group="billing", status="DATA_LOST"}', values: _x4 1+0x60 }
+      - { series: 'chronik_consumer_status{cluster="b", instance="b1", group="billing", status="AT_RISK"}', values: 1+0x3 stale }
+      - { series: 'chronik_consumer_status{cluster="b", instance="b1", group="billing", status="OK"}', values: _x4 1+0x60 }
+    promql_expr_test:
+      - expr: &ConsumerLosingRecords sum without (alertname, alertstate) (ALERTS{alertname="ChronikConsumerLosingRecords", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: *ConsumerLosingRecords
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{cluster="a", group="billing", severity="warning"}', value: 1 }
+
   # 85, 95 and 79 % are used. d1 has free space, but cannot allocate a segment.
   - name: ChronikDiskFilling
     interval: 15s

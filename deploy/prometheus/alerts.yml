@@ -220,8 +220,58 @@ groups:
           summary: A consumer group is more than five minutes behind
           description: >-
             Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind on topic {{ $labels.topic }}. Run
-            `chronikctl group describe {{ $labels.group }}`.
+            `chronikctl explain group {{ $labels.group }}`.
           runbook: docs/monitoring.md#consumer-lag
+
+      - alert: ChronikConsumerFallingBehind
+        expr: max by (cluster, group) (chronik_consumer_status{status=~"STALLED|SLOW|SKEWED"})
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: A consumer group is stalled, slow or skewed
+          description: >-
+            Group {{ $labels.group }} does not keep up with its topics.
+            Run `chronikctl explain group {{ $labels.group }}`.
+          runbook: docs/consumer-lag.md#stalled-slow-and-skewed
+
+      - alert: ChronikConsumerRebalancing
+        expr: max by (cluster, group) (chronik_consumer_status{status="REBALANCING"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A consumer group keeps rebalancing
+          description: >-
+            The members of group {{ $labels.group }} keep changing, or a rebalance does not end.
+            Run `chronikctl explain group {{ $labels.group }}`.
+          runbook: docs/consumer-lag.md#rebalancing
+
+      - alert: ChronikConsumerNotCommitting
+        expr: |
+          max by (cluster, group) (chronik_consumer_status{status="NO_COMMITS"})
+          and on (cluster, group) min_over_time(chronik_consumer_lag_records[2m]) > max_over_time(chronik_consumer_lag_records[2m] offset 3m)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A consumer group receives records and never commits
+          description: >-
+            Group {{ $labels.group }} has no committed offset in an assigned partition, and its lag grows.
+            Run `chronikctl explain group {{ $labels.group }}`.
+          runbook: docs/consumer-lag.md#no-commits
+
+      - alert: ChronikConsumerLosingRecords
+        expr: max by (cluster, group) (chronik_consumer_status{status=~"DATA_LOST|AT_RISK"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: A consumer group misses records, or will within an hour
+          description: >-
+            Retention deletes records before group {{ $labels.group }} has consumed them.
+            Run `chronikctl explain group {{ $labels.group }}`.
+          runbook: docs/consumer-lag.md#records-at-risk
 
       - alert: ChronikTransactionOpen
         expr: max by (cluster) (chronik_partition_oldest_open_transaction_seconds) > 600 # seconds

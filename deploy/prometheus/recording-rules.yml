@@ -10,6 +10,16 @@ groups:
       # Every node reports its view of the whole cluster. The median ignores one that is isolated or stuck.
       - record: cluster:chronik_offline_partitions:median
         expr: quantile by (cluster) (0.5, chronik_offline_partitions)
+      # No leader reports an offline partition. Without those, a total outage would read as "0 under-replicated".
+      - record: cluster:chronik_under_replicated_partitions:with_offline
+        expr: cluster:chronik_under_replicated_partitions:sum + cluster:chronik_offline_partitions:median
+      - record: cluster:chronik_under_min_isr_partitions:with_offline
+        expr: cluster:chronik_under_min_isr_partitions:sum + cluster:chronik_offline_partitions:median
+      # It is 0 only if every group could be measured. Otherwise, and without a known problem, it is absent.
+      - record: cluster:chronik_consumer_problems:count
+        expr: |
+          count by (cluster) (max by (cluster, group) (chronik_consumer_status{status=~"DATA_LOST|AT_RISK|REBALANCING|STALLED|SLOW|SKEWED"}))
+          or max by (cluster) (chronik_consumer_lag_incomplete + chronik_consumer_unwatched_groups) + cluster:chronik_offline_partitions:median == 0
 
       - record: cluster:chronik_kafka_requests:rate2m
         expr: sum by (cluster) (rate(chronik_kafka_requests_total[2m]))

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use xtask::{XtaskError, output, step, target_dir, workspace_dir};
+use xtask::{XtaskError, dashboards, output, step, target_dir, workspace_dir};
 
-use crate::{Outcome, dashboards, setup};
+use crate::{Outcome, setup};
 
 const BENCH_SCHEMA: &str = "docs/chronik-bench-result.schema.json";
 

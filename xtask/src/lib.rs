@@ -1,5 +1,6 @@
 //! What the commands of xtask share with the tests and the `compat` program: running steps, printing, and paths.
 
+pub mod dashboards;
 mod error;
 pub mod output;
 pub mod step;

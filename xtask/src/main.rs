@@ -4,7 +4,6 @@ mod audit;
 mod bench;
 mod compat;
 mod coverage;
-mod dashboards;
 mod dist;
 mod docs;
 mod down;

@@ -1,4 +1,4 @@
-//! The lag of groups whose consumers have an assignment but have never committed.
+//! The lag of consumer groups and the verdict on it, from the admin API and from the Kafka protocol.
 
 use std::fs;
 use std::time::Duration;
@@ -11,11 +11,14 @@ use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
     ConsumerGroupHeartbeatRequest, GroupId, JoinGroupRequest, SyncGroupRequest,
 };
+use serde_json::{Value, json};
 
 use super::{command, run};
+use crate::support::transactional_producer::Producer;
 use crate::support::wire::Wire;
 use crate::support::{Broker, test_dir};
 
+const BOUND: Duration = Duration::from_secs(60);
 /// Version 0 of a consumer's assignment, with partition 0 of `orders` and no user data.
 const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\x01\0\0\0\0\0\0\0\0";
 /// Version 0 of a consumer's subscription: the topic `orders`, and no user data.
@@ -23,66 +26,129 @@ const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\0";
 
 #[test]
 fn assigned_partitions_without_a_commit_count_as_lag() {
-    let broker = Broker::start();
-    let admin = broker.admin_address().unwrap();
-    let dir = test_dir();
-    let ctl = |arguments: &[&str]| {
-        let mut tool = command(&dir);
-        tool.args([
-            "--server",
-            &broker.bootstrap(),
-            "--admin",
-            &admin.to_string(),
-        ]);
-        run(tool.args(arguments).args(["-o", "json"]), &dir).data()
-    };
-    let lines = dir.path().join("lines");
-    fs::write(&lines, "one\ntwo\nthree\n").unwrap();
-    ctl(&["topic", "create", "orders", "-p", "1", "-r", "1", "--yes"]);
-    ctl(&["produce", "orders", "--file", lines.to_str().unwrap()]);
-
+    let broker = start_with_three_records(&[]);
     let mut wire = Wire::connect(&broker);
     let found = wire.call(3, &requests::find_group_coordinator("classic"));
     assert_eq!(found.error_code, 0);
     join_classic(&mut wire, "classic");
     join_with_consumer_protocol(&mut wire, "modern");
 
-    let list = ctl(&["group", "list"]);
-    // The dashboard shows this response.
-    let dashboard = probe::http_ok(admin, "/v1/groups/lag").unwrap();
-    let dashboard: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
     for (row, group) in ["classic", "modern"].into_iter().enumerate() {
-        assert_eq!(list["groups"][row]["lag"], 3, "{list}");
-        assert_eq!(dashboard["groups"][row]["lag"], 3, "{dashboard}");
+        for list in query_both_sources(&broker, "group list") {
+            assert_eq!(list["groups"][row]["lag"], 3, "{list}");
+            assert_eq!(list["groups"][row]["status"], "NO_COMMITS", "{list}");
+        }
+        for described in query_both_sources(&broker, &format!("group describe {group}")) {
+            assert_eq!(described["total_lag"], 3, "{described}");
+            assert!(described["partitions"][0]["committed"].is_null());
+            assert!(described["partitions"][0]["lag_ms"].is_u64(), "{described}");
+            assert_eq!(described["verdict"]["partition"], "orders/0");
+            assert_eq!(described["verdict"]["member"], described["members"][0]["member_id"]);
+        }
 
-        let described = ctl(&["group", "describe", group]);
-        assert_eq!(described["total_lag"], 3, "{described}");
-        assert!(described["partitions"][0]["committed"].is_null());
-
-        let series = format!(r#"chronik_consumer_lag_records{{group="{group}",topic="orders"}} 3"#);
-        wait::until("the lag in the metrics", Duration::from_secs(30), || {
-            let metrics = probe::http_ok(admin, "/metrics")?;
-            metrics.find(&series)
-        })
-        .unwrap();
+        await_series(&broker, &format!(r#"chronik_consumer_lag_records{{group="{group}",topic="orders"}} 3"#));
+        await_series(&broker, &format!(r#"chronik_consumer_status{{group="{group}",status="NO_COMMITS"}} 1"#));
     }
 
     // A second member starts a rebalance, which waits for the first one to rejoin.
     let mut second = Wire::connect(&broker);
     let _waiting = second.send(3, &join_request("classic"));
-    wait::until("the rebalance", Duration::from_secs(30), || {
-        let described = ctl(&["group", "describe", "classic"]);
+    wait::until("the rebalance", BOUND, || {
+        let described = query(&broker, "group describe classic");
         (described["state"] == "PreparingRebalance").then_some(())
     })
     .unwrap();
-    let described = ctl(&["group", "describe", "classic"]);
-    assert!(described["total_lag"].is_null(), "{described}");
-    let described = probe::http_ok(admin, "/v1/groups/describe?group=classic").unwrap();
-    let described: serde_json::Value = serde_json::from_str(&described).unwrap();
-    assert_eq!(described["offsets"][0]["lag"], 3, "{described}");
+    let [from_admin, from_kafka] = query_both_sources(&broker, "group describe classic");
+    assert_eq!(from_admin["total_lag"], 3, "{from_admin}");
+    assert!(from_kafka["total_lag"].is_null(), "{from_kafka}");
+    assert_eq!(from_kafka["verdict"]["status"], "WATCHING");
 
     drop(second);
     broker.finish();
+}
+
+#[test]
+fn transaction_markers_at_the_end_are_not_lag() {
+    let broker = start_with_three_records(&[]);
+    let mut first = Producer::start(&[&*broker], "first", "orders");
+    let mut second = Producer::start(&[&*broker], "second", "orders");
+    first.send("four");
+    second.send("five");
+    first.commit();
+    second.commit();
+
+    query(&broker, "group seek billing --topic orders --to 4 --yes");
+    await_series(&broker, r#"chronik_consumer_lag_records{group="billing",topic="orders"} 3"#);
+    for described in query_both_sources(&broker, "group describe billing") {
+        assert_eq!(described["total_lag"], 3, "{described}");
+    }
+
+    query(&broker, "group seek billing --to 5 --yes");
+    for lags in query_both_sources(&broker, "group lag") {
+        assert_eq!(lags["groups"][0]["lag"], 0, "{lags}");
+    }
+    for explanation in query_both_sources(&broker, "explain group billing") {
+        assert_eq!(explanation["causes"], json!([]));
+    }
+    broker.finish();
+}
+
+#[test]
+fn histories_and_status_series_stay_within_their_limits_and_problems_come_first() {
+    // A group with one partition counts as two.
+    let limits = [("metrics.max_lag_histories", "4"), ("metrics.max_consumer_lags", "1")];
+    let broker = start_with_three_records(&limits);
+    for (group, offset) in [("a", 3), ("b", 3), ("c", 3), ("late", 0)] {
+        query(&broker, &format!("group seek {group} --topic orders --to {offset} --yes"));
+    }
+    query(&broker, "topic trim orders --before 2 --yes");
+
+    await_series(&broker, r#"chronik_consumer_status{group="late",status="DATA_LOST"} 1"#);
+    await_series(&broker, r#"chronik_metrics_omitted{kind="consumer_status"} 3"#);
+    await_series(&broker, "chronik_consumer_unwatched_groups 2");
+    for explanation in query_both_sources(&broker, "explain group late") {
+        assert!(explanation.to_string().contains("OFFSET_OUT_OF_RANGE"), "{explanation}");
+    }
+
+    query(&broker, "group delete a --yes");
+    query(&broker, "group delete b --yes");
+    await_series(&broker, "chronik_consumer_unwatched_groups 0");
+    wait::until("a history", BOUND, || {
+        let described = query(&broker, "group describe late");
+        (described["verdict"]["observed_ms"].as_u64()? > 0).then_some(())
+    })
+    .unwrap();
+    broker.finish();
+}
+
+fn start_with_three_records(settings: &[(&str, &str)]) -> Broker {
+    let mut settings = settings.to_vec();
+    settings.push(("metrics.consumer_lag_interval", "100ms"));
+    let broker = Broker::start_with(&settings);
+
+    let lines = broker.dir().join("lines");
+    fs::write(&lines, "one\ntwo\nthree\n").unwrap();
+    query(&broker, "topic create orders -p 1 -r 1 --yes");
+    query(&broker, &format!("produce orders --file {}", lines.display()));
+    broker
+}
+
+fn query(broker: &Broker, line: &str) -> Value {
+    let dir = test_dir();
+    let mut tool = command(&dir);
+    tool.args(["-b", &broker.bootstrap(), "-o", "json"]);
+    run(tool.args(line.split(' ')), &dir).data()
+}
+
+/// Returns the data of a command with the admin API, and then without.
+fn query_both_sources(broker: &Broker, line: &str) -> [Value; 2] {
+    [query(broker, line), query(broker, &format!("--admin none {line}"))]
+}
+
+fn await_series(broker: &Broker, series: &str) {
+    let admin = broker.admin_address().unwrap();
+    let found = wait::until("a series", BOUND, || probe::http_ok(admin, "/metrics")?.find(series));
+    assert!(found.is_ok(), "the metrics lack {series}");
 }
 
 fn join_request(group: &str) -> JoinGroupRequest {

@@ -15,6 +15,7 @@ mod group_lag;
 mod growth;
 mod histories;
 mod http_api;
+mod lag_verdicts;
 mod lifecycle;
 mod local;
 mod majorities;

@@ -9,11 +9,9 @@ use std::time::Duration;
 
 use chronik_local::foreign::run_within;
 use chronik_local::{Cluster, Launch, LocalError, Process, probe};
-use serde_json::Value;
-use xtask::workspace_dir;
 
 use super::stack::{BOUND, FAST, Stack};
-use super::{ALERTS, RULES, read};
+use super::{ALERTS, RULES, find_panel, load_dashboards, read};
 use crate::support::topics::try_create;
 use crate::support::transactional_producer::Producer;
 use crate::support::wire::Wire;
@@ -60,6 +58,14 @@ fn a_healthy_cluster_fills_the_dashboards_without_alerts_and_a_dead_node_pages()
     // The quantile of a histogram without events is NaN, which draws nothing. By now there has been an election, too.
     for query in dashboard_queries() {
         stack.await_data(&format!("(({query}) >= 0)[10m:2s]"), BOUND);
+    }
+
+    // Without a majority every partition is offline, and no leader is left to call one under-replicated.
+    cluster.node_mut(1).kill().unwrap();
+    cluster.node_mut(2).kill().unwrap();
+    for title in ["Offline partitions", "Under min ISR", "Under-replicated"] {
+        let query = fill_variables(find_panel(title)["targets"][0]["expr"].as_str().unwrap());
+        stack.await_data(&format!("{query} == on () max(chronik_partitions)"), BOUND);
     }
 }
 
@@ -120,24 +126,38 @@ fn admin_addresses(cluster: &Cluster) -> [String; 3] {
     ALL.map(|id| cluster.node(id).admin_address().unwrap().to_string())
 }
 
-/// Returns the query of every panel, with the variables that Grafana would fill in.
+/// Returns the query of every panel, and the series from which each variable takes its values.
 fn dashboard_queries() -> Vec<String> {
     let mut queries = Vec::new();
-    for file in fs::read_dir(workspace_dir().join("deploy/grafana/dashboards")).unwrap() {
-        let dashboard: Value =
-            serde_json::from_slice(&fs::read(file.unwrap().path()).unwrap()).unwrap();
+    for dashboard in load_dashboards() {
         let panels = dashboard["panels"].as_array().unwrap().iter();
-        for target in panels.flat_map(|panel| panel["targets"].as_array().unwrap()) {
+        for target in panels.filter_map(|panel| panel["targets"].as_array()).flatten() {
             let query = target["expr"].as_str().unwrap();
             assert!(query.contains("$cluster"), "mixes clusters: {query}");
             assert!(!query.contains(" or "), "may hide a wrong name: {query}");
-            let query = query.replace("$cluster", "production");
-            queries.push(query.replace("$__rate_interval", "1m"));
+            queries.push(fill_variables(query));
+        }
+
+        for variable in dashboard["templating"]["list"].as_array().unwrap() {
+            if let Some(arguments) = variable["query"].as_str().unwrap().strip_prefix("label_values(") {
+                let (series, label) = arguments.trim_end_matches(')').split_once("}, ").unwrap();
+                queries.push(fill_variables(&format!("{series}, {label}!=''}}")));
+            }
         }
     }
 
     assert!(queries.len() > 50, "{queries:?}");
     queries
+}
+
+/// Fills in a selection as Grafana would. None of its patterns matches a series that lacks the label.
+fn fill_variables(query: &str) -> String {
+    query
+        .replace("$cluster", "production")
+        .replace("$node", ".+")
+        .replace("$topic", "(orders|__metadata)")
+        .replace("$group", "billing")
+        .replace("$__rate_interval", "1m")
 }
 
 /// Returns the metrics that the rules read: their unit tests would not notice one that the server lacks.
