@@ -233,7 +233,7 @@ groups:
           description: >-
             Group {{ $labels.group }} does not keep up with its topics.
             Run `chronikctl explain group {{ $labels.group }}`.
-          runbook: docs/consumer-lag.md#stalled-slow-and-skewed
+          runbook: docs/consumer-lag.md#falling-behind
 
       - alert: ChronikConsumerRebalancing
         expr: max by (cluster, group) (chronik_consumer_status{status="REBALANCING"})

@@ -15,7 +15,12 @@ enum Panel {
     /// One current number: a title, its colours, a description and a query.
     Tile(&'static str, Alarm, &'static str, &'static str),
     /// Time series: a title, a Grafana unit, a description, and legends with their queries.
-    Chart(&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]),
+    Chart(
+        &'static str,
+        &'static str,
+        &'static str,
+        &'static [(&'static str, &'static str)],
+    ),
     /// The consumer groups with their status and lag.
     GroupTable,
 }
@@ -237,7 +242,11 @@ fn render_dashboard(name: &str, title: &str, rows: &[Row]) -> Value {
     let text = panels.to_string();
     for filter in FILTERS {
         if text.contains(&format!("${}", filter.name)) {
-            let query = format!("label_values({}, {})", expand(filter.series, ""), filter.label);
+            let query = format!(
+                "label_values({}, {})",
+                expand(filter.series, ""),
+                filter.label
+            );
             variables.push(json!({
                 "name": filter.name, "label": filter.title, "type": "query", "datasource": datasource(), "refresh": 2, "sort": 1,
                 "query": query, "multi": true, "includeAll": true, "allValue": ".*",
@@ -307,7 +316,9 @@ impl Panel {
     fn render(self) -> Value {
         match self {
             Tile(title, alarm, description, query) => render_tile(title, alarm, description, query),
-            Chart(title, unit, description, queries) => render_chart(title, unit, description, queries),
+            Chart(title, unit, description, queries) => {
+                render_chart(title, unit, description, queries)
+            }
             GroupTable => render_group_table(),
         }
     }
@@ -352,9 +363,18 @@ fn render_chart(title: &str, unit: &str, description: &str, queries: &[(&str, &s
 /// Grafana merges the results of the queries by group. A group whose lag is unknown keeps its row, with empty cells.
 fn render_group_table() -> Value {
     let queries = [
-        expand("max by (group, status) (chronik_consumer_status{})", "{{group}}"),
-        expand("sum by (group) (max by (group, topic) (chronik_consumer_lag_records{}))", "{{group}} {{topic}}"),
-        expand("max by (group) (chronik_consumer_lag_seconds{})", "{{group}} {{topic}}"),
+        expand(
+            "max by (group, status) (chronik_consumer_status{})",
+            "{{group}}",
+        ),
+        expand(
+            "sum by (group) (max by (group, topic) (chronik_consumer_lag_records{}))",
+            "{{group}} {{topic}}",
+        ),
+        expand(
+            "max by (group) (chronik_consumer_lag_seconds{})",
+            "{{group}} {{topic}}",
+        ),
     ];
     let mut targets = Vec::new();
     for (id, query) in ('A'..).zip(queries) {
@@ -365,7 +385,14 @@ fn render_group_table() -> Value {
     for status in ["STOPPED", "NO_COMMITS"] {
         colours[status] = json!({ "color": "orange" });
     }
-    for status in ["DATA_LOST", "AT_RISK", "REBALANCING", "STALLED", "SLOW", "SKEWED"] {
+    for status in [
+        "DATA_LOST",
+        "AT_RISK",
+        "REBALANCING",
+        "STALLED",
+        "SLOW",
+        "SKEWED",
+    ] {
         colours[status] = json!({ "color": "red" });
     }
     let overrides = json!([
@@ -401,5 +428,8 @@ fn expand(query: &str, legend: &str) -> String {
             matchers += &format!(r#"{label}=~"${name}", "#);
         }
     }
-    query.replace('{', &matchers).replace(", }", "}").replace("[]", "[$__rate_interval]")
+    query
+        .replace('{', &matchers)
+        .replace(", }", "}")
+        .replace("[]", "[$__rate_interval]")
 }

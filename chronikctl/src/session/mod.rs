@@ -3,13 +3,13 @@
 mod broker;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::{Duration, Instant};
 
 use chronik_admin::client::{self, Client};
 use chronik_admin::v1::{ClusterView, Identity, KafkaListener, WhoAmIRequest};
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, Code, lag};
 use chronik_context::{Login, Port};
 use chronik_security::credentials::Credentials;
 use chronik_security::tls::names_refusal;
@@ -28,6 +28,8 @@ pub(crate) struct Session {
     pub(crate) settings: Settings,
     /// Set if the command is an action of the dashboard.
     pub(crate) dashboard: Option<Dashboard>,
+    /// What the lag engine has seen of each consumer group. It is kept here so that it outlasts a frame of `--watch`.
+    pub(crate) lag_histories: RefCell<BTreeMap<String, lag::History>>,
     discovery: RefCell<Option<Discovery>>,
     /// Left by the discovery, so that the command does not log in again, or wait for the same timeout again.
     spare: RefCell<Option<Attempt>>,
@@ -62,6 +64,7 @@ impl Session {
         Session {
             settings,
             dashboard: None,
+            lag_histories: RefCell::default(),
             discovery: RefCell::default(),
             spare: RefCell::default(),
             known_brokers: RefCell::default(),

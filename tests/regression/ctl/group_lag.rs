@@ -43,11 +43,20 @@ fn assigned_partitions_without_a_commit_count_as_lag() {
             assert!(described["partitions"][0]["committed"].is_null());
             assert!(described["partitions"][0]["lag_ms"].is_u64(), "{described}");
             assert_eq!(described["verdict"]["partition"], "orders/0");
-            assert_eq!(described["verdict"]["member"], described["members"][0]["member_id"]);
+            assert_eq!(
+                described["verdict"]["member"],
+                described["members"][0]["member_id"]
+            );
         }
 
-        await_series(&broker, &format!(r#"chronik_consumer_lag_records{{group="{group}",topic="orders"}} 3"#));
-        await_series(&broker, &format!(r#"chronik_consumer_status{{group="{group}",status="NO_COMMITS"}} 1"#));
+        await_series(
+            &broker,
+            &format!(r#"chronik_consumer_lag_records{{group="{group}",topic="orders"}} 3"#),
+        );
+        await_series(
+            &broker,
+            &format!(r#"chronik_consumer_status{{group="{group}",status="NO_COMMITS"}} 1"#),
+        );
     }
 
     // A second member starts a rebalance, which waits for the first one to rejoin.
@@ -78,7 +87,10 @@ fn transaction_markers_at_the_end_are_not_lag() {
     second.commit();
 
     query(&broker, "group seek billing --topic orders --to 4 --yes");
-    await_series(&broker, r#"chronik_consumer_lag_records{group="billing",topic="orders"} 3"#);
+    await_series(
+        &broker,
+        r#"chronik_consumer_lag_records{group="billing",topic="orders"} 3"#,
+    );
     for described in query_both_sources(&broker, "group describe billing") {
         assert_eq!(described["total_lag"], 3, "{described}");
     }
@@ -96,18 +108,33 @@ fn transaction_markers_at_the_end_are_not_lag() {
 #[test]
 fn histories_and_status_series_stay_within_their_limits_and_problems_come_first() {
     // A group with one partition counts as two.
-    let limits = [("metrics.max_lag_histories", "4"), ("metrics.max_consumer_lags", "1")];
+    let limits = [
+        ("metrics.max_lag_histories", "4"),
+        ("metrics.max_consumer_lags", "1"),
+    ];
     let broker = start_with_three_records(&limits);
     for (group, offset) in [("a", 3), ("b", 3), ("c", 3), ("late", 0)] {
-        query(&broker, &format!("group seek {group} --topic orders --to {offset} --yes"));
+        query(
+            &broker,
+            &format!("group seek {group} --topic orders --to {offset} --yes"),
+        );
     }
     query(&broker, "topic trim orders --before 2 --yes");
 
-    await_series(&broker, r#"chronik_consumer_status{group="late",status="DATA_LOST"} 1"#);
-    await_series(&broker, r#"chronik_metrics_omitted{kind="consumer_status"} 3"#);
+    await_series(
+        &broker,
+        r#"chronik_consumer_status{group="late",status="DATA_LOST"} 1"#,
+    );
+    await_series(
+        &broker,
+        r#"chronik_metrics_omitted{kind="consumer_status"} 3"#,
+    );
     await_series(&broker, "chronik_consumer_unwatched_groups 2");
     for explanation in query_both_sources(&broker, "explain group late") {
-        assert!(explanation.to_string().contains("OFFSET_OUT_OF_RANGE"), "{explanation}");
+        assert!(
+            explanation.to_string().contains("OFFSET_OUT_OF_RANGE"),
+            "{explanation}"
+        );
     }
 
     query(&broker, "group delete a --yes");
@@ -129,7 +156,10 @@ fn start_with_three_records(settings: &[(&str, &str)]) -> Broker {
     let lines = broker.dir().join("lines");
     fs::write(&lines, "one\ntwo\nthree\n").unwrap();
     query(&broker, "topic create orders -p 1 -r 1 --yes");
-    query(&broker, &format!("produce orders --file {}", lines.display()));
+    query(
+        &broker,
+        &format!("produce orders --file {}", lines.display()),
+    );
     broker
 }
 
@@ -142,12 +172,17 @@ fn query(broker: &Broker, line: &str) -> Value {
 
 /// Returns the data of a command with the admin API, and then without.
 fn query_both_sources(broker: &Broker, line: &str) -> [Value; 2] {
-    [query(broker, line), query(broker, &format!("--admin none {line}"))]
+    [
+        query(broker, line),
+        query(broker, &format!("--admin none {line}")),
+    ]
 }
 
 fn await_series(broker: &Broker, series: &str) {
     let admin = broker.admin_address().unwrap();
-    let found = wait::until("a series", BOUND, || probe::http_ok(admin, "/metrics")?.find(series));
+    let found = wait::until("a series", BOUND, || {
+        probe::http_ok(admin, "/metrics")?.find(series)
+    });
     assert!(found.is_ok(), "the metrics lack {series}");
 }
 

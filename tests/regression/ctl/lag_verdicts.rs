@@ -44,19 +44,28 @@ fn real_consumers_get_their_verdicts_on_kafka() {
 }
 
 fn judge_patterns(bootstrap: String) {
-    let console = &Console { bootstrap, dir: test_dir() };
+    let console = &Console {
+        bootstrap,
+        dir: test_dir(),
+    };
     console.query("topic create orders -p 4 -r 1 --yes");
 
     // The clients exit when their standard input closes, which it also does if this test fails.
     let mut clients = Vec::new();
-    for (prefix, mut client) in [("librdkafka", python("lag_patterns.py")), ("java", java(kafka::VERSION, "LagPatterns"))] {
+    for (prefix, mut client) in [
+        ("librdkafka", python("lag_patterns.py")),
+        ("java", java(kafka::VERSION, "LagPatterns")),
+    ] {
         client.args([console.bootstrap.as_str(), "orders", prefix]);
         clients.push(client.stdin(Stdio::piped()).spawn().unwrap());
     }
     wait::until("all ten groups", VERDICT_BOUND, || {
         thread::sleep(Duration::from_secs(1));
         let mut list = command(&console.dir);
-        let listed = run(list.args(["-b", &console.bootstrap, "group", "list"]), &console.dir);
+        let listed = run(
+            list.args(["-b", &console.bootstrap, "group", "list"]),
+            &console.dir,
+        );
         (listed.stdout.lines().count() > 10).then_some(())
     })
     .unwrap();
@@ -88,7 +97,10 @@ impl Console {
 
     /// Returns at the first problem, or else after `duration`.
     fn explain(&self, group: &str, duration: Duration) -> Value {
-        self.query(&format!("explain group {group} --for {}s", duration.as_secs().max(1)))
+        self.query(&format!(
+            "explain group {group} --for {}s",
+            duration.as_secs().max(1)
+        ))
     }
 
     fn assert_healthy(&self, group: &str) {
@@ -106,7 +118,9 @@ impl Console {
 
             let cause = &explanation["causes"][0];
             if cause["code"] == code {
-                let names_member = cause["evidence"].to_string().contains("is assigned to member");
+                let names_member = cause["evidence"]
+                    .to_string()
+                    .contains("is assigned to member");
                 assert!(names_member || code == "CONSUMER_REBALANCING", "{cause}");
                 return;
             }

@@ -20,7 +20,10 @@ fn the_dashboards_are_fresh() {
         // Compared as values: the order of keys depends on the features of serde_json.
         let kept: Value = serde_json::from_str(&read(&path)).unwrap();
         let generated: Value = serde_json::from_str(&text).unwrap();
-        assert!(kept == generated, "{path} is stale; write it again with: cargo xtask docs");
+        assert!(
+            kept == generated,
+            "{path} is stale; write it again with: cargo xtask docs"
+        );
     }
 }
 
@@ -53,7 +56,9 @@ fn colour_of(tile: &Value, value: Option<f64>) -> &str {
 #[test]
 fn the_table_of_groups_has_a_colour_for_every_status() {
     let table = find_panel("Lagging groups");
-    let colours = table.pointer("/fieldConfig/overrides/0/properties/0/value/0/options").unwrap();
+    let colours = table
+        .pointer("/fieldConfig/overrides/0/properties/0/value/0/options")
+        .unwrap();
     for status in Status::ALL {
         let colour = colours[status.name()]["color"].as_str().unwrap();
         assert_eq!(colour == "green", status == Status::Ok);
@@ -84,9 +89,14 @@ fn the_panels_are_in_rows_and_fill_the_grid_without_overlap() {
 
         let mut next = (0, 0);
         for panel in dashboard["panels"].as_array().unwrap() {
-            let [x, y, width, height] = ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap());
+            let [x, y, width, height] =
+                ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap());
             assert_eq!((x, y), next, "{panel}");
-            next = if x + width == 24 { (0, y + height) } else { (x + width, y) };
+            next = if x + width == 24 {
+                (0, y + height)
+            } else {
+                (x + width, y)
+            };
         }
         assert_eq!(next.0, 0);
     }

@@ -131,7 +131,10 @@ fn dashboard_queries() -> Vec<String> {
     let mut queries = Vec::new();
     for dashboard in load_dashboards() {
         let panels = dashboard["panels"].as_array().unwrap().iter();
-        for target in panels.filter_map(|panel| panel["targets"].as_array()).flatten() {
+        for target in panels
+            .filter_map(|panel| panel["targets"].as_array())
+            .flatten()
+        {
             let query = target["expr"].as_str().unwrap();
             assert!(query.contains("$cluster"), "mixes clusters: {query}");
             assert!(!query.contains(" or "), "may hide a wrong name: {query}");
@@ -139,7 +142,11 @@ fn dashboard_queries() -> Vec<String> {
         }
 
         for variable in dashboard["templating"]["list"].as_array().unwrap() {
-            if let Some(arguments) = variable["query"].as_str().unwrap().strip_prefix("label_values(") {
+            if let Some(arguments) = variable["query"]
+                .as_str()
+                .unwrap()
+                .strip_prefix("label_values(")
+            {
                 let (series, label) = arguments.trim_end_matches(')').split_once("}, ").unwrap();
                 queries.push(fill_variables(&format!("{series}, {label}!=''}}")));
             }

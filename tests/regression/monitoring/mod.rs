@@ -21,11 +21,18 @@ fn read(path: &str) -> String {
 
 fn load_dashboards() -> Vec<Value> {
     let files = fs::read_dir(workspace_dir().join("deploy/grafana/dashboards")).unwrap();
-    files.map(|file| serde_json::from_slice(&fs::read(file.unwrap().path()).unwrap()).unwrap()).collect()
+    files
+        .map(|file| serde_json::from_slice(&fs::read(file.unwrap().path()).unwrap()).unwrap())
+        .collect()
 }
 
 fn find_panel(title: &str) -> Value {
     let dashboards = load_dashboards();
-    let mut panels = dashboards.iter().flat_map(|dashboard| dashboard["panels"].as_array().unwrap());
-    panels.find(|panel| panel["title"] == title).expect(title).clone()
+    let mut panels = dashboards
+        .iter()
+        .flat_map(|dashboard| dashboard["panels"].as_array().unwrap());
+    panels
+        .find(|panel| panel["title"] == title)
+        .expect(title)
+        .clone()
 }

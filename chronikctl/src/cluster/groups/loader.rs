@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::client::Client;
-use chronik_admin::lag::History;
 use chronik_admin::v1::{Group, GroupDescribeRequest, GroupLag, GroupLagRequest, GroupSummary};
 use chronik_admin::{AdminError, Code};
 
@@ -14,6 +13,7 @@ use crate::cluster::{Cluster, Part, PartitionSet, Sources, Want, Why};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::{listed, plural};
+use crate::session::Session;
 
 /// A denied request is not repeated for this long, so that it does not fill the broker's audit log.
 pub(super) const DENIED_PAUSE_MS: u64 = 300_000;
@@ -22,7 +22,6 @@ const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// What the Kafka source remembers between polls.
 #[derive(Default)]
 pub(crate) struct Loader {
-    histories: BTreeMap<String, History>,
     probes: Probes,
     /// When the user was last refused each of these groups.
     denied_at_ms: BTreeMap<String, u64>,
@@ -81,6 +80,7 @@ impl Loader {
         detailed: &[String],
     ) -> Result<Loaded, Failure> {
         let mut loaded = Loaded::default();
+        let session = sources.session;
         let started_ms = sources.now_ms();
         let kafka = sources.kafka().await?;
         let listings = match &want.groups {
@@ -88,7 +88,7 @@ impl Loader {
                 self.locate_groups(kafka, names, &cluster.groups, &mut loaded)
                     .await
             }
-            None => self.list_groups(kafka, &mut loaded).await?,
+            None => self.list_groups(session, kafka, &mut loaded).await?,
         };
         let mut groups = self
             .read_commits(kafka, listings, started_ms, &mut loaded)
@@ -109,8 +109,9 @@ impl Loader {
             .await;
         loaded.groups.unreadable_topics = self.probes.denied_topics();
 
+        let mut histories = session.lag_histories.borrow_mut();
         for mut group in groups {
-            let history = self.histories.entry(group.group.clone()).or_default();
+            let history = histories.entry(group.group.clone()).or_default();
             group.assess(history, now_ms);
             loaded.groups.rows.push(group.summarize());
             if detailed.contains(&group.group) {
@@ -123,6 +124,7 @@ impl Loader {
     /// Lists all groups, and forgets those that are gone. Fails if no broker lists its groups.
     async fn list_groups(
         &mut self,
+        session: &Session,
         kafka: &mut Kafka,
         loaded: &mut Loaded,
     ) -> Result<Vec<GroupSummary>, Failure> {
@@ -140,7 +142,9 @@ impl Loader {
                 .iter()
                 .map(|listing| listing.group.as_str())
                 .collect();
-            self.histories
+            session
+                .lag_histories
+                .borrow_mut()
                 .retain(|name, _| names.contains(name.as_str()));
             self.probes.keep_only(&names);
         }

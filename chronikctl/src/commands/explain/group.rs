@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use chronik_admin::Code;
 use chronik_admin::lag::Status;
 use chronik_admin::v1::Group;
 use tokio::time::sleep;
@@ -10,7 +11,7 @@ use super::{Explanation, render};
 use crate::cluster::{Poller, groups};
 use crate::diagnosis;
 use crate::exit::Failure;
-use crate::output::{Progress, Report, duration_ms, plural};
+use crate::output::{Progress, Report, duration_ms, escape, plural};
 use crate::session::Session;
 use crate::views::groups::lag_text;
 
@@ -49,23 +50,35 @@ async fn watch_group(poller: &mut Poller<'_>, args: &Args) -> Result<(), Failure
     let started = Instant::now();
     let mut progress = Progress::new();
 
+    groups::require_group(poller.poll(&want).await?, &args.group)?;
     loop {
-        let cluster = poller.poll(&want).await?;
-        let group = groups::require_group(cluster, &args.group)?;
-        let verdict = group.verdict.clone().unwrap_or_default();
+        let cluster = poller.cluster();
+        let message = match groups::require_group(cluster, &args.group) {
+            Ok(group) => {
+                let verdict = group.verdict.clone().unwrap_or_default();
+                let has_answer =
+                    args.duration.is_none() && (cluster.admin.is_some() || is_settled(group));
+                if has_answer || verdict.is_problem {
+                    return Ok(());
+                }
+                verdict.message
+            }
+            // The group may be moving to another coordinator.
+            Err(failure) if failure.error.code == Code::Unreachable => failure.error.message,
+            Err(failure) => return Err(failure),
+        };
 
-        let has_answer = args.duration.is_none() && (cluster.admin.is_some() || is_settled(group));
         let left = limit.saturating_sub(started.elapsed());
-        if has_answer || verdict.is_problem || left.is_zero() {
+        if left.is_zero() {
             return Ok(());
         }
-
         progress.show(&format!(
             "watching for up to {}s more: {}",
             left.as_secs(),
-            verdict.message
+            escape(&message, &[])
         ));
         sleep(poller.pause().min(left)).await;
+        poller.poll(&want).await?;
     }
 }
 
