@@ -457,6 +457,8 @@ mod tests {
                 warms_up: false,
                 source: Source::KafkaTools,
                 cold: false,
+                afresh: false,
+                steady: false,
                 sustain: None,
             };
             workload.parts("localhost:1", 0)
