@@ -281,6 +281,18 @@ impl Cluster {
         self.unavailable.iter().find(|missing| missing.part == part)
     }
 
+    /// Fails if a part without which a command has no answer could not be loaded.
+    pub(crate) fn require(&self, part: Part) -> Result<(), Failure> {
+        match self.why_unavailable(part) {
+            Some(gap) if !self.has(part) => Err(match gap.why {
+                Why::NotOffered => Failure::not_offered(gap.message.clone()),
+                Why::Denied => Failure::new(Code::PermissionDenied, &gap.message),
+                Why::Unreachable | Why::NotLoaded => Failure::new(Code::Unreachable, &gap.message),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// The nodes that the cluster considers alive.
     pub(super) fn listed_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.nodes

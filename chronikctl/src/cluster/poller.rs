@@ -190,6 +190,11 @@ impl<'a> Poller<'a> {
             self.schedule.hasten(Step::Load(Part::Raft));
             self.schedule.hasten(Step::Load(Part::ReplicaLag));
         }
+
+        // A refusal is kept, because the request is not repeated when its part is wanted again.
+        self.cluster
+            .unavailable
+            .retain(|gap| want.has(gap.part) || gap.why != Why::Unreachable);
         self.want = want;
     }
 
@@ -396,8 +401,13 @@ impl<'a> Poller<'a> {
 
     /// Continues the pass over all offsets, and returns the number of partitions that it has covered.
     async fn load_next_offsets(&mut self, pace: Pace) -> u64 {
+        // What was loaded for a consumer group or a visible row during this pass is not loaded again.
+        let mut fresh_after_ms = self
+            .round_started_ms
+            .saturating_sub(self.scale().cover_offsets_ms());
         let mut limit = self.scale().slice();
         if pace == Pace::AllAtOnce {
+            fresh_after_ms = self.round_started_ms;
             limit = u64::MAX;
             self.next_topic = 0;
         }
@@ -407,7 +417,7 @@ impl<'a> Poller<'a> {
             .iter()
             .map(|topic| topic.partitions.len() as u64)
             .sum();
-        let partitions = select_stale(slice, self.round_started_ms);
+        let partitions = select_stale(slice, fresh_after_ms);
         self.sources
             .refresh_offsets(&mut self.cluster, &partitions)
             .await;
@@ -478,17 +488,17 @@ fn next_slice<'a>(topics: &'a [Topic], next: &mut usize, limit: u64) -> &'a [Top
     &topics[start..end]
 }
 
-/// Leaves out the partitions whose offsets an earlier step of the same round has loaded.
+/// Leaves out the partitions whose offsets were loaded after this time.
 fn select_stale<'a>(
     topics: impl IntoIterator<Item = &'a Topic>,
-    round_started_ms: u64,
+    fresh_after_ms: u64,
 ) -> PartitionSet {
     let mut selected = PartitionSet::new();
     for topic in topics {
         let stale = topic
             .partitions
             .iter()
-            .filter(|partition| partition.offsets_at_ms <= round_started_ms);
+            .filter(|partition| partition.offsets_at_ms <= fresh_after_ms);
         selected.insert(
             topic.name.clone(),
             stale.map(|partition| partition.index).collect(),

@@ -51,6 +51,7 @@ struct Turn {
 pub(super) const REFUSED_MS: u64 = 300_000;
 /// The partition map shows all partitions of a cluster up to this size, so their leaders count as visible rows.
 pub(super) const SMALL_CLUSTER: u64 = 1_000;
+const PARTITIONS_PER_SECOND: u64 = 5_000;
 const STATUS_MS: u64 = 1_000;
 const VISIBLE_MS: u64 = 2_000;
 const PASS_MS: u64 = 5_000;
@@ -66,12 +67,17 @@ impl Scale {
         self.offsets_per_second() * PASS_MS / 1000
     }
 
+    /// The time that the offsets of all these partitions take at the highest rate.
+    pub(super) fn cover_offsets_ms(self) -> u64 {
+        self.partitions * 1000 / self.offsets_per_second()
+    }
+
     /// On its Kafka port, Chronik looks up the offsets of one partition at a time.
     fn offsets_per_second(self) -> u64 {
         if self.is_chronik && !self.has_admin {
             1_000
         } else {
-            5_000
+            PARTITIONS_PER_SECOND
         }
     }
 
@@ -80,7 +86,7 @@ impl Scale {
             return VISIBLE_MS;
         };
 
-        let cover_ms = self.partitions / 5;
+        let cover_ms = self.partitions * 1000 / PARTITIONS_PER_SECOND;
         let pass_ms = cover_ms.max(PASS_MS);
         match part {
             // For these, every node of Chronik goes through all its replicas, but the response is short.
@@ -89,9 +95,7 @@ impl Scale {
             }
             Part::Groups if self.has_admin => VISIBLE_MS,
             Part::Nodes => VISIBLE_MS,
-            Part::Offsets | Part::Groups => {
-                (self.partitions * 1000 / self.offsets_per_second()).max(PASS_MS)
-            }
+            Part::Offsets | Part::Groups => self.cover_offsets_ms().max(PASS_MS),
             Part::Sizes => pass_ms.max(SIZES_MS),
             Part::Configs | Part::NodeConfigs | Part::HangingTransactions | Part::HiddenTopics => {
                 CONFIGS_MS
