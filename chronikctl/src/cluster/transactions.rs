@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::clock;
+use crate::cluster::PartitionSet;
 use crate::cluster::kafka::lookup::{LATEST, Offsets, find, leaders, name_of, offsets};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, is_retriable, outcome, text, topic_name};
@@ -267,7 +268,7 @@ async fn last_stable_offsets(
 
 /// Returns the producers of those partitions of a topic that have a leader.
 pub(crate) async fn producers(kafka: &mut Kafka, topic: &str) -> Result<Vec<Producer>, Failure> {
-    read_producers(kafka, &[topic.to_owned()]).await
+    read_producers(kafka, &[topic.to_owned()], &PartitionSet::new()).await
 }
 
 /// Returns the transactions that have long been open in these topics and that no coordinator will end.
@@ -275,7 +276,7 @@ pub(crate) async fn hanging(
     kafka: &mut Kafka,
     topics: &[String],
 ) -> Result<Vec<Producer>, Failure> {
-    let mut suspects = read_producers(kafka, topics).await?;
+    let mut suspects = read_producers(kafka, topics, &PartitionSet::new()).await?;
     suspects.retain(Producer::is_overdue);
     retain_forgotten(kafka, &mut suspects).await?;
     Ok(suspects)
@@ -308,7 +309,7 @@ pub(crate) async fn retain_forgotten(
 
     // A transaction that ended before the coordinators were asked is no longer open in its partition either.
     let topics = BTreeSet::from_iter(suspects.iter().map(|producer| producer.topic.clone()));
-    let present = read_producers(kafka, &Vec::from_iter(topics)).await?;
+    let present = read_producers(kafka, &Vec::from_iter(topics), &PartitionSet::new()).await?;
     suspects.retain(|producer| present.contains(producer));
     Ok(())
 }
@@ -322,12 +323,23 @@ fn will_end(transaction: &Transaction, producer: &Producer) -> bool {
             .any(|row| row.partition == producer.partition_name())
 }
 
-async fn read_producers(kafka: &mut Kafka, topics: &[String]) -> Result<Vec<Producer>, Failure> {
+/// Returns the producers of some partitions. Unlike [`producers`], it leaves the others of their topics in hibernation.
+pub(crate) async fn producers_in(kafka: &mut Kafka, partitions: &PartitionSet) -> Result<Vec<Producer>, Failure> {
+    let topics: Vec<String> = partitions.keys().cloned().collect();
+    read_producers(kafka, &topics, partitions).await
+}
+
+/// Of a topic in `only`, just the listed partitions are asked.
+async fn read_producers(kafka: &mut Kafka, topics: &[String], only: &PartitionSet) -> Result<Vec<Producer>, Failure> {
     let mut requests: BTreeMap<i32, DescribeProducersRequest> = BTreeMap::new();
     for topic in kafka.metadata(Some(topics)).await?.topics {
         let name = name_of(&topic);
         outcome(topic.error_code, "topic", &name, None)?;
-        for (leader, partitions) in group_by_leader(&leaders(&topic)) {
+        let mut leaders = leaders(&topic);
+        if let Some(wanted) = only.get(&name) {
+            leaders.retain(|partition, _| wanted.contains(partition));
+        }
+        for (leader, partitions) in group_by_leader(&leaders) {
             let wanted = TopicRequest::default()
                 .with_name(topic_name(&name))
                 .with_partition_indexes(partitions);

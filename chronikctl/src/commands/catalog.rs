@@ -136,7 +136,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     destructive("txn abort", "ItemList", Needs::Kafka),
     write("produce", "Produced", Needs::Kafka),
     bare("consume", Needs::Kafka),
-    bare("tui", Needs::Admin),
+    bare("tui", Needs::Kafka),
     read("cluster status", "ClusterStatus", Needs::Kafka),
     read("cluster health", "Health", Needs::Kafka),
     write("cluster rolling-restart", "RollingRestart", Needs::Admin),

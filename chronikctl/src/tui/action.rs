@@ -4,8 +4,9 @@
 use chronik_admin::v1::Operation;
 
 use super::form::{Form, Purpose};
+use super::rows::partitions::find_partition;
 use super::screens::Screen;
-use super::state::{Scope, State};
+use super::state::State;
 use crate::diagnosis::raft;
 use crate::output::{quoted, readable_value};
 
@@ -134,6 +135,37 @@ fn group_option(name: &str) -> String {
     format!("--group{separator}{name}")
 }
 
+fn partition_choices(state: &State, name: &str) -> Vec<Choice> {
+    let option = group_option(name);
+    let mut choices = vec![command(
+        format!("{name}: make the leader step down"),
+        &format!("raft step-down {option}"),
+    )];
+
+    let mut followers: Vec<u64> = Vec::new();
+    if let Some(view) = state.raft_group(name).and_then(raft::leader) {
+        followers.extend(view.voters.iter().filter(|node| **node != view.node_id));
+    } else if let Some(partition) = find_partition(state.cluster(), name) {
+        followers.extend(
+            partition
+                .replicas
+                .iter()
+                .filter(|node| Some(**node) != partition.leader),
+        );
+    }
+    for node in followers {
+        let title = format!("{name}: transfer leadership to node {node}");
+        choices.push(command(
+            title,
+            &format!("raft transfer {option} --to {node}"),
+        ));
+    }
+
+    let title = format!("{name}: create a snapshot on its leader");
+    choices.push(command(title, &format!("raft snapshot {option} --no-wait")));
+    choices
+}
+
 /// Returns the actions for the current page and its selected row.
 pub(super) fn available_actions(state: &State) -> Vec<Choice> {
     let mut choices = Vec::new();
@@ -152,7 +184,7 @@ pub(super) fn available_actions(state: &State) -> Vec<Choice> {
         )));
     }
 
-    if let Some(group) = selected_consumer_group(state) {
+    if let Some(group) = state.selected_group() {
         choices.push(fill(Purpose::Seek(group.clone())));
         choices.push(Choice::Act(Action::new(
             format!("delete consumer group {group}"),
@@ -168,34 +200,29 @@ pub(super) fn available_actions(state: &State) -> Vec<Choice> {
         choices.push(Choice::Act(Action::new(title, "txn abort", Some(&id))));
     }
 
-    if let Some(group) = state.selected_raft_group() {
-        let name = &group.name;
-        let option = group_option(&group.name);
+    // The other actions need Chronik's admin API.
+    if state.cluster().admin.is_none() {
+        choices.push(fill(Purpose::CreateTopic));
         choices.push(command(
-            format!("{name}: make the leader step down"),
-            &format!("raft step-down {option}"),
+            "move leaders to their preferred replicas".to_owned(),
+            "leaders balance",
         ));
-
-        let voters = raft::leader(group)
-            .into_iter()
-            .flat_map(|view| &view.voters);
-        choices.extend(
-            voters
-                .filter(|node| Some(**node) != group.leader)
-                .map(|node| {
-                    command(
-                        format!("{name}: transfer leadership to node {node}"),
-                        &format!("raft transfer {option} --to {node}"),
-                    )
-                }),
-        );
-        choices.push(command(
-            format!("{name}: create a snapshot on its leader"),
-            &format!("raft snapshot {option} --no-wait"),
-        ));
+        return choices;
     }
 
-    choices.extend(state.selected_node().into_iter().flat_map(node_choices));
+    let mut of_node: Vec<Choice> = state
+        .selected_node()
+        .into_iter()
+        .flat_map(node_choices)
+        .collect();
+    if state.page().screen == Screen::Node {
+        choices.append(&mut of_node);
+    }
+    if let Some(name) = state.selected_partition() {
+        choices.extend(partition_choices(state, &name));
+    }
+    choices.extend(of_node);
+
     if let Some(operation) = selected_operation(state) {
         let id = operation.operation_id;
         let title = format!("operation {id}: roll back all reassignments");
@@ -210,12 +237,10 @@ pub(super) fn available_actions(state: &State) -> Vec<Choice> {
 /// Returns the actions for the selected row and for every node.
 pub(super) fn all_actions(state: &State) -> Vec<Choice> {
     let mut choices = available_actions(state);
-    if state.read_only_reason().is_none() {
-        let nodes = state.data().cluster.nodes.iter();
+    if state.read_only_reason().is_none() && state.cluster().admin.is_some() {
+        let nodes = state.cluster().nodes.iter();
         let selected = state.selected_node();
-        let others = nodes
-            .map(|row| row.node_id)
-            .filter(|id| Some(*id) != selected);
+        let others = nodes.map(|node| node.id).filter(|id| Some(*id) != selected);
         choices.extend(others.flat_map(node_choices));
     }
     choices
@@ -228,8 +253,7 @@ pub(super) fn setting_form(state: &State, topic: &str) -> Form {
     } else {
         None
     };
-    let detail = state.detail().and_then(|detail| detail.value.as_ref());
-    let mut settings = detail.into_iter().flat_map(|detail| &detail.settings);
+    let mut settings = state.settings().iter();
     let selected = settings.find(|setting| Some(&setting.name) == id.as_ref());
     let purpose = Purpose::AlterTopic(topic.to_owned());
     match selected {
@@ -244,25 +268,19 @@ pub(super) fn setting_form(state: &State, topic: &str) -> Form {
     }
 }
 
-fn selected_consumer_group(state: &State) -> Option<String> {
-    match (state.page().screen, &state.page().scope) {
-        (Screen::Groups, _) => state.selected_id(),
-        (_, Some(Scope::ConsumerGroup(group))) => Some(group.clone()),
+/// The operation that the selected reassignment is part of; among the events, the first operation.
+pub(super) fn selected_operation(state: &State) -> Option<&Operation> {
+    match state.page().screen {
+        Screen::Events => state.operations().first(),
+        Screen::Reassign => {
+            let partition = state.selected_id()?;
+            state.operations().iter().find(|operation| {
+                let mut reassignments = operation.reassignments.iter();
+                reassignments.any(|reassignment| reassignment.group == partition)
+            })
+        }
         _ => None,
     }
-}
-
-/// The operation that the selected row is part of.
-pub(super) fn selected_operation(state: &State) -> Option<&Operation> {
-    let group = state.selected_id()?;
-    let mut operations = state.data().operations.operations.iter();
-    let has_it = |known: &&Operation| {
-        known
-            .reassignments
-            .iter()
-            .any(|reassignment| reassignment.group == group)
-    };
-    operations.find(|known| state.page().screen == Screen::Reassign && has_it(known))
 }
 
 pub(super) fn other_contexts(state: &State) -> impl Iterator<Item = Choice> {

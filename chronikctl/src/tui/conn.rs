@@ -1,48 +1,31 @@
 //! Background tasks that poll the cluster and forward the results. The view never blocks on them.
 
-use std::cell::Cell;
-use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{
-    ClusterEvent, ClusterView, ClusterViewRequest, EventsRequest, GroupLagRequest, GroupLags,
-    Identity, OperationsRequest, RaftStatusRequest, TopicListRequest, TransactionListRequest,
-};
-use chronik_admin::{AdminError, Code};
+use chronik_admin::Code;
+use chronik_admin::v1::{ClusterEvent, EventsRequest, Identity};
 use chronik_context::Interaction;
 use futures_util::StreamExt;
-use tokio::sync::mpsc::{Sender, channel};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::mpsc::Sender;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::action::Action;
-use super::data::{Data, Detail, OffsetRow, Subject, Update};
-use super::form;
+use super::data::{Past, Update};
+use super::focus::Focus;
 use super::state::Event;
-use crate::args::Consent;
-use crate::change::operation;
-use crate::cli;
 use crate::clock;
-use crate::cluster::admin;
-use crate::cluster::configs::topic_settings;
-use crate::cluster::kafka::lookup::offset_bounds;
-use crate::commands::{CommandOutput, txn};
+use crate::cluster::{NodeState, Poller, admin};
 use crate::exit::Failure;
-use crate::output::{Printer, Report};
-use crate::session::{Dashboard, Proposal, Session};
+use crate::session::Session;
 
-/// Maximum backoff after a failure.
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
-const MIN_BACKOFF: Duration = Duration::from_millis(500);
-/// Minimum interval for consumer groups and for the details of a topic or group.
-const SLOW_INTERVAL: Duration = Duration::from_secs(2);
-/// With many consumer groups, the pause is this many times as long as the request took.
-const GROUPS_PAUSE_FACTOR: u32 = 10;
-const MAX_GROUPS_PAUSE: Duration = Duration::from_secs(15);
-/// How far back events from before the view started are loaded.
-pub(super) const EVENTS_WITHIN: Duration = Duration::from_secs(3600);
+const IDENTITY_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause before the stream of events is opened again.
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+/// How far back Chronik's events and samples are loaded.
+pub(super) const PAST_MS: u64 = 3_600_000;
+/// How far back the traffic is inferred from timestamps, in twelve steps.
+const INFERRED_PAST: Duration = Duration::from_secs(12 * 60);
 /// Window within which events are batched into one update.
 const EVENT_BATCH_WINDOW: Duration = Duration::from_millis(50);
 const MAX_EVENT_BATCH: usize = 500;
@@ -52,6 +35,12 @@ const REPEAT_MS: u64 = 1000;
 /// respond is no failure: the dashboard waits for it.
 pub(super) async fn log_in(session: &Session) -> Result<(), Failure> {
     session.settings.login.load(Interaction::Allowed)?;
+    if let Err(failure) = session.broker().await
+        && failure.error.code == Code::Unauthenticated
+    {
+        return Err(failure);
+    }
+
     match identify(session).await {
         Some(Err(failure)) if failure.error.code == Code::Unauthenticated => Err(failure),
         Some(Ok(Identity {
@@ -68,7 +57,9 @@ pub(super) async fn log_in(session: &Session) -> Result<(), Failure> {
 
 /// Without TLS there is no login to show.
 pub(super) async fn identify(session: &Session) -> Option<Result<Identity, Failure>> {
-    session.settings.context.access.tls_files()?;
+    if !session.settings.login.uses_tls() {
+        return None;
+    }
     Some(session.identify().await)
 }
 
@@ -78,200 +69,75 @@ pub(super) async fn poll_identity(session: Rc<Session>, out: Sender<Event>) {
         if let Ok(identity) = outcome {
             _ = out.send(Event::Identified(identity)).await;
         }
-        sleep(MAX_BACKOFF).await;
+        sleep(IDENTITY_INTERVAL).await;
     }
 }
 
-/// Polls until the view is closed, with at most one poll in flight.
-pub(super) async fn poll_all(
+/// Polls what the screen wants until the view is closed. The poller decides what is due.
+pub(super) async fn poll_cluster(
     session: Rc<Session>,
-    interval: Rc<Cell<Duration>>,
+    mut focus: watch::Receiver<Focus>,
     out: Sender<Event>,
 ) {
-    let mut connection = None;
-    let mut pause = MIN_BACKOFF;
+    let mut poller = Box::new(Poller::new(&session));
+    let mut has_past = false;
+    let mut finished_actions = 0;
     loop {
-        let update = poll(&session, &mut connection).await;
-        let rest = match &update {
-            Update::Failed(_) => {
-                pause = (pause * 2).min(MAX_BACKOFF);
-                pause / 2
-            }
-            Update::Polled(data) => {
-                pause = MIN_BACKOFF;
-                data.poll_interval(interval.get())
-            }
-            _ => interval.get(),
+        let wanted = focus.borrow_and_update().clone();
+        let outcome = if wanted.finished_actions > finished_actions {
+            poller.refresh(&wanted.want).await
+        } else {
+            poller.poll(&wanted.want).await
         };
+        finished_actions = wanted.finished_actions;
 
-        if out.send(Event::Update(update)).await.is_err() {
-            return;
-        }
-        sleep(rest).await;
-    }
-}
-
-/// Polls everything once, reusing the previous connection if it worked.
-pub(super) async fn poll(session: &Session, connection: &mut Option<Client>) -> Update {
-    if let Some(client) = connection.take()
-        && let Ok(data) = fetch_data(&client).await
-    {
-        *connection = Some(client);
-        return Update::Polled(Box::new(data));
-    }
-    // The node may have closed the connection because of its age; that is not worth reporting.
-    match connect(session).await {
-        Ok((client, data)) => {
-            *connection = Some(client);
-            Update::Polled(Box::new(data))
-        }
-        Err(failure) => Update::Failed(
-            failure
-                .node_errors
-                .map_or(failure.error.message, String::from),
-        ),
-    }
-}
-
-/// Connects and runs the first poll.
-pub(super) async fn connect(session: &Session) -> Result<(Client, Data), Failure> {
-    let (client, data) = session
-        .query(|client| async move { fetch_data(&client).await })
-        .await?;
-    session.check_cluster(&data.cluster.cluster_id)?;
-    Ok((client, data))
-}
-
-async fn fetch_data(client: &Client) -> Result<Data, AdminError> {
-    let mut cluster = client.cluster();
-    let mut raft = client.raft();
-    let mut topics = client.topics();
-    let mut placement = client.placement();
-    let view = client.with_timeout(cluster.view(ClusterViewRequest {}));
-    let status = client.with_timeout(raft.status(RaftStatusRequest {
-        group: String::new(),
-        all: true,
-    }));
-    let list = client.with_timeout(topics.list(TopicListRequest {
-        internal: true,
-        usage: true,
-    }));
-    let operations =
-        client.with_timeout(placement.operations(OperationsRequest { operation_id: None }));
-    let (view, status, list, operations) = tokio::join!(view, status, list, operations);
-    let view: ClusterView = view?;
-
-    Ok(Data {
-        at_ms: clock::wall_ms(),
-        cluster: view,
-        raft: status?,
-        topics: list?,
-        operations: operations?,
-    })
-}
-
-/// Polls the lag of all consumer groups.
-pub(super) async fn poll_groups(
-    session: Rc<Session>,
-    interval: Rc<Cell<Duration>>,
-    out: Sender<Event>,
-) {
-    loop {
-        let started = Instant::now();
-        let outcome = fetch_groups(&session).await;
-        let pause = match outcome {
-            Ok(_) => (started.elapsed() * GROUPS_PAUSE_FACTOR).min(MAX_GROUPS_PAUSE),
-            Err(_) => Duration::ZERO,
+        let needs_past = !has_past && outcome.is_ok();
+        let update = match outcome {
+            Ok(cluster) => Update::Polled(Box::new(cluster.clone())),
+            Err(failure) => Update::Failed(describe_poll_failure(failure)),
         };
-        if out
-            .send(Event::Update(Update::Groups(outcome)))
-            .await
-            .is_err()
-        {
-            return;
-        }
-        sleep(pause.max(SLOW_INTERVAL).max(interval.get())).await;
-    }
-}
+        let pause = poller.pause().max(wanted.interval);
+        _ = out.send(Event::Scheduled(pause)).await;
+        _ = out.send(Event::Update(update)).await;
 
-pub(super) async fn fetch_groups(session: &Session) -> Result<GroupLags, String> {
-    let fetch = |client: Client| async move {
-        let mut groups = client.groups();
-        client
-            .with_timeout(groups.lag(GroupLagRequest::default()))
-            .await
-    };
-    let lags = session.query(fetch).await.map(|(_, lags)| lags);
-    let lags = lags.and_then(|lags| session.check_cluster(&lags.cluster_id).map(|()| lags));
-    let lags = lags.map_err(|failure| failure.error.message)?;
-    if lags.groups.is_empty() && !lags.unreachable_nodes.is_empty() {
-        Err("a node is unreachable, and the others coordinate no consumer group".to_owned())
-    } else {
-        Ok(lags)
-    }
-}
-
-/// Polls the displayed topic, consumer group or transactions.
-pub(super) async fn poll_details(
-    session: Rc<Session>,
-    mut subjects: watch::Receiver<Option<Subject>>,
-    out: Sender<Event>,
-) {
-    loop {
-        let subject = subjects.borrow_and_update().clone();
-        if let Some(subject) = subject {
-            let outcome = fetch_detail(&session, &subject).await;
-            let update = Update::Detail(subject, outcome.map_err(|failure| failure.error.message));
-            _ = out.send(Event::Update(update)).await;
+        if needs_past {
+            has_past = true;
+            let past = Box::pin(load_past(&session, &mut poller)).await;
+            _ = out.send(Event::Update(Update::Past(past))).await;
         }
-        if let Ok(Err(_closed)) = timeout(SLOW_INTERVAL, subjects.changed()).await {
+        if let Ok(Err(_closed)) = timeout(pause, focus.changed()).await {
             return;
         }
     }
 }
 
-pub(super) async fn fetch_detail(session: &Session, subject: &Subject) -> Result<Detail, Failure> {
-    let topic = match subject {
-        Subject::Topic(topic) => topic,
-        Subject::Transactions => {
-            let transactions =
-                txn::list::fetch(session, &TransactionListRequest::default()).await?;
-            return Ok(Detail {
-                transactions,
-                ..Detail::default()
-            });
-        }
-        Subject::Group(group) => {
-            let describe = Action::new(String::new(), "group describe", Some(group));
-            let report = run_command(session, describe.arguments()).await?;
-            let detail = serde_json::from_value(report.data);
-            return detail.map_err(|error| Failure::new(Code::Internal, error.to_string()));
-        }
-    };
-
-    let mut kafka = session.verified_kafka().await?;
-    let settings = topic_settings(&mut kafka, topic).await?;
-    let (start, end) = offset_bounds(&mut kafka, topic).await;
-    let partitions = end.into_iter().map(|(partition, end)| OffsetRow {
-        topic: topic.clone(),
-        partition,
-        start: start.get(&partition).copied(),
-        end: Some(end),
-        ..OffsetRow::default()
-    });
-
-    Ok(Detail {
-        partitions: partitions.collect(),
-        settings,
-        ..Detail::default()
-    })
+pub(super) fn describe_poll_failure(failure: Failure) -> String {
+    failure
+        .node_errors
+        .map_or(failure.error.message, String::from)
 }
 
-/// Follows events, starting in the recent past; when one node's stream ends, resumes on another.
+/// Loads the traffic from before the first poll. A node that does not respond merely has no history.
+pub(super) async fn load_past(session: &Session, poller: &mut Poller<'_>) -> Past {
+    if poller.cluster().admin.is_none() {
+        return Past::Rates(poller.past_rates(INFERRED_PAST).await);
+    }
+
+    let at_ms = clock::wall_ms();
+    let mut nodes = Vec::new();
+    for node in &poller.cluster().nodes {
+        if node.state != NodeState::Down {
+            nodes.extend(admin::node_samples(session, node.id, PAST_MS).await);
+        }
+    }
+    Past::Samples { at_ms, nodes }
+}
+
+/// Follows Chronik's events, starting in the recent past; when one node's stream ends, resumes on another. Without the
+/// admin API this sends no request, and events are the differences between polls.
 pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
-    let within_ms = u64::try_from(EVENTS_WITHIN.as_millis()).unwrap_or(u64::MAX);
     let mut request = EventsRequest {
-        within_ms,
+        within_ms: PAST_MS,
         after_ms: 0,
     };
     let mut newest: Vec<ClusterEvent> = Vec::new();
@@ -309,104 +175,6 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
                 }
             }
         }
-        sleep(MIN_BACKOFF).await;
-    }
-}
-
-/// Runs an action's command, which waits with its plan until the user confirms or declines it.
-pub(super) async fn run_action(session: Rc<Session>, action: Action, out: Sender<Event>) {
-    let (proposals, mut proposed) = channel(1);
-    let command_line = action.arguments();
-    let mut session = Session::new(session.settings.clone());
-    session.dashboard = Some(Dashboard {
-        command_line,
-        proposals,
-    });
-
-    let mut command = pin!(async {
-        match &action {
-            Action::Rebalance => operation::balance_now(&session, Consent::default()).await,
-            Action::Command { .. } => run_command(&session, action.arguments()).await,
-        }
-    });
-
-    let mut is_confirmed = false;
-    let outcome = loop {
-        let Proposal { lines, confirm } = tokio::select! {
-            outcome = &mut command => break outcome,
-            Some(proposal) = proposed.recv() => proposal,
-        };
-        let (relay, answer) = oneshot::channel();
-        _ = out
-            .send(Event::Proposed(
-                action.clone(),
-                Proposal {
-                    lines,
-                    confirm: relay,
-                },
-            ))
-            .await;
-        if answer.await.is_err() {
-            return;
-        }
-        is_confirmed = confirm.send(()).is_ok();
-    };
-
-    let outcome = match outcome {
-        Ok(report) if report.verdict.code() == 0 => Ok(summarize(&action, &report)),
-        Ok(report) => Err(summarize(&action, &report)),
-        Err(failure) => Err(describe_failure(&failure)),
-    };
-    let event = match outcome {
-        outcome if is_confirmed => Event::Done(outcome),
-        Ok(why) => Event::NothingToDo(action.clone(), why),
-        Err(why) => Event::Planned(action.clone(), Err(why)),
-    };
-    _ = out.send(event).await;
-}
-
-/// Puts a command's output on one line.
-fn summarize(action: &Action, report: &Report) -> String {
-    let lines: Vec<String> = match (report.headlines.as_slice(), report.verdict.code()) {
-        ([], 0) => vec![format!("done: {}", action.title())],
-        ([], _) => {
-            let text = Printer::default().render(report).unwrap_or_default();
-            text.lines()
-                .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
-                .collect()
-        }
-        // The screen shows an operation's progress.
-        (_, 0) if report.kind == "OperationList" => vec![format!("submitted: {}", action.title())],
-        (headlines, _) => headlines.iter().map(|(_, line)| line.clone()).collect(),
-    };
-
-    let warnings = report
-        .warnings
-        .iter()
-        .map(|warning| warning.message.clone());
-    lines
-        .into_iter()
-        .chain(warnings)
-        .collect::<Vec<_>>()
-        .join("; ")
-}
-
-async fn run_command(session: &Session, arguments: Vec<String>) -> Result<Report, Failure> {
-    let parsed = form::parse(arguments).map_err(Failure::usage)?;
-    match Box::pin(cli::run(session, &parsed.command)).await? {
-        CommandOutput::Report(report) => Ok(*report),
-        CommandOutput::Printed(verdict) => Ok(Report {
-            verdict,
-            ..Report::default()
-        }),
-    }
-}
-
-fn describe_failure(failure: &Failure) -> String {
-    match failure.error.hint.as_str() {
-        "" => failure.error.message.clone(),
-        // The dashboard cannot override a check.
-        _ if failure.error.code == Code::Blocked => failure.error.message.clone(),
-        hint => format!("{}  (next: {hint})", failure.error.message),
+        sleep(RECONNECT_PAUSE).await;
     }
 }

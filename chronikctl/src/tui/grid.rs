@@ -2,8 +2,13 @@
 
 use compact_str::{CompactString, ToCompactString};
 
-use super::series::Unit;
-use crate::output::Tone;
+use super::series::{Series, Unit, Window};
+use super::state::Scope;
+use crate::cluster::{Reading, Why};
+use crate::output::{Tone, duration_ms};
+
+/// A sparkline has this many values, which cover between one and ten minutes.
+const SPARKLINE_VALUES: usize = 30;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Grid {
@@ -34,6 +39,8 @@ pub(crate) struct Row {
     pub(crate) is_problem: bool,
     /// The row no longer exists and is shown as last seen.
     pub(crate) is_gone: bool,
+    /// The page that the row opens.
+    pub(crate) link: Option<Scope>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -45,6 +52,8 @@ pub(crate) struct Cell {
     pub(crate) number: Option<f64>,
     /// Values over time, drawn across the available width.
     pub(crate) series: Box<[f64]>,
+    /// The broker cannot tell this value.
+    is_not_offered: bool,
 }
 
 /// Terms of which every one must hold: `text`, `!text`, `field>n`, `field<n`, `field=text`.
@@ -86,19 +95,28 @@ impl Grid {
     }
 
     /// Keeps only the named columns.
-    pub(crate) fn narrowed(mut self, names: &[&str]) -> Grid {
+    pub(crate) fn narrowed(self, names: &[&str]) -> Grid {
         let is_kept: Vec<bool> = self
             .columns
             .iter()
             .map(|column| names.contains(&column.name.as_str()))
             .collect();
-        self.columns
-            .retain(|column| names.contains(&column.name.as_str()));
-        for row in &mut self.rows {
-            let mut is_kept = is_kept.iter();
-            row.cells.retain(|_| is_kept.next() == Some(&true));
-        }
+        self.keep_columns(&is_kept)
+    }
 
+    /// Hides the columns that the broker offers for no row.
+    pub(crate) fn offered(self) -> Grid {
+        let is_kept: Vec<bool> = (0..self.columns.len())
+            .map(|at| self.rows.iter().any(|row| !row.cells[at].is_not_offered))
+            .collect();
+        self.keep_columns(&is_kept)
+    }
+
+    fn keep_columns(mut self, is_kept: &[bool]) -> Grid {
+        retain_marked(&mut self.columns, is_kept);
+        for row in &mut self.rows {
+            retain_marked(&mut row.cells, is_kept);
+        }
         self
     }
 
@@ -135,6 +153,11 @@ impl Grid {
     }
 }
 
+fn retain_marked<T>(items: &mut Vec<T>, is_kept: &[bool]) {
+    let mut is_kept = is_kept.iter();
+    items.retain(|_| is_kept.next() == Some(&true));
+}
+
 impl Row {
     pub(crate) fn new(id: impl ToCompactString, cells: Vec<Cell>) -> Row {
         Row {
@@ -168,7 +191,7 @@ impl Cell {
     /// A measurement with its unit; zero is dimmed.
     pub(crate) fn quantity(unit: Unit, value: Option<f64>) -> Cell {
         match value.filter(|value| !value.is_nan()) {
-            Some(value) if value < 0.5 && unit != Unit::Milliseconds => {
+            Some(value) if value <= 0.0 => {
                 Cell::measured(value, unit.format(value)).toned(Tone::Dim)
             }
             Some(value) => Cell::measured(value, unit.format(value)),
@@ -176,10 +199,74 @@ impl Cell {
         }
     }
 
-    pub(crate) fn series(values: impl IntoIterator<Item = f64>) -> Cell {
+    /// Like [`Cell::quantity`], with a `~` before an estimate.
+    pub(crate) fn reading(unit: Unit, reading: Reading<f64>) -> Cell {
+        let mut cell = Cell::quantity(unit, reading.get());
+        cell.is_not_offered = reading.why_unknown() == Some(Why::NotOffered);
+        if reading.is_estimated() {
+            cell.text.insert(0, '~');
+        }
+        cell
+    }
+
+    pub(crate) fn size(bytes: Reading<u64>) -> Cell {
+        Cell::reading(Unit::Bytes, bytes.map(|bytes| bytes as f64))
+    }
+
+    pub(crate) fn count(count: Option<u64>) -> Cell {
+        count.map_or_else(Cell::none, Cell::number)
+    }
+
+    pub(crate) fn offset(offset: Option<i64>) -> Cell {
+        offset.map_or_else(Cell::none, |offset| Cell::measured(offset as f64, offset))
+    }
+
+    pub(crate) fn duration(ms: Option<u64>) -> Cell {
+        ms.map_or_else(Cell::none, |ms| Cell::measured(ms as f64, duration_ms(ms)))
+    }
+
+    /// A gauge of how full something is.
+    pub(crate) fn usage(percent: Reading<f64>) -> Cell {
+        let cell = Cell::reading(Unit::Percent, percent);
+        match percent.get() {
+            Some(90.5..) => cell.toned(Tone::Bad),
+            Some(75.0..) => cell.toned(Tone::Warn),
+            Some(0.0..) => cell.toned(Tone::Good),
+            _ => cell,
+        }
+    }
+
+    pub(crate) fn sparkline(series: Option<&Series>) -> Cell {
+        let Some(series) = series else {
+            return Cell::default();
+        };
+
+        let window = Window {
+            end_ms: series.end_ms(),
+            length_ms: series.span_ms().clamp(60_000, 600_000),
+            slices: SPARKLINE_VALUES,
+        };
+        let values = series.resample(window, false);
+        let is_idle = !values.iter().any(|value| *value > 0.0);
         Cell {
-            series: values.into_iter().collect(),
-            tone: Tone::Accent,
+            series: values.into(),
+            tone: if is_idle { Tone::Dim } else { Tone::Accent },
+            ..Cell::default()
+        }
+    }
+
+    /// A cell whose column is hidden, unless another row has a value in it.
+    pub(crate) fn not_offered() -> Cell {
+        Cell {
+            is_not_offered: true,
+            ..Cell::none()
+        }
+    }
+
+    /// The cell of a row without a problem. The column appears once a row has one.
+    pub(crate) fn no_problem() -> Cell {
+        Cell {
+            is_not_offered: true,
             ..Cell::default()
         }
     }

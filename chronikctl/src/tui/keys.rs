@@ -30,12 +30,16 @@ pub(crate) enum KeyCommand {
     Actions,
     Contexts,
     Messages,
-    /// Opens a topic's settings.
+    /// Opens a topic's settings, or a node's properties.
     Config,
     /// Prompts for the message browser's position.
     Jump,
-    /// Changes how the map or a message's value is shown.
+    /// Switches to the other view of a tab, of the map or of a message's value.
     View,
+    PreviousMark,
+    NextMark,
+    /// Changes the time that the charts show.
+    ChartSpan,
     Faster,
     Slower,
     /// Pauses or resumes a replay or an operation.
@@ -63,6 +67,10 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ("S, I", "sort by the next column, reverse the order"),
     ("z", "only rows with a problem"),
     ("n, N", "go to the next problem, the previous problem"),
+    (
+        "[ ] w",
+        "charts: the previous mark, the next mark; their time span",
+    ),
     ("f", "freeze the display; polling continues"),
     ("X, y", "explain why the row is red; the row as JSON"),
     (
@@ -72,7 +80,7 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ("c", "switch to another context"),
     (
         "m, e",
-        "a topic's or partition's messages; a topic's settings",
+        "a topic's messages; a topic's settings, a node's properties",
     ),
     (
         "o, g, G",
@@ -80,11 +88,11 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "v",
-        "the map by leader; a value as hex or text; a group's members",
+        "other view: Raft, reassignments, members, map by leader, hex",
     ),
     (
         "T, p, C",
-        "on Reassign: throttle, pause or resume, cancel an operation",
+        "on Events: throttle, pause or resume, cancel an operation",
     ),
     ("+ -", "poll more often, less often"),
     ("p", "in a replay: pause or resume; + - change the speed"),
@@ -118,15 +126,11 @@ pub(crate) const SYMBOLS: &[(&str, &str)] = &[
         "x . -",
         "Raft: unreachable, no replica, replica not started",
     ),
-    (
-        "↑ ↓",
-        "a trend: lag grows, shrinks; a header: the sort order",
-    ),
-    ("≥", "at least: the lag of some partitions is unknown"),
-    (
-        "━━──",
-        "a gauge from 0 to 100 %; for leaders, the node's share",
-    ),
+    ("↑ ↓", "the sort order"),
+    ("~ ≥ ≤", "an estimate; at least; at most"),
+    ("▴", "on a time axis: a leader, node or config changed"),
+    ("×4", "map: each cell shows the worst of four partitions"),
+    ("━━──", "a gauge from 0 to 100 %, or up to the largest row"),
     (
         "▁▃▆ ⣀⣤⣿",
         "values over time, newest at the right; a gap is unknown",
@@ -181,6 +185,9 @@ pub(crate) fn key_command(key: KeyEvent) -> Option<KeyCommand> {
         KeyCode::Char('e') => KeyCommand::Config,
         KeyCode::Char('o') => KeyCommand::Jump,
         KeyCode::Char('v') => KeyCommand::View,
+        KeyCode::Char('[') => KeyCommand::PreviousMark,
+        KeyCode::Char(']') => KeyCommand::NextMark,
+        KeyCode::Char('w') => KeyCommand::ChartSpan,
         KeyCode::Char('+') => KeyCommand::Faster,
         KeyCode::Char('-') => KeyCommand::Slower,
         KeyCode::Char('?') => KeyCommand::Help,

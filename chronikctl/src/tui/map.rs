@@ -2,91 +2,102 @@
 
 use std::collections::{HashMap, HashSet};
 
-use chronik_admin::v1::RaftGroup;
-
-use super::data::Data;
+use crate::cluster::{Cluster, NodeId, Partition};
 
 /// In order of severity: a cell that stands for several partitions shows the last that applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Condition {
     InSync,
     Reassigning,
-    UnderReplicated,
     NewLeader,
+    UnderReplicated,
     Offline,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tile {
+    pub(crate) index: i32,
     pub(crate) condition: Condition,
-    pub(crate) leader: Option<u64>,
-    /// The position in the polled Raft groups.
-    pub(crate) group: usize,
+    /// For an offline partition, the last leader that it had.
+    pub(crate) leader: Option<NodeId>,
+    /// Until this time, the leader counts as new.
+    new_until_ms: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct TopicTiles {
+    pub(crate) name: String,
+    pub(crate) tiles: Vec<Tile>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PartitionMap {
-    /// Each topic's partitions, internal topics last.
-    pub(crate) topics: Vec<(String, Vec<Tile>)>,
-    /// By Raft group ID: the last known leader, and when it replaced another.
-    leaders: HashMap<u64, (u64, Option<u64>)>,
+    /// By name, internal topics last.
+    pub(crate) topics: Vec<TopicTiles>,
 }
 
 /// How long a partition is marked after its leader has changed.
 const NEW_LEADER_MS: u64 = 10_000;
 
 impl PartitionMap {
-    pub(crate) fn record(&mut self, data: &Data) {
-        let operations = data.operations.operations.iter();
-        let moving = operations.flat_map(|operation| &operation.reassignments);
-        let moving: HashSet<&str> = moving
-            .map(|reassignment| reassignment.group.as_str())
+    pub(crate) fn record(&mut self, cluster: &Cluster) {
+        let reassignments = cluster.reassignments.known().into_iter().flatten();
+        let moving: HashSet<(&str, i32)> = reassignments
+            .map(|reassignment| (reassignment.topic.as_str(), reassignment.partition))
             .collect();
-        let before = std::mem::take(&mut self.leaders);
-        let mut topics: HashMap<&str, Vec<Tile>> = HashMap::new();
-        for (at, group) in data.raft.groups.iter().enumerate() {
-            let Some((topic, _)) = group.name.rsplit_once('/') else {
-                continue;
-            };
+        let before: HashMap<String, Vec<Tile>> = self
+            .topics
+            .drain(..)
+            .map(|topic| (topic.name, topic.tiles))
+            .collect();
 
-            let leader = match (before.get(&group.group_id).copied(), group.leader) {
-                (Some((old, _)), Some(new)) if old != new => Some((new, Some(data.at_ms))),
-                (None, Some(new)) => Some((new, None)),
-                (known, _) => known,
-            };
-            self.leaders
-                .extend(leader.map(|leader| (group.group_id, leader)));
-
-            let changed_ms = leader.and_then(|(_, changed_ms)| changed_ms);
-            let is_new =
-                changed_ms.is_some_and(|changed_ms| data.at_ms < changed_ms + NEW_LEADER_MS);
-            topics.entry(topic).or_default().push(Tile {
-                condition: assess(group, is_new, moving.contains(group.name.as_str())),
-                leader: group.leader,
-                group: at,
+        let mut topics: Vec<_> = cluster.topics.iter().collect();
+        topics.sort_by_key(|topic| topic.is_internal);
+        for topic in topics {
+            let earlier = before.get(&topic.name).map_or(&[][..], Vec::as_slice);
+            let tiles = topic.partitions.iter().enumerate().map(|(at, partition)| {
+                let is_moving = moving.contains(&(topic.name.as_str(), partition.index));
+                create_tile(partition, earlier.get(at), is_moving, cluster.at_ms)
+            });
+            self.topics.push(TopicTiles {
+                name: topic.name.clone(),
+                tiles: tiles.collect(),
             });
         }
-
-        let topics = topics
-            .into_iter()
-            .map(|(name, tiles)| (name.to_owned(), tiles));
-        self.topics = topics.collect();
-        self.topics.sort_unstable_by(|(first, _), (second, _)| {
-            (first.starts_with("__"), first).cmp(&(second.starts_with("__"), second))
-        });
     }
 
-    pub(crate) fn tiles(&self) -> impl Iterator<Item = &Tile> {
-        self.topics.iter().flat_map(|(_, tiles)| tiles)
+    pub(crate) fn count(&self, condition: Condition) -> usize {
+        let tiles = self.topics.iter().flat_map(|topic| &topic.tiles);
+        tiles.filter(|tile| tile.condition == condition).count()
     }
 }
 
-fn assess(group: &RaftGroup, has_new_leader: bool, is_moving: bool) -> Condition {
-    match group.leader {
-        None => Condition::Offline,
-        Some(_) if has_new_leader => Condition::NewLeader,
-        Some(_) if !group.problems.is_empty() => Condition::UnderReplicated,
-        Some(_) if is_moving => Condition::Reassigning,
-        Some(_) => Condition::InSync,
+fn create_tile(partition: &Partition, before: Option<&Tile>, is_moving: bool, now_ms: u64) -> Tile {
+    let previous_leader = before.and_then(|tile| tile.leader);
+    let leader = partition.leader.or(previous_leader);
+    let new_until_ms = if previous_leader.is_some() && previous_leader != leader {
+        now_ms + NEW_LEADER_MS
+    } else {
+        before.map_or(0, |tile| tile.new_until_ms)
+    };
+
+    let condition = if partition.leader.is_none() {
+        Condition::Offline
+    } else if now_ms < new_until_ms {
+        Condition::NewLeader
+    } else if is_moving {
+        // The new replica of a reassignment is expected to be out of sync.
+        Condition::Reassigning
+    } else if partition.is_under_replicated() {
+        Condition::UnderReplicated
+    } else {
+        Condition::InSync
+    };
+
+    Tile {
+        index: partition.index,
+        condition,
+        leader,
+        new_until_ms,
     }
 }

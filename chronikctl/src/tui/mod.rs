@@ -3,19 +3,24 @@
 
 mod action;
 mod browser;
+mod charts;
 mod conn;
 mod data;
+mod details;
+mod focus;
 mod form;
 mod grid;
 mod keys;
 mod map;
 mod message;
-mod metrics;
+mod observed;
 mod overlay;
 mod prompt;
 mod reader;
 mod record;
 mod replay;
+mod rows;
+mod runner;
 mod screen;
 mod screens;
 mod series;
@@ -24,12 +29,10 @@ mod state;
 mod svg;
 #[cfg(test)]
 mod tests;
-mod topics;
-mod trend;
+mod traffic;
 mod verdict;
 mod view;
 
-use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -48,7 +51,7 @@ use crate::config::Settings;
 use crate::exit::{Failure, Verdict};
 use crate::session::Session;
 use browser::PageRequest;
-use data::Subject;
+use focus::Focus;
 use overlay::Overlay;
 use record::Recorder;
 use replay::{Player, ReplayControl};
@@ -62,7 +65,7 @@ pub(crate) struct Args {
     /// The initial screen
     #[arg(long, value_name = "VIEW", default_value = "overview")]
     view: Screen,
-    /// Poll interval; at least 250ms
+    /// The least time between two polls; a large cluster is polled less often
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
     interval: Duration,
     /// Disable all actions that change anything
@@ -106,11 +109,11 @@ pub(crate) struct Args {
 const QUEUE: usize = 256;
 /// Capacity of the queue of replay controls.
 const CONTROL_QUEUE: usize = 16;
-const SHORTEST_INTERVAL: Duration = Duration::from_millis(250);
+const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between frames triggered only by updates.
 const FRAME: Duration = Duration::from_millis(100);
 /// Refresh interval of the time in the header.
-const TICK: Duration = Duration::from_millis(500);
+const TICK: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
     let mut settings = session.settings.clone();
@@ -139,8 +142,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     loop {
         let mut shell = Shell {
             session: Rc::new(Session::new(settings)),
-            interval: Rc::new(Cell::new(state.interval)),
-            subject: watch::Sender::new(None),
+            focus: watch::Sender::new(Focus::of(&state)),
             pages: watch::Sender::new(None),
             sender: sender.clone(),
             control: control.clone(),
@@ -206,8 +208,7 @@ fn open_context(settings: &Settings, name: &str) -> Result<Settings, Failure> {
 /// The I/O around the state, for one context.
 struct Shell {
     session: Rc<Session>,
-    interval: Rc<Cell<Duration>>,
-    subject: watch::Sender<Option<Subject>>,
+    focus: watch::Sender<Focus>,
     pages: watch::Sender<Option<PageRequest>>,
     sender: Sender<Event>,
     control: SyncSender<ReplayControl>,
@@ -266,6 +267,7 @@ impl Shell {
                 }
                 () = sleep_until(due.into()), if has_changed => {
                     terminal.draw(|frame| targets = view::render(frame.buffer_mut(), state, palette))?;
+                    self.publish_focus(state);
                     has_changed = false;
                     due = Instant::now() + FRAME;
                 }
@@ -277,15 +279,14 @@ impl Shell {
     fn start_polling(&self) {
         let session = || self.session.clone();
         let sender = || self.sender.clone();
-        spawn_local(conn::poll_all(session(), self.interval.clone(), sender()));
-        spawn_local(conn::poll_groups(
+        spawn_local(conn::poll_cluster(
             session(),
-            self.interval.clone(),
+            self.focus.subscribe(),
             sender(),
         ));
-        spawn_local(conn::poll_details(
+        spawn_local(details::poll_details(
             session(),
-            self.subject.subscribe(),
+            self.focus.subscribe(),
             sender(),
         ));
         spawn_local(conn::poll_identity(session(), sender()));
@@ -327,8 +328,9 @@ impl Shell {
             match effect {
                 Effect::Quit => return Ok(Some(Exit::Quit)),
                 Effect::Suspend => terminal.suspend()?,
-                Effect::Interval(interval) => self.interval.set(interval),
-                Effect::Plan(action) => _ = spawn_local(conn::run_action(session, action, sender)),
+                Effect::Plan(action) => {
+                    _ = spawn_local(runner::run_action(session, action, sender))
+                }
                 Effect::Confirm => _ = self.confirm.take().map(|confirm| confirm.send(())),
                 // Keys that arrive faster than the recording can be read may be dropped.
                 Effect::ReplayControl(control) => _ = self.control.try_send(control),
@@ -342,10 +344,17 @@ impl Shell {
 
         self.confirm
             .take_if(|_| !matches!(state.overlay, Some(Overlay::Confirm { .. })));
-        let subject = state.subject();
-        self.subject
-            .send_if_modified(|known| std::mem::replace(known, subject.clone()) != subject);
         Ok(None)
+    }
+
+    /// Tells the polling tasks what the last frame shows, and wakes them if the user is waiting for it.
+    fn publish_focus(&self, state: &State) {
+        let focus = Focus::of(state);
+        self.focus.send_if_modified(|known| {
+            let is_urgent = focus.is_urgent_after(known);
+            *known = focus;
+            is_urgent
+        });
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use chronik_admin::v1::RaftGroup;
+use chronik_admin::v1::{GroupOffset, RaftGroup};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde_json::Value;
 
@@ -11,10 +11,11 @@ use super::form::{self, Form, Purpose};
 use super::grid::ColumnKind;
 use super::keys::{KeyCommand, key_command};
 use super::prompt::{self, Target};
+use super::rows::{groups, partitions};
 use super::screens::Screen;
 use super::state::{Click, Effect, Page, Scope, State};
-use super::{topics, verdict};
-use crate::diagnosis::raft;
+use super::verdict;
+use crate::diagnosis::{Subject, raft};
 use crate::output::Tone;
 use crate::records::LogPosition;
 
@@ -159,7 +160,7 @@ impl State {
                 return self.press(enter);
             }
             (Click::Row(id), None) => self.page_mut().selected = Some((id, 0)),
-            (Click::Open(screen, scope), None) => self.open(Page::new(screen, Some(scope))),
+            (Click::Open(scope), None) => self.open(Page::about(scope)),
         }
 
         Vec::new()
@@ -219,7 +220,7 @@ impl State {
             KeyCommand::Screen(number) => self.go_to(Screen::NUMBERED[number]),
             KeyCommand::NextScreen(step) => {
                 let mut screens = Screen::NUMBERED.iter();
-                let at = screens.position(|screen| *screen == self.pages()[0].screen);
+                let at = screens.position(|screen| *screen == self.pages()[0].screen.tab());
                 let count = Screen::NUMBERED.len();
                 self.go_to(
                     Screen::NUMBERED[(at.unwrap_or(0) + count).wrapping_add_signed(step) % count],
@@ -257,21 +258,15 @@ impl State {
             KeyCommand::Messages => match self.selected_records() {
                 Some(scope) => self.open(Page::new(Screen::Messages, Some(scope))),
                 None => {
-                    return self.decline("select a topic or a partition first; 4 lists the topics");
+                    return self.decline("select a topic or a partition first; 2 lists the topics");
                 }
             },
-            KeyCommand::Config => match self.selected_topic() {
-                Some(topic) => self.open(Page::new(Screen::Config, Some(Scope::Topic(topic)))),
-                None => return self.decline("select a topic first; 4 lists the topics"),
-            },
+            KeyCommand::Config => return self.open_settings(),
             KeyCommand::Jump => return self.decline("this key works only in the message browser"),
-            KeyCommand::View if self.page().screen == Screen::ConsumerGroup => {
-                self.overlay = Some(Overlay::text(
-                    "Members".to_owned(),
-                    topics::describe_members(self),
-                ));
-            }
-            KeyCommand::View => self.is_map_by_leader ^= true,
+            KeyCommand::View => self.switch_view(),
+            KeyCommand::PreviousMark => self.step_mark(false),
+            KeyCommand::NextMark => self.step_mark(true),
+            KeyCommand::ChartSpan => self.cycle_chart_span(),
             KeyCommand::Faster => return self.change_speed(true),
             KeyCommand::Slower => return self.change_speed(false),
             KeyCommand::Pause if !self.options.is_replay => {
@@ -287,38 +282,44 @@ impl State {
         Vec::new()
     }
 
-    /// Opens the detail page of the selected row.
+    /// Opens the page of the selected row.
     fn enter(&mut self) -> Vec<Effect> {
-        let Some(id) = self.selected_id() else {
-            return Vec::new();
-        };
+        if self.page().screen == Screen::Config {
+            let form = action::setting_form(self, &self.selected_topic().unwrap_or_default());
+            return self.choose(Choice::Fill(form));
+        }
 
-        let node = |id: &str| id.strip_prefix("node ")?.parse().ok();
-        let page = match self.page().screen {
-            Screen::Overview | Screen::RaftGroup => {
-                node(&id).map(|id| (Screen::Node, Scope::Node(id)))
-            }
-            Screen::Raft | Screen::Partitions | Screen::Topic | Screen::Reassign => {
-                Some((Screen::RaftGroup, Scope::RaftGroup(id)))
-            }
-            Screen::Topics => Some((Screen::Topic, Scope::Topic(id))),
-            Screen::Groups => Some((Screen::ConsumerGroup, Scope::ConsumerGroup(id))),
-            Screen::ConsumerGroup => Some((Screen::RaftGroup, Scope::RaftGroup(id))),
-            Screen::Events => self.event_subject(&id),
-            Screen::Metrics => self
-                .selected_node()
-                .map(|id| (Screen::Node, Scope::Node(id))),
-            Screen::Config => {
-                let form = action::setting_form(self, &self.selected_topic().unwrap_or_default());
-                return self.choose(Choice::Fill(form));
-            }
-            Screen::Node | Screen::Messages | Screen::Transactions => None,
-        };
-
-        if let Some((screen, scope)) = page {
-            self.open(Page::new(screen, Some(scope)));
+        if let Some(scope) = self.selected_link() {
+            self.open(Page::about(scope));
         }
         Vec::new()
+    }
+
+    /// Opens the settings of the selected topic, or the properties of the selected node.
+    fn open_settings(&mut self) -> Vec<Effect> {
+        if let Some(topic) = self.selected_topic() {
+            self.open(Page::new(Screen::Config, Some(Scope::Topic(topic))));
+        } else if let Some(node) = self.selected_node() {
+            self.open(Page::new(Screen::Properties, Some(Scope::Node(node))));
+        } else {
+            return self
+                .decline("select a topic or a node first; 2 lists the topics, and 5 the nodes");
+        }
+        Vec::new()
+    }
+
+    fn switch_view(&mut self) {
+        if let Some(other) = self.page().screen.other_view() {
+            // The selection stays, since both lists of the Partitions tab have the same rows.
+            let page = self.page_mut();
+            page.screen = other;
+            page.order = None;
+        } else if let Some(Scope::ConsumerGroup(name)) = &self.page().scope {
+            let lines = groups::describe_members(self.cluster(), name);
+            self.overlay = Some(Overlay::text("Members".to_owned(), lines));
+        } else if self.page().screen == Screen::Overview {
+            self.is_map_by_leader ^= true;
+        }
     }
 
     /// The records of the selected topic or partition; for a consumer group, from its committed offset.
@@ -327,29 +328,21 @@ impl State {
             return Some(Scope::records(&topic, None, None));
         }
 
-        if self.page().screen == Screen::ConsumerGroup {
-            let id = self.selected_id()?;
-            let detail = self.detail()?.value.as_ref()?;
-            let row = detail.partitions.iter().find(|row| row.name() == id)?;
-            return Some(Scope::records(
-                &row.topic,
-                Some(row.partition),
-                row.committed,
-            ));
-        }
-
-        let (topic, partition) = self.selected_raft_group()?.name.rsplit_once('/')?;
-        Some(Scope::records(topic, partition.parse().ok(), None))
+        let name = self.selected_partition()?;
+        let (topic, partition) = name.rsplit_once('/')?;
+        let offset = self
+            .selected_group_offset()
+            .and_then(groups::committed_offset);
+        Some(Scope::records(topic, partition.parse().ok(), offset))
     }
 
-    fn event_subject(&self, id: &str) -> Option<(Screen, Scope)> {
-        let number: usize = id.split_once(' ')?.1.parse().ok()?;
-        let event = self.events().nth(number)?;
-        match (&event.group, event.node_id) {
-            (Some(group), _) => Some((Screen::RaftGroup, Scope::RaftGroup(group.clone()))),
-            (None, Some(node)) => Some((Screen::Node, Scope::Node(node))),
-            (None, None) => None,
-        }
+    fn selected_group_offset(&self) -> Option<&GroupOffset> {
+        let group = self.cluster().groups.details.get(&self.selected_group()?)?;
+        let partition = self.selected_partition()?;
+        group
+            .offsets
+            .iter()
+            .find(|offset| groups::name_partition(offset) == partition)
     }
 
     /// Sorts by a column, numbers from the largest; beyond the last column, restores the natural order.
@@ -381,19 +374,6 @@ impl State {
         self.overlay = Some(Overlay::Reading(reading, Cell::new(from)));
     }
 
-    /// The Raft group that the page or its selected row is about.
-    pub(super) fn selected_raft_group(&self) -> Option<&RaftGroup> {
-        let page = self.page();
-        let name = match (page.screen, &page.scope) {
-            (Screen::RaftGroup, Some(Scope::RaftGroup(name))) => name.clone(),
-            (Screen::Raft | Screen::Partitions | Screen::Topic | Screen::Reassign, _) => {
-                self.selected_id()?
-            }
-            _ => return None,
-        };
-        self.data().group(&name)
-    }
-
     /// Shows the selected row as JSON, as the cluster reported it.
     fn json(&self) -> Option<Overlay> {
         let id = self.selected_id()?;
@@ -404,98 +384,120 @@ impl State {
     }
 
     fn value_of(&self, id: &str) -> Option<Value> {
-        let data = self.data();
-        let page = self.page();
-        let value = match (page.screen, &page.scope) {
-            (Screen::Overview | Screen::Node | Screen::Metrics, _) => {
-                serde_json::to_value(data.node(self.selected_node()?)?)
-            }
-            (Screen::Topics, _) => serde_json::to_value(data.topic(id)?),
-            (Screen::Groups, _) => {
-                serde_json::to_value(self.groups().iter().find(|group| group.group == id)?)
-            }
-            (Screen::Transactions, _) => {
+        let cluster = self.cluster();
+        let value = match self.page().screen {
+            Screen::Transactions => {
                 let mut transactions = self.transactions().iter();
                 serde_json::to_value(
                     transactions.find(|transaction| transaction.transactional_id == id)?,
                 )
             }
-            (Screen::ConsumerGroup, _) => {
-                let mut positions = self.detail()?.value.as_ref()?.partitions.iter();
-                serde_json::to_value(positions.find(|position| position.name() == id)?)
+            Screen::ConsumerGroup => serde_json::to_value(self.selected_group_offset()?),
+            Screen::Config => {
+                serde_json::to_value(self.settings().iter().find(|setting| setting.name == id)?)
             }
-            (Screen::Config, _) => {
-                let mut settings = self.detail()?.value.as_ref()?.settings.iter();
-                serde_json::to_value(settings.find(|setting| setting.name == id)?)
-            }
-            (Screen::Events, _) => {
+            Screen::Access => serde_json::to_value(self.detail()?),
+            Screen::Events => {
                 let number: usize = id.split_once(' ')?.1.parse().ok()?;
-                serde_json::to_value(self.events().nth(number)?)
+                serde_json::to_value(self.observed().events.get(number)?)
             }
-            (Screen::Reassign, _) => {
-                let operations = data.operations.operations.iter();
-                let mut reassignments = operations.flat_map(|operation| &operation.reassignments);
+            Screen::Reassign if cluster.admin.is_some() => {
+                let mut reassignments = self
+                    .operations()
+                    .iter()
+                    .flat_map(|operation| &operation.reassignments);
                 serde_json::to_value(reassignments.find(|reassignment| reassignment.group == id)?)
             }
-            (Screen::RaftGroup, _) => {
-                let node = self.selected_node()?;
-                let mut views = self.selected_raft_group()?.views.iter();
-                serde_json::to_value(views.find(|view| view.node_id == node)?)
+            Screen::Partition | Screen::Properties => {
+                return self.value_of_scope(self.page().scope.as_ref()?);
             }
-            _ => serde_json::to_value(self.selected_raft_group()?),
+            _ => return self.value_of_scope(&self.selected_link()?),
         };
         value.ok()
     }
 
-    /// Explains why something is red, with the available evidence.
-    fn explanation(&self) -> Overlay {
-        let (title, lines) = match self.selected_raft_group() {
-            _ if self.is_stale() => {
-                let verdict = verdict::assess(self);
-                let lines = [
-                    (verdict.tone, verdict.cause),
-                    (Tone::Plain, verdict.effect),
-                    (Tone::Dim, verdict.next),
-                ];
-                (verdict.word.to_owned(), lines.into())
+    /// Chronik's admin API says more about a node or a partition than the model does.
+    fn value_of_scope(&self, scope: &Scope) -> Option<Value> {
+        let cluster = self.cluster();
+        let value = match scope {
+            Scope::Node(id) => match cluster.node_row(*id) {
+                Some(row) => serde_json::to_value(row),
+                None => serde_json::to_value(cluster.node(*id)?),
+            },
+            Scope::Partition(name) => match self.raft_group(name) {
+                Some(group) => serde_json::to_value(group),
+                None => serde_json::to_value(partitions::find_partition(cluster, name)?),
+            },
+            Scope::Topic(topic) | Scope::Records { topic, .. } => {
+                serde_json::to_value(cluster.topic(topic)?)
             }
-            Some(group) => (group.name.clone(), evidence(group)),
-            None => {
-                let health = self.data().cluster.health.as_ref();
-                let reasons = health.map_or(&[][..], |health| &health.reasons).iter();
-                let lines = reasons.flat_map(|reason| {
-                    let first = format!("{}: {}", reason.code, reason.message);
-                    let next = format!("    {}", reason.hint);
-                    [(Tone::Bad, first), (Tone::Dim, next)]
-                });
-                ("Cluster health".to_owned(), lines.collect())
+            Scope::ConsumerGroup(name) => {
+                serde_json::to_value(cluster.groups.rows.iter().find(|row| row.group == *name)?)
             }
         };
-
-        let lines = if lines.is_empty() {
-            vec![(Tone::Good, "no problems found".to_owned())]
-        } else {
-            lines
-        };
-        Overlay::text(title, lines)
+        value.ok()
     }
 
-    /// Handles a key of the Reassign screen, or reports why it does not apply.
-    pub(super) fn on_reassignment_key(&mut self, command: KeyCommand) -> Vec<Effect> {
-        let operation = action::selected_operation(self);
-        let choice = match (self.page().screen, command) {
-            (Screen::Reassign, KeyCommand::Throttle) => {
-                Ok(Choice::Fill(Form::new(Purpose::Throttle, &[])))
+    /// Explains the problem of the selected group or partition, or else all findings and what could not be checked.
+    fn explanation(&self) -> Overlay {
+        if self.is_stale() {
+            let verdict = verdict::assess_cluster(self);
+            let lines = vec![
+                (verdict.tone, verdict.cause),
+                (Tone::Plain, verdict.effect),
+                (Tone::Dim, verdict.next),
+            ];
+            return Overlay::text(verdict.word.to_owned(), lines);
+        }
+
+        let findings = &self.observed().findings;
+        if let Some(name) = self.selected_group()
+            && let Some(finding) = findings
+                .iter()
+                .find(|finding| finding.subject == Subject::Group(name.clone()))
+        {
+            return Overlay::text(name, verdict::explain_finding(finding));
+        }
+        if let Some(name) = self.selected_partition()
+            && let Some(group) = self.raft_group(&name)
+            && !group.problems.is_empty()
+        {
+            return Overlay::text(name, evidence(group));
+        }
+
+        let mut lines: Vec<_> = findings.iter().flat_map(verdict::explain_finding).collect();
+        for missing in &self.cluster().unavailable {
+            let line = (Tone::Dim, format!("Unknown: {}", missing.message));
+            if !lines.contains(&line) {
+                lines.push(line);
             }
-            (Screen::Reassign, KeyCommand::Cancel) => operation
+        }
+        if lines.is_empty() {
+            lines.push((Tone::Good, "no problems found".to_owned()));
+        }
+        Overlay::text("Findings".to_owned(), lines)
+    }
+
+    /// Handles a key that steers reassignments, or reports why it does not apply.
+    pub(super) fn on_reassignment_key(&mut self, command: KeyCommand) -> Vec<Effect> {
+        if self.page().screen.tab() != Screen::Events {
+            return self
+                .decline("this key works only on the Events tab, which shows the reassignments");
+        }
+        if self.cluster().admin.is_none() {
+            return self.decline("steering reassignments needs Chronik's admin API");
+        }
+
+        let operation = action::selected_operation(self);
+        let choice = match command {
+            KeyCommand::Throttle => Ok(Choice::Fill(Form::new(Purpose::Throttle, &[]))),
+            KeyCommand::Cancel => operation
                 .map(cancel)
                 .ok_or("no operation in progress to cancel"),
-            (Screen::Reassign, _) => operation
+            _ => operation
                 .map(pause_or_resume)
                 .ok_or("no operation in progress to pause"),
-            _ => Err("this key works only on the Reassign screen"),
         };
-
         match choice {
             Ok(choice) => self.choose(choice),
             Err(why) => self.decline(why),
@@ -517,7 +519,8 @@ impl State {
     }
 
     pub(super) fn open_contexts(&mut self) -> Vec<Effect> {
-        let why = "there is no other context; add one with: chronikctl context add NAME --admin HOST:PORT";
+        let why =
+            "there is no other context; add one with: chronikctl context add NAME -b HOST:PORT";
         self.open_menu("Contexts", action::other_contexts(self).collect(), why)
     }
 

@@ -56,14 +56,14 @@ pub(crate) fn entries(state: &State, typed: &str) -> Vec<Entry> {
 fn all_entries(state: &State) -> impl Iterator<Item = Entry> {
     let entry = |title: String, target: Target| Entry { title, target };
     let open = move |title: String, screen, scope| entry(title, Target::Open(screen, scope));
-    let screens = Screen::NUMBERED.iter();
+    let screens = Screen::NUMBERED.iter().chain(&Screen::UNNUMBERED);
     let screens = screens.map(move |screen| {
         let title = format!("screen {}", screen.title());
         open(title, *screen, None)
     });
-    let problems = state.problems().into_iter().enumerate();
-    let problems = problems.map(move |(place, (code, item))| {
-        entry(format!("problem {code} {item}"), Target::Visit(place))
+    let problems = state.observed().list_problems().into_iter().enumerate();
+    let problems = problems.map(move |(place, problem)| {
+        entry(format!("problem {}", problem.title), Target::Visit(place))
     });
     let actions = action::all_actions(state)
         .into_iter()
@@ -72,16 +72,16 @@ fn all_entries(state: &State) -> impl Iterator<Item = Entry> {
     let commands = COMMANDS.iter();
     let commands = commands
         .map(move |(title, command)| entry((*title).to_owned(), Target::KeyCommand(*command)));
-    let data = state.data();
-    let nodes = data.cluster.nodes.iter().map(move |row| {
-        let scope = Scope::Node(row.node_id);
-        open(format!("node {}", row.node_id), Screen::Node, Some(scope))
+    let cluster = state.cluster();
+    let nodes = cluster.nodes.iter().map(move |node| {
+        let scope = Scope::Node(node.id);
+        open(format!("node {}", node.id), Screen::Node, Some(scope))
     });
-    let topics = data.topics.topics.iter().map(move |topic| {
+    let topics = cluster.topics.iter().map(move |topic| {
         let scope = Scope::Topic(topic.name.clone());
         open(format!("topic {}", topic.name), Screen::Topic, Some(scope))
     });
-    let messages = data.topics.topics.iter().map(move |topic| {
+    let messages = cluster.topics.iter().map(move |topic| {
         let scope = Scope::records(&topic.name, None, None);
         open(
             format!("messages of {}", topic.name),
@@ -90,7 +90,7 @@ fn all_entries(state: &State) -> impl Iterator<Item = Entry> {
         )
     });
 
-    let consumers = state.groups().iter().map(move |group| {
+    let consumers = cluster.groups.rows.iter().map(move |group| {
         let scope = Scope::ConsumerGroup(group.group.clone());
         open(
             format!("group {}", group.group),
@@ -99,12 +99,12 @@ fn all_entries(state: &State) -> impl Iterator<Item = Entry> {
         )
     });
 
-    let partitions = data.raft.groups.iter().map(move |group| {
-        let scope = Scope::RaftGroup(group.name.clone());
+    let partitions = cluster.partitions().map(move |(topic, partition)| {
+        let name = format!("{}/{}", topic.name, partition.index);
         open(
-            format!("partition {}", group.name),
-            Screen::RaftGroup,
-            Some(scope),
+            format!("partition {name}"),
+            Screen::Partition,
+            Some(Scope::Partition(name)),
         )
     });
 

@@ -1,32 +1,31 @@
-//! Records a session as one JSON line per update, with the full state once a minute and only deltas in between.
-//! `replay` plays it back.
+//! Records a session as one JSON line per update, with the whole cluster once a minute and only its differences in
+//! between. `replay` plays it back.
 
-use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use chronik_admin::v1::RaftGroup;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-use super::data::{Data, Update};
+use super::data::Update;
 use crate::exit::Failure;
 
 /// An update with its timestamp. The field order is part of the format: `replay` classifies lines by their prefix.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RecordedUpdate {
     pub(super) at_ms: u64,
-    /// Whether this is a delta, in which omitted Raft groups are unchanged.
+    /// Whether `update` is only the difference from the previous poll.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_difference: bool,
     #[serde(rename = "news")]
-    pub(super) update: Update,
+    pub(super) update: Value,
 }
 
 /// Writes updates to a recording.
 pub(super) struct Recorder {
     file: BufWriter<File>,
-    last: Option<Data>,
+    last: Option<Value>,
     full_state_at_ms: u64,
     at_ms: u64,
 }
@@ -52,24 +51,21 @@ impl Recorder {
         let mut line = RecordedUpdate {
             at_ms,
             is_difference: false,
-            update: update.clone(),
+            update: serde_json::to_value(update)?,
         };
-        if let Update::Polled(data) = &mut line.update {
-            let whole = (**data).clone();
-            match &self.last {
-                Some(last)
-                    if at_ms < self.full_state_at_ms + FULL_STATE_INTERVAL_MS
-                        && keeps_all(last, data) =>
-                {
+
+        if matches!(update, Update::Polled(_)) {
+            match self.last.take() {
+                Some(last) if at_ms < self.full_state_at_ms + FULL_STATE_INTERVAL_MS => {
+                    let difference = find_difference(&last, &line.update);
                     line.is_difference = true;
-                    let known = by_id(last);
-                    let groups = std::mem::take(&mut data.raft.groups).into_iter();
-                    let groups = groups.filter(|group| is_new(&known, group));
-                    data.raft.groups = groups.collect();
+                    self.last = Some(std::mem::replace(&mut line.update, difference));
                 }
-                _ => self.full_state_at_ms = at_ms,
+                _ => {
+                    self.full_state_at_ms = at_ms;
+                    self.last = Some(line.update.clone());
+                }
             }
-            self.last = Some(whole);
         }
 
         serde_json::to_writer(&mut self.file, &line)?;
@@ -78,43 +74,46 @@ impl Recorder {
     }
 }
 
-fn by_id(data: &Data) -> HashMap<u64, &RaftGroup> {
-    let groups = data.raft.groups.iter();
-    groups.map(|group| (group.group_id, group)).collect()
-}
-
-/// Whether every Raft group still exists; a delta cannot express removals.
-fn keeps_all(last: &Data, data: &Data) -> bool {
-    let present = by_id(data);
-    let mut before = last.raft.groups.iter();
-    before.all(|group| present.contains_key(&group.group_id))
-}
-
-/// Whether a Raft group has changed, ignoring its age.
-fn is_new(known: &HashMap<u64, &RaftGroup>, group: &RaftGroup) -> bool {
-    let ageless = |group: &RaftGroup| {
-        let mut group = group.clone();
-        group.views.iter_mut().for_each(|view| view.since_ms = None);
-        group
-    };
-    let known = known.get(&group.group_id);
-    known.is_none_or(|known| ageless(known) != ageless(group))
-}
-
-/// Fills in the Raft groups that a delta omitted.
-pub(super) fn complete(data: &mut Data, last: Data) {
-    let passed = data.at_ms.saturating_sub(last.at_ms);
-    let changed = data.raft.groups.iter().map(|group| group.group_id);
-    let changed: HashSet<u64> = changed.collect();
-    let is_known = |group: &RaftGroup| changed.contains(&group.group_id);
-    let mut rest: Vec<RaftGroup> = last.raft.groups;
-    rest.retain(|group| !is_known(group));
-    for view in rest.iter_mut().flat_map(|group| &mut group.views) {
-        view.since_ms = view.since_ms.map(|since| since + passed);
+/// If two objects have the same keys, or two arrays the same length, their difference is an object with the differences
+/// of the elements that have changed. Any other difference is an array that holds the new value.
+fn find_difference(old: &Value, new: &Value) -> Value {
+    let mut changes = Map::new();
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) if old.keys().eq(new.keys()) => {
+            for ((key, old), new) in old.iter().zip(new.values()) {
+                if old != new {
+                    changes.insert(key.clone(), find_difference(old, new));
+                }
+            }
+        }
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
+            for (index, (old, new)) in old.iter().zip(new).enumerate() {
+                if old != new {
+                    changes.insert(index.to_string(), find_difference(old, new));
+                }
+            }
+        }
+        _ => return Value::Array(vec![new.clone()]),
     }
+    Value::Object(changes)
+}
 
-    data.raft.groups.extend(rest);
-    data.raft.groups.sort_by_key(|group| group.group_id);
+/// Returns `None` if the difference does not fit the value, which means that the recording is damaged.
+pub(super) fn apply_difference(value: &mut Value, difference: Value) -> Option<()> {
+    match difference {
+        Value::Array(mut replacement) => *value = replacement.pop()?,
+        Value::Object(changes) => {
+            for (key, change) in changes {
+                let element = match &mut *value {
+                    Value::Array(elements) => elements.get_mut(key.parse::<usize>().ok()?)?,
+                    other => other.get_mut(&key)?,
+                };
+                apply_difference(element, change)?;
+            }
+        }
+        _ => return None,
+    }
+    Some(())
 }
 
 pub(super) fn file_error(path: &Path, error: &io::Error) -> Failure {
@@ -123,32 +122,46 @@ pub(super) fn file_error(path: &Path, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use chronik_admin::v1::{RaftStatus, RaftView};
+    use proptest::prelude::*;
 
     use super::super::replay::Player;
     use super::*;
+    use crate::cluster::{Cluster, Partition, Topic};
 
-    fn data(at_ms: u64, terms: &[u64]) -> Data {
-        let group = |(id, term): (u64, &u64)| RaftGroup {
-            group_id: id,
-            name: format!("orders/{id}"),
-            term: Some(*term),
-            views: vec![RaftView {
-                since_ms: Some(at_ms),
-                ..RaftView::default()
-            }],
-            ..RaftGroup::default()
+    fn data(at_ms: u64, leaders: &[u64]) -> Cluster {
+        let partitions = leaders.iter().map(|leader| Partition {
+            leader: Some(*leader),
+            ..Partition::default()
+        });
+        let topic = Topic {
+            partitions: partitions.collect(),
+            ..Topic::default()
         };
-        let groups: Vec<RaftGroup> = (0..).zip(terms).map(group).collect();
-
-        Data {
+        Cluster {
             at_ms,
-            raft: RaftStatus {
-                total_groups: groups.len() as u64,
-                groups,
-                ..RaftStatus::default()
-            },
-            ..Data::default()
+            topics: vec![topic],
+            ..Cluster::default()
+        }
+    }
+
+    fn any_value() -> impl Strategy<Value = Value> {
+        (0..3)
+            .prop_map(Value::from)
+            .prop_recursive(3, 16, 2, |inner| {
+                prop_oneof![
+                    prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from),
+                    prop::collection::btree_map("[01a]", inner, 0..3).prop_map(Value::from_iter),
+                ]
+            })
+    }
+
+    proptest! {
+        #[test]
+        fn a_difference_restores_the_value_and_no_other_panics(old in any_value(), new in any_value()) {
+            let mut restored = old.clone();
+            prop_assert!(apply_difference(&mut restored, find_difference(&old, &new)).is_some());
+            prop_assert_eq!(&restored, &new);
+            apply_difference(&mut restored, old);
         }
     }
 
@@ -157,9 +170,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("record.jsonl");
         let polls = [data(1000, &[1; 50]), data(2000, &[1; 50]), {
-            let mut terms = [1; 50];
-            terms[7] = 2;
-            data(3000, &terms)
+            let mut leaders = [1; 50];
+            leaders[7] = 2;
+            data(3000, &leaders)
         }];
         let mut recorder = Recorder::create(&file).unwrap();
         for poll in &polls {

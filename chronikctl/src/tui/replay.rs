@@ -7,10 +7,12 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use serde::Deserialize;
+use serde_json::Value;
 use tokio::sync::mpsc::Sender;
 
-use super::data::{Data, Update};
-use super::record::{RecordedUpdate, complete, file_error};
+use super::data::Update;
+use super::record::{RecordedUpdate, apply_difference, file_error};
 use super::state::Event;
 use crate::exit::Failure;
 
@@ -19,7 +21,7 @@ pub(super) struct Player {
     file: BufReader<File>,
     position: u64,
     index: Index,
-    last: Option<Data>,
+    last: Option<Value>,
     line: Vec<u8>,
 }
 
@@ -81,17 +83,18 @@ impl Player {
 
     /// Returns the next update with its timestamp, or none at the end. A truncated last line is ignored.
     pub(super) fn next(&mut self) -> Option<(u64, Update)> {
-        let mut line = self.read().ok().flatten()?;
-        if let Update::Polled(data) = &mut line.update {
-            let last = self.last.take();
-            if line.is_difference
-                && let Some(last) = last
-            {
-                complete(data, last);
-            }
-            self.last = Some((**data).clone());
+        let line = self.read().ok().flatten()?;
+        if line.is_difference {
+            let last = self.last.as_mut()?;
+            apply_difference(last, line.update)?;
+            return Some((line.at_ms, Update::deserialize(&*last).ok()?));
         }
-        Some((line.at_ms, line.update))
+
+        let update = Update::deserialize(&line.update).ok()?;
+        if matches!(update, Update::Polled(_)) {
+            self.last = Some(line.update);
+        }
+        Some((line.at_ms, update))
     }
 
     /// Emits the updates that make up the view at a given time, starting at least a minute earlier, and continues from
@@ -110,8 +113,8 @@ impl Player {
         let earlier = index.events[before.saturating_sub(EARLIER)..before].to_vec();
         for (at_ms, place) in earlier {
             self.go_to(place)?;
-            if let Some(line) = self.read()? {
-                emit(at_ms, line.update);
+            if let Some((_, update)) = self.next() {
+                emit(at_ms, update);
             }
         }
 
@@ -332,7 +335,7 @@ mod tests {
             let at = |second: u64| (minute * 60 + second) * 1_000;
             writeln!(
                 file,
-                r#"{{"at_ms":{0},"news":{{"polled":{{"at_ms":{0},"cluster":{{"cluster_id":"{padding}"}}}}}}}}"#,
+                r#"{{"at_ms":{0},"news":{{"polled":{{"at_ms":{0},"id":"{padding}"}}}}}}"#,
                 at(0)
             )
             .unwrap();
@@ -340,7 +343,7 @@ mod tests {
             for second in [10, 20, 30, 40, 50] {
                 writeln!(
                     file,
-                    r#"{{"at_ms":{0},"is_difference":true,"news":{{"polled":{{"at_ms":{0}}}}}}}"#,
+                    r#"{{"at_ms":{0},"is_difference":true,"news":{{"polled":{{"at_ms":[{0}]}}}}}}"#,
                     at(second)
                 )
                 .unwrap();

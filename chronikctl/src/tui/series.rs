@@ -1,30 +1,29 @@
-//! Metrics over time, computed from successive polls.
+//! One value over time, and the metrics and units of such values.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use chronik_admin::v1::{LatencyBucket, NodeRow, NodeStatus};
-
-use super::data::Data;
-use crate::diagnosis::raft;
+use crate::cluster::Reading;
 use crate::output::bytes;
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Metric {
+    RecordsIn,
     BytesIn,
     BytesOut,
-    RecordsIn,
+    RecordsConsumed,
+    ConsumerLag,
     ProduceP99,
     ProduceP50,
     FetchP99,
     FetchP50,
+    UnderReplicated,
+    Offline,
     Cpu,
     Memory,
     Disk,
+    Size,
     Leaders,
-    ResponseTime,
-    ReplicaLag,
-    Leaderless,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,65 +36,105 @@ pub(crate) enum Unit {
     Percent,
 }
 
-/// Every series, for the cluster (no node) or one of its nodes. All end at the newest time; an unknown value is NaN.
+/// The samples of up to an hour, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct History {
-    times: VecDeque<u64>,
-    series: BTreeMap<(Metric, Option<u64>), VecDeque<f64>>,
-    /// Each node's status at the previous poll, if it responded.
-    previous: BTreeMap<u64, NodeStatus>,
+pub(crate) struct Series {
+    samples: VecDeque<Sample>,
+    /// The newest value is an estimate.
+    is_estimate: bool,
+    /// The samples up to this time are inferred from the timestamps of records.
+    inferred_until_ms: u64,
 }
 
-/// Number of requests by the bounds of their latency in microseconds.
-type Buckets = BTreeMap<(u64, u64), u64>;
-
-/// What one node or all did between two polls.
-#[derive(Default)]
-struct Traffic {
-    bytes_in: u64,
-    bytes_out: u64,
-    records_in: u64,
-    produce: Buckets,
-    fetch: Buckets,
+/// The value during the time since the previous sample. It is NaN if it is unknown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sample {
+    pub(crate) at_ms: u64,
+    pub(crate) value: f64,
 }
 
-/// Number of samples kept: an hour at the default interval.
-const MAX_SAMPLES: usize = 3600;
+/// The time that a chart shows, divided into equal slices.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Window {
+    pub(crate) end_ms: u64,
+    pub(crate) length_ms: u64,
+    pub(crate) slices: usize,
+}
+
+const HOUR_MS: u64 = 3_600_000;
 
 impl Metric {
     pub(crate) fn title(self) -> &'static str {
-        self.describe().0
+        match self {
+            Metric::RecordsIn => "Records in",
+            Metric::BytesIn => "Bytes in",
+            Metric::BytesOut => "Bytes out",
+            Metric::RecordsConsumed => "Records consumed",
+            Metric::ConsumerLag => "Consumer lag",
+            Metric::ProduceP99 => "Produce latency, p99",
+            Metric::ProduceP50 => "Produce latency, p50",
+            Metric::FetchP99 => "Fetch latency, p99",
+            Metric::FetchP50 => "Fetch latency, p50",
+            Metric::UnderReplicated => "Under-replicated partitions",
+            Metric::Offline => "Offline partitions",
+            Metric::Cpu => "CPU",
+            Metric::Memory => "Memory",
+            Metric::Disk => "Disk used",
+            Metric::Size => "Size",
+            Metric::Leaders => "Leaders",
+        }
+    }
+
+    /// The title of a narrow chart.
+    pub(crate) fn short_title(self) -> &'static str {
+        match self {
+            Metric::RecordsIn | Metric::BytesIn => "In",
+            Metric::BytesOut => "Out",
+            Metric::RecordsConsumed => "Read",
+            Metric::ConsumerLag => "Lag",
+            Metric::ProduceP99 => "Produce",
+            Metric::FetchP99 => "Fetch",
+            Metric::UnderReplicated => "Under-repl.",
+            _ => self.title(),
+        }
     }
 
     pub(crate) fn unit(self) -> Unit {
-        self.describe().1
+        match self {
+            Metric::RecordsIn | Metric::RecordsConsumed => Unit::PerSecond,
+            Metric::BytesIn | Metric::BytesOut => Unit::BytesPerSecond,
+            Metric::ProduceP99 | Metric::ProduceP50 | Metric::FetchP99 | Metric::FetchP50 => {
+                Unit::Milliseconds
+            }
+            Metric::ConsumerLag | Metric::UnderReplicated | Metric::Offline | Metric::Leaders => {
+                Unit::Count
+            }
+            Metric::Cpu | Metric::Disk => Unit::Percent,
+            Metric::Memory | Metric::Size => Unit::Bytes,
+        }
     }
 
-    fn describe(self) -> (&'static str, Unit) {
-        match self {
-            Metric::BytesIn => ("throughput in", Unit::BytesPerSecond),
-            Metric::BytesOut => ("throughput out", Unit::BytesPerSecond),
-            Metric::RecordsIn => ("records in", Unit::PerSecond),
-            Metric::ProduceP99 => ("produce latency, p99", Unit::Milliseconds),
-            Metric::ProduceP50 => ("produce latency, p50", Unit::Milliseconds),
-            Metric::FetchP99 => ("fetch latency, p99", Unit::Milliseconds),
-            Metric::FetchP50 => ("fetch latency, p50", Unit::Milliseconds),
-            Metric::Cpu => ("CPU", Unit::Percent),
-            Metric::Memory => ("memory", Unit::Bytes),
-            Metric::Disk => ("disk used", Unit::Percent),
-            Metric::Leaders => ("leader count", Unit::Count),
-            Metric::ResponseTime => ("admin response time", Unit::Milliseconds),
-            Metric::ReplicaLag => ("replica lag, entries", Unit::Count),
-            Metric::Leaderless => ("leaderless Raft groups", Unit::Count),
-        }
+    /// Whether any value above zero is a problem.
+    pub(crate) fn counts_problems(self) -> bool {
+        matches!(self, Metric::UnderReplicated | Metric::Offline)
     }
 }
 
 impl Unit {
+    /// Marks an estimate with `~`; an unknown value is `-`.
+    pub(crate) fn format_reading(self, reading: Reading<f64>) -> String {
+        match reading {
+            Reading::Measured(value) => self.format(value),
+            Reading::Estimated(value) => format!("~{}", self.format(value)),
+            Reading::Unknown(_) => "-".to_owned(),
+        }
+    }
+
     pub(crate) fn format(self, value: f64) -> String {
         match self {
             _ if value.is_nan() => "-".to_owned(),
             Unit::Count => abbreviate(value),
+            Unit::PerSecond if value > 0.0 && value < 0.95 => format!("{:.1}/s", value.max(0.1)),
             Unit::PerSecond => format!("{}/s", abbreviate(value)),
             Unit::Bytes => bytes(value as u64),
             Unit::BytesPerSecond => format!("{}/s", bytes(value as u64)),
@@ -118,246 +157,175 @@ fn abbreviate(value: f64) -> String {
     }
 }
 
-impl History {
-    /// Records one poll. A node that is unreachable or has restarted leaves a gap.
-    pub(crate) fn record(&mut self, data: &Data) {
-        let before_ms = self.times.back().copied().unwrap_or(0);
-        let seconds = data.at_ms.saturating_sub(before_ms).max(1) as f64 / 1000.0;
-        self.record_gap(data.at_ms);
-        let mut previous = std::mem::take(&mut self.previous);
-        let mut total: Option<Traffic> = None;
-        for row in &data.cluster.nodes {
-            let Some(status) = &row.status else { continue };
-            self.record_node(row, status);
-            self.previous.insert(row.node_id, status.clone());
-            let before = previous.remove(&row.node_id);
-            let Some(before) = before.filter(|before| before.uptime_ms <= status.uptime_ms) else {
-                continue;
-            };
+impl Series {
+    /// Appends a value. One that has not changed only extends the last sample, so an idle topic takes no memory.
+    pub(crate) fn push(&mut self, at_ms: u64, reading: Reading<f64>, capacity: usize) {
+        self.is_estimate = reading.is_estimated();
+        let value = reading.get().unwrap_or(f64::NAN);
+        let at_ms = at_ms.max(self.end_ms());
 
-            let mut traffic = Traffic::default();
-            traffic.add(&before, status);
-            total.get_or_insert_default().add(&before, status);
-            self.record_traffic(Some(row.node_id), &traffic, seconds);
-            if status.cpus > 0 {
-                let used = status.cpu_ms.saturating_sub(before.cpu_ms) as f64 / 1000.0;
-                let percent = 100.0 * used / seconds / f64::from(status.cpus);
-                self.set(Metric::Cpu, Some(row.node_id), percent.min(100.0));
+        // The first sample stays, because it says when the series begins.
+        let is_unchanged = self
+            .samples
+            .back()
+            .is_some_and(|last| last.value.total_cmp(&value).is_eq());
+        if is_unchanged && self.samples.len() > 1 {
+            self.samples.pop_back();
+        }
+        self.samples.push_back(Sample { at_ms, value });
+
+        let oldest_ms = at_ms.saturating_sub(HOUR_MS);
+        while self.samples.len() > capacity
+            || self
+                .samples
+                .get(1)
+                .is_some_and(|next| next.at_ms < oldest_ms)
+        {
+            self.samples.pop_front();
+        }
+    }
+
+    /// Puts an earlier sample in front, unless the value at its time is known already.
+    pub(crate) fn push_earlier(&mut self, sample: Sample) {
+        while self
+            .samples
+            .front()
+            .is_some_and(|first| first.value.is_nan() && first.at_ms <= sample.at_ms)
+        {
+            self.samples.pop_front();
+        }
+        if self
+            .samples
+            .front()
+            .is_none_or(|first| sample.at_ms < first.at_ms)
+        {
+            self.samples.push_front(sample);
+        }
+    }
+
+    /// Like [`Series::push_earlier`], for a value that is inferred from the timestamps of records.
+    pub(crate) fn push_inferred(&mut self, sample: Sample) {
+        self.push_earlier(sample);
+        self.inferred_until_ms = self.inferred_until_ms.max(sample.at_ms);
+    }
+
+    pub(crate) fn inferred_until_ms(&self) -> u64 {
+        self.inferred_until_ms
+    }
+
+    pub(crate) fn newest(&self) -> Reading<f64> {
+        match self.samples.back() {
+            Some(last) if last.value.is_nan() => Reading::default(),
+            Some(last) if self.is_estimate || last.at_ms <= self.inferred_until_ms => {
+                Reading::Estimated(last.value)
             }
-        }
-
-        if let Some(total) = total {
-            self.record_traffic(None, &total, seconds);
-        }
-        let groups = &data.raft.groups;
-        let peers = groups
-            .iter()
-            .filter_map(raft::leader)
-            .flat_map(|view| &view.progress);
-        let lag = peers.map(|peer| peer.lag_entries).max().unwrap_or(0);
-        self.set(Metric::ReplicaLag, None, lag as f64);
-
-        let leaderless = groups.iter().filter(|group| group.leader.is_none());
-        self.set(Metric::Leaderless, None, leaderless.count() as f64);
-        let is_member = |node: u64| data.node(node).is_some();
-        self.series
-            .retain(|(_, node), _| node.is_none_or(is_member));
-    }
-
-    /// Records a poll that failed.
-    pub(crate) fn record_failure(&mut self, at_ms: u64) {
-        self.previous.clear();
-        self.record_gap(at_ms);
-    }
-
-    /// Appends a time at which no value is known yet.
-    fn record_gap(&mut self, at_ms: u64) {
-        let at_ms = at_ms.max(self.times.back().copied().unwrap_or(0));
-        push_bounded(&mut self.times, at_ms, MAX_SAMPLES);
-        for series in self.series.values_mut() {
-            push_bounded(series, f64::NAN, MAX_SAMPLES);
+            Some(last) => Reading::Measured(last.value),
+            None => Reading::default(),
         }
     }
 
-    fn record_node(&mut self, row: &NodeRow, status: &NodeStatus) {
-        let node = Some(row.node_id);
-        self.set(Metric::Memory, node, status.resident_bytes as f64);
-        self.set(Metric::Leaders, node, status.leaders as f64);
-        if let Some(disk) = &status.disk {
-            self.set(Metric::Disk, node, disk.used_percent.into());
-        }
-        if let Some(ms) = row.response_time_ms {
-            self.set(Metric::ResponseTime, node, ms as f64);
-        }
+    /// The largest value, if any is known.
+    pub(crate) fn max(&self) -> Option<f64> {
+        let values = self.samples.iter().map(|sample| sample.value);
+        values.filter(|value| !value.is_nan()).reduce(f64::max)
     }
 
-    fn record_traffic(&mut self, node: Option<u64>, traffic: &Traffic, seconds: f64) {
-        for (metric, value) in [
-            (Metric::BytesIn, traffic.bytes_in as f64 / seconds),
-            (Metric::BytesOut, traffic.bytes_out as f64 / seconds),
-            (Metric::RecordsIn, traffic.records_in as f64 / seconds),
-            (Metric::ProduceP99, quantile_ms(&traffic.produce, 0.99)),
-            (Metric::ProduceP50, quantile_ms(&traffic.produce, 0.5)),
-            (Metric::FetchP99, quantile_ms(&traffic.fetch, 0.99)),
-            (Metric::FetchP50, quantile_ms(&traffic.fetch, 0.5)),
-        ] {
-            self.set(metric, node, value);
-        }
-    }
-
-    fn set(&mut self, metric: Metric, node: Option<u64>, value: f64) {
-        let series = self.series.entry((metric, node)).or_default();
-        series.pop_back();
-        series.push_back(value);
-    }
-
-    pub(crate) fn keys(&self) -> impl Iterator<Item = (Metric, Option<u64>)> {
-        self.series.keys().copied()
-    }
-
-    /// Returns the times and values of a series, newest first.
-    pub(crate) fn samples(
-        &self,
-        metric: Metric,
-        node: Option<u64>,
-    ) -> impl Iterator<Item = (u64, f64)> {
-        let values = self.series.get(&(metric, node)).into_iter();
-        let values = values.flat_map(|series| series.iter().rev().copied());
-        self.times.iter().rev().copied().zip(values)
-    }
-
-    pub(crate) fn newest(&self, metric: Metric, node: Option<u64>) -> f64 {
-        self.samples(metric, node)
-            .next()
-            .map_or(f64::NAN, |(_, value)| value)
+    pub(crate) fn end_ms(&self) -> u64 {
+        self.samples.back().map_or(0, |last| last.at_ms)
     }
 
     /// The time between the oldest and the newest sample.
     pub(crate) fn span_ms(&self) -> u64 {
-        match (self.times.front(), self.times.back()) {
-            (Some(oldest), Some(newest)) => newest - oldest,
-            _ => 0,
+        self.samples
+            .front()
+            .map_or(0, |first| self.end_ms() - first.at_ms)
+    }
+
+    /// Returns one value for each slice of a window, oldest first: the mean of its samples, or with `keeps_peaks` the
+    /// largest. The newest sample holds until the end of the window.
+    pub(crate) fn resample(&self, window: Window, keeps_peaks: bool) -> Vec<f64> {
+        let mut values = vec![f64::NAN; window.slices];
+        let mut counts = vec![0.0; window.slices];
+        for (at, sample) in self.samples.iter().enumerate().rev() {
+            let is_newest = at + 1 == self.samples.len();
+            let until_ms = if is_newest {
+                window.end_ms
+            } else {
+                sample.at_ms
+            };
+            let Some(last) = window.slice_of(until_ms) else {
+                break;
+            };
+            if sample.value.is_nan() {
+                continue;
+            }
+
+            let since_ms = self.samples[at.saturating_sub(1)].at_ms;
+            let first = window.slice_of(since_ms).map_or(0, |slice| slice + 1);
+            for slice in first.min(last)..=last {
+                counts[slice] += 1.0;
+                if keeps_peaks || values[slice].is_nan() {
+                    values[slice] = sample.value.max(values[slice]);
+                } else {
+                    values[slice] += (sample.value - values[slice]) / counts[slice];
+                }
+            }
         }
+
+        values
     }
 }
 
-impl Traffic {
-    fn add(&mut self, before: &NodeStatus, now: &NodeStatus) {
-        self.bytes_in += now.produced_bytes.saturating_sub(before.produced_bytes);
-        self.bytes_out += now.fetched_bytes.saturating_sub(before.fetched_bytes);
-        self.records_in += now.produced_records.saturating_sub(before.produced_records);
-        add_difference(
-            &mut self.produce,
-            &before.produce_latency,
-            &now.produce_latency,
-        );
-        add_difference(&mut self.fetch, &before.fetch_latency, &now.fetch_latency);
-    }
-}
-
-fn add_difference(sum: &mut Buckets, before: &[LatencyBucket], now: &[LatencyBucket]) {
-    for bucket in now {
-        let earlier = before
-            .iter()
-            .find(|earlier| earlier.from_us == bucket.from_us);
-        let added = bucket
-            .count
-            .saturating_sub(earlier.map_or(0, |earlier| earlier.count));
-        *sum.entry((bucket.from_us, bucket.to_us)).or_default() += added;
-    }
-}
-
-/// Estimates a quantile by linear interpolation within its bucket, as Prometheus does; NaN without requests.
-fn quantile_ms(buckets: &Buckets, quantile: f64) -> f64 {
-    let mut rank = buckets.values().sum::<u64>() as f64 * quantile;
-    for (&(from_us, to_us), &count) in buckets {
-        if count > 0 && rank <= count as f64 {
-            let width = to_us.saturating_sub(from_us) as f64;
-            return (from_us as f64 + width * rank / count as f64) / 1000.0;
+impl Window {
+    /// Returns `None` for a time before the window. A later time is in the last slice.
+    pub(crate) fn slice_of(self, at_ms: u64) -> Option<usize> {
+        let age_ms = self.end_ms.saturating_sub(at_ms);
+        if age_ms >= self.length_ms {
+            return None;
         }
-        rank -= count as f64;
+        let from_end = age_ms * self.slices as u64 / self.length_ms;
+        self.slices.checked_sub(from_end as usize + 1)
     }
-    f64::NAN
-}
-
-pub(crate) fn push_bounded<T>(queue: &mut VecDeque<T>, value: T, capacity: usize) {
-    if queue.len() >= capacity {
-        queue.pop_front();
-    }
-    queue.push_back(value);
 }
 
 #[cfg(test)]
 mod tests {
-    use chronik_admin::v1::ClusterView;
-
     use super::*;
 
-    fn poll(at_ms: u64, uptime_and_records: Option<(u64, u64)>) -> Data {
-        let status = uptime_and_records.map(|(uptime_ms, produced_records)| NodeStatus {
-            uptime_ms,
-            produced_records,
-            ..NodeStatus::default()
-        });
-        let row = NodeRow {
-            node_id: 1,
-            status,
-            ..NodeRow::default()
-        };
-
-        Data {
-            at_ms,
-            cluster: ClusterView {
-                nodes: vec![row],
-                ..ClusterView::default()
-            },
-            ..Data::default()
+    #[test]
+    fn an_unknown_value_is_a_gap_and_the_past_ends_where_measurements_begin() {
+        let mut series = Series::default();
+        series.push(3_000, Reading::default(), 10);
+        series.push(4_000, Reading::Measured(7.0), 10);
+        series.push(5_000, Reading::default(), 10);
+        series.push(7_000, Reading::Measured(9.0), 10);
+        for at_ms in [4_000, 3_000, 2_000] {
+            series.push_earlier(Sample { at_ms, value: 1.0 });
         }
+
+        let window = Window {
+            end_ms: 8_000,
+            length_ms: 8_000,
+            slices: 8,
+        };
+        let values = series.resample(window, false);
+        let shown: Vec<String> = values
+            .iter()
+            .map(|value| Unit::Count.format(*value))
+            .collect();
+        assert_eq!(shown, ["-", "1", "1", "7", "-", "9", "9", "9"]);
     }
 
     #[test]
-    fn counters_become_rates_and_outages_and_restarts_leave_gaps() {
-        let mut history = History::default();
-        for (second, status) in [
-            (1, Some((1, 100))),
-            (2, Some((2, 150))),
-            (4, Some((4, 350))),
-            (5, None),
-            (6, Some((6, 900))),
-            (7, Some((1, 30))),
-            (8, Some((2, 40))),
-        ] {
-            history.record(&poll(second * 1000, status));
+    fn a_series_is_bounded_and_a_constant_one_has_two_samples() {
+        let mut constant = Series::default();
+        let mut changing = Series::default();
+        for second in 0..1_000 {
+            constant.push(second * 1_000, Reading::Measured(0.0), 100);
+            changing.push(second * 1_000, Reading::Measured(second as f64), 100);
         }
 
-        history.record_failure(9_000);
-        let rates = history.samples(Metric::RecordsIn, Some(1));
-        let rates: Vec<String> = rates.map(|(_, rate)| Unit::Count.format(rate)).collect();
-        assert_eq!(rates, ["-", "10", "-", "-", "-", "100", "50"]);
-
-        for second in 0..2 * MAX_SAMPLES as u64 {
-            history.record(&poll(10_000 + second * 1000, Some((9, 40))));
-        }
-        assert_eq!(
-            history.samples(Metric::RecordsIn, None).count(),
-            MAX_SAMPLES
-        );
-    }
-
-    #[test]
-    fn quantiles_cover_only_the_requests_since_the_previous_poll() {
-        let bucket = |from_us, to_us, count| LatencyBucket {
-            from_us,
-            to_us,
-            count,
-        };
-        let before = [bucket(500, 1000, 7), bucket(30_000, 30_000, 1000)];
-        let now = [bucket(500, 1000, 97), bucket(1000, 3000, 10), before[1]];
-        let mut buckets = Buckets::new();
-        assert!(quantile_ms(&buckets, 0.5).is_nan());
-
-        add_difference(&mut buckets, &before, &now);
-        assert!((quantile_ms(&buckets, 0.45) - 0.75).abs() < 1e-9);
-        assert!((quantile_ms(&buckets, 0.99) - 2.8).abs() < 1e-9);
+        assert_eq!(constant.samples.len(), 2);
+        assert_eq!(changing.samples.len(), 100);
     }
 }

@@ -7,13 +7,15 @@ use ratatui::layout::Rect;
 use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::data::Update;
+use super::details::DetailLoader;
+use super::focus::Focus;
 use super::replay::Player;
 use super::screens::Screen;
 use super::state::{Event, State};
 use super::view::{self, Palette};
 use super::{Args, conn, record, svg};
 use crate::clock;
-use crate::cluster::admin;
+use crate::cluster::{Poller, admin};
 use crate::exit::{Failure, Verdict};
 use crate::output;
 use crate::session::Session;
@@ -36,7 +38,7 @@ pub(super) async fn print(
             });
             result.map_err(|error| record::file_error(file, &error))?;
         }
-        None => poll(session, state, args.within).await?,
+        None => Box::pin(poll(session, state, args.within)).await?,
     }
 
     // A reader that closes the pipe early is not an error.
@@ -76,47 +78,58 @@ async fn poll(
     state: &mut State,
     within: Option<Duration>,
 ) -> Result<(), Failure> {
-    let (client, data) = conn::connect(session).await?;
+    let mut poller = Box::new(Poller::new(session));
+    let cluster = poller.refresh(&Focus::of(state).want).await?.clone();
+    state.update(Event::Update(Update::Polled(Box::new(cluster))));
     state.identity = conn::identify(session).await.and_then(Result::ok);
-    let mut update = Update::Polled(Box::new(data));
 
-    // A rate needs two polls.
-    let has_rates = matches!(
+    let has_rates = !matches!(
         state.page().screen,
-        Screen::Overview | Screen::Topics | Screen::Groups | Screen::Metrics
+        Screen::Events | Screen::Access | Screen::Raft | Screen::Reassign | Screen::Transactions
     );
-    let within = within.unwrap_or(if has_rates {
-        state.interval
-    } else {
-        Duration::ZERO
-    });
-    let mut connection = Some(client);
-    let started = Instant::now();
+    if has_rates || within.is_some() {
+        let past = Box::pin(conn::load_past(session, &mut poller)).await;
+        state.update(Event::Update(Update::Past(past)));
+        keep_polling(&mut poller, state, within.unwrap_or_default()).await;
+    }
 
-    loop {
-        let is_last = started.elapsed() >= within;
+    let focus = Focus::of(state);
+    if let Some(subject) = focus.subject {
+        let outcome = Box::pin(DetailLoader::new(session).load(&subject, &focus.written)).await;
+        state.update(Event::Update(Update::Detail(subject, outcome)));
+    }
+    if state.cluster().admin.is_some() {
+        load_events(session, state).await?;
+    }
+    Ok(())
+}
+
+/// Polls at least once more, because a rate needs two samples. The last poll loads everything.
+async fn keep_polling(poller: &mut Poller<'_>, state: &mut State, within: Duration) {
+    let started = Instant::now();
+    let mut is_last = false;
+    while !is_last {
+        sleep(state.interval).await;
+        is_last = started.elapsed() >= within;
+        let want = Focus::of(state).want;
+        let outcome = if is_last {
+            poller.refresh(&want).await
+        } else {
+            poller.poll(&want).await
+        };
+
+        let update = match outcome {
+            Ok(cluster) => Update::Polled(Box::new(cluster.clone())),
+            Err(failure) => Update::Failed(conn::describe_poll_failure(failure)),
+        };
         state.update(Event::Tick(clock::wall_ms()));
         state.update(Event::Update(update));
-        if has_rates {
-            state.update(Event::Update(Update::Groups(
-                conn::fetch_groups(session).await,
-            )));
-        }
-        if is_last {
-            break;
-        }
-        sleep(state.interval).await;
-        update = conn::poll(session, &mut connection).await;
     }
+}
 
-    if let Some(subject) = state.subject() {
-        let detail = conn::fetch_detail(session, &subject).await?;
-        state.update(Event::Update(Update::Detail(subject, Ok(detail))));
-    }
-
-    let within_ms = conn::EVENTS_WITHIN.as_millis();
+async fn load_events(session: &Session, state: &mut State) -> Result<(), Failure> {
     let request = EventsRequest {
-        within_ms: u64::try_from(within_ms).unwrap_or(u64::MAX),
+        within_ms: conn::PAST_MS,
         after_ms: 0,
     };
     let mut stream = admin::open_events(session, request).await?;

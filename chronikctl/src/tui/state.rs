@@ -1,26 +1,26 @@
 //! The view's state as plain data, and the single function that updates it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use chronik_admin::FindingCode;
-use chronik_admin::v1::{ClusterEvent, GroupLag, GroupLags, Identity, Transaction};
+use chronik_admin::v1::{Identity, Operation, RaftGroup, Setting, Transaction};
 use ratatui::crossterm::event::KeyEvent;
 
 use super::action::Action;
 use super::browser::{Browser, MessagePage, PageRequest, Query};
-use super::data::{Data, Detail, Polled, Subject, Update};
+use super::data::{Detail, PolledDetail, Status, Subject, Update};
 use super::grid::{Filter, Grid};
 use super::keys::KeyCommand;
-use super::map::PartitionMap;
 use super::message::Message;
+use super::observed::{Mark, Observed};
 use super::overlay::Overlay;
 use super::replay::ReplayControl;
-use super::screens::{self, Screen};
-use super::series::History;
-use super::trend::Trends;
+use super::rows;
+use super::screens::Screen;
+use crate::cluster::Cluster;
+use crate::diagnosis;
 use crate::output::Tone;
 use crate::records::LogPosition;
 use crate::session::Proposal;
@@ -44,14 +44,16 @@ pub(crate) struct Options {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) options: Options,
+    /// The least time between two polls.
     pub(crate) interval: Duration,
+    /// The time from the last poll to the next.
+    pause: Duration,
     pub(crate) now_ms: u64,
     live: Observed,
     frozen: Option<Frozen>,
-    events: VecDeque<ClusterEvent>,
     /// Progress rate of each operation.
     trackers: BTreeMap<u64, RateTracker>,
-    /// When each node last responded.
+    /// When the cluster last listed each node.
     pub(crate) seen: BTreeMap<u64, u64>,
     /// Why the newest poll failed.
     pub(crate) failure: Option<String>,
@@ -64,10 +66,15 @@ pub(crate) struct State {
     /// The scope that the browser was opened for, and the generation of its last query.
     browsed: (Option<Scope>, u64),
     pub(crate) is_map_by_leader: bool,
+    /// The position in `CHART_SECONDS`.
+    chart_span: usize,
+    /// The time of the mark that the charts point to.
+    marked_ms: Option<u64>,
     /// The outcome of the last action.
     pub(crate) status_line: Option<(Tone, String)>,
     /// Whether an action is running; it is journaled only when it ends.
     pub(super) is_acting: bool,
+    pub(super) finished_actions: u64,
     is_quit_warned: bool,
     /// Index of the last visited problem in the problem strip.
     problem: Option<usize>,
@@ -75,17 +82,6 @@ pub(crate) struct State {
     pub(crate) play: Playback,
     /// A page's rows, cached until the next update: key presses are more frequent than updates.
     cached: RefCell<Option<CachedGrid>>,
-}
-
-/// What the polls have found, and what follows from successive ones.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Observed {
-    pub(crate) data: Data,
-    pub(crate) groups: Polled<GroupLags>,
-    pub(crate) history: History,
-    pub(crate) trends: Trends,
-    pub(crate) map: PartitionMap,
-    detail: Option<(Subject, Polled<Detail>)>,
 }
 
 /// Replay speed, as a multiple of real time.
@@ -116,7 +112,6 @@ impl Default for Playback {
 #[derive(Debug)]
 struct Frozen {
     observed: Observed,
-    events: usize,
     since_ms: u64,
 }
 
@@ -132,13 +127,16 @@ pub(crate) struct Page {
     pub(crate) selected: Option<(String, usize)>,
     /// The first visible row, which drawing moves just enough to show the selected one.
     pub(crate) top: Cell<usize>,
+    /// The number of rows for which the last frame had space.
+    pub(crate) height: Cell<usize>,
 }
 
 /// What a page is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Topic(String),
-    RaftGroup(String),
+    /// `TOPIC/PARTITION`, or `meta` for the metadata log.
+    Partition(String),
     Node(u64),
     ConsumerGroup(String),
     Records {
@@ -155,7 +153,7 @@ pub(crate) enum Click {
     /// A row of the page, by its identity.
     Row(String),
     Sort(usize),
-    Open(Screen, Scope),
+    Open(Scope),
     /// A line of a menu, or a field of a form.
     Line(usize),
 }
@@ -165,6 +163,8 @@ pub(crate) enum Click {
 pub(crate) enum Event {
     Identified(Identity),
     Update(Update),
+    /// The next poll begins after this pause.
+    Scheduled(Duration),
     Key(KeyEvent),
     /// A click at a column and row, which the last frame turns into a [`Click`].
     Mouse(u16, u16),
@@ -190,7 +190,6 @@ pub(crate) enum Event {
 pub(crate) enum Effect {
     Quit,
     Suspend,
-    Interval(Duration),
     /// Start an action, which stops at its plan.
     Plan(Action),
     /// Let the action whose plan is shown continue.
@@ -200,13 +199,16 @@ pub(crate) enum Effect {
     SwitchContext(String),
 }
 
-/// Data is stale after three poll intervals, but no sooner than this.
-const MIN_STALE_MS: u64 = 5_000;
-const MAX_EVENTS: usize = 10_000;
+/// Data is stale once a poll has taken this long.
+const MAX_POLL: Duration = Duration::from_secs(15);
+/// The longest time that a chart shows; `w` steps through these.
+const CHART_SECONDS: [u64; 3] = [600, 3600, 120];
+/// The rows that count as visible before a page has been drawn.
+const INITIAL_HEIGHT: usize = 40;
 /// Maximum and minimum replay speed.
 const FASTEST: f64 = 1024.0;
 const SLOWEST: f64 = 0.125;
-const INTERVALS_MS: [u64; 8] = [250, 500, 1000, 2000, 5000, 10_000, 20_000, 30_000];
+const INTERVALS_MS: [u64; 6] = [1000, 2000, 5000, 10_000, 20_000, 30_000];
 
 impl State {
     pub(crate) fn new(options: Options, screen: Screen, interval: Duration) -> State {
@@ -225,10 +227,11 @@ impl State {
             Event::Tick(now_ms) => {
                 self.now_ms = now_ms;
                 // Between polls, only the nodes' rows depend on the time.
-                self.invalidate(|screen| screen == Screen::Overview);
+                self.invalidate(|screen| matches!(screen, Screen::Overview | Screen::Nodes));
             }
             Event::Update(update) => self.apply_update(update),
             Event::Identified(identity) => self.identity = Some(identity),
+            Event::Scheduled(pause) => self.pause = pause,
             Event::Seeked => self.clear_data(),
             Event::Key(key) => effects = self.press(key),
             Event::Click(click) => effects = self.click(click),
@@ -251,7 +254,9 @@ impl State {
                 }
             }
             Event::Done(done) => {
-                (self.is_acting, self.is_quit_warned) = (false, false);
+                self.is_acting = false;
+                self.is_quit_warned = false;
+                self.finished_actions += 1;
                 self.status_line = Some(match done {
                     Ok(line) => (Tone::Good, line),
                     Err(line) => (Tone::Bad, line),
@@ -264,7 +269,7 @@ impl State {
         let is_replay = self.options.is_replay;
         self.live
             .detail
-            .take_if(|(known, _)| !is_replay && subject.as_ref() != Some(known));
+            .take_if(|known| !is_replay && subject.as_ref() != Some(&known.subject));
         effects.extend(self.advance_browser().map(Effect::ReadMessages));
         effects
     }
@@ -343,61 +348,44 @@ impl State {
     }
 
     fn apply_update(&mut self, update: Update) {
-        let concerns: fn(Screen) -> bool = match update {
-            Update::Polled(_) | Update::Failed(_) => |screen| screen != Screen::Messages,
-            Update::Groups(_) => |screen| screen == Screen::Groups,
-            Update::Detail(..) => |screen| {
-                matches!(
-                    screen,
-                    Screen::Topic | Screen::Config | Screen::ConsumerGroup | Screen::Transactions
-                )
-            },
-            Update::Events(_) => |screen| screen == Screen::Events,
-        };
-        self.invalidate(concerns);
+        match update {
+            Update::Events(_) => self.invalidate(|screen| screen == Screen::Events),
+            _ => self.invalidate(|screen| screen != Screen::Messages),
+        }
 
         match update {
-            Update::Polled(data) => {
-                let known = &self.live.data.cluster.cluster_id;
-                if !known.is_empty() && *known != data.cluster.cluster_id {
+            Update::Polled(cluster) => {
+                let known = &self.live.cluster.id;
+                if !known.is_empty() && *known != cluster.id {
                     // An address that no context pins now belongs to another cluster.
                     self.clear_data();
                 }
-                let rows = data.cluster.nodes.iter().filter(|row| row.reachable);
-                self.seen.extend(rows.map(|row| (row.node_id, data.at_ms)));
-                self.now_ms = self.now_ms.max(data.at_ms);
-                self.follow_operations(&data);
-                self.live.history.record(&data);
-                self.live.trends.record_topics(data.at_ms, &data.topics);
-                self.live.map.record(&data);
-                self.live.data = *data;
+                self.seen
+                    .extend(cluster.nodes.iter().map(|node| (node.id, cluster.at_ms)));
+                self.now_ms = self.now_ms.max(cluster.at_ms);
+                self.follow_operations(&cluster);
+                self.live.record_poll(*cluster);
                 self.failure = None;
             }
             Update::Failed(why) => {
-                self.live.history.record_failure(self.now_ms);
+                self.live.charts.record_failure(self.now_ms);
                 self.failure = Some(why);
             }
-            Update::Groups(outcome) => {
-                if let Ok(lags) = &outcome {
-                    self.live.trends.record_groups(self.now_ms, lags);
-                }
-                self.live.groups.record(outcome);
-            }
+            Update::Past(past) => self.live.charts.record_past(&past),
             Update::Detail(subject, outcome) => {
-                let known = self
-                    .live
-                    .detail
-                    .take()
-                    .filter(|(known, _)| *known == subject);
-                let mut detail = known.map(|(_, detail)| detail).unwrap_or_default();
-                detail.record(outcome);
-                self.live.detail = Some((subject, detail));
+                let known = self.live.detail.take_if(|known| known.subject == subject);
+                let mut detail = PolledDetail {
+                    subject,
+                    value: known.and_then(|known| known.value),
+                    failure: None,
+                };
+                match outcome {
+                    Ok(value) => detail.value = Some(value),
+                    Err(why) => detail.failure = Some(why),
+                }
+                self.live.detail = Some(detail);
             }
-            Update::Events(events) => {
-                self.events.extend(events);
-                let surplus = self.events.len().saturating_sub(MAX_EVENTS);
-                self.events.drain(..surplus);
-            }
+            Update::Events(events) => self.live.record_events(events),
         }
 
         if !self.options.is_replay {
@@ -415,23 +403,30 @@ impl State {
         self.failure = None;
         self.live = Observed::default();
         self.seen.clear();
-        self.events.clear();
         self.trackers.clear();
     }
 
-    fn follow_operations(&mut self, data: &Data) {
-        let operations = &data.operations.operations;
+    fn follow_operations(&mut self, cluster: &Cluster) {
+        let Some(admin) = &cluster.admin else {
+            return;
+        };
+
+        let operations = &admin.operations.operations;
         let is_there = |id: &u64| operations.iter().any(|known| known.operation_id == *id);
         self.trackers.retain(|id, _| is_there(id));
         for operation in operations {
             let tracker = self.trackers.entry(operation.operation_id).or_default();
-            tracker.record(Duration::from_millis(data.at_ms), operation);
+            tracker.record(Duration::from_millis(cluster.at_ms), operation);
         }
     }
 
     /// Returns a line per operation with progress, rate, remaining time and any blocker, followed by the throttle.
-    pub(crate) fn operations(&self) -> Vec<(Tone, String)> {
-        let list = &self.data().operations;
+    pub(crate) fn describe_operations(&self) -> Vec<(Tone, String)> {
+        let Some(admin) = &self.cluster().admin else {
+            return Vec::new();
+        };
+
+        let list = &admin.operations;
         let lines = list.operations.iter().filter_map(|operation| {
             let tracker = self.trackers.get(&operation.operation_id)?;
             let tone = if operation.paused || tracker.stalled().is_some() {
@@ -451,46 +446,58 @@ impl State {
             .map_or(&self.live, |frozen| &frozen.observed)
     }
 
-    pub(crate) fn data(&self) -> &Data {
-        &self.observed().data
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.observed().cluster
     }
 
     /// How old the displayed data is, or was when it was frozen.
     pub(crate) fn age_ms(&self) -> u64 {
-        self.shown_ms().saturating_sub(self.data().at_ms)
+        self.shown_ms().saturating_sub(self.cluster().at_ms)
     }
 
     /// Whether the displayed data may no longer be true: the last poll failed, or none has ended for a while.
     pub(crate) fn is_stale(&self) -> bool {
-        let interval = self.data().poll_interval(self.interval);
-        let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
         // A recording may have been made at another interval.
-        let is_late = !self.options.is_replay
-            && self.age_ms() > interval_ms.saturating_mul(3).max(MIN_STALE_MS);
+        let is_late =
+            !self.options.is_replay && Duration::from_millis(self.age_ms()) > self.pause + MAX_POLL;
         self.failure.is_some() || is_late
     }
 
-    /// What the page shows beyond the data of every poll.
+    /// What the page shows beyond the cluster model.
     pub(crate) fn subject(&self) -> Option<Subject> {
-        if self.page().screen == Screen::Transactions {
-            return Some(Subject::Transactions);
-        }
-        match self.page().scope.clone()? {
-            Scope::Topic(topic) => Some(Subject::Topic(topic)),
-            Scope::ConsumerGroup(group) => Some(Subject::Group(group)),
+        match (self.page().screen, self.page().scope.clone()) {
+            (Screen::Access, _) => Some(Subject::Access),
+            (Screen::Clients, _) => Some(Subject::Producers(None)),
+            (Screen::Topic, Some(Scope::Topic(topic))) => Some(Subject::Producers(Some(topic))),
+            (Screen::Config, Some(Scope::Topic(topic))) => Some(Subject::Settings(topic)),
+            (Screen::Node, Some(Scope::Node(id))) if self.cluster().admin.is_some() => {
+                Some(Subject::Node(id))
+            }
             _ => None,
         }
     }
 
     /// The details of the page's subject, once they have been polled.
-    pub(crate) fn detail(&self) -> Option<&Polled<Detail>> {
+    pub(crate) fn detail(&self) -> Option<&Detail> {
+        self.polled_detail()?.value.as_ref()
+    }
+
+    pub(crate) fn detail_status(&self) -> Status<'_> {
+        match self.polled_detail() {
+            Some(detail) => detail
+                .failure
+                .as_deref()
+                .map_or(Status::Current, Status::Failed),
+            None => Status::Loading,
+        }
+    }
+
+    fn polled_detail(&self) -> Option<&PolledDetail> {
         let subject = self.subject()?;
-        let mut known = [self.observed(), &self.live]
+        [self.observed(), &self.live]
             .into_iter()
-            .flat_map(|observed| &observed.detail);
-        known
-            .find(|(known, _)| *known == subject)
-            .map(|(_, detail)| detail)
+            .flat_map(|observed| &observed.detail)
+            .find(|known| known.subject == subject)
     }
 
     /// The timestamp of the displayed data.
@@ -500,22 +507,63 @@ impl State {
             .map_or(self.now_ms, |frozen| frozen.since_ms)
     }
 
-    pub(crate) fn groups(&self) -> &[GroupLag] {
-        let lags = self.observed().groups.value.as_ref();
-        lags.map_or(&[], |lags| &lags.groups)
+    /// All settings of the page's topic.
+    pub(crate) fn settings(&self) -> &[Setting] {
+        match self.detail() {
+            Some(Detail::Settings(settings)) => settings,
+            _ => &[],
+        }
     }
 
     pub(crate) fn transactions(&self) -> &[Transaction] {
-        let detail = self.detail().and_then(|detail| detail.value.as_ref());
-        detail.map_or(&[], |detail| &detail.transactions.transactions)
+        let list = self.cluster().transactions.known();
+        list.map_or(&[], |list| &list.transactions)
     }
 
-    pub(crate) fn events(&self) -> impl DoubleEndedIterator<Item = &ClusterEvent> {
-        let shown = self
-            .frozen
-            .as_ref()
-            .map_or(usize::MAX, |frozen| frozen.events);
-        self.events.iter().take(shown)
+    pub(crate) fn operations(&self) -> &[Operation] {
+        let admin = self.cluster().admin.as_ref();
+        admin.map_or(&[], |admin| &admin.operations.operations)
+    }
+
+    pub(crate) fn raft_group(&self, name: &str) -> Option<&RaftGroup> {
+        let groups = &self.cluster().admin.as_ref()?.raft.groups;
+        groups.iter().find(|group| group.name == name)
+    }
+
+    pub(crate) fn chart_seconds(&self) -> u64 {
+        CHART_SECONDS[self.chart_span]
+    }
+
+    pub(super) fn cycle_chart_span(&mut self) {
+        self.chart_span = (self.chart_span + 1) % CHART_SECONDS.len();
+        let line = format!("charts show up to {} minutes", self.chart_seconds() / 60);
+        self.status_line = Some((Tone::Plain, line));
+    }
+
+    pub(crate) fn selected_mark(&self) -> Option<&Mark> {
+        let at_ms = self.marked_ms?;
+        self.observed()
+            .marks
+            .iter()
+            .find(|mark| mark.at_ms == at_ms)
+    }
+
+    /// Points the charts to the next or the previous mark. After the newest mark comes none.
+    pub(super) fn step_mark(&mut self, is_forwards: bool) {
+        let current_ms = self.marked_ms.unwrap_or(u64::MAX);
+        let mut times = self.observed().marks.iter().map(|mark| mark.at_ms);
+        self.marked_ms = if is_forwards {
+            times.find(|at_ms| *at_ms > current_ms)
+        } else {
+            times.rfind(|at_ms| *at_ms < current_ms).or(self.marked_ms)
+        };
+
+        if self.observed().marks.is_empty() {
+            self.status_line = Some((
+                Tone::Plain,
+                "no leader, node or config has changed so far".to_owned(),
+            ));
+        }
     }
 
     pub(crate) fn frozen_for(&self) -> Option<Duration> {
@@ -552,7 +600,7 @@ impl State {
             return cached.grid.clone();
         }
 
-        let grid = Rc::new(screens::grid(self, page.screen, page.scope.as_ref()));
+        let grid = Rc::new(rows::list_rows(self));
         *self.cached.borrow_mut() = Some(CachedGrid {
             screen: page.screen,
             scope: page.scope.clone(),
@@ -587,6 +635,23 @@ impl State {
         Some(grid.rows[indices[at]].id.to_string())
     }
 
+    /// The page that the selected row opens.
+    pub(super) fn selected_link(&self) -> Option<Scope> {
+        let (grid, indices) = self.rows();
+        let at = self.selected(&grid, &indices)?;
+        grid.rows[indices[at]].link.clone()
+    }
+
+    /// The identities of the rows on screen.
+    pub(super) fn visible_ids(&self) -> Vec<String> {
+        let (grid, indices) = self.rows();
+        let page = self.page();
+        let visible = indices.iter().skip(page.top.get()).take(page.height.get());
+        visible
+            .map(|index| grid.rows[*index].id.to_string())
+            .collect()
+    }
+
     pub(super) fn select(&mut self, choose: impl Fn(usize, usize) -> usize) {
         let (grid, indices) = self.rows();
         let Some(at) = self.selected(&grid, &indices) else {
@@ -616,6 +681,10 @@ impl State {
     }
 
     pub(super) fn back(&mut self) {
+        if self.marked_ms.take().is_some() {
+            return;
+        }
+
         let page = self.page_mut();
         if !page.filter.is_empty() {
             page.filter.clear();
@@ -630,7 +699,6 @@ impl State {
             Some(_) => None,
             None => Some(Frozen {
                 observed: self.live.clone(),
-                events: self.events.len(),
                 since_ms: self.now_ms,
             }),
         };
@@ -666,23 +734,14 @@ impl State {
             steps.into_iter().find(|step| **step > now)
         };
         self.interval = next.map_or(self.interval, |ms| Duration::from_millis(*ms));
-        vec![Effect::Interval(self.interval)]
-    }
-
-    /// Returns every item of every health reason in the problem strip, in order.
-    pub(super) fn problems(&self) -> Vec<(String, String)> {
-        let health = self.data().cluster.health.as_ref();
-        let reasons = health.map_or(&[][..], |health| &health.reasons).iter();
-        let items = reasons.flat_map(|reason| {
-            let items = reason.items.iter();
-            items.map(|item| (reason.code.clone(), item.clone()))
-        });
-        items.collect()
+        let line = format!("at least {:?} between two polls", self.interval);
+        self.status_line = Some((Tone::Plain, line));
+        Vec::new()
     }
 
     /// Goes to the next or previous problem in the strip.
     pub(super) fn visit_next(&mut self, is_forwards: bool) {
-        let count = self.problems().len();
+        let count = self.observed().list_problems().len();
         if count == 0 {
             self.status_line = Some((Tone::Good, "no problems found".to_owned()));
             return;
@@ -699,26 +758,30 @@ impl State {
 
     /// Opens the screen that shows a problem.
     pub(super) fn visit(&mut self, at: usize) {
-        let problems = self.problems();
-        let Some((code, item)) = problems.get(at) else {
+        let problems = self.observed().list_problems();
+        let Some(problem) = problems.get(at) else {
             return;
         };
 
-        let is_node = matches!(
-            FindingCode::from_name(code),
-            FindingCode::NodeUnreachable
-                | FindingCode::NodeNotReady
-                | FindingCode::NodesMissing
-                | FindingCode::DiskFull
-        );
-        let (screen, id) = if is_node {
-            (Screen::Overview, format!("node {item}"))
-        } else {
-            (Screen::Raft, item.clone())
+        let (screen, id) = match problem.subject.clone() {
+            diagnosis::Subject::Cluster => (Screen::Overview, String::new()),
+            diagnosis::Subject::Node(id) => (Screen::Nodes, format!("node {id}")),
+            diagnosis::Subject::Topic(name) => (Screen::Topics, name),
+            diagnosis::Subject::Partition(name) if self.cluster().admin.is_some() => {
+                (Screen::Raft, name)
+            }
+            diagnosis::Subject::Partition(name) => (Screen::Partitions, name),
+            diagnosis::Subject::Group(name) => (Screen::Groups, name),
+            diagnosis::Subject::Transaction(id) => (Screen::Transactions, id),
         };
         self.problem = Some(at);
 
-        let line = format!("problem {} of {}: {code} {item}", at + 1, problems.len());
+        let line = format!(
+            "problem {} of {}: {}",
+            at + 1,
+            problems.len(),
+            problem.title
+        );
         self.status_line = Some((Tone::Warn, line));
         self.go_to(screen);
         self.page_mut().selected = Some((id, 0));
@@ -772,26 +835,41 @@ impl State {
         }
     }
 
-    /// The node that the page or its selected row is about.
+    /// What the page is about, and then what its selected row is about.
+    fn selected_scopes(&self) -> impl Iterator<Item = Scope> {
+        self.page()
+            .scope
+            .clone()
+            .into_iter()
+            .chain(self.selected_link())
+    }
+
     pub(super) fn selected_node(&self) -> Option<u64> {
-        let page = self.page();
-        if let (Screen::Node, Some(Scope::Node(node))) = (page.screen, &page.scope) {
-            return Some(*node);
-        }
-        let id = match page.screen {
-            Screen::Overview | Screen::RaftGroup | Screen::Metrics => self.selected_id()?,
-            _ => return None,
-        };
-        let number = id.rsplit_once("node ")?.1;
-        number.parse().ok()
+        self.selected_scopes().find_map(|scope| match scope {
+            Scope::Node(id) => Some(id),
+            _ => None,
+        })
     }
 
     pub(super) fn selected_topic(&self) -> Option<String> {
-        match (self.page().screen, &self.page().scope) {
-            (Screen::Topics, _) => self.selected_id(),
-            (_, Some(Scope::Topic(topic) | Scope::Records { topic, .. })) => Some(topic.clone()),
+        self.selected_scopes().find_map(|scope| match scope {
+            Scope::Topic(topic) | Scope::Records { topic, .. } => Some(topic),
             _ => None,
-        }
+        })
+    }
+
+    pub(super) fn selected_partition(&self) -> Option<String> {
+        self.selected_scopes().find_map(|scope| match scope {
+            Scope::Partition(name) => Some(name),
+            _ => None,
+        })
+    }
+
+    pub(super) fn selected_group(&self) -> Option<String> {
+        self.selected_scopes().find_map(|scope| match scope {
+            Scope::ConsumerGroup(name) => Some(name),
+            _ => None,
+        })
     }
 }
 
@@ -815,7 +893,20 @@ impl Page {
             order: None,
             selected: None,
             top: Cell::new(0),
+            height: Cell::new(INITIAL_HEIGHT),
         }
+    }
+
+    /// The main page of a topic, partition, node or group.
+    pub(crate) fn about(scope: Scope) -> Page {
+        let screen = match scope {
+            Scope::Topic(_) => Screen::Topic,
+            Scope::Partition(_) => Screen::Partition,
+            Scope::Node(_) => Screen::Node,
+            Scope::ConsumerGroup(_) => Screen::ConsumerGroup,
+            Scope::Records { .. } => Screen::Messages,
+        };
+        Page::new(screen, Some(scope))
     }
 
     /// The page's title.
@@ -826,9 +917,12 @@ impl Page {
             Some(Scope::Topic(topic) | Scope::Records { topic, .. }) => {
                 format!("{} of {topic}", self.screen.title())
             }
-            Some(Scope::RaftGroup(name)) if name == "meta" => "Metadata Raft group".to_owned(),
-            Some(Scope::RaftGroup(name) | Scope::ConsumerGroup(name)) => {
+            Some(Scope::Partition(name)) if name == "meta" => "Metadata Raft group".to_owned(),
+            Some(Scope::Partition(name) | Scope::ConsumerGroup(name)) => {
                 format!("{} {name}", self.screen.title())
+            }
+            Some(Scope::Node(id)) if self.screen == Screen::Properties => {
+                format!("Properties of node {id}")
             }
             Some(Scope::Node(id)) => format!("Node {id}"),
         }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use chronik_admin::client::{Client, Events};
-use chronik_admin::v1::{
+use chronik_admin::v1::{NodeSamples, NodeSamplesRequest, 
     ClusterView, ClusterViewRequest, EventsRequest, NodeRow, NodeStatus, NodeStatusRequest,
     RaftStatus, RaftStatusRequest,
 };
@@ -115,4 +115,12 @@ pub(crate) async fn fetch_refused_files(
         ))
     });
     Ok(refused.collect())
+}
+
+/// Returns the counters that a node has sampled during the last `within_ms`, followed by its current ones.
+pub(crate) async fn node_samples(session: &Session, node: u64, within_ms: u64) -> Result<NodeSamples, Failure> {
+    let request = NodeSamplesRequest { node_id: Some(node), within_ms };
+    let call = |client: Client| async move { client.with_timeout(client.node().samples(request)).await };
+    let (_, samples) = session.query(call).await?;
+    Ok(samples)
 }

@@ -1,25 +1,35 @@
-//! Cluster fixtures: healthy, with a dead node, and in the middle of a rebalance.
+//! Cluster fixtures: Chronik that is healthy, has a dead node or rebalances; and Kafka, also for a user without rights.
 
 use std::time::Duration;
 
 use chronik_admin::v1::{
-    ClusterEvent, ClusterView, Disk, GroupLag, GroupLags, Health, LatencyBucket, Leader, NodeRow,
-    NodeStatus, Operation, OperationList, PartitionCounts, Progress, RaftGroup, RaftNode,
-    RaftStatus, RaftView, Reason, ReassignmentProgress, Sender, Setting, TopicList, TopicSummary,
-    TopicUsage, Transaction,
+    Acl, AclList, ClusterEvent, ClusterView, Disk, Group, GroupLag, GroupMember, GroupOffset,
+    GroupTopicLag, Health, HostPressure, LagVerdict, LatencyBucket, Leader, NodeRow, NodeSample,
+    NodeSamples, NodeStatus, Operation, OperationList, PartitionCounts, PhaseTime, Progress, Quota,
+    QuotaEntityPart, QuotaList, RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
+    ReassignmentProgress, Sender, Setting, Transaction, TransactionList, User, UserList,
 };
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::Rect;
 
+use crate::cluster::Reading::{Estimated, Measured, Unknown};
+use crate::cluster::groups::Groups;
+use crate::cluster::transactions::Producer;
+use crate::cluster::{
+    self, Admin, Cluster, Node, NodeState, Part, Partition, PastRates, Point, Quorum, QuorumMember,
+    Rates, Reassignment, Topic, TopicConfig, Unavailable, Why,
+};
+use crate::diagnosis::HEALTH_PARTS;
 use crate::tui::browser::MessagePage;
-use crate::tui::data::{Data, Detail, Member, OffsetRow, Subject, Update};
+use crate::tui::data::{Access, Detail, Past, Subject, Update};
 use crate::tui::message::Message;
 use crate::tui::screens::Screen;
 use crate::tui::snapshot;
 use crate::tui::state::{Effect, Event, Options, State};
 use crate::tui::view::{self, Palette};
 
+const POLLS: u64 = 60;
 pub(super) const NOW_MS: u64 = 1_795_287_340_000;
 
 fn node(id: u64, is_reachable: bool) -> NodeRow {
@@ -119,7 +129,192 @@ fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
     }
 }
 
-pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
+/// A Chronik cluster with one topic, and an operation that moves its third partition.
+pub(super) fn data(partitions: u64, is_healthy: bool) -> Cluster {
+    model(admin(partitions, is_healthy), NOW_MS)
+}
+
+pub(super) fn operations(cluster: &mut Cluster) -> &mut OperationList {
+    &mut cluster
+        .admin
+        .as_mut()
+        .expect("a Chronik cluster")
+        .operations
+}
+
+/// The model that goes with these responses of the admin API.
+fn model(admin: Admin, at_ms: u64) -> Cluster {
+    let partitions: Vec<Partition> = (0..).zip(&admin.raft.groups).map(model_partition).collect();
+    let nodes: Vec<Node> = admin
+        .view
+        .nodes
+        .iter()
+        .map(|row| model_node(row, &partitions))
+        .collect();
+    let voters = nodes.iter().take(3).map(|node| QuorumMember {
+        id: node.id,
+        is_in_sync: node.state == NodeState::Up,
+        ..QuorumMember::default()
+    });
+    let moving = admin.operations.operations.iter().map(|_| Reassignment {
+        topic: "orders".to_owned(),
+        partition: 2,
+        ..Reassignment::default()
+    });
+
+    let orders = Topic {
+        name: "orders".to_owned(),
+        partitions,
+        config: Measured(TopicConfig {
+            overrides: [("retention.ms".to_owned(), "86400000".to_owned())].into(),
+            min_insync_replicas: 2,
+            ..TopicConfig::default()
+        }),
+        size_bytes: Measured(3 << 30),
+        ..Topic::default()
+    };
+    let parts = HEALTH_PARTS.into_iter().chain([
+        Part::Groups,
+        Part::Offsets,
+        Part::Rates,
+        Part::Raft,
+        Part::Transactions,
+    ]);
+
+    Cluster {
+        id: "c-1".to_owned(),
+        at_ms,
+        is_chronik: true,
+        controller: Measured(1),
+        quorum: Measured(Quorum {
+            leader: Some(1),
+            voters: voters.collect(),
+            ..Quorum::default()
+        }),
+        nodes,
+        topics: vec![orders],
+        reassignments: Measured(moving.collect()),
+        loaded_at_ms: parts.map(|part| (part, at_ms)).collect(),
+        admin: Some(admin),
+        ..Cluster::default()
+    }
+}
+
+/// The first partition is hot.
+fn model_partition((index, group): (i32, &RaftGroup)) -> Partition {
+    let mut partition = Partition {
+        index,
+        leader: group.leader,
+        replicas: vec![1, 2, 3],
+        ..Partition::default()
+    };
+    if group.leader.is_some() {
+        partition.in_sync = if group.problems.is_empty() {
+            vec![1, 2, 3]
+        } else {
+            vec![1, 2]
+        };
+        partition.start_offset = Measured(100);
+        partition.end_offset = Measured(27_000);
+        partition.size_bytes = Measured(170 << 20);
+        partition.records_per_second = Measured(if index == 0 { 1_400.0 } else { 200.0 });
+    }
+    partition
+}
+
+fn model_node(row: &NodeRow, partitions: &[Partition]) -> Node {
+    let led = partitions
+        .iter()
+        .filter(|partition| partition.leader == Some(row.node_id));
+    let node = Node {
+        id: row.node_id,
+        address: Some(row.kafka_address.clone()),
+        error: row.error.clone(),
+        leaders: Measured(led.clone().count() as u64),
+        replicas: Measured(partitions.len() as u64),
+        ..Node::default()
+    };
+    if !row.reachable {
+        return Node {
+            state: NodeState::Down,
+            ..node
+        };
+    }
+
+    let disk = cluster::Disk {
+        path: "/var/lib/data".to_owned(),
+        total_bytes: Measured(100 << 30),
+        available_bytes: Measured(59 << 30),
+        ..cluster::Disk::default()
+    };
+    Node {
+        size_bytes: Measured(1 << 30),
+        disks: Measured(vec![disk]),
+        records_per_second: led.map(|partition| partition.records_per_second).sum(),
+        ..node
+    }
+}
+
+/// Leaves what Apache Kafka would tell.
+fn convert_to_kafka(cluster: &mut Cluster) {
+    cluster.admin = None;
+    cluster.is_chronik = false;
+    cluster.topics[0].rates.bytes_in = Estimated(240_000.0);
+    cluster.topics[0].rates.bytes_out = Unknown(Why::NotOffered);
+    withhold(
+        cluster,
+        Part::Raft,
+        Why::NotOffered,
+        "only Chronik's admin API has Raft groups",
+    );
+}
+
+/// Leaves what a user sees who may only describe topics.
+fn deny(cluster: &mut Cluster) {
+    for (part, right) in [
+        (Part::Quorum, "Describe on the cluster"),
+        (Part::Sizes, "Describe on the cluster"),
+        (Part::Reassignments, "Describe on the cluster"),
+        (Part::Configs, "DescribeConfigs on topics"),
+        (Part::Groups, "Describe on groups"),
+        (Part::Transactions, "Describe on transactional ids"),
+    ] {
+        withhold(
+            cluster,
+            part,
+            Why::Denied,
+            &format!("this user lacks the right {right}"),
+        );
+    }
+
+    cluster.controller = Unknown(Why::Denied);
+    cluster.quorum = Unknown(Why::Denied);
+    cluster.transactions = Unknown(Why::Denied);
+    cluster.groups = Groups::default();
+    for node in &mut cluster.nodes {
+        node.disks = Unknown(Why::Denied);
+        node.size_bytes = Unknown(Why::Denied);
+    }
+
+    let topic = &mut cluster.topics[0];
+    topic.config = Unknown(Why::Denied);
+    topic.size_bytes = Unknown(Why::Denied);
+    topic.rates.bytes_in = Unknown(Why::Denied);
+    for partition in &mut topic.partitions {
+        partition.size_bytes = Unknown(Why::Denied);
+    }
+}
+
+fn withhold(cluster: &mut Cluster, part: Part, why: Why, message: &str) {
+    cluster.loaded_at_ms.remove(&part);
+    cluster.unavailable.push(Unavailable {
+        part,
+        why,
+        message: message.to_owned(),
+    });
+}
+
+fn admin(groups: u64, is_healthy: bool) -> Admin {
     let reasons = if is_healthy {
         Vec::new()
     } else {
@@ -152,9 +347,8 @@ pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
         ..RaftNode::default()
     };
 
-    Data {
-        at_ms: NOW_MS,
-        cluster: ClusterView {
+    Admin {
+        view: ClusterView {
             cluster_id: "c-1".to_owned(),
             metadata_leader: Some(Leader {
                 node_id: Some(1),
@@ -180,19 +374,6 @@ pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
                 .collect(),
             ..RaftStatus::default()
         },
-        topics: TopicList {
-            topics: vec![TopicSummary {
-                name: "orders".to_owned(),
-                partitions: 4,
-                replication_factor: 3,
-                usage: Some(TopicUsage {
-                    size_bytes: 3 << 30,
-                    ..TopicUsage::default()
-                }),
-                ..TopicSummary::default()
-            }],
-            ..TopicList::default()
-        },
         operations: OperationList {
             operations: vec![Operation {
                 operation_id: 77,
@@ -208,6 +389,7 @@ pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
             }],
             ..OperationList::default()
         },
+        ..Admin::default()
     }
 }
 
@@ -235,7 +417,7 @@ pub(super) fn started(screen: Screen) -> State {
     state
 }
 
-pub(super) fn with(data: Data, screen: Screen) -> State {
+pub(super) fn with(data: Cluster, screen: Screen) -> State {
     let mut state = started(screen);
     state.update(Event::Update(Update::Polled(Box::new(data))));
     let event = |at_ms: u64, kind: &str, group: Option<&str>, message: &str| ClusterEvent {
@@ -296,32 +478,59 @@ pub(super) enum Scenario {
     Healthy,
     DeadNode,
     Rebalance,
+    Kafka,
+    Denied,
 }
 
 impl Scenario {
-    pub(super) const ALL: [Scenario; 3] =
-        [Scenario::Healthy, Scenario::DeadNode, Scenario::Rebalance];
+    pub(super) const ALL: [Scenario; 5] = [
+        Scenario::Healthy,
+        Scenario::DeadNode,
+        Scenario::Rebalance,
+        Scenario::Kafka,
+        Scenario::Denied,
+    ];
 
     pub(super) fn title(self) -> &'static str {
         match self {
             Scenario::Healthy => "healthy",
             Scenario::DeadNode => "a dead node",
             Scenario::Rebalance => "during a rebalance",
+            Scenario::Kafka => "Apache Kafka with a stalled group",
+            Scenario::Denied => "Apache Kafka, for a user who may only describe topics",
         }
     }
 
-    fn data(self) -> Data {
-        let mut data = data(6, self != Scenario::DeadNode);
+    /// The cluster at one of the polls of the last minute.
+    fn poll(self, poll: u64) -> Cluster {
+        let mut admin = admin(6, self != Scenario::DeadNode);
         match self {
-            Scenario::Rebalance => join(&mut data),
-            _ => data.operations = OperationList::default(),
+            Scenario::Rebalance => join(&mut admin),
+            _ => admin.operations = OperationList::default(),
         }
-        data
+        advance(&mut admin, poll);
+
+        let mut cluster = model(admin, NOW_MS - (POLLS - poll) * 1_000);
+        cluster.groups = consumers(self, poll);
+        cluster.transactions = Measured(transactions());
+        cluster.topics[0].rates = Rates {
+            records_in: Measured((2_400 + poll % 20 * 50) as f64),
+            bytes_in: Measured(240_000.0),
+            bytes_out: Measured(480_000.0),
+        };
+
+        if matches!(self, Scenario::Kafka | Scenario::Denied) {
+            convert_to_kafka(&mut cluster);
+        }
+        if self == Scenario::Denied {
+            deny(&mut cluster);
+        }
+        cluster
     }
 }
 
 /// Node 4 has joined and is receiving its share of replicas.
-fn join(data: &mut Data) {
+fn join(data: &mut Admin) {
     let fresh = NodeStatus {
         leaders: 0,
         followers: 0,
@@ -329,7 +538,7 @@ fn join(data: &mut Data) {
         ..node(4, true).status.unwrap_or_default()
     };
 
-    data.cluster.nodes.push(NodeRow {
+    data.view.nodes.push(NodeRow {
         status: Some(fresh),
         ..node(4, true)
     });
@@ -391,76 +600,72 @@ fn join(data: &mut Data) {
     }];
 }
 
+/// Moves the counters and the reassignments to where they are at a poll.
+fn advance(admin: &mut Admin, poll: u64) {
+    // A wave, which the charts show.
+    let waves: u64 = (1..=poll).map(|past| (past % 20) * 50).sum();
+    let bucket = |from_us, count| LatencyBucket {
+        from_us,
+        to_us: 2 * from_us,
+        count,
+    };
+    for status in admin.view.nodes.iter_mut().flat_map(|row| &mut row.status) {
+        let records = poll * 400 * status.node_id + waves;
+        status.uptime_ms += poll * 1_000;
+        status.produced_records += records;
+        status.produced_bytes += records * 100;
+        status.fetched_bytes += records * 200;
+        status.resident_bytes += poll << 18;
+        status.cpu_ms = records;
+        status.produce_latency = vec![bucket(2_500, records), bucket(5_000, waves / 20)];
+        status.fetch_latency = vec![bucket(250, records)];
+    }
+
+    let operations = admin.operations.operations.iter_mut();
+    for reassignment in operations.flat_map(|operation| &mut operation.reassignments) {
+        let done = copied((reassignment.entries_done.unwrap_or(0) + poll).saturating_sub(POLLS));
+        reassignment.entries_done = done.entries_done;
+        reassignment.bytes_done = done.bytes_done;
+    }
+}
+
 /// A screen with a minute of history behind it, on the page that the screen needs.
 pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
-    const POLLS: u64 = 60;
-
-    let newest = scenario.data();
-    // The reassignment rate is measured from the oldest poll on.
-    let still = Data {
-        at_ms: NOW_MS - POLLS * 1_000,
-        operations: OperationList::default(),
-        ..newest.clone()
-    };
-    let mut state = with(still, screen);
+    let mut state = with(scenario.poll(0), screen);
+    if scenario == Scenario::Kafka {
+        let points = (1..=4).rev().map(|minutes| Point {
+            at_ms: NOW_MS - minutes * 60_000,
+            value: 500.0 * minutes as f64,
+        });
+        let total: Vec<Point> = points.collect();
+        let topics = [("orders".to_owned(), total.clone())].into();
+        state.update(Event::Update(Update::Past(Past::Rates(PastRates {
+            total,
+            topics,
+        }))));
+    }
     for poll in 1..=POLLS {
-        let mut data = newest.clone();
-        data.at_ms = NOW_MS - (POLLS - poll) * 1_000;
-        for row in &mut data.cluster.nodes {
-            let status = row.status.as_mut();
-            // A wave, which a sparkline shows.
-            let waves: u64 = (1..=poll).map(|past| (past % 20) * 50).sum();
-            let records = poll * 400 * row.node_id + waves;
-            if let Some(status) = status {
-                status.produced_records += records;
-                status.produced_bytes += records * 100;
-                status.fetched_bytes += records * 200;
-                status.resident_bytes += poll << 18;
-                status.cpu_ms = records;
-                let bucket = |from_us, count| LatencyBucket {
-                    from_us,
-                    to_us: 2 * from_us,
-                    count,
-                };
-                status.produce_latency = vec![bucket(2_500, records), bucket(5_000, waves / 20)];
-                status.fetch_latency = vec![bucket(250, records)];
-            }
-        }
-
-        let usage = data.topics.topics[0].usage.get_or_insert_default();
-        (usage.bytes_in, usage.bytes_out, usage.records_in) =
-            (poll * 240_000, poll * 480_000, poll * 2_400);
-        for one in data
-            .operations
-            .operations
-            .iter_mut()
-            .flat_map(|operation| &mut operation.reassignments)
-        {
-            let done = one.entries_done.unwrap_or(0) + poll;
-            let done = copied(done.saturating_sub(POLLS));
-            (one.entries_done, one.bytes_done) = (done.entries_done, done.bytes_done);
-        }
-
-        state.update(Event::Tick(data.at_ms));
-        state.update(Event::Update(Update::Polled(Box::new(data))));
-        state.update(Event::Update(Update::Groups(Ok(consumers(scenario, poll)))));
+        state.update(Event::Update(Update::Polled(Box::new(scenario.poll(poll)))));
     }
 
     let keys = match screen {
-        Screen::Node => "1G\n",
-        Screen::RaftGroup => "3jj\n",
-        Screen::ConsumerGroup => "5j\n",
-        Screen::Topic => "4\n",
-        Screen::Config => "4e",
-        Screen::Messages => "4m",
+        Screen::Node => "5j\n",
+        Screen::Properties => "5Ge",
+        Screen::Partition => "6jj\n",
+        Screen::ConsumerGroup => "3:group billing\n",
+        Screen::Topic => "2\n",
+        Screen::Config => "2e",
+        Screen::Messages => "2m",
         _ => "",
     };
     press(&mut state, keys);
-    assert_eq!(state.page().screen, screen);
 
     if let Some(subject) = state.subject() {
-        let detail = detail(&subject);
-        state.update(Event::Update(Update::Detail(subject, Ok(detail))));
+        let outcome = match scenario {
+            Scenario::Denied => Err("authorization failed".to_owned()),
+            _ => Ok(detail(&subject)),
+        };
+        state.update(Event::Update(Update::Detail(subject, outcome)));
     }
 
     deliver(
@@ -472,44 +677,131 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
     state
 }
 
-/// One consumer group that catches up, and one that stalls while a node is dead.
-fn consumers(scenario: Scenario, poll: u64) -> GroupLags {
-    let group = |name: &str, committed: u64, lag: u64| GroupLag {
+/// One consumer group that keeps up, and one that catches up or stalls.
+fn consumers(scenario: Scenario, poll: u64) -> Groups {
+    let audit = consumer_group("audit", 0, "OK", "caught up");
+    let billing = match scenario {
+        Scenario::DeadNode | Scenario::Kafka => consumer_group(
+            "billing",
+            300 + poll * 150,
+            "STALLED",
+            "orders/0 has had no commit for 1m00s",
+        ),
+        _ => consumer_group("billing", 9_900 - poll * 30, "OK", "catching up"),
+    };
+
+    let mut groups = Groups::default();
+    for (row, details) in [audit, billing] {
+        groups.details.insert(row.group.clone(), details);
+        groups.rows.push(row);
+    }
+    groups
+}
+
+/// A group whose two members read three partitions.
+fn consumer_group(name: &str, lag: u64, status: &str, message: &str) -> (GroupLag, Group) {
+    let is_problem = status != "OK";
+    let row = GroupLag {
         group: name.to_owned(),
         state: "Stable".to_owned(),
-        members: 1,
+        members: 2,
+        partitions: 3,
+        coordinator: 1,
         lag,
         lag_ms: Some(lag * 5),
-        committed,
+        topics: vec![GroupTopicLag {
+            topic: "orders".to_owned(),
+            lag: Some(lag),
+            lag_ms: Some(lag * 5),
+        }],
+        verdict: Some(LagVerdict {
+            status: status.to_owned(),
+            is_problem,
+            message: message.to_owned(),
+            produced_per_second: Some(150.0),
+            consumed_per_second: Some(if is_problem { 0.0 } else { 180.0 }),
+            ..LagVerdict::default()
+        }),
         ..GroupLag::default()
     };
 
-    let audit = match scenario {
-        Scenario::DeadNode => group("audit", 9_000, 1_200),
-        _ => group("audit", 9_000 + poll * 30, 0),
+    let members = (1..=2).map(|number| GroupMember {
+        member_id: format!("{name}-{number}-4f2a"),
+        client_id: format!("{name}-{number}"),
+        client_host: format!("/10.0.0.{number}"),
+        ..GroupMember::default()
+    });
+    let offsets = (0..3).map(|partition| GroupOffset {
+        topic: "orders".to_owned(),
+        partition,
+        committed: 27_000 - lag as i64 / 3,
+        end: Some(27_000),
+        lag: Some(lag / 3),
+        lag_ms: row.lag_ms,
+        member: Some(partition % 2),
+        status: status.to_owned(),
+        ..GroupOffset::default()
+    });
+    let details = Group {
+        group: name.to_owned(),
+        members: members.collect(),
+        offsets: offsets.collect(),
+        ..Group::default()
     };
-    GroupLags {
-        groups: vec![
-            audit,
-            group("billing", 50_000 + poll * 200, 30_000 - poll * 150),
-        ],
-        ..GroupLags::default()
+    (row, details)
+}
+
+fn transactions() -> TransactionList {
+    let rows = [("payments-1", 1_000, 420_000), ("payments-2", 1_001, 80)];
+    let transactions = rows.map(|(id, producer_id, age_ms)| Transaction {
+        transactional_id: id.to_owned(),
+        state: "Ongoing".to_owned(),
+        producer_id,
+        coordinator: 1,
+        timeout_ms: 900_000,
+        age_ms: Some(age_ms),
+        ..Transaction::default()
+    });
+    TransactionList {
+        transactions: transactions.into(),
+        ..TransactionList::default()
+    }
+}
+
+/// The samples of a node that has received 1,000 bytes a second for this long.
+pub(super) fn samples(node_id: u64, seconds: u64) -> NodeSamples {
+    let samples = (0..=seconds).step_by(10).map(|second| {
+        let phases = [
+            ("produce total", 3_400),
+            ("produce check", 90),
+            ("produce commit", 3_100),
+        ];
+        let phases = phases.map(|(phase, mean_us)| PhaseTime {
+            phase: phase.to_owned(),
+            count: second,
+            total_us: second * mean_us,
+        });
+        NodeSample {
+            uptime_ms: 3_700_000 + second * 1_000,
+            produced_bytes: second * 1_000,
+            connections: 12,
+            phases: phases.into(),
+            pressure: Some(HostPressure {
+                cpu_us: second * 40_000,
+                io_us: second * 310_000,
+                memory_us: 0,
+            }),
+            ..NodeSample::default()
+        }
+    });
+    NodeSamples {
+        node_id,
+        cpus: 4,
+        samples: samples.collect(),
     }
 }
 
 fn detail(subject: &Subject) -> Detail {
-    let row = |partition| OffsetRow {
-        topic: "orders".to_owned(),
-        partition,
-        start: Some(100),
-        end: Some(27_000),
-        committed: Some(20_000),
-        lag: Some(7_000),
-        lag_ms: Some(105_000),
-        below_start: false,
-        member_id: Some("billing-1".to_owned()),
-    };
-
     let setting = |name: &str, value: &str, source: &str| Setting {
         name: name.to_owned(),
         value: value.to_owned(),
@@ -517,39 +809,60 @@ fn detail(subject: &Subject) -> Detail {
         ..Setting::default()
     };
 
-    let mut detail = Detail {
-        partitions: (0..3).map(row).collect(),
-        ..Detail::default()
-    };
     match subject {
-        Subject::Topic(_) => {
-            detail.settings = vec![
-                setting("cleanup.policy", "delete", "default"),
-                setting("retention.ms", "86400000", "topic"),
-            ];
-        }
-        Subject::Transactions => {
-            let open = |(id, producer_id, age_ms): (&str, i64, u64)| Transaction {
-                transactional_id: id.to_owned(),
-                state: "Ongoing".to_owned(),
-                producer_id,
-                coordinator: 1,
-                timeout_ms: 900_000,
-                age_ms: Some(age_ms),
-                ..Transaction::default()
-            };
-            let rows = [("payments-1", 1_000, 420_000), ("payments-2", 1_001, 80)];
-            detail.transactions.transactions = rows.map(open).to_vec();
-        }
-        Subject::Group(_) => detail.members.push(Member {
-            member_id: "billing-1".to_owned(),
-            client_id: "billing".to_owned(),
-            host: "/10.0.0.7".to_owned(),
-            assigned: detail.partitions.iter().map(OffsetRow::name).collect(),
+        Subject::Settings(_) => Detail::Settings(vec![
+            setting("cleanup.policy", "delete", "default"),
+            setting("retention.ms", "86400000", "topic"),
+        ]),
+        Subject::Producers(_) => Detail::Producers(vec![Producer {
+            topic: "orders".to_owned(),
+            producer_id: 1_000,
+            last_timestamp_ms: NOW_MS as i64 - 1_200,
+            ..Producer::default()
+        }]),
+        Subject::Node(id) => Detail::Node(samples(*id, 60)),
+        Subject::Access => Detail::Access(access()),
+    }
+}
+
+fn access() -> Access {
+    let rules = [
+        ("alice", "allow", "read"),
+        ("alice", "allow", "describe"),
+        ("bob", "deny", "write"),
+    ];
+    let acls = rules.map(|(user, permission, operation)| Acl {
+        principal: format!("User:{user}"),
+        host: "*".to_owned(),
+        resource_type: "topic".to_owned(),
+        pattern_type: "prefixed".to_owned(),
+        resource_name: "orders".to_owned(),
+        operation: operation.to_owned(),
+        permission: permission.to_owned(),
+    });
+    let alice = User {
+        name: "alice".to_owned(),
+        role: Some("viewer".to_owned()),
+        ..User::default()
+    };
+    let quota = Quota {
+        entity: vec![QuotaEntityPart {
+            entity_type: "user".to_owned(),
+            name: Some("alice".to_owned()),
+        }],
+        values: [("consumer_byte_rate".to_owned(), 1_048_576.0)].into(),
+    };
+
+    Access {
+        acls: Ok(AclList {
+            acls: acls.into(),
+            ..AclList::default()
+        }),
+        users: Ok(UserList { users: vec![alice] }),
+        quotas: Ok(QuotaList {
+            quotas: vec![quota],
         }),
     }
-
-    detail
 }
 
 /// Responds to the message browser's request, if it is open.

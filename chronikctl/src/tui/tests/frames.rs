@@ -1,4 +1,4 @@
-//! Golden frames of every screen at two sizes and in three cluster states, compared by character and style.
+//! Golden frames of every screen at two sizes and in five cluster states, compared by character and style.
 //!
 //! `RENEW_FRAMES=1 cargo test -p chronikctl frames` regenerates them; review the diff afterwards.
 
@@ -23,13 +23,18 @@ g good, w warning, b bad, s strong, d dim, a accent, c a series; a capital lette
 fn screen_frames_match_their_goldens() {
     let hidden = [
         Screen::Node,
-        Screen::RaftGroup,
+        Screen::Properties,
+        Screen::Partition,
         Screen::ConsumerGroup,
         Screen::Topic,
         Screen::Config,
         Screen::Messages,
     ];
-    for screen in Screen::NUMBERED.into_iter().chain(hidden) {
+    for screen in Screen::NUMBERED
+        .into_iter()
+        .chain(Screen::UNNUMBERED)
+        .chain(hidden)
+    {
         let name = format!("{screen:?}").to_lowercase();
         let mut text = LEGEND.to_owned();
         for scenario in Scenario::ALL {
@@ -52,11 +57,12 @@ fn overlay_frames_match_their_goldens() {
         ("help", "?"),
         ("filter", "/orders lag>3"),
         ("palette", ":orders"),
-        ("explanation", "2jX"),
+        ("explanation", "6jX"),
         ("json", "y"),
         ("actions", "A"),
         ("waiting", "A\n"),
-        ("frozen", "2f"),
+        ("frozen", "6vf"),
+        ("mark", "["),
         ("form", ":create a topic\nevents\tx\n"),
     ];
     for (name, keys) in overlays {

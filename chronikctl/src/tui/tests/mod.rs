@@ -1,6 +1,7 @@
 //! Scripts of updates and key presses, and the resulting frames.
 
 mod bench;
+mod brokers;
 mod fixture;
 mod frames;
 
@@ -22,9 +23,12 @@ use super::screens::Screen;
 use super::state::{Effect, Event, State};
 use super::view::{self, Palette};
 use super::{form, snapshot, svg};
+use crate::cluster::{Cluster, Part, Unavailable, Why};
 use crate::output::Tone;
 use crate::records::LogPosition;
-use fixture::{NOW_MS, Scenario, copied, data, deliver, frame, page, press, started, text, with};
+use fixture::{
+    NOW_MS, Scenario, copied, data, deliver, frame, operations, page, press, started, text, with,
+};
 
 /// Returns the command of the one plan that was requested.
 fn requested(effects: &[Effect]) -> String {
@@ -55,9 +59,9 @@ fn stale_data_never_looks_healthy() {
         (Event::Tick(NOW_MS + 60_000), " STALE "),
     ] {
         let mut state = page(Scenario::Healthy, Screen::Overview);
-        assert!(text(&state).starts_with(" HEALTHY  local │ nodes 3/3"));
+        assert!(text(&state).starts_with(" HEALTHY  local │ Chronik │ nodes 3/3"));
         state.update(event);
-        for key in "12345678".chars() {
+        for key in "123456789".chars() {
             press(&mut state, &key.to_string());
             let buffer = frame(&state, 120, 40);
             let shown = snapshot::text(&buffer);
@@ -73,7 +77,7 @@ fn stale_data_never_looks_healthy() {
             assert!(colours.all(|colour| Some(colour) != green), "{shown}");
         }
 
-        let fresh = super::data::Data {
+        let fresh = Cluster {
             at_ms: state.now_ms,
             ..data(6, true)
         };
@@ -92,38 +96,41 @@ fn loading_empty_and_unreachable_are_different_displays() {
     assert!(text(&state).contains("Unreachable; retrying") && !text(&state).contains("Loading"));
 
     let mut empty = data(0, true);
-    empty.topics.topics.clear();
-    state.update(Event::Update(Update::Polled(Box::new(empty))));
+    empty.topics.clear();
+    empty.loaded_at_ms.remove(&Part::Groups);
+    state.update(Event::Update(Update::Polled(Box::new(empty.clone()))));
     assert!(text(&state).contains("No topics yet"));
 
-    press(&mut state, "5");
+    press(&mut state, "3");
     assert!(text(&state).contains("Loading…"));
-    state.update(Event::Update(Update::Groups(Err(
-        "no coordinator".to_owned()
-    ))));
+    empty.unavailable.push(Unavailable {
+        part: Part::Groups,
+        why: Why::Unreachable,
+        message: "no coordinator".to_owned(),
+    });
+    state.update(Event::Update(Update::Polled(Box::new(empty))));
     assert!(text(&state).contains("no coordinator"));
-    state.update(Event::Update(Update::Groups(Ok(Default::default()))));
+    state.update(Event::Update(Update::Polled(Box::new(data(0, true)))));
     assert!(text(&state).contains("No consumer groups"));
 }
 
 #[test]
 fn the_map_shows_a_failover_for_ten_seconds_and_any_number_of_partitions() {
     let mut state = with(data(4, true), Screen::Overview);
-    assert!(text(&state).contains("orders ■ ■ ◇ ■"), "{}", text(&state));
-    for (after_ms, expected) in [(1_000, "orders ◆ ✖ ▲ ▲"), (11_000, "orders ▲ ✖ ▲ ▲")]
-    {
+    assert!(text(&state).contains("orders ■■◇■"), "{}", text(&state));
+    for (after_ms, expected) in [(1_000, "orders ◆✖◇▲"), (11_000, "orders ▲✖◇▲")] {
         let mut later = data(4, false);
         later.at_ms += after_ms;
-        later.raft.groups[0].leader = Some(2);
+        later.topics[0].partitions[0].leader = Some(2);
         state.update(Event::Update(Update::Polled(Box::new(later))));
         assert!(text(&state).contains(expected), "{}", text(&state));
     }
 
     press(&mut state, "v");
-    assert!(text(&state).contains("orders 2 ✖ 1 2"), "{}", text(&state));
+    assert!(text(&state).contains("orders 2✖12"), "{}", text(&state));
     let large = text(&with(data(10_000, false), Screen::Overview));
     assert!(
-        large.contains(" per cell") && large.contains("✖▲▲"),
+        large.contains("▲ ×") && large.contains("orders ✖▲▲"),
         "{large}"
     );
 }
@@ -152,7 +159,7 @@ fn clicks_switch_screens_select_sort_and_open() {
     let mut state = page(Scenario::Healthy, Screen::Overview);
     click(&mut state, "billing");
     assert_eq!(state.page().title(), "Group billing");
-    click(&mut state, "5 Groups");
+    click(&mut state, "3 Groups");
     click(&mut state, "billing");
     assert_eq!(state.selected_id().as_deref(), Some("billing"));
     click(&mut state, "LAG");
@@ -295,7 +302,7 @@ fn topics_and_groups_are_changed_by_their_equivalent_commands() {
 #[test]
 fn every_action_is_a_valid_command() {
     for screen in [
-        Screen::RaftGroup,
+        Screen::Partition,
         Screen::Reassign,
         Screen::Topics,
         Screen::Groups,
@@ -360,8 +367,8 @@ fn a_selection_follows_its_row_and_lost_nodes_stay() {
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
     let mut without = data(4, true);
     without.at_ms += 12_000;
-    without.cluster.nodes.remove(0);
-    without.cluster.nodes.remove(1);
+    without.nodes.remove(0);
+    without.nodes.remove(1);
     state.update(Event::Update(Update::Polled(Box::new(without))));
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
     assert!(text(&state).contains("gone for 12.0s"));
@@ -469,7 +476,7 @@ fn reassignments_show_progress_rate_and_stall_cause() {
     for second in 1..=4 {
         let mut later = data(4, true);
         later.at_ms += second * 1000;
-        later.operations.operations[0].reassignments[0] = ReassignmentProgress {
+        operations(&mut later).operations[0].reassignments[0] = ReassignmentProgress {
             group: "orders/2".to_owned(),
             ..copied(420 + second * 10)
         };
@@ -485,8 +492,8 @@ fn reassignments_show_progress_rate_and_stall_cause() {
 
     let mut stalled = data(4, true);
     stalled.at_ms += 30_000;
-    stalled.operations.operations[0].reassignments[0].entries_done = Some(460);
-    stalled.operations.operations[0].reassignments[0].bytes_done = Some(460 << 20);
+    operations(&mut stalled).operations[0].reassignments[0].entries_done = Some(460);
+    operations(&mut stalled).operations[0].reassignments[0].bytes_done = Some(460 << 20);
     state.update(Event::Update(Update::Polled(Box::new(stalled))));
 
     let shown = text(&state);
@@ -528,8 +535,8 @@ fn reassignments_are_throttled_paused_and_cancelled_as_actions() {
     );
     press(&mut state, "\x1b");
     let mut paused = data(4, true);
-    paused.operations.operations[0].paused = true;
-    paused.operations.throttle_bytes_per_second = Some(5 << 20);
+    operations(&mut paused).operations[0].paused = true;
+    operations(&mut paused).throttle_bytes_per_second = Some(5 << 20);
     state.update(Event::Update(Update::Polled(Box::new(paused))));
     let shown = text(&state);
     assert!(shown.contains("420 MiB of 1000 MiB, paused"), "{shown}");
@@ -556,13 +563,13 @@ fn reassignments_are_throttled_paused_and_cancelled_as_actions() {
 
     // The keys do nothing on other screens, without reassignments, or in a read-only view.
     press(&mut state, "1C");
-    assert!(text(&state).contains("this key works only on the Reassign screen"));
+    assert!(text(&state).contains("this key works only on the Events tab"));
     state.options.is_read_only = true;
-    press(&mut state, "6T");
+    press(&mut state, "7T");
     assert!(text(&state).contains("this dashboard is read-only"));
     state.options.is_read_only = false;
     let mut still = data(4, true);
-    still.operations = OperationList::default();
+    *operations(&mut still) = OperationList::default();
     state.update(Event::Update(Update::Polled(Box::new(still))));
     assert_eq!(press(&mut state, "p"), []);
     assert!(text(&state).contains("no operation in progress to pause"));
@@ -602,11 +609,8 @@ fn problems_are_explained_and_visited() {
 #[test]
 fn keys_change_the_poll_interval_and_quit() {
     let mut state = with(data(1, true), Screen::Raft);
-    let interval = |ms| Effect::Interval(Duration::from_millis(ms));
-    assert_eq!(
-        press(&mut state, "+--"),
-        [interval(500), interval(1000), interval(2000)]
-    );
+    press(&mut state, "+--+");
+    assert_eq!(state.interval, Duration::from_secs(2));
     assert_eq!(press(&mut state, "q"), [Effect::Quit]);
     let control = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
     press(&mut state, "/");
@@ -669,7 +673,7 @@ fn nodes_are_drained_and_undrained_as_actions() {
     );
 
     // A replica's row is about its node too.
-    press(&mut state, "\x1b2j\nA");
+    press(&mut state, "\x1b6j\nA");
     let shown = text(&state);
     assert!(
         shown.contains("step-down") && shown.contains("drain node 1"),
@@ -716,7 +720,7 @@ fn a_replay_changes_speed_pauses_and_seeks() {
         shown.contains("[REPLAY 18:45:40") && shown.contains("LEADERLESS"),
         "{shown}"
     );
-    assert_eq!(state.events().count(), 0);
+    assert_eq!(state.observed().events.len(), 0);
     assert_eq!(state.selected_id().as_deref(), Some("orders/1"));
 }
 
@@ -725,10 +729,11 @@ proptest! {
     #[test]
     fn no_key_or_update_panics(
         steps in prop::collection::vec((any::<u8>(), 0u64..6, any::<bool>()), 1..60),
-        size in (80_u16..200, 24_u16..60),
+        size in prop_oneof![Just((80, 24)), (80_u16..200, 24_u16..60)],
+        scenario in prop::sample::select(&Scenario::ALL[..]),
     ) {
-        let mut state = with(data(3, true), Screen::Overview);
-        const KEYS: &[u8] = b"12345678jkgG \n\x1b/SIzfnNXyA+-?ya>9!q:p,.ETCmeovc\t";
+        let mut state = page(scenario, Screen::Overview);
+        const KEYS: &[u8] = b"123456789[]wjkgG \n\x1b/SIzfnNXyA+-?ya>9!q:p,.ETCmeovc\t";
         for (byte, groups, is_healthy) in steps {
             let key = char::from(KEYS[usize::from(byte) % KEYS.len()]);
             press(&mut state, &key.to_string());

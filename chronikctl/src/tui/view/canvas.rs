@@ -85,6 +85,17 @@ impl<'a> Canvas<'a> {
         }
     }
 
+    /// Writes the first line of a page: what it is about, and as many facts as fit.
+    pub(super) fn heading(&mut self, area: Rect, title: &str, facts: &[String]) {
+        let mut rest = self.line(area, &[(Tone::Strong, format!(" {title}"))]);
+        for fact in facts {
+            let pieces = [(Tone::Dim, format!(" · {fact}"))];
+            if line_width(&pieces) <= rest.width {
+                rest = self.line(rest, &pieces);
+            }
+        }
+    }
+
     /// Draws a frame with a title, and returns the area inside it.
     pub(super) fn panel(&mut self, area: Rect, title: &str, notes: &[Piece]) -> Rect {
         self.frame(area, Tone::Dim);

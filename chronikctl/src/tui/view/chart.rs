@@ -1,119 +1,315 @@
-//! Values over time: area charts with axes, and sparklines.
+//! Values over time: charts with axes and marks, and sparklines.
 
-use ratatui::layout::Rect;
+use ratatui::layout::Constraint::Fill;
+use ratatui::layout::{Layout, Rect};
 use ratatui::style::Style;
 
-use super::canvas::{Canvas, skip, width};
+use super::canvas::{Canvas, border, skip, width};
+use crate::cluster::{NodeId, Reading};
 use crate::output::Tone;
-use crate::tui::series::{History, Metric, Unit};
+use crate::tui::series::{Metric, Series, Unit, Window};
+use crate::tui::state::State;
 
-pub(super) struct Chart<'a> {
-    pub(super) history: &'a History,
-    pub(super) metric: Metric,
-    pub(super) node: Option<u64>,
-    /// The longest time that the chart grows to as the history does.
-    pub(super) max_seconds: u64,
-    pub(super) style: Style,
+/// The values at the bottom and the top of a chart.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Scale {
+    floor: f64,
+    top: f64,
 }
 
 const WINDOW_SECONDS: [u64; 8] = [30, 60, 120, 240, 600, 1200, 1800, 3600];
 /// Narrower charts have abbreviated labels.
-const WIDE: u16 = 30;
+const WIDE: u16 = 44;
 /// A Braille character has two columns of four dots; these are the bits of each, from the bottom.
 const DOTS: [[u32; 4]; 2] = [[0x40, 0x04, 0x02, 0x01], [0x80, 0x20, 0x10, 0x08]];
+const MARK: &str = "▴";
 
-pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, chart: &Chart<'_>) {
-    let unit = chart.metric.unit();
-    let rows = area.height.saturating_sub(1);
-    let margin = match (area.width >= WIDE, unit) {
-        (true, Unit::BytesPerSecond) => "800 KiB/s".len(),
-        (true, _) => "0.20 ms".len(),
-        (false, _) => "800ms".len(),
+/// Draws the charts of the cluster or of a node side by side, or in two rows if the area is tall.
+pub(super) fn draw_metrics(
+    canvas: &mut Canvas<'_>,
+    area: Rect,
+    state: &State,
+    node: Option<NodeId>,
+    metrics: &[Metric],
+) {
+    let per_row = if area.height >= 16 { 2 } else { metrics.len() };
+    let rows = Layout::vertical(vec![Fill(1); metrics.len().div_ceil(per_row)]).split(area);
+    for (metrics, row) in metrics.chunks(per_row).zip(rows.iter()) {
+        let areas = Layout::horizontal(vec![Fill(1); metrics.len()]).split(*row);
+        for (metric, area) in metrics.iter().zip(areas.iter()) {
+            let title = if usize::from(area.width) >= metric.title().len() + 13 {
+                metric.title()
+            } else {
+                metric.short_title()
+            };
+            draw(
+                canvas,
+                *area,
+                state,
+                title,
+                *metric,
+                state.observed().charts.metric(node, *metric),
+            );
+            quote_companion(canvas, *area, state, node, *metric);
+        }
+    }
+}
+
+/// Writes the current value of a related metric below a chart.
+fn quote_companion(
+    canvas: &mut Canvas<'_>,
+    area: Rect,
+    state: &State,
+    node: Option<NodeId>,
+    metric: Metric,
+) {
+    let (name, companion) = match metric {
+        Metric::BytesIn => (" records", Metric::RecordsIn),
+        Metric::RecordsIn => ("", Metric::BytesIn),
+        Metric::ProduceP99 => (" p50", Metric::ProduceP50),
+        Metric::FetchP99 => (" p50", Metric::FetchP50),
+        Metric::UnderReplicated => (" offline", Metric::Offline),
+        Metric::Cpu => (" memory", Metric::Memory),
+        _ => return,
     };
-    let columns = usize::from(area.width).saturating_sub(margin + 1);
-    if rows == 0 || columns < 8 {
+
+    let reading = state.observed().charts.newest(node, companion);
+    if let Some(value) = reading.get()
+        && !state.is_stale()
+    {
+        let tone = if companion.counts_problems() && value > 0.0 {
+            Tone::Bad
+        } else {
+            Tone::Dim
+        };
+        canvas.caption(
+            area,
+            &[(
+                tone,
+                format!("{name} {} ", companion.unit().format_reading(reading)),
+            )],
+        );
+    }
+}
+
+/// Draws a chart in a panel, with its current value at the top right.
+pub(super) fn draw(
+    canvas: &mut Canvas<'_>,
+    area: Rect,
+    state: &State,
+    title: &str,
+    metric: Metric,
+    series: Option<&Series>,
+) {
+    let inner = canvas.panel(area, title, &[]);
+    let Some(series) = series.filter(|series| series.max().is_some()) else {
+        let is_idle = metric.unit() == Unit::Milliseconds
+            && series.is_some_and(|series| series.span_ms() > 0);
+        let text = if is_idle { "No requests" } else { "No data" };
+        return canvas.placeholder(inner, &[(Tone::Dim, text.to_owned())]);
+    };
+
+    let newest = if state.is_stale() {
+        Reading::default()
+    } else {
+        series.newest()
+    };
+    let value = format!(" {} ", metric.unit().format_reading(newest));
+    let style = choose_style(canvas, metric, newest.get().unwrap_or(f64::NAN));
+    let top = border(area, area.y);
+    canvas.put(
+        skip(top, top.width.saturating_sub(value.len() as u16)),
+        &value,
+        style.bold(),
+    );
+
+    let unit = metric.unit();
+    let margin = match unit {
+        _ if inner.width < WIDE => "800ms".len(),
+        Unit::Bytes | Unit::BytesPerSecond => "800 KiB/s".len(),
+        _ => "0.20 ms".len(),
+    };
+    let mut plot = skip(inner, margin as u16 + 1);
+    plot.height = plot.height.saturating_sub(1);
+    if plot.height == 0 || plot.width < 8 {
         return;
     }
 
-    let mut windows = WINDOW_SECONDS
+    let window = choose_window(state, series, plot.width);
+    let values = series.resample(
+        window,
+        unit == Unit::Milliseconds || metric.counts_problems(),
+    );
+    let scale = choose_scale(&values, metric);
+    draw_value_axis(canvas, inner, margin, scale, unit);
+    draw_time_axis(canvas, plot, window);
+
+    let inferred_until = window.slice_of(series.inferred_until_ms());
+    for (column, pair) in values.chunks(2).enumerate() {
+        let style = if inferred_until.is_some_and(|slice| 2 * column < slice) {
+            canvas.palette.inferred()
+        } else {
+            choose_style(canvas, metric, pair[0].max(pair[1]))
+        };
+        for (row, line) in (0..plot.height).rev().zip(skip(plot, column as u16).rows()) {
+            let sign = braille(pair, scale, plot.height, row);
+            canvas.put(line, sign.encode_utf8(&mut [0; 4]), style);
+        }
+    }
+    draw_marks(canvas, plot, state, window);
+}
+
+/// A metric has the same colour on every page.
+fn choose_style(canvas: &Canvas<'_>, metric: Metric, value: f64) -> Style {
+    let palette = canvas.palette;
+    match metric {
+        _ if value.is_nan() => palette.style(Tone::Dim),
+        Metric::UnderReplicated | Metric::Offline if value <= 0.0 => palette.style(Tone::Good),
+        Metric::UnderReplicated => palette.style(Tone::Warn),
+        Metric::Offline => palette.style(Tone::Bad),
+        Metric::RecordsIn | Metric::BytesIn => palette.series(0),
+        Metric::ConsumerLag | Metric::ProduceP99 | Metric::ProduceP50 | Metric::Leaders => {
+            palette.series(1)
+        }
+        Metric::RecordsConsumed | Metric::BytesOut | Metric::Size | Metric::Disk => {
+            palette.series(2)
+        }
+        Metric::FetchP99 | Metric::FetchP50 | Metric::Cpu | Metric::Memory => palette.series(3),
+    }
+}
+
+/// The window grows with the history, a little late so that the chart is never half empty. It always has the selected
+/// mark.
+fn choose_window(state: &State, series: &Series, columns: u16) -> Window {
+    let end_ms = series.end_ms().max(state.cluster().at_ms);
+    let mut needed_ms = (series.span_ms() * 2 / 3).min(state.chart_seconds() * 1000);
+    if let Some(mark) = state.selected_mark() {
+        needed_ms = needed_ms.max(end_ms.saturating_sub(mark.at_ms) + 1);
+    }
+
+    let seconds = WINDOW_SECONDS
         .into_iter()
-        .filter(|seconds| *seconds <= chart.max_seconds);
-    // Growing a little late keeps the chart from being half empty.
-    let seconds = windows.find(|seconds| seconds * 1500 >= chart.history.span_ms());
-    let seconds = seconds.unwrap_or(chart.max_seconds);
-    let values = resample(chart, seconds * 1000, columns * 2);
-    let top = round_up(values.iter().copied().fold(0.0, f64::max), unit);
-    for (row, line) in (0..rows).rev().zip(area.rows()) {
-        let is_labelled = row + 1 == rows || (rows >= 4 && row == (rows - 1) / 2);
-        let value = if row + 1 == rows { top } else { top / 2.0 };
-        let (label, tick) = if is_labelled {
-            (format_label(unit, value, margin), '┤')
+        .find(|seconds| seconds * 1000 >= needed_ms);
+    Window {
+        end_ms,
+        length_ms: seconds.unwrap_or(3600) * 1000,
+        slices: usize::from(columns) * 2,
+    }
+}
+
+/// A chart begins at zero. Only a large amount that changes little, such as the lag of a group that is far behind, gets
+/// a higher floor; otherwise its trend could not be seen.
+fn choose_scale(values: &[f64], metric: Metric) -> Scale {
+    let unit = metric.unit();
+    let max = values.iter().copied().fold(0.0, f64::max);
+    let min = values.iter().copied().fold(max, f64::min);
+    let is_amount = matches!(metric, Metric::ConsumerLag | Metric::Memory | Metric::Size);
+    if is_amount && min > 0.7 * max && min < max {
+        let step = round_up(max / 25.0, unit);
+        return Scale {
+            floor: (min / step).floor() * step,
+            top: (max / step).ceil() * step,
+        };
+    }
+
+    let top = round_up(max * 1.05, unit);
+    Scale {
+        floor: 0.0,
+        top: if unit == Unit::Percent {
+            top.min(100.0)
+        } else {
+            top
+        },
+    }
+}
+
+fn draw_value_axis(canvas: &mut Canvas<'_>, area: Rect, margin: usize, scale: Scale, unit: Unit) {
+    let last = area.height - 1;
+    for (row, line) in (0..).zip(area.rows()) {
+        let (label, tick) = if row == 0 {
+            (format_label(unit, scale.top, margin), '┤')
+        } else if row == last && scale.floor > 0.0 {
+            (format_label(unit, scale.floor, margin), '└')
+        } else if row == last {
+            ("0".to_owned(), '└')
+        } else if last >= 4 && row == last / 2 {
+            (
+                format_label(unit, (scale.floor + scale.top) / 2.0, margin),
+                '┤',
+            )
         } else {
             (String::new(), '│')
         };
-        let rest = canvas.line(line, &[(Tone::Dim, format!("{label:>margin$}{tick}"))]);
-        let cells = values.chunks(2).map(|pair| braille(pair, top, rows, row));
-        canvas.put(rest, &cells.collect::<String>(), chart.style);
+        canvas.line(line, &[(Tone::Dim, format!("{label:>margin$}{tick}"))]);
     }
+}
 
+fn draw_time_axis(canvas: &mut Canvas<'_>, plot: Rect, window: Window) {
     let axis = Rect {
-        y: area.y + rows,
+        y: plot.bottom(),
         height: 1,
-        ..area
+        ..plot
     };
-    canvas.line(
-        axis,
-        &[(Tone::Dim, format!("{:>margin$}└{}", 0, "─".repeat(columns)))],
-    );
+    canvas.line(axis, &[(Tone::Dim, "─".repeat(axis.width.into()))]);
 
-    let axis = skip(axis, margin as u16 + 1);
-    canvas.line(axis, &[(Tone::Dim, format!("{} ", format_age(seconds)))]);
-    if columns >= 20 {
+    // The labels are in the panel's border, which leaves the axis to the marks.
+    let labels = Rect {
+        y: axis.y + 1,
+        ..axis
+    };
+    let seconds = window.length_ms / 1000;
+    if axis.width < 24 {
+        canvas.line(axis, &[(Tone::Dim, format_age(seconds))]);
+        return;
+    }
+    canvas.line(labels, &[(Tone::Dim, format!(" {} ", format_age(seconds)))]);
+    if axis.width >= 50 {
         canvas.line(
-            skip(axis, axis.width / 2 - 3),
+            skip(labels, axis.width / 2 - 3),
             &[(Tone::Dim, format!(" {} ", format_age(seconds / 2)))],
         );
     }
-
-    canvas.line_at_right(axis, &[(Tone::Dim, " now".to_owned())]);
 }
 
-/// Returns one value per slice of the window, oldest first: the worst latency, or else the mean.
-fn resample(chart: &Chart<'_>, window_ms: u64, count: usize) -> Vec<f64> {
-    let mut slices = vec![(0.0, 0.0, f64::NAN); count];
-    let mut samples = chart.history.samples(chart.metric, chart.node).peekable();
-    let end_ms = samples.peek().map_or(0, |(at_ms, _)| *at_ms);
-    let slice_of =
-        |at_ms: u64| ((end_ms - at_ms).min(window_ms) * count as u64 / window_ms) as usize;
-    while let Some((at_ms, value)) = samples.next().filter(|(at_ms, _)| slice_of(*at_ms) < count) {
-        // A sample stands for the time since the previous one.
-        let since_ms = samples
-            .peek()
-            .map_or(at_ms.saturating_sub(1000), |(at_ms, _)| *at_ms);
-        if value.is_nan() {
-            continue;
-        }
-
-        let covered = slice_of(at_ms)..slice_of(since_ms).max(slice_of(at_ms) + 1);
-        for (sum, weight, max) in &mut slices[covered] {
-            *sum += value;
-            *weight += 1.0;
-            *max = value.max(*max);
+fn draw_marks(canvas: &mut Canvas<'_>, plot: Rect, state: &State, window: Window) {
+    let axis = Rect {
+        y: plot.bottom(),
+        height: 1,
+        ..plot
+    };
+    // Where marks fall into one cell, that of a failure is drawn last.
+    let marks = state.observed().marks.iter();
+    for mark in marks
+        .clone()
+        .chain(marks.filter(|mark| mark.tone == Tone::Bad))
+    {
+        if let Some(slice) = window.slice_of(mark.at_ms) {
+            canvas.line(
+                skip(axis, slice as u16 / 2),
+                &[(mark.tone, MARK.to_owned())],
+            );
         }
     }
 
-    let is_latency = chart.metric.unit() == Unit::Milliseconds;
-    let values = slices.into_iter().rev();
-    values
-        .map(|(sum, weight, max)| if is_latency { max } else { sum / weight })
-        .collect()
+    if let Some(slice) = state
+        .selected_mark()
+        .and_then(|mark| window.slice_of(mark.at_ms))
+    {
+        let column = skip(plot, slice as u16 / 2);
+        canvas.highlight(Rect {
+            width: 1,
+            height: plot.height + 1,
+            ..column
+        });
+    }
 }
 
 /// Returns the cell of a row, counted from the bottom, for two values. A known value has at least one dot.
-fn braille(pair: &[f64], top: f64, rows: u16, row: u16) -> char {
+fn braille(pair: &[f64], scale: Scale, rows: u16, row: u16) -> char {
     let mut bits = 0;
     for (value, dots) in pair.iter().zip(DOTS).filter(|(value, _)| !value.is_nan()) {
-        let height = (value / top * f64::from(rows) * 4.0).round().max(1.0) as usize;
+        let share = (value - scale.floor) / (scale.top - scale.floor);
+        let height = (share * f64::from(rows) * 4.0).round().max(1.0) as usize;
         bits += dots
             .iter()
             .take(height.saturating_sub(usize::from(row) * 4))
@@ -131,13 +327,13 @@ fn round_up(value: f64, unit: Unit) -> f64 {
     let (least, base): (f64, f64) = match unit {
         Unit::Bytes | Unit::BytesPerSecond => (1024.0, 1024.0),
         Unit::Milliseconds => (0.2, 1000.0),
-        Unit::Count | Unit::PerSecond | Unit::Percent => (10.0, 1000.0),
+        Unit::Count | Unit::PerSecond | Unit::Percent => (4.0, 1000.0),
     };
     let value = value.max(least);
     let scale = base.powf((value.log(base) + 1e-9).floor());
     let steps = [1.0, 10.0, 100.0]
         .into_iter()
-        .flat_map(|tens| [1.0, 2.0, 4.0, 6.0, 8.0].map(|step| step * tens));
+        .flat_map(|tens| [1.0, 1.2, 1.6, 2.0, 3.0, 4.0, 6.0, 8.0].map(|step| step * tens));
     let mut tops = steps.map(|step| step * scale);
     tops.find(|top| *top >= value).unwrap_or(base * scale)
 }
@@ -197,12 +393,31 @@ mod tests {
     }
 
     #[test]
+    fn a_large_lag_shows_its_trend_and_a_rate_begins_at_zero() {
+        let values = [f64::NAN, 95_000.0, 99_000.0];
+        assert_eq!(
+            choose_scale(&values, Metric::ConsumerLag),
+            Scale {
+                floor: 92_000.0,
+                top: 100_000.0
+            }
+        );
+        assert_eq!(
+            choose_scale(&values, Metric::RecordsIn),
+            Scale {
+                floor: 0.0,
+                top: 120_000.0
+            }
+        );
+    }
+
+    #[test]
     fn axes_end_at_round_numbers() {
         let top = |value, unit, space| format_label(unit, round_up(value, unit), space);
         assert_eq!(top(0.0, Unit::BytesPerSecond, 9), "1 KiB/s");
         assert_eq!(top(900_000.0, Unit::BytesPerSecond, 9), "1 MiB/s");
-        assert_eq!(top(3e6, Unit::BytesPerSecond, 5), "4M");
+        assert_eq!(top(3.5e6, Unit::BytesPerSecond, 5), "4M");
         assert_eq!(top(0.31, Unit::Milliseconds, 5), "0.4ms");
-        assert_eq!(top(130.0, Unit::Milliseconds, 7), "200 ms");
+        assert_eq!(top(130.0, Unit::Milliseconds, 7), "160 ms");
     }
 }

@@ -2,12 +2,16 @@
 
 mod canvas;
 mod chart;
+mod group;
 mod map;
+mod node;
 mod overlays;
 mod overview;
 mod pages;
 mod palette;
+mod panels;
 mod table;
+mod topic;
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};
@@ -19,6 +23,7 @@ use super::screens::Screen;
 use super::state::{Click, State};
 use super::verdict;
 use crate::clock;
+use crate::cluster::{NodeState, Why};
 use crate::output::{Tone, duration_ms};
 use canvas::{Canvas, Piece, line_width, skip};
 
@@ -44,33 +49,23 @@ pub(crate) fn render(buffer: &mut Buffer, state: &State, palette: Palette) -> Ta
         return canvas.finish();
     }
 
-    let is_overview = state.page().screen == Screen::Overview;
-    // The overview has a panel for the verdict.
-    let has_strip = !is_overview && (state.is_stale() || !state.problems().is_empty());
-    let lines = [
+    let alerts = list_alerts(state);
+    let heights = [
         Length(1),
         Length(1),
-        Length(has_strip.into()),
+        Length(alerts.len() as u16),
         Fill(1),
         Length(1),
     ];
-    let [header, tabs, strip, body, footer] = Layout::vertical(lines).areas(area);
+    let [header, tabs, strip, body, footer] = Layout::vertical(heights).areas(area);
     draw_header(&mut canvas, header, state);
     draw_tabs(&mut canvas, tabs, state);
-
-    if has_strip {
-        let verdict = verdict::assess(state);
-        canvas.line(
-            strip,
-            &[
-                (verdict.tone, format!(" ! {}", verdict.cause)),
-                (Tone::Dim, format!("  {}", verdict.effect)),
-            ],
-        );
-        canvas.on_click(strip, Click::Key(KeyCommand::NextProblem));
+    for (alert, line) in alerts.iter().zip(strip.rows()) {
+        canvas.line(line, alert);
     }
+    canvas.on_click(strip, Click::Key(KeyCommand::Explain));
 
-    if is_overview {
+    if state.page().screen == Screen::Overview {
         overview::draw(&mut canvas, body, state);
     } else {
         pages::draw(&mut canvas, body, state);
@@ -81,14 +76,66 @@ pub(crate) fn render(buffer: &mut Buffer, state: &State, palette: Palette) -> Ta
     canvas.finish()
 }
 
+/// Returns the lines below the tabs: what is wrong with the cluster, and the rights that this page lacks.
+fn list_alerts(state: &State) -> Vec<Vec<Piece>> {
+    let screen = state.page().screen;
+    let mut alerts = Vec::new();
+    let verdict = verdict::assess_cluster(state);
+    // The overview has the whole verdict.
+    if verdict.needs_attention() && screen != Screen::Overview {
+        alerts.push(vec![
+            (verdict.tone, format!(" ! {}", verdict.cause)),
+            (Tone::Dim, format!("  {}", verdict.effect)),
+        ]);
+    }
+
+    let mut rights: Vec<&str> = Vec::new();
+    for part in screen.parts() {
+        if let Some(missing) = state.cluster().why_unavailable(*part)
+            && missing.why == Why::Denied
+        {
+            let right = missing
+                .message
+                .trim_start_matches("this user lacks the right ");
+            if !rights.contains(&right) {
+                rights.push(right);
+            }
+        }
+    }
+    if !rights.is_empty() {
+        alerts.push(vec![
+            (Tone::Warn, " Missing rights: ".to_owned()),
+            (Tone::Dim, rights.join(", ")),
+        ]);
+    }
+    alerts
+}
+
 fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let options = &state.options;
-    let verdict = verdict::assess(state);
-    let rest = canvas.put(
+    let verdict = verdict::assess_cluster(state);
+    let mut rest = canvas.put(
         area,
         &format!(" {} ", verdict.word),
         canvas.palette.badge(verdict.tone),
     );
+    // A stalled group is never hidden behind HEALTHY, on any page.
+    let troubled = state
+        .cluster()
+        .groups
+        .rows
+        .iter()
+        .filter(|row| row.is_problem())
+        .count();
+    if troubled > 0 && !state.is_stale() {
+        let consumers = verdict::assess_consumers(state);
+        let badge = match troubled {
+            1 => format!(" GROUP {} ", consumers.word),
+            _ => format!(" GROUP {} +{} ", consumers.word, troubled - 1),
+        };
+        rest = canvas.put(skip(rest, 1), &badge, canvas.palette.badge(consumers.tone));
+    }
+
     let mut pieces = vec![(Tone::Strong, format!(" {}", options.context))];
     pieces.extend(state.identity.iter().map(|identity| {
         let user = identity.principal.trim_start_matches("User:");
@@ -130,20 +177,13 @@ fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
 
     if !options.is_replay {
         let time = clock::rfc3339(state.shown_ms());
-        let interval = duration_ms(state.data().poll_interval(state.interval).as_millis() as u64);
-        canvas.line_at_right(
-            rest,
-            &[(
-                Tone::Dim,
-                format!("  every {interval}  {} UTC ", &time[11..19]),
-            )],
-        );
+        canvas.line_at_right(rest, &[(Tone::Dim, format!("  {} UTC ", &time[11..19]))]);
     }
 }
 
 /// Returns the facts of the header, the most important first. Old data says nothing about the nodes.
 fn describe_cluster(state: &State) -> Vec<Piece> {
-    let cluster = &state.data().cluster;
+    let cluster = state.cluster();
     let count = cluster.nodes.len();
     if count == 0 {
         return Vec::new();
@@ -153,26 +193,35 @@ fn describe_cluster(state: &State) -> Vec<Piece> {
         return vec![(Tone::Bad, format!("nodes ?/{count}")), (Tone::Bad, age)];
     }
 
-    let reachable = cluster.nodes.iter().filter(|row| row.reachable).count();
+    let reachable = cluster
+        .nodes
+        .iter()
+        .filter(|node| matches!(node.state, NodeState::Up | NodeState::NotReady))
+        .count();
     let tone = if reachable < count {
         Tone::Bad
     } else {
         Tone::Plain
     };
-    let leader = cluster.metadata_leader.and_then(|leader| leader.node_id);
-
-    vec![
+    let mut facts = vec![
+        (Tone::Plain, cluster.describe_broker().to_owned()),
         (tone, format!("nodes {reachable}/{count}")),
-        match leader {
-            Some(node) => (Tone::Plain, format!("controller {node}")),
-            None => (Tone::Bad, "NO CONTROLLER".to_owned()),
-        },
-    ]
+    ];
+    if let Some(node) = cluster.controller.get() {
+        facts.push((Tone::Plain, format!("controller {node}")));
+    } else if cluster
+        .quorum
+        .known()
+        .is_some_and(|quorum| quorum.leader.is_none())
+    {
+        facts.push((Tone::Bad, "NO CONTROLLER".to_owned()));
+    }
+    facts
 }
 
 fn draw_tabs(canvas: &mut Canvas<'_>, mut area: Rect, state: &State) {
-    let end = if area.width < 111 { "" } else { " " };
-    let title = if area.width < 93 {
+    let end = if area.width < 105 { "" } else { " " };
+    let title = if area.width < 87 {
         Screen::short_title
     } else {
         Screen::title
@@ -188,7 +237,7 @@ fn draw_tabs(canvas: &mut Canvas<'_>, mut area: Rect, state: &State) {
         };
         area = skip(canvas.line(area, &pieces), 1);
         canvas.on_click(tab, Click::Key(KeyCommand::Screen(at)));
-        if screen == state.pages()[0].screen {
+        if screen == state.pages()[0].screen.tab() {
             canvas.highlight(tab);
         }
     }
@@ -213,20 +262,56 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         return;
     }
 
+    if let Some(mark) = state.selected_mark() {
+        let more = match mark.events - 1 {
+            0 => String::new(),
+            count => format!(", and {count} more"),
+        };
+        let pieces = [
+            (
+                mark.tone,
+                format!(" ▴ {} ", &clock::rfc3339(mark.at_ms)[11..19]),
+            ),
+            (Tone::Strong, mark.message.clone()),
+            (Tone::Dim, format!("{more}   [ ] other marks, esc closes")),
+        ];
+        canvas.line(area, &pieces);
+        return;
+    }
+
+    let has_admin = state.cluster().admin.is_some();
     let keys = match page.screen {
         _ if state.options.is_replay => "p pause|, back|. step|< > a minute|E end|+ - speed",
         Screen::Overview => {
-            "enter open|a actions|: go to|c context|v map|X explain|n next problem|f freeze"
+            ": go to|X explain|n next problem|[] marks|a actions|w span|v map|c context|f freeze"
         }
         Screen::Topics | Screen::Topic => {
-            "enter open|m messages|e settings|a actions|/ filter|S sort|: go to"
+            "enter open|m messages|e settings|a actions|/ filter|S sort|[] marks|: go to"
         }
+        Screen::Groups => "enter open|X explain|a seek, delete|/ filter|z problems|S sort|[] marks",
+        Screen::Nodes | Screen::Node => {
+            "enter open|e properties|[] marks|a actions|w span|/ filter|S sort"
+        }
+        Screen::Metrics => "[] marks|w span|/ filter|enter open|f freeze",
+        Screen::Access | Screen::Properties => "/ filter|S sort|y JSON|: go to",
+        Screen::Events if state.operations().is_empty() => {
+            "enter open|/ filter|z problems|v reassignments|f freeze"
+        }
+        Screen::Events => "T throttle|p pause|C cancel|v reassignments|enter open|/ filter",
+        Screen::Partitions if has_admin => {
+            "enter open|v Raft|/ filter|z problems|X explain|a actions|m messages|S sort"
+        }
+        Screen::Raft => "enter open|v partitions|/ filter|z problems|X explain|a actions|S sort",
         Screen::Config => "enter change|/ filter|a actions",
-        Screen::ConsumerGroup => "m next messages|a seek, delete|/ filter|S sort",
+        Screen::ConsumerGroup => {
+            "m next messages|a seek, delete|v members|X explain|/ filter|S sort"
+        }
         Screen::Messages => "enter open|/ filter|o jump|g start|G live|v format|f pause",
         Screen::Transactions => "a abort|/ filter|z old ones|y JSON|S sort|: go to",
-        Screen::Reassign => "T throttle|p pause|C cancel|a actions|enter open|/ filter",
-        Screen::Partitions | Screen::Raft | Screen::RaftGroup => {
+        Screen::Reassign if has_admin => {
+            "T throttle|p pause|C cancel|v events|a actions|enter open|/ filter"
+        }
+        Screen::Partitions | Screen::Partition => {
             "enter open|/ filter|z problems|X explain|a actions|m messages|S sort|: go to"
         }
         _ => "enter open|/ filter|S sort|a actions|: go to|f freeze",

@@ -46,6 +46,15 @@ impl Palette {
         }
     }
 
+    /// The part of a chart that is inferred from the timestamps of records: the colour of the first series, dimmed.
+    pub(crate) fn inferred(self) -> Style {
+        if self.is_coloured {
+            Style::new().fg(Color::Indexed(60))
+        } else {
+            Style::new().add_modifier(Modifier::DIM)
+        }
+    }
+
     /// A word on a background of the tone's colour.
     pub(crate) fn badge(self, tone: Tone) -> Style {
         let style = Style::reset().add_modifier(Modifier::BOLD);

@@ -32,7 +32,7 @@ pub(super) const ARROW: &str = "▸";
 const MIN_TEXT: usize = 14;
 const MIN_BAR: usize = 3;
 const MAX_BAR: usize = 20;
-const SPARKLINE: std::ops::RangeInclusive<usize> = 7..=40;
+const SPARKLINE: std::ops::RangeInclusive<usize> = 7..=30;
 
 /// Draws all rows of a grid that has no selection.
 pub(super) fn draw_static(

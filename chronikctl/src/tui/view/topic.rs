@@ -1,0 +1,123 @@
+//! A topic's page: its traffic, its partitions, who reads and writes it, and the settings that it overrides.
+
+use ratatui::layout::Constraint::{Fill, Length};
+use ratatui::layout::{Layout, Rect};
+
+use super::canvas::Canvas;
+use super::chart;
+use super::panels::{self, SideList, fit_height};
+use crate::cluster::{Part, Topic};
+use crate::output::{Tone, plural};
+use crate::tui::data::Status;
+use crate::tui::keys::KeyCommand;
+use crate::tui::rows::{clients, groups, topics};
+use crate::tui::series::{Metric, Unit};
+use crate::tui::state::{Click, State};
+
+pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, topic: &Topic) {
+    let readers = SideList {
+        title: "Groups",
+        grid: groups::list_topic_groups(state.cluster(), &topic.name),
+        status: state.observed().status(Part::Groups),
+        empty: "No group reads it",
+    };
+    let writers = SideList {
+        title: "Idempotent producers",
+        grid: clients::list_producers(state).narrowed(&["client", "parts", "last write"]),
+        status: state.detail_status(),
+        empty: "None is writing",
+    };
+
+    let listed = readers.grid.rows.len().max(writers.grid.rows.len()).max(2);
+    let clients_height = fit_height(listed).min((area.height / 4).max(5));
+    let spare = area
+        .height
+        .saturating_sub(1 + clients_height + fit_height(topic.partitions.len()));
+    let chart_height = spare.clamp((area.height / 4).max(6), area.height / 2);
+    let heights = [
+        Length(1),
+        Length(chart_height),
+        Fill(1),
+        Length(clients_height),
+    ];
+    let [heading, traffic, partitions, clients] = Layout::vertical(heights).areas(area);
+
+    canvas.heading(heading, &state.page().title(), &describe_topic(topic));
+    draw_summary(canvas, traffic, state, topic, "Records in");
+    panels::draw_rows(canvas, partitions, state, "Partitions");
+
+    let [left, right] = split(clients);
+    panels::draw_side_list(canvas, left, state, &readers);
+    panels::draw_side_list(canvas, right, state, &writers);
+}
+
+/// Draws a topic's traffic beside the settings that it overrides.
+pub(super) fn draw_summary(
+    canvas: &mut Canvas<'_>,
+    area: Rect,
+    state: &State,
+    topic: &Topic,
+    title: &str,
+) {
+    let [left, right] = split(area);
+    chart::draw(
+        canvas,
+        left,
+        state,
+        title,
+        Metric::RecordsIn,
+        state.observed().charts.topic(&topic.name),
+    );
+
+    let mut rates = Vec::new();
+    for (direction, rate) in [("in", topic.rates.bytes_in), ("out", topic.rates.bytes_out)] {
+        if rate.known().is_some() {
+            rates.push((
+                Tone::Dim,
+                format!(
+                    " {direction} {} ",
+                    Unit::BytesPerSecond.format_reading(rate)
+                ),
+            ));
+        }
+    }
+    canvas.caption(left, &rates);
+
+    let status = match state.observed().status(Part::Configs) {
+        _ if topic.config.known().is_some() => Status::Current,
+        Status::Current => Status::Loading,
+        status => status,
+    };
+    let overrides = SideList {
+        title: "Overrides (e)",
+        grid: topics::list_overrides(topic),
+        status,
+        empty: "All settings are defaults",
+    };
+    panels::draw_side_list(canvas, right, state, &overrides);
+    canvas.on_click(right, Click::Key(KeyCommand::Config));
+}
+
+fn split(area: Rect) -> [Rect; 2] {
+    Layout::horizontal([Fill(1), Length((area.width / 3).max(33))]).areas(area)
+}
+
+fn describe_topic(topic: &Topic) -> Vec<String> {
+    let mut facts = vec![
+        plural(topic.partitions.len() as u64, "partition"),
+        plural(topic.replication_factor() as u64, "replica"),
+    ];
+    if let Some(config) = topic.config.known() {
+        facts.push(format!("min ISR {}", config.min_insync_replicas));
+    }
+    if topic.size_bytes.known().is_some() {
+        facts.push(Unit::Bytes.format_reading(topic.size_bytes.map(|bytes| bytes as f64)));
+    }
+    if let Some(bytes @ 1..) = topic.remote_bytes.get() {
+        facts.push(format!(
+            "{} in the bucket",
+            Unit::Bytes.format(bytes as f64)
+        ));
+    }
+    facts
+}
