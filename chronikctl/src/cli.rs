@@ -187,7 +187,7 @@ pub(crate) enum Command {
     Consume(consume::Args),
     /// Opens a live dashboard: health, throughput, topics, messages and consumer lag
     #[command(
-        after_help = "Examples:\n  chronikctl tui\n  chronikctl tui --view partitions --read-only\n  chronikctl tui --snapshot --size 120x40\n  chronikctl tui --snapshot --svg --for 1m > incident.svg\n  chronikctl tui --replay night.jsonl --speed 10"
+        after_help = "Examples:\n  chronikctl tui\n  chronikctl tui -b prod:9092\n  chronikctl tui --view partitions --read-only\n  chronikctl tui --snapshot --size 120x40\n  chronikctl tui --snapshot --svg --for 1m > incident.svg\n  chronikctl tui --replay night.jsonl --speed 10"
     )]
     Tui(tui::Args),
     /// Starts and stops local clusters, and shows cluster status

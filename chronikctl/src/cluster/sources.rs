@@ -84,6 +84,9 @@ impl<'a> Sources<'a> {
         cluster: &mut Cluster,
         want: &Want,
     ) -> Result<(), Failure> {
+        // The monotonic clock stands still while a laptop sleeps. Without this, all later polls would look that old.
+        self.started_at_ms += clock::wall_ms().saturating_sub(self.now_ms());
+
         self.is_client_view = want.is_client_view();
         if self.is_client_view {
             self.kafka().await?;

@@ -324,13 +324,20 @@ fn will_end(transaction: &Transaction, producer: &Producer) -> bool {
 }
 
 /// Returns the producers of some partitions. Unlike [`producers`], it leaves the others of their topics in hibernation.
-pub(crate) async fn producers_in(kafka: &mut Kafka, partitions: &PartitionSet) -> Result<Vec<Producer>, Failure> {
+pub(crate) async fn producers_in(
+    kafka: &mut Kafka,
+    partitions: &PartitionSet,
+) -> Result<Vec<Producer>, Failure> {
     let topics: Vec<String> = partitions.keys().cloned().collect();
     read_producers(kafka, &topics, partitions).await
 }
 
 /// Of a topic in `only`, just the listed partitions are asked.
-async fn read_producers(kafka: &mut Kafka, topics: &[String], only: &PartitionSet) -> Result<Vec<Producer>, Failure> {
+async fn read_producers(
+    kafka: &mut Kafka,
+    topics: &[String],
+    only: &PartitionSet,
+) -> Result<Vec<Producer>, Failure> {
     let mut requests: BTreeMap<i32, DescribeProducersRequest> = BTreeMap::new();
     for topic in kafka.metadata(Some(topics)).await?.topics {
         let name = name_of(&topic);

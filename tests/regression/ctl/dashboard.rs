@@ -2,9 +2,10 @@
 
 use std::process::{Command, Output};
 
-use chronik_local::{foreign, wait};
+use chronik_local::{KafkaOptions, foreign, wait};
 
 use super::{CHANGE_BOUND, Three};
+use crate::support::{TestDir, test_dir};
 
 /// A terminal that runs the view; closed when the test ends.
 struct Screen {
@@ -13,23 +14,33 @@ struct Screen {
 
 impl Screen {
     fn open(three: &Three, arguments: &[&str]) -> Screen {
-        let socket = three.dir.path().join("tmux").display().to_string();
-        let screen = Screen { socket };
-        let program = crate::support::chronikctl();
         let admin: Vec<String> = super::ALL.iter().map(|id| three.admin(*id)).collect();
-        let admin = admin.join(",");
-        let server = three.cluster.bootstrap();
-        let home = format!("HOME={}", three.dir.path().display());
-        let mut line = vec!["new-session", "-d", "-x", "120", "-y", "40", "env", &home];
-        let program = program.display().to_string();
-        line.extend([
-            program.as_str(),
+        let cluster = [
             "--admin",
-            &admin,
-            "--server",
-            &server,
+            &admin.join(","),
+            "-b",
+            &three.cluster.bootstrap(),
+        ];
+        Screen::start(&three.dir, &[&cluster[..], arguments].concat())
+    }
+
+    fn start(dir: &TestDir, arguments: &[&str]) -> Screen {
+        let socket = dir.path().join("tmux").display().to_string();
+        let screen = Screen { socket };
+        let program = crate::support::chronikctl().display().to_string();
+        let home = format!("HOME={}", dir.path().display());
+        let mut line = vec![
+            "new-session",
+            "-d",
+            "-x",
+            "120",
+            "-y",
+            "40",
+            "env",
+            &home,
+            &program,
             "tui",
-        ]);
+        ];
         line.extend(arguments);
         foreign::require("tmux", "apt-get install -y tmux")
             .unwrap_or_else(|missing| panic!("{missing}"));
@@ -108,10 +119,10 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     let mut three = Three::with_topic("orders");
     let recording = three.dir.path().join("seen.jsonl");
     let recording = recording.to_str().unwrap().to_owned();
-    let screen = Screen::open(&three, &["--record", &recording, "--interval", "250ms"]);
+    let screen = Screen::open(&three, &["--record", &recording]);
     screen.await_text("the overview", |text| text.contains("nodes 3/3"));
 
-    screen.keys(&["3", "/", "orders", "Enter"]);
+    screen.keys(&["6", "/", "orders", "Enter"]);
     screen.await_text("the filter", |text| text.contains("filter: orders"));
     screen.keys(&["Enter"]);
     let group = screen.await_text("the partition", |text| {
@@ -175,9 +186,9 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     });
     screen.keys(&["Escape"]);
     screen.await_text("a closed plan", |text| !text.contains("Rejected"));
-    screen.keys(&["8"]);
+    screen.keys(&["9"]);
     screen.await_text("the metrics screen", |text| {
-        text.contains("throughput in: cluster")
+        text.contains("Records in: cluster")
     });
     screen.keys(&["q"]);
     screen.await_exit();
@@ -238,7 +249,7 @@ fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
         let added = super::run(three.command().args(add), &three.dir);
         assert_eq!(added.code, 0, "{added:?}");
     }
-    let screen = Screen::open(&three, &["--interval", "250ms"]);
+    let screen = Screen::open(&three, &[]);
     screen.await_shown("No topics yet");
     let form = [
         ":",
@@ -279,7 +290,7 @@ fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
         assert_eq!(produced.code, 0, "{produced:?}");
     };
     records[..3].iter().copied().for_each(produce);
-    screen.keys(&["4"]);
+    screen.keys(&["2"]);
     screen.await_shown("▸odd");
     screen.keys(&["m"]);
     screen.await_shown(r"\u001b]2;hijacked\u0007\u001b[2Jcleared");
@@ -301,19 +312,28 @@ fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
 
     let consumed = three.run(&["consume", "odd", "--group", "billing", "--from", "2"]);
     assert_eq!(consumed.code, 0, "{consumed:?}");
-    screen.keys(&["5"]);
-    screen.await_shown("caught up");
+    screen.keys(&["3"]);
+    screen.await_shown("▸billing");
     screen.act(
         &["a", "Enter", "start", "Enter"],
         "group seek billing --to start",
     );
     screen.keys(&["Enter"]);
     screen.await_text("the new offset", |text| {
-        let row = text.lines().find(|line| line.contains("▸odd/0"));
-        row.is_some_and(|row| row.split_whitespace().skip(1).take(3).eq(["0", "4", "4"]))
+        // The row ends with the committed offset and the end offset.
+        let row = text
+            .lines()
+            .find(|line| line.contains('▸') && line.contains("odd/0"));
+        row.is_some_and(|row| {
+            row.trim_matches('│')
+                .split_whitespace()
+                .rev()
+                .take(2)
+                .eq(["4", "0"])
+        })
     });
     screen.act(&["a", "j", "Enter"], "group delete billing");
-    screen.keys(&["5"]);
+    screen.keys(&["3"]);
     screen.await_shown("No consumer groups");
 
     for id in super::ALL {
@@ -330,6 +350,104 @@ fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
     screen.keys(&["c", "j", "Enter"]);
     let switched = screen.await_shown(" UNREACHABLE  other");
     assert!(!switched.contains("odd"), "{switched}");
+    screen.keys(&["q"]);
+    screen.await_exit();
+}
+
+#[test]
+#[ignore = "full: starts three brokers of Apache Kafka"]
+fn the_dashboard_changes_apache_kafka_and_outlives_its_bootstrap_broker() {
+    let dir = test_dir();
+    let options = KafkaOptions::new(dir.path()).with("offsets.topic.num.partitions", "3");
+    let mut cluster = options.cluster(3).unwrap();
+    cluster.start().unwrap();
+    let bootstrap = cluster.node(3).bootstrap();
+
+    let screen = Screen::start(&dir, &["-b", &bootstrap, "--timeout", "1m"]);
+    screen.await_text("a healthy Kafka", |text| {
+        text.starts_with(" HEALTHY ") && text.contains("Kafka │ nodes 3/3")
+    });
+    let form = [
+        ":",
+        "create topic",
+        "Enter",
+        "orders",
+        "Tab",
+        "3",
+        "Tab",
+        "3",
+        "Tab",
+        "retention.ms=1d",
+        "Enter",
+    ];
+    screen.act(&form, "topic create orders --partitions 3");
+
+    // kcat writes a record and reads it in a group.
+    let file = dir.path().join("record");
+    std::fs::write(&file, "green tea").unwrap();
+    let produce = [
+        "-P",
+        "-t",
+        "orders",
+        "-X",
+        "enable.idempotence=true",
+        file.to_str().unwrap(),
+    ];
+    let consume = [
+        "-G",
+        "billing",
+        "-c1",
+        "-X",
+        "auto.offset.reset=earliest",
+        "orders",
+    ];
+    for arguments in [produce, consume] {
+        let ended = super::run(
+            Command::new("kcat")
+                .args(["-b", &bootstrap])
+                .args(arguments),
+            &dir,
+        );
+        assert_eq!(ended.code, 0, "{ended:?}");
+    }
+
+    screen.keys(&["2"]);
+    screen.await_shown("▸orders");
+    screen.keys(&["Enter"]);
+    screen.await_text(
+        "the topic with its override, its group and its producer",
+        |text| {
+            ["orders/2", "retention.ms", "billing", "LAST WRITE"]
+                .iter()
+                .all(|part| text.contains(part))
+        },
+    );
+    screen.keys(&["m"]);
+    screen.await_shown("green tea");
+    screen.keys(&["8"]);
+    screen.await_shown("ACLs are not shown");
+    screen.keys(&["5", "Enter"]);
+    screen.await_shown("Restart    SAFE");
+
+    cluster.node_mut(3).kill().unwrap();
+    screen.await_shown("Restart    NOT SAFE");
+    screen.keys(&["1"]);
+    screen.await_text("a dead broker and its partitions", |text| {
+        text.starts_with(" UNHEALTHY ")
+            && ["nodes 2/3", "DOWN", "▲▲▲", "▴"]
+                .iter()
+                .all(|part| text.contains(part))
+    });
+    screen.keys(&["7"]);
+    screen.await_text("the events", |text| {
+        [
+            "NODE_UNREACHABLE",
+            "LEADER_CHANGED",
+            "confirmed here: create a topic",
+        ]
+        .iter()
+        .all(|part| text.contains(part))
+    });
     screen.keys(&["q"]);
     screen.await_exit();
 }
@@ -355,6 +473,10 @@ fn frames_are_printed_without_a_terminal() {
         "reassign",
         "events",
         "metrics",
+        "clients",
+        "nodes",
+        "access",
+        "transactions",
     ] {
         let frame = three.run(&["tui", "--snapshot", "--size", "100x30", "--view", view]);
         assert_eq!(frame.code, 0, "{frame:?}");
@@ -362,6 +484,13 @@ fn frames_are_printed_without_a_terminal() {
         assert!(!frame.stdout.contains('\x1b'), "{frame:?}");
         println!("{}", frame.stdout);
     }
+
+    // Any node relays the history of another. It has a sample from the start, and one from now.
+    let history = three.run_on(&[1], &["api", "get", "node/samples", "node_id=2"]);
+    assert!(
+        history.stdout.matches("\"uptime_ms\"").count() >= 2,
+        "{history:?}"
+    );
 
     let nowhere = three.run(&["tui"]);
     assert_eq!(nowhere.code, 4, "{nowhere:?}");

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use chronik_admin::client::{Client, Events};
-use chronik_admin::v1::{NodeSamples, NodeSamplesRequest, 
-    ClusterView, ClusterViewRequest, EventsRequest, NodeRow, NodeStatus, NodeStatusRequest,
-    RaftStatus, RaftStatusRequest,
+use chronik_admin::v1::{
+    ClusterView, ClusterViewRequest, EventsRequest, NodeRow, NodeSamples, NodeSamplesRequest,
+    NodeStatus, NodeStatusRequest, RaftStatus, RaftStatusRequest,
 };
 use chronik_admin::{AdminError, Code};
 
@@ -118,9 +118,17 @@ pub(crate) async fn fetch_refused_files(
 }
 
 /// Returns the counters that a node has sampled during the last `within_ms`, followed by its current ones.
-pub(crate) async fn node_samples(session: &Session, node: u64, within_ms: u64) -> Result<NodeSamples, Failure> {
-    let request = NodeSamplesRequest { node_id: Some(node), within_ms };
-    let call = |client: Client| async move { client.with_timeout(client.node().samples(request)).await };
+pub(crate) async fn node_samples(
+    session: &Session,
+    node: u64,
+    within_ms: u64,
+) -> Result<NodeSamples, Failure> {
+    let request = NodeSamplesRequest {
+        node_id: Some(node),
+        within_ms,
+    };
+    let call =
+        |client: Client| async move { client.with_timeout(client.node().samples(request)).await };
     let (_, samples) = session.query(call).await?;
     Ok(samples)
 }

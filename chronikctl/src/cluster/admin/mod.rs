@@ -9,4 +9,6 @@ pub(super) mod replication;
 pub(super) mod topics;
 pub(super) mod usage;
 
-pub(crate) use calls::{fetch_refused_files, find_node, node_samples, open_events, raft_status, view};
+pub(crate) use calls::{
+    fetch_refused_files, find_node, node_samples, open_events, raft_status, view,
+};

@@ -7,8 +7,8 @@ use chronik_admin::v1::{Acl, Quota, User};
 use crate::output::Tone;
 use crate::tui::data::Detail;
 use crate::tui::grid::{Cell, Grid, Row};
-use crate::tui::series::Unit;
 use crate::tui::state::State;
+use crate::views::access::format_quota;
 
 /// One fact about a principal.
 struct Entry {
@@ -149,14 +149,11 @@ fn describe_quota(quota: &Quota) -> Entry {
         }
     }
 
-    let mut limits = Vec::new();
-    for (key, value) in &quota.values {
-        if key.ends_with("_byte_rate") {
-            limits.push(format!("{key} {}", Unit::BytesPerSecond.format(*value)));
-        } else {
-            limits.push(format!("{key} {value}"));
-        }
-    }
+    let mut limits: Vec<String> = quota
+        .values
+        .iter()
+        .map(|(key, limit)| format!("{key} {}", format_quota(key, Some(*limit))))
+        .collect();
     limits.sort();
 
     Entry {

@@ -69,7 +69,7 @@ fn check_health(console: &mut Console<'_>) {
 
     let screen = console.succeed("tui --snapshot --size 160x48").stdout;
     console.check(screen.contains("orders"), &screen);
-    console.check(screen.contains("DEGRADED") == is_down, &screen);
+    console.check(screen.contains("UNHEALTHY") == is_down, &screen);
 }
 
 fn check_topics(console: &mut Console<'_>) {
