@@ -32,7 +32,7 @@ fn polling_all_offsets_wakes_no_partition() {
 
     // Waking a partition costs two heartbeats and their responses, every time. A hibernating one sends the same now and
     // then, so it is enough that one poll passes with fewer messages.
-    let await_quiet_poll = |what: &str, poll: &dyn Fn() -> bool| {
+    let await_quiet_poll = |what: &'static str, poll: &dyn Fn() -> bool| {
         wait::until(what, CHANGE_BOUND, || {
             let before = count(&three, "chronik_peer_messages_sent_total");
             let has_offsets = poll();
