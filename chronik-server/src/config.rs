@@ -29,6 +29,7 @@ use crate::chaos;
 use definition::{config_section, config_table};
 
 pub(crate) use bucket_url::Provider;
+pub(crate) use memory::read_machine_memory;
 pub use bucket_url::{BucketUrl, ServerUrl};
 pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
@@ -367,8 +368,8 @@ config_table! {
 
     /// Records kept in memory.
     cache: Cache {
-        /// Memory for the newest records of all partitions, so that consumers at the tail cause no disk reads.
-        tail_bytes: Size = "112MiB", range "8MiB" to "64GiB", change Restart;
+        /// Memory for the newest records of all partitions, so that consumers which are a little behind cause no disk reads. Unless it is set, a node takes up to a quarter of its cgroup's memory limit, which may be more than the default, and never more than a quarter of the machine's memory.
+        tail_bytes: Size = "1GiB", range "8MiB" to "64GiB", change Restart;
         /// Memory for reading older records of partitions that are adjacent on disk with a single disk read.
         read_bytes: Size = "40MiB", range "0B" to "64GiB", change Restart;
     }
@@ -515,6 +516,8 @@ pub struct Environment {
     pub host_name: String,
     /// The memory limit of this process's cgroup in bytes, if it has one.
     pub memory_limit: Option<u64>,
+    /// The memory of this machine in bytes, or 0 if it is unknown.
+    pub machine_memory: u64,
     /// The faults that a test wants injected.
     pub chaos: chaos::FaultSettings,
 }
@@ -528,6 +531,7 @@ impl Environment {
                 .to_string_lossy()
                 .into_owned(),
             memory_limit: memory::read_cgroup_limit(),
+machine_memory: read_machine_memory().total,
             ..Self::default()
         };
 

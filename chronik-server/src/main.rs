@@ -106,7 +106,7 @@ fn serve(
         if setting.origin == Origin::MemoryLimit {
             info!(
                 memory_limit = loaded.memory_limit,
-                "lowered `{}` to {} to fit the memory limit", setting.path, setting.text
+                "set `{}` to {} to fit the available memory", setting.path, setting.text
             );
         }
     }

@@ -25,6 +25,8 @@ services:
       CHRONIK_KAFKA_LISTEN: 0.0.0.0:9092
       CHRONIK_LISTENER_HOST_LISTEN: 0.0.0.0:19092
       CHRONIK_ADMIN_LISTEN: 0.0.0.0:9292
+      # The default suits a node that has its machine to itself.
+      CHRONIK_CACHE_TAIL_BYTES: 112MiB
     healthcheck:
       # Readiness, so that `up --wait` and `condition: service_healthy` wait for a node that serves clients.
       test: [CMD, chronik-server, probe, --ready]

@@ -64,6 +64,7 @@ mod scrub;
 mod secrets;
 mod security;
 mod setup_mistakes;
+mod shard_costs;
 mod shards;
 mod soak;
 mod stale_catalog;

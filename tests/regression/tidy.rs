@@ -150,7 +150,7 @@ const CORE_LAYERS: Layers = Layers {
     crate_src: "crates/chronik-core/src",
     parent: &[],
     layers: &[
-        &["ids", "pool", "time", "wire"],
+        &["buffers", "ids", "pool", "time", "wire"],
         &[
             "deletion",
             "feature",

@@ -1,6 +1,5 @@
 //! What a node reports about itself without contacting other nodes, even during recovery.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use tokio::sync::watch;
 use super::samples::{self, SAMPLE_INTERVAL, SampleLog};
 use super::{Readiness, history};
 use crate::clock;
-use crate::config::{self, Origin};
+use crate::config::{read_machine_memory, self, Origin};
 use crate::progress::ProgressMonitor;
 use crate::shard::DamagedFile;
 use crate::shard::event::{self, GroupView, Inspection, Role};
@@ -29,7 +28,7 @@ use crate::telemetry::metrics::{FetchPhase, Metrics, ProducePhase, Seconds};
 
 /// The one key that operators change while the node runs.
 const LOG_LEVEL: &str = "log.level";
-/// The source of a setting whose default was lowered to fit the memory limit.
+/// The source of a setting whose default was fitted to the available memory.
 pub(super) const MEMORY_LIMIT_SOURCE: &str = "memory limit";
 
 /// What a node knows about itself before it has read its log.
@@ -222,7 +221,7 @@ impl LocalNode {
         let machine = uname();
         let kernel = [machine.sysname(), machine.release(), machine.machine()];
         let kernel = kernel.map(|part| part.to_string_lossy().into_owned());
-        let memory = parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
+        let memory = read_machine_memory();
 
         System {
             node_id: self.info.node.0,
@@ -515,40 +514,3 @@ fn log_summary_to_proto(summary: logging::LogSummary) -> LogSummary {
     }
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Memory {
-    total: u64,
-    available: u64,
-}
-
-/// Values that cannot be parsed are zero.
-fn parse_meminfo(text: &str) -> Memory {
-    let bytes = |name: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(name));
-        let number = line.and_then(|line| line.split_ascii_whitespace().next());
-        number
-            .and_then(|number| number.parse::<u64>().ok())
-            .unwrap_or_default()
-            << 10
-    };
-    Memory {
-        total: bytes("MemTotal:"),
-        available: bytes("MemAvailable:"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn meminfo_is_parsed() {
-        let text = "MemTotal:       16 kB\nMemFree: 1 kB\nMemAvailable:    8 kB\n";
-        let expected = Memory {
-            total: 16 << 10,
-            available: 8 << 10,
-        };
-        assert_eq!(parse_meminfo(text), expected);
-        assert_eq!(parse_meminfo("nothing of this kind"), Memory::default());
-    }
-}

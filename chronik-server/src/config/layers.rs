@@ -114,7 +114,7 @@ pub enum Origin {
         /// With its dashes.
         flag: String,
     },
-    /// Not set; the default was lowered to fit the memory limit of the cgroup.
+    /// Not set; the default was fitted to the memory limit of the cgroup, or to the machine's memory.
     MemoryLimit,
 }
 
@@ -130,9 +130,7 @@ impl Sources {
         layers.add_environment(&self.environment);
         layers.add_flags(self.flags);
         let memory_limit = self.environment.memory_limit;
-        if let Some(limit) = memory_limit {
-            layers.fit_defaults_to_memory(limit);
-        }
+        layers.fit_defaults_to_memory(&self.environment);
 
         let settings = layers.settings();
         let (config, mut warnings) = layers.into_config()?;
@@ -181,7 +179,7 @@ impl fmt::Display for Origin {
             Self::File { path, line } => write!(formatter, "{}, line {line}", path.display()),
             Self::Environment { variable } => write!(formatter, "environment {variable}"),
             Self::Flag { flag } => write!(formatter, "flag {flag}"),
-            Self::MemoryLimit => write!(formatter, "lowered to fit the memory limit"),
+            Self::MemoryLimit => write!(formatter, "fitted to the available memory"),
         }
     }
 }
@@ -293,8 +291,8 @@ impl Layers {
         }
     }
 
-    /// Gives the settings that no source has set lower values, as far as the memory limit requires.
-    fn fit_defaults_to_memory(&mut self, limit: u64) {
+    /// Gives the settings that no source has set values that suit the memory of this process.
+    fn fit_defaults_to_memory(&mut self, environment: &Environment) {
         // A value that cannot be parsed is reported later, and counts as its default here.
         let config = super::read_config(&mut Reader {
             values: &self.values,
@@ -302,7 +300,7 @@ impl Layers {
             problems: Vec::new(),
         });
 
-        let changes = memory::fit_defaults(config, limit, |path| !self.values.contains_key(path));
+        let changes = memory::fit_defaults(config, environment, |path| !self.values.contains_key(path));
         for (path, text) in changes {
             let origin = Origin::MemoryLimit;
             self.values

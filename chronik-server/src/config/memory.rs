@@ -3,11 +3,12 @@
 //! Some defaults grow with the cores of the machine, but a container's memory limit does not. The kernel kills a process
 //! that exceeds it, usually under the heaviest load. So the settings that the operator has left at their defaults are
 //! lowered until the budgets fit, and a node does not start if its caches alone would exceed the limit.
+//! The tail cache takes the place of the page cache, so its default also grows with the limit.
 
 use std::fs;
 use std::path::Path;
 
-use super::{Config, Size, ThreadCounts};
+use super::{Config, Environment, Size, ThreadCounts};
 use crate::limits::{LARGE_BATCH_BYTES, SMALL_BATCH_BYTES};
 
 const MIB: u64 = 1 << 20;
@@ -21,6 +22,11 @@ const LANE_BYTES: u64 = 64 * MIB;
 const BUDGET_PERCENT: u64 = 80;
 /// Version 1 of cgroups shows "no limit" as a number close to 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 60;
+const TAIL_CACHE_PATH: &str = "cache.tail_bytes";
+/// By default the tail cache gets one part in this many of the memory, within the following bounds.
+const TAIL_CACHE_SHARE: u64 = 4;
+const MIN_TAIL_CACHE_BYTES: u64 = 28 * MIB;
+const MAX_TAIL_CACHE_BYTES: u64 = 64 << 30;
 
 /// A setting that is halved while the budgets do not fit.
 struct Adjustable {
@@ -76,10 +82,10 @@ const ADJUSTABLE: [Adjustable; 8] = [
         is_size: true,
     },
     Adjustable {
-        path: "cache.tail_bytes",
+        path: TAIL_CACHE_PATH,
         get: |config| config.cache.tail_bytes.bytes(),
         set: |config, bytes| config.cache.tail_bytes = Size(bytes),
-        floor: |_| 28 * MIB,
+        floor: |_| MIN_TAIL_CACHE_BYTES,
         is_size: true,
     },
     Adjustable {
@@ -90,6 +96,31 @@ const ADJUSTABLE: [Adjustable; 8] = [
         is_size: true,
     },
 ];
+
+/// The memory of the machine, in bytes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Memory {
+    pub(crate) total: u64,
+    pub(crate) available: u64,
+}
+
+/// Values that cannot be parsed are zero.
+fn parse_meminfo(text: &str) -> Memory {
+    let bytes = |name: &str| {
+        let line = text.lines().find_map(|line| line.strip_prefix(name));
+        let number = line.and_then(|line| line.split_ascii_whitespace().next());
+        number
+            .and_then(|number| number.parse::<u64>().ok())
+            .unwrap_or_default()
+            << 10
+    };
+    Memory {
+        total: bytes("MemTotal:"),
+        available: bytes("MemAvailable:"),
+    }
+}
+
+pub(crate) fn read_machine_memory() -> Memory { parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default()) }
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors.
 pub(super) fn read_cgroup_limit() -> Option<u64> {
@@ -125,14 +156,32 @@ fn find_limit(membership: &str, mount: &Path) -> Option<u64> {
         .min()
 }
 
-/// Lowers settings for which `is_default` holds until the budgets fit, always the one that frees the most. Returns the
-/// path and the new text of each change, in order.
+/// Without a memory limit the node may share its machine, so the cache then does not grow beyond `default_bytes`.
+fn size_tail_cache(default_bytes: u64, environment: &Environment) -> Size {
+    let mut bytes = environment.memory_limit.map_or(default_bytes, |limit| limit / TAIL_CACHE_SHARE);
+    if environment.machine_memory > 0 {
+        bytes = bytes.min(environment.machine_memory / TAIL_CACHE_SHARE);
+    }
+    Size(bytes.clamp(MIN_TAIL_CACHE_BYTES, MAX_TAIL_CACHE_BYTES) / MIB * MIB)
+}
+
+/// Sizes the tail cache, and then lowers settings until the budgets fit, always the one that frees the most. It changes
+/// only settings for which `is_default` holds, and returns the path and the new text of each change, in order.
 pub(super) fn fit_defaults(
     mut config: Config,
-    limit: u64,
+    environment: &Environment,
     is_default: impl Fn(&str) -> bool,
 ) -> Vec<(&'static str, String)> {
     let mut changes = Vec::new();
+    let tail_bytes = size_tail_cache(config.cache.tail_bytes.bytes(), environment);
+    if is_default(TAIL_CACHE_PATH) && tail_bytes != config.cache.tail_bytes {
+        changes.push((TAIL_CACHE_PATH, tail_bytes.to_string()));
+        config.cache.tail_bytes = tail_bytes;
+    }
+
+    let Some(limit) = environment.memory_limit else {
+        return changes;
+    };
     while peak_bytes(&config) > limit / 100 * BUDGET_PERCENT {
         let candidates = ADJUSTABLE.iter().filter(|setting| is_default(setting.path));
         let best = candidates
@@ -240,7 +289,7 @@ impl Adjustable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Environment, Loaded, Origin, Sources};
+    use crate::config::{Loaded, Origin, Sources};
 
     fn load(limit_mib: u64, flags: &[(&str, &str)]) -> Loaded {
         let mut sources = Sources {
@@ -265,7 +314,7 @@ mod tests {
     #[test]
     fn defaults_are_lowered_only_where_the_cores_outgrow_the_limit() {
         assert_eq!(
-            lowered_paths(&load(2048, &[("threads.cores", "2")])),
+            lowered_paths(&load(4096, &[("threads.cores", "2")])),
             [""; 0]
         );
 
@@ -273,6 +322,39 @@ mod tests {
         assert!(lowered_paths(&large).contains(&"threads.decompression"));
         assert!(peak_bytes(&large.config) <= 2048 * MIB / 100 * BUDGET_PERCENT);
         assert_eq!(large.warnings, [""; 0]);
+    }
+
+    #[test]
+    fn the_tail_cache_is_sized_by_the_limit_and_the_machine() {
+        for (limit_mib, machine_mib, expected_mib) in [
+            (None, 65_536, 1024),
+            (None, 2048, 512),
+            (Some(32_768), 65_536, 8192),
+            (Some(32_768), 8192, 2048),
+            (Some(1 << 20), 1 << 20, 65_536),
+        ] {
+            let sources = Sources {
+                environment: Environment {
+                    memory_limit: limit_mib.map(|mib: u64| mib * MIB),
+                    machine_memory: machine_mib * MIB,
+                    ..Environment::default()
+                },
+                ..Sources::default()
+            };
+            let config = sources.load().unwrap().config;
+            assert_eq!(config.cache.tail_bytes, Size(expected_mib * MIB));
+        }
+    }
+
+    #[test]
+    fn meminfo_is_parsed() {
+        let text = "MemTotal:       16 kB\nMemFree: 1 kB\nMemAvailable:    8 kB\n";
+        let expected = Memory {
+            total: 16 << 10,
+            available: 8 << 10,
+        };
+        assert_eq!(parse_meminfo(text), expected);
+        assert_eq!(parse_meminfo("nothing of this kind"), Memory::default());
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! Tells followers of a new commit index when no further entry does.
+//! Tells followers of a new commit index early, where a reader is waiting for it.
 //!
-//! A follower learns the commit index from the leader's next append. On a busy partition that comes soon and costs
-//! nothing, whereas a separate notification costs a message and a response per follower. So after each drain the leader
-//! only sets a deadline, and sends the notification if no append has carried the commit index by then.
+//! A follower learns the commit index from the leader's next append or heartbeat, and a leader does not hibernate until
+//! its live followers know it. That costs nothing, whereas a separate notification costs a message and a response per
+//! follower. So the leader sends one only if the followers are being read. Even then it first sets a deadline, in case an
+//! append carries the commit index by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,9 +13,9 @@ use rustc_hash::FxHashMap;
 
 use super::replica::{Replica, ReplicaTable};
 
-/// How long a commit notification waits for a proposal to carry it: longer than the gaps between the batches of a busy
-/// producer.
-const MAX_DELAY: Duration = Duration::from_millis(100);
+/// The delay in a partition with observers. They serve fetches without asking the leader, which therefore cannot tell
+/// whether they have readers. It is longer than the gaps between the batches of a busy producer.
+const MAX_DELAY_WITH_OBSERVERS: Duration = Duration::from_millis(100);
 /// The delay while a consumer fetches from a follower. It is short because that consumer sees records only once the
 /// follower knows them to be committed.
 const MAX_DELAY_WITH_READERS: Duration = Duration::from_millis(5);
@@ -43,7 +44,7 @@ impl CommitNotifier {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Schedules a commit notification to this group's followers, in case no append carries it first.
+    /// Schedules a commit notification to this group's followers, unless they can wait for a heartbeat.
     pub(crate) fn schedule(&mut self, replica: &Replica) {
         let group = replica.uid();
         let Some(committed) = replica.group().unannounced_commit() else {
@@ -62,9 +63,7 @@ impl CommitNotifier {
         // this node knows to be committed.
         let deadline = if has_readers || replica.is_stateful() {
             now + MAX_DELAY_WITH_READERS
-        } else {
-            now + MAX_DELAY
-        };
+        } else if replica.assignment().observers().is_empty() { return; } else { now + MAX_DELAY_WITH_OBSERVERS };
 
         self.pending.insert(
             group,
@@ -76,10 +75,11 @@ impl CommitNotifier {
         self.deadlines.insert((deadline, group));
     }
 
-    /// A follower has asked for the commit index in order to serve a fetch, so a pending notification is sent at once.
+    /// A follower has asked for the commit index in order to serve a fetch, so it is announced at once.
     pub(crate) fn on_follower_read(&mut self, replica: &mut Replica) {
         self.follower_reads.insert(replica.uid(), Instant::now());
-        if let Some(committed) = self.take_pending(replica.uid()) {
+        self.take_pending(replica.uid());
+if let Some(committed) = replica.group().unannounced_commit() {
             replica.group_mut().announce_commit(committed);
         }
     }

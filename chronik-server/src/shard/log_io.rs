@@ -24,7 +24,7 @@ use chronik_core::raft::{Fetch, HardState, Install, Members, Persist, Trim};
 use chronik_core::shard::{Round, ShardId};
 use chronik_fault::injected;
 use chronik_inbox::Inbox;
-use chronik_wal::{
+use chronik_wal::{StateParts, 
     ColdChange, Durable, From, Index, Kind, MovePolicy, Record, RejectReason, Retention,
     SegmentChange, Task, WalEvent, Writer,
 };
@@ -347,7 +347,7 @@ impl LogIo {
     pub(crate) fn contribute_to_checkpoint(
         &mut self,
         round: Round,
-        states: Vec<(u64, Bytes)>,
+        states: Vec<(u64, StateParts)>,
         policies: Vec<(u64, MovePolicy)>,
     ) {
         self.shared.contribute(states, policies, &self.writer);
@@ -368,7 +368,9 @@ impl LogIo {
 
         let count = self.tasks.len();
         self.shared.sync_watch.on_submitting(count);
-        if let Err(rejected) = self.writer.submit(std::mem::take(&mut self.tasks)) {
+        // The next cycle probably has about as many tasks.
+        let tasks = std::mem::replace(&mut self.tasks, Vec::with_capacity(count));
+        if let Err(rejected) = self.writer.submit(tasks) {
             assert_ne!(
                 rejected.reason,
                 RejectReason::TooLarge,
@@ -499,7 +501,7 @@ impl LogIo {
     /// that became durable meanwhile; all other events are dropped.
     pub(crate) fn close(
         self,
-        states: Vec<(u64, Bytes)>,
+        states: Vec<(u64, StateParts)>,
         inbox: &mut Inbox<Event>,
     ) -> Vec<DurableReady> {
         self.shared.contribute_final(states, self.has_unsubmitted());

@@ -93,7 +93,7 @@ fn find_new_producer(
 
     let replica = replicas.get(group)?;
     let producers = replica.partition()?.log().producers();
-    if !replica.group().is_leader() || producers.get(batch.producer_id).is_some() {
+    if !replica.group().is_leader() || producers.contains(batch.producer_id) {
         return None;
     }
 

@@ -5,6 +5,7 @@
 //! list of disk positions that the requesting task reads itself, or the objects in the bucket that it has to download.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::producers::Producer;
@@ -68,13 +69,17 @@ pub(crate) fn read_records(
     metrics.fetch.partitions_visited.add(results.len() as u64);
 
     read.record_in_session();
-    if let Some(session) = &read.session
-        && let Some(number) = read.read_number
-    {
-        for request in &read.partitions {
-            if let Some(partition) = replicas.partition_mut(request.group) {
-                partition.register_session(session, number);
-            }
+    let now = Instant::now();
+    for request in &read.partitions {
+        let Some(partition) = replicas.partition_mut(request.group) else {
+            continue;
+        };
+
+        partition.cache_mut().note_fetch(now);
+        if let Some(session) = &read.session
+            && let Some(number) = read.read_number
+        {
+            partition.register_session(session, number);
         }
     }
 
@@ -271,9 +276,9 @@ pub(crate) fn describe_producers(
     replicas: &ReplicaTable,
 ) -> Result<Vec<ProducerState>, GroupError> {
     let log = find_partition(group, source, replicas)?.log();
-    let describe = |(id, producer): (i64, &Producer)| ProducerState {
+    let describe = |(id, producer): (i64, Producer)| ProducerState {
         id,
-        producer: producer.clone(),
+        producer,
         open: log
             .transactions()
             .open_of(id)

@@ -22,6 +22,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_core::buffers::shrink_if_sparse;
+use chronik_wal::StateParts;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::{Action, LocalStart};
@@ -32,6 +34,7 @@ use super::history::Change;
 use super::request::{Hint, Ticket};
 use crate::metadata::{FollowerLag, GroupStatus};
 pub(crate) use assignment::{Assignment, GroupName};
+pub(crate) use cached_batches::CachedBatches;
 use changes::ChangeFlag;
 pub(crate) use creation::{InitialState, ReplicaCreation};
 use lag_history::LagHistory;
@@ -63,7 +66,13 @@ pub(crate) struct Replica {
     lag_history: LagHistory,
     /// The leader's uncommitted proposals, oldest first, for measuring the commit latency.
     proposed: VecDeque<Proposed>,
+    /// How often it has appended entries since its last pause; see [`Replica::on_slow_tick`].
+    recent_writes: u8,
+    has_written_since_turn: bool,
 }
+
+/// A replica counts as busy from this many writes on. An election followed by a single batch stays below it.
+const BUSY_WRITES: u8 = 3;
 
 struct Proposed {
     last_index: u64,
@@ -116,6 +125,7 @@ impl Replica {
             last_election: None,
             lag_history: LagHistory::default(),
             proposed: VecDeque::new(),
+recent_writes: 0, has_written_since_turn: false,
         };
         // The election policy decides when a replica campaigns, not Raft's own timeout.
         replica.group_mut().defer_campaigns();
@@ -289,16 +299,43 @@ impl Replica {
     }
 
     /// Encodes the group's state for a checkpoint, if it changed since the last one.
-    fn take_dirty_state(&mut self) -> Option<Bytes> {
+    fn take_dirty_state(&mut self) -> Option<StateParts> {
         let was_dirty = self.dirty.clear();
-        if was_dirty { Some(self.encode()) } else { None }
+        if was_dirty { Some(self.encode_parts()) } else { None }
     }
 
     /// Encodes the replica's state for a checkpoint. It reflects every entry that was appended, committed or not.
-    pub(crate) fn encode(&self) -> Bytes {
+    fn encode_parts(&self) -> StateParts {
         match &self.state {
-            State::Metadata(metadata) => metadata.encode(),
-            State::Partition(partition) => partition.core().encode(),
+            State::Metadata(metadata) => [metadata.encode()].into(),
+            State::Partition(partition) => partition.core().encode_parts().into(),
+        }
+    }
+
+    /// Returns the state as it is read back from a checkpoint.
+    pub(crate) fn encode(&self) -> Bytes {
+        self.encode_parts().concat().into()
+    }
+
+    /// A replica stops being busy when it has written nothing between two of its turns in the clock's slow rotation.
+    fn on_slow_tick(&mut self) {
+        if !std::mem::take(&mut self.has_written_since_turn) {
+            self.recent_writes = 0;
+            self.release_buffers_unless_busy();
+        }
+    }
+
+    /// A busy replica keeps its empty queues, which saves allocations. Any other frees them after each drain: if it waited
+    /// for a tick, a wave of elections would leave all replicas with buffers at once, and the allocator would keep that
+    /// memory.
+    fn release_buffers_unless_busy(&mut self) {
+        if self.recent_writes >= BUSY_WRITES {
+            return;
+        }
+
+        shrink_if_sparse(&mut self.proposed);
+        if let Some(partition) = self.partition_mut() {
+            partition.core_mut().release_buffers();
         }
     }
 
@@ -322,12 +359,18 @@ impl Replica {
     /// Proposes what is queued, and turns Raft's pending output into actions.
     pub(crate) fn drain(&mut self, out: &mut Vec<Action<Ticket>>) {
         let before = self.group().last_index();
+        let stored_before = self.group().stored_last_index();
         match &mut self.state {
             State::Metadata(metadata) => metadata.drain(out),
             State::Partition(partition) => partition.core_mut().drain(out),
         }
 
         let last_index = self.group().last_index();
+        if last_index != stored_before {
+            self.recent_writes = self.recent_writes.saturating_add(1);
+            self.has_written_since_turn = true;
+        }
+
         if !self.group().is_leader() {
             // Otherwise a follower would keep these timestamps forever.
             self.proposed.clear();

@@ -7,12 +7,14 @@ use chronik_core::catalog::{Catalog, Command, NewTopic, NodeVersion, Origin, Pro
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::ids::{GroupUid, HistoryId, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::{Acks, Action, Control, Restore};
+use chronik_core::raft::eraftpb::{Message, MessageType};
 use chronik_core::raft::{HardState, Lag, RaftAction, RaftGroup, Settings, Stored};
 use chronik_records::{BatchHeader, batch};
 use chronik_wal::{RecoveredGroup, Trim, Visitor};
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
+use super::commit_notifier::CommitNotifier;
 use super::event::ProposeError;
 use super::metadata_service::check_upgrade;
 use super::offline::partition_names;
@@ -139,6 +141,56 @@ fn restart(replica: &Replica) -> Replica {
     let mut replay = Replay::default();
     replay.checkpointed(&group);
     rebuild(&mut replay, &group)
+}
+
+/// Completes the writes of a leader, and responds for its followers. Returns the number of appends that it has sent.
+fn replicate(leader: &mut Replica) -> usize {
+    let mut appends = 0;
+    let mut actions = Vec::new();
+    leader.drain(&mut actions);
+    while let Some(action) = actions.pop() {
+        match action {
+            Action::Raft(RaftAction::Persist(persist)) => leader.persisted(persist.number, &mut actions),
+            Action::Raft(RaftAction::Send(messages)) => {
+                for message in messages {
+                    let response = Message {
+                        msg_type: MessageType::MsgAppendResponse,
+                        from: message.to,
+                        to: message.from,
+                        term: message.term,
+                        index: message.index + message.entries.len() as u64,
+                        commit: message.commit,
+                        ..Message::default()
+                    };
+                    leader.step(response).unwrap();
+                    appends += 1;
+                }
+            }
+            _ => {}
+        }
+        leader.drain(&mut actions);
+    }
+    appends
+}
+
+#[test]
+fn a_commit_is_announced_separately_only_once_a_follower_is_read() {
+    let core = Restore::new_group(vec![ME.0, ME.0 + 1, ME.0 + 2]).into_replica(&settings(GROUP, ME));
+    let state = State::Partition(Box::new(PartitionReplica::new(core)));
+    let mut replica = Replica::new(state, Vec::new(), Arc::default());
+    replica.group_mut().assume_initial_leadership();
+    replicate(&mut replica);
+
+    let mut notifier = CommitNotifier::default();
+    append(&mut replica, 1, 0, 1);
+    assert_eq!(replicate(&mut replica), 2);
+    notifier.schedule(&replica);
+    assert_eq!(notifier.next_deadline(), None);
+
+    notifier.on_follower_read(&mut replica);
+    assert_eq!(replicate(&mut replica), 2);
+    notifier.on_follower_read(&mut replica);
+    assert_eq!(replicate(&mut replica), 0);
 }
 
 #[test]

@@ -28,6 +28,7 @@
 //! - [`transaction_coordinator`]: gives out producer epochs, and decides the outcome of transactions.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
 
+pub mod buffers;
 pub mod catalog;
 pub mod compaction;
 pub mod consumer_group;

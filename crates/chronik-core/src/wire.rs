@@ -199,6 +199,10 @@ impl Writer {
         Writer::default()
     }
 
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        Writer { bytes: Vec::with_capacity(bytes) }
+    }
+
     pub fn u8(&mut self, value: u8) -> &mut Self {
         self.raw(&[value])
     }
@@ -261,6 +265,11 @@ impl Writer {
     pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.bytes.extend_from_slice(bytes);
         self
+    }
+
+    /// Like [`Writer::finish`], without spare capacity: for bytes that stay in memory.
+    pub(crate) fn finish_exact(self) -> Bytes {
+        Bytes::copy_from_slice(&self.bytes)
     }
 
     pub fn finish(self) -> Bytes {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chronik_security::credentials::{Connector, Credentials};
 
+use crate::config::tail_cache_size;
 use crate::cluster::Cluster;
 use crate::config::test_shards;
 use crate::error::LocalError;
@@ -67,12 +68,13 @@ impl ChronikOptions {
         }
     }
 
-    /// As [`Self::new`], with no setting changed.
+    /// As [`Self::new`], with no setting changed but the size of the tail cache, whose default suits a node that has
+    /// its machine to itself.
     pub fn with_server_defaults(program: impl Into<PathBuf>, dir: impl Into<PathBuf>) -> Self {
         Self {
             program: program.into(),
             dir: dir.into(),
-            settings: Vec::new(),
+            settings: vec![("cache.tail_bytes".to_owned(), tail_cache_size())],
             numbered: Vec::new(),
             named_listeners: Vec::new(),
             security: None,

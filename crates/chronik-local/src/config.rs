@@ -60,3 +60,8 @@ pub(crate) fn next_shards(dir: &Path) -> usize {
     let start = starts.entry(dir.to_owned()).and_modify(|start| *start += 1);
     COUNTS[*start.or_insert(nodes) % COUNTS.len()]
 }
+
+/// Returns `cache.tail_bytes` for a local node. The server's own variable overrides it.
+pub(crate) fn tail_cache_size() -> String {
+    std::env::var("CHRONIK_CACHE_TAIL_BYTES").unwrap_or_else(|_| "112MiB".to_owned())
+}

@@ -147,7 +147,7 @@ fn sample_checkpoint(file: ColdFile) -> Checkpoint {
         last_index: 8,
         last_term: 3,
         next_offset: 90,
-        state: Some(Bytes::from_static(b"state")),
+        state: Some([Bytes::from_static(b"state")].into()),
     };
     let list = ColdList {
         group: GROUP,

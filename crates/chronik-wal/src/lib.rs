@@ -105,7 +105,7 @@ pub use read::index::{ColdPiece, Extent, From, Index, Retention};
 pub use read::plan::Plan;
 pub use read::reader::{Reader, StoredEntry};
 pub use read::session::ReadSession;
-pub use record::{Durable, GroupUid, Kind, MovePolicy, Record, Row, Task, Trim, flags};
+pub use record::{Durable, GroupUid, Kind, MovePolicy, Record, Row, StateParts, Task, Trim, flags};
 pub use recovery::{
     LostEntries, ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open, open_read_only,
 };

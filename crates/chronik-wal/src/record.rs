@@ -1,11 +1,17 @@
 //! The types that callers submit and get back, independent of the on-disk layout.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::limits::RUN_MAX_ENTRIES;
 
 /// One incarnation of a group; never used twice in the lifetime of a node.
 pub type GroupUid = u64;
+
+/// The owner's state of a group, for a checkpoint. The parts are stored one after the other and read back as one blob,
+/// so the owner can pass a large state without copying it.
+pub type StateParts = Arc<[Bytes]>;
 
 /// What a record means to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

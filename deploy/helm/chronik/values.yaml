@@ -48,6 +48,7 @@ storage:
   className: "" # empty means the default class
 
 # Thread counts follow limits.cpu, and without it the cores of the host; the setting threads.cores overrides both.
+# The cache of the newest records takes up to a quarter of limits.memory. Without that limit, set cache.tail_bytes.
 resources:
   requests: { cpu: "1", memory: 2Gi }
   limits: { memory: 2Gi }

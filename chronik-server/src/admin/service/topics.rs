@@ -407,7 +407,7 @@ fn describe_partitions<'a>(
 }
 
 fn producer_to_proto(producer_id: i64, producer: &producers::Producer) -> Producer {
-    let last = producer.batches.back();
+    let last = producer.batches.last();
     Producer {
         producer_id,
         epoch: producer.epoch.into(),

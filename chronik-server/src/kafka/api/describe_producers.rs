@@ -62,7 +62,7 @@ async fn describe(
 }
 
 fn to_kafka(state: &broker::ProducerState) -> ProducerState {
-    let batch = state.producer.batches.back();
+    let batch = state.producer.batches.last();
     let marker = state.producer.marker.as_ref();
     let last_timestamp = match (batch, marker) {
         (Some(batch), Some(marker)) if marker.offset < batch.last_offset => batch.max_timestamp,

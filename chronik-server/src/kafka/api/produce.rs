@@ -72,9 +72,8 @@ pub(in crate::kafka) fn start(
     }
 
     let (topics, mut rows) = check_headers(&context, request);
-    if validation::is_cheap(&rows) {
-        let now_ms = record_time_ms(&context);
-        validation::validate_inline(&mut rows, now_ms);
+    let now_ms = record_time_ms(&context);
+    if validation::try_validate_inline(&mut rows, now_ms) {
         let progress = submit(&context, rows, now_ms);
         return Box::pin(respond(context, acks, topics, progress, deadline));
     }

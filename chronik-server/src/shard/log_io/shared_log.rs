@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use bytes::Bytes;
 use chronik_core::shard::{CheckpointBarrier, Round};
-use chronik_wal::{MovePolicy, Writer};
+use chronik_wal::{StateParts, MovePolicy, Writer};
 use rustc_hash::FxHashMap;
 use tracing::warn;
 
@@ -35,7 +34,7 @@ pub(crate) struct SharedLog {
 /// again.
 struct NextCheckpoint {
     barrier: CheckpointBarrier<Instant>,
-    states: FxHashMap<u64, Bytes>,
+    states: FxHashMap<u64, StateParts>,
     /// Which entries of each group the WAL may move to cold files.
     policies: FxHashMap<u64, MovePolicy>,
     /// A shard has stopped with records that it could not submit, so no final checkpoint can be taken.
@@ -87,7 +86,7 @@ impl SharedLog {
     /// lock, which the other shards take before they submit again, so none of their records can overtake it.
     pub(super) fn contribute(
         &self,
-        states: Vec<(u64, Bytes)>,
+        states: Vec<(u64, StateParts)>,
         policies: Vec<(u64, MovePolicy)>,
         writer: &Writer<Token>,
     ) {
@@ -119,7 +118,7 @@ impl SharedLog {
 
     /// Adds the part of a shard that is stopping. If it has records that it could not submit, its states are ahead of
     /// the WAL. They are left out then, because a round that is still open would put them into its checkpoint.
-    pub(super) fn contribute_final(&self, states: Vec<(u64, Bytes)>, has_unsubmitted: bool) {
+    pub(super) fn contribute_final(&self, states: Vec<(u64, StateParts)>, has_unsubmitted: bool) {
         let mut next = self.lock();
         if has_unsubmitted {
             next.is_incomplete = true;

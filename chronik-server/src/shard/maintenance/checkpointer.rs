@@ -10,14 +10,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::Trim;
 use chronik_core::shard::Round;
 use chronik_core::tier::{Limits, TierConfig};
-use chronik_wal::MovePolicy;
+use chronik_wal::{MovePolicy, StateParts};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::shard::log_io::LogIo;
@@ -187,7 +186,7 @@ impl Checkpointer {
     /// is shortened later still frees a small disk.
     fn move_policies(
         &mut self,
-        states: &[(u64, Bytes)],
+        states: &[(u64, StateParts)],
         replicas: &ReplicaTable,
     ) -> Vec<(u64, MovePolicy)> {
         let mut groups = std::mem::take(&mut self.open_policies);

@@ -670,6 +670,6 @@ fn producer_batches(replica: &Replica) -> HashSet<i64> {
     };
 
     let producers = partition.log().producers().iter();
-    let batches = producers.flat_map(|(_, producer)| &producer.batches);
+    let batches = producers.flat_map(|(_, producer)| producer.batches);
     batches.map(|batch| batch.base_offset).collect()
 }

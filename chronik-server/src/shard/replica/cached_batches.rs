@@ -1,19 +1,39 @@
 //! One partition's part of the tail cache: its newest batches, which a fetch gets without a read from disk.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_core::buffers::shrink_if_sparse;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_records::BatchHeader;
+
+/// How long a replica counts as having readers after a fetch. A consumer that is behind may take long between fetches.
+const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One partition's cached entries, committed or not, oldest first.
 #[derive(Default)]
 pub(crate) struct CachedBatches {
     entries: VecDeque<CachedEntry>,
+    fetched_at: Option<Instant>,
 }
 
 impl CachedBatches {
+    /// The memory of an entry here, without its batch.
+    pub(crate) const ENTRY_BYTES: usize = size_of::<CachedEntry>();
+
+    pub(crate) fn note_fetch(&mut self, now: Instant) {
+        self.fetched_at = Some(now);
+    }
+
+    pub(crate) fn has_readers(&self) -> bool {
+        self.fetched_at.is_some_and(|at| at.elapsed() < READER_TIMEOUT)
+    }
+
     pub(crate) fn push(&mut self, entry: &Entry, header: &BatchHeader) {
+        if self.entries.is_empty() {
+ // A partition that is rarely written needs no room for more.
+ self.entries.reserve_exact(1); }
         self.entries.push_back(CachedEntry {
             index: entry.index,
             base_offset: header.base_offset,
@@ -22,9 +42,10 @@ impl CachedBatches {
         });
     }
 
-    /// Drops the oldest entry, unless its index is above `index`.
-    pub(crate) fn evict_oldest(&mut self, index: u64) {
-        self.entries.pop_front_if(|entry| entry.index <= index);
+    /// Returns the batch of an entry, if that is still cached.
+    pub(crate) fn batch_mut(&mut self, index: u64) -> Option<&mut Bytes> {
+        let position = self.entries.binary_search_by_key(&index, |entry| entry.index).ok()?;
+        Some(&mut self.entries[position].bytes)
     }
 
     /// Returns the batches from `offset` up to `end`, if the first of them is cached. With `min_one`, the
@@ -71,17 +92,18 @@ impl CachedBatches {
         {}
     }
 
-    /// Drops the entries up to `index`, which were compacted on disk.
+    /// Drops the entries up to `index`, which are evicted or were compacted on disk.
     pub(crate) fn remove_through(&mut self, index: u64) {
         while self
             .entries
             .pop_front_if(|entry| entry.index <= index)
             .is_some()
         {}
-    }
+ shrink_if_sparse(&mut self.entries);
+   }
 
     pub(crate) fn clear(&mut self) {
-        self.entries.clear();
+        self.entries = VecDeque::new();
     }
 
     fn position_of(&self, offset: i64) -> usize {

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::deletion::Pause;
 use chronik_core::hibernation::Clock;
@@ -21,6 +20,7 @@ use chronik_core::partition::Control;
 use chronik_core::raft::PeerHealth;
 use chronik_core::raft::RaftGroup;
 use chronik_core::shard::ShardId;
+use chronik_wal::StateParts;
 use rustc_hash::FxHashMap;
 
 use super::MetadataState;
@@ -34,7 +34,7 @@ use crate::telemetry::metrics::{Label, Metrics, Visit};
 #[derive(Default)]
 pub(crate) struct ReplicaTable {
     /// The last states of removed replicas whose logs are still in the WAL, until a checkpoint has taken them.
-    kept_states: BTreeMap<u64, Bytes>,
+    kept_states: BTreeMap<u64, StateParts>,
     shard: ShardId,
     /// The catalog as the first shard has published it. It is `None` on the first shard, which has the metadata
     /// replica.
@@ -43,7 +43,8 @@ pub(crate) struct ReplicaTable {
     deletion_guard: Arc<DeletionGuard>,
     /// On the first shard, see [`crate::metadata::View::is_cut_off`]. The others find it in `published_state`.
     is_cut_off: bool,
-    replicas: FxHashMap<GroupUid, Replica>,
+    /// The values are boxed, because up to half of a hash table's slots are empty.
+    replicas: FxHashMap<GroupUid, Box<Replica>>,
     touched: Vec<GroupUid>,
     clock: Clock,
     dirty: ChangeList,
@@ -141,11 +142,11 @@ impl ReplicaTable {
         replica.changed.attach(group, &self.changed);
         self.roles[replica.role as usize] += 1;
         self.clock.add(group);
-        self.replicas.insert(group, replica);
+        self.replicas.insert(group, Box::new(replica));
     }
 
     pub(crate) fn remove(&mut self, group: GroupUid) -> Option<Replica> {
-        let mut replica = self.replicas.remove(&group)?;
+        let mut replica = *self.replicas.remove(&group)?;
         replica.mark_changed();
         self.roles[replica.role as usize] -= 1;
         self.clock.remove(group);
@@ -179,11 +180,11 @@ impl ReplicaTable {
     }
 
     pub(crate) fn get(&self, group: GroupUid) -> Option<&Replica> {
-        self.replicas.get(&group)
+        self.replicas.get(&group).map(Box::as_ref)
     }
 
     pub(crate) fn get_mut(&mut self, group: GroupUid) -> Option<&mut Replica> {
-        self.replicas.get_mut(&group)
+        self.replicas.get_mut(&group).map(Box::as_mut)
     }
 
     /// Lists the groups without looking at their replicas.
@@ -192,7 +193,7 @@ impl ReplicaTable {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Replica> {
-        let replicas = self.replicas.values();
+        let replicas = self.replicas.values().map(Box::as_ref);
         replicas.inspect(|_| self.visits.count(Visit::Scan))
     }
 
@@ -231,7 +232,7 @@ impl ReplicaTable {
     /// before it, so a restart would lose those that the state in the previous checkpoint lacks.
     pub(crate) fn keep_state_for_checkpoint(&mut self, group: GroupUid) {
         if let Some(replica) = self.replicas.get(&group) {
-            self.kept_states.insert(group.0, replica.encode());
+            self.kept_states.insert(group.0, replica.encode_parts());
         }
     }
 
@@ -241,7 +242,7 @@ impl ReplicaTable {
     }
 
     /// Encodes the replicas that have changed since the last checkpoint.
-    pub(crate) fn take_dirty_states(&mut self) -> Vec<(u64, Bytes)> {
+    pub(crate) fn take_dirty_states(&mut self) -> Vec<(u64, StateParts)> {
         let mut states = Vec::from_iter(std::mem::take(&mut self.kept_states));
         for group in self.dirty.take() {
             if let Some(replica) = self.visit_mut(group)
@@ -360,6 +361,7 @@ impl ReplicaTable {
             let replica = replica.expect("the clock has the groups of the table");
             self.visits.count(Visit::Tick);
             let ticked = self.clock.tick(due, replica.group_mut(), &health);
+            if due.has_turn { replica.on_slow_tick(); }
             if ticked.has_changed {
                 replica.record_lag();
                 replica.mark_changed();
@@ -390,6 +392,7 @@ impl ReplicaTable {
         self.roles[role as usize] += 1;
         replica.role = role;
 
+        replica.release_buffers_unless_busy();
         self.clock.observe(replica.group_mut(), health);
     }
 

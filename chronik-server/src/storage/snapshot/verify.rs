@@ -208,7 +208,7 @@ impl Content {
                 self.catalog = Some(Catalog::decode(state)?);
                 0
             }
-            _ => Log::installed(state)?.producers().iter().count(),
+            _ => Log::installed(state)?.producers().len(),
         };
 
         let image = part.consumer_groups.as_deref().map(Image::restore);

@@ -29,7 +29,8 @@ pub struct Clock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
     pub group: GroupUid,
-    has_turn: bool,
+    /// It is the group's turn in the slow rotation, which comes for groups that are awake too.
+    pub has_turn: bool,
 }
 
 /// What a tick did to a group.

@@ -14,6 +14,7 @@ use super::producers::{BatchMetadata, LastMarker, Producers, SequenceError, Undo
 use super::replica::TransactionError;
 use super::restored::RestoredRecords;
 use super::transactions::{TransactionScan, Transactions};
+use crate::buffers::shrink_if_sparse;
 use crate::raft::Trim;
 use crate::wire::{Reader, WireError, Writer};
 
@@ -99,8 +100,8 @@ pub enum Rejected {
     Transaction(#[from] TransactionError),
 }
 
-const STATE_VERSION: u8 = 7;
-const SNAPSHOT_VERSION: u8 = 6;
+const STATE_VERSION: u8 = 8;
+const SNAPSHOT_VERSION: u8 = 7;
 /// Stands in an encoded log where 0 or 1 otherwise says whether a manifest follows.
 const AWAITS_RESTORE: u8 = 2;
 
@@ -518,6 +519,11 @@ impl Log {
         self.high_watermark > before
     }
 
+    pub(super) fn release_buffers(&mut self) {
+        shrink_if_sparse(&mut self.uncommitted);
+        shrink_if_sparse(&mut self.recorded);
+    }
+
     /// Checks the log against the commit index of its Raft group.
     ///
     /// The log start offset may exceed the high watermark: a snapshot brings the leader's start offset, and the entries
@@ -721,6 +727,13 @@ impl Log {
     }
 
     pub fn encode(&self, out: &mut Writer) {
+        for chunk in self.encode_shared(out) {
+            out.raw(&chunk);
+        }
+    }
+
+    /// Writes the encoding up to the producers, which end it, and returns those by reference.
+    pub(super) fn encode_shared(&self, out: &mut Writer) -> Vec<Bytes> {
         out.u8(STATE_VERSION);
         out.i64(self.start_offset)
             .i64(self.first_entry_offset)
@@ -733,8 +746,8 @@ impl Log {
         }
         out.u64(self.producers_as_of);
         encode_kept(self.kept.as_ref(), out);
-        self.producers.encode(out);
         self.encode_optional_parts(self.manifest_as_of, &self.transactions, out);
+        self.producers.encode_shared(out)
     }
 
     pub fn decode(input: &mut Reader<'_>) -> Result<Log, WireError> {
@@ -754,11 +767,11 @@ impl Log {
                 .collect::<Result<_, _>>()?,
             producers_as_of: input.u64()?,
             kept: decode_kept(input)?,
-            producers: Producers::decode(input)?,
             ..Log::default()
         };
 
         log.decode_optional_parts(input)?;
+        log.producers = Producers::decode(input)?;
         Ok(log)
     }
 

@@ -2,17 +2,19 @@
 //!
 //! The state follows from the log alone, so that every replica and every restart computes the same.
 
-use std::collections::{BTreeMap, VecDeque};
+mod producer;
+mod table;
 
+use bytes::Bytes;
 use chronik_records::batch::BatchHeader;
 
 use super::control::Expiry;
 use super::transactions::Transactions;
-use crate::transaction::Serial;
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
+use producer::MIN_ENCODED_BYTES;
+pub use producer::{BatchMetadata, LastMarker, Producer, RecentBatches};
+use table::ProducerTable;
 
-/// Number of recent batches remembered per producer: as many as a client may have in flight.
-const REMEMBERED_BATCHES: usize = 5;
 /// Beyond this many producers the quarter that wrote longest ago is forgotten, except those with an open transaction.
 const MAX_PRODUCERS: usize = 16_384;
 /// Time marks per expiration period: a producer is forgotten at most one such step late.
@@ -20,7 +22,7 @@ const MARKS_PER_EXPIRATION: i64 = 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
-    by_id: BTreeMap<i64, Producer>,
+    by_id: ProducerTable,
     /// Oldest first. They date batches by the leader's clock, because record timestamps are the client's choice.
     marks: Vec<TimeMark>,
 }
@@ -30,34 +32,6 @@ pub struct Producers {
 struct TimeMark {
     offset: i64,
     at_ms: i64,
-}
-
-/// One producer's recent past in one partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Producer {
-    pub epoch: i16,
-    /// Empty if the epoch is known from a marker alone.
-    pub batches: VecDeque<BatchMetadata>,
-    pub marker: Option<LastMarker>,
-}
-
-/// The marker that ended a producer's latest transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LastMarker {
-    pub serial: Serial,
-    pub offset: i64,
-    pub timestamp_ms: i64,
-    pub coordinator_epoch: i32,
-}
-
-/// A batch that was appended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BatchMetadata {
-    pub first_sequence: i32,
-    pub last_sequence: i32,
-    pub base_offset: i64,
-    pub last_offset: i64,
-    pub max_timestamp: i64,
 }
 
 /// How to roll back a batch or an expiry if its entry is replaced.
@@ -74,7 +48,7 @@ pub(super) struct Undo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Before {
     /// Nothing, an older epoch, or the state before a marker.
-    Other(Option<Producer>),
+    Other(Option<Box<Producer>>),
     /// The same state without the newest batch, plus the batch that it evicted.
     Same { oldest: Option<BatchMetadata> },
     /// The entry is an expiry, and these were the time marks.
@@ -111,7 +85,7 @@ impl Producers {
         if (batch.base_sequence < 0 && !is_written_by_broker(batch)) || batch.producer_epoch < 0 {
             return Err(SequenceError::Incomplete);
         }
-        let Some(producer) = self.by_id.get(&batch.producer_id) else {
+        let Some(producer) = self.get(batch.producer_id) else {
             return Ok(Verdict::New);
         };
         if batch.producer_epoch < producer.epoch {
@@ -151,28 +125,21 @@ impl Producers {
             max_timestamp: batch.max_timestamp,
         };
 
-        let before = match self
-            .by_id
-            .get_mut(&batch.producer_id)
-            .filter(|producer| producer.epoch == batch.producer_epoch)
-        {
-            Some(producer) => {
-                let is_full = producer.batches.len() == REMEMBERED_BATCHES;
-                let oldest = if is_full {
-                    producer.batches.pop_front()
-                } else {
-                    None
-                };
-                producer.batches.push_back(seen);
+        let before = match self.get(batch.producer_id) {
+            Some(mut producer) if producer.epoch == batch.producer_epoch => {
+                let oldest = producer.batches.push(seen);
+                self.by_id.insert(batch.producer_id, &producer);
                 Before::Same { oldest }
             }
-            None => {
-                let producer = Producer {
+            older => {
+                let mut producer = Producer {
                     epoch: batch.producer_epoch,
-                    batches: VecDeque::from([seen]),
-                    marker: self.get(batch.producer_id).and_then(|older| older.marker),
+                    batches: RecentBatches::default(),
+                    marker: older.as_ref().and_then(|older| older.marker),
                 };
-                Before::Other(self.by_id.insert(batch.producer_id, producer))
+                producer.batches.push(seen);
+                self.by_id.insert(batch.producer_id, &producer);
+                Before::Other(older.map(Box::new))
             }
         };
 
@@ -190,12 +157,12 @@ impl Producers {
         marker: LastMarker,
         transactions: &Transactions,
     ) -> Undo {
-        let before = self.get(batch.producer_id).cloned();
+        let before = self.get(batch.producer_id).map(Box::new);
         let (epoch, batches) = match &before {
             Some(known) if known.epoch >= batch.producer_epoch => {
                 (known.epoch, known.batches.clone())
             }
-            _ => (batch.producer_epoch, VecDeque::new()),
+            _ => (batch.producer_epoch, RecentBatches::default()),
         };
 
         let producer = Producer {
@@ -203,7 +170,7 @@ impl Producers {
             batches,
             marker: Some(marker),
         };
-        self.by_id.insert(batch.producer_id, producer);
+        self.by_id.insert(batch.producer_id, &producer);
 
         Undo {
             producer: batch.producer_id,
@@ -219,7 +186,7 @@ impl Producers {
         now_ms: i64,
         expiration_ms: i64,
     ) -> Option<Expiry> {
-        if self.by_id.is_empty() {
+        if self.is_empty() {
             return None;
         }
 
@@ -277,30 +244,32 @@ impl Producers {
 
     /// Rolls back the newest batch or expiry.
     pub(super) fn undo(&mut self, undo: Undo) {
-        self.by_id.extend(undo.evicted);
+        for (id, producer) in &undo.evicted {
+            self.by_id.insert(*id, producer);
+        }
+
         match undo.before {
             Before::Marks(marks) => self.marks = marks,
-            Before::Other(Some(producer)) => _ = self.by_id.insert(undo.producer, producer),
-            Before::Other(None) => _ = self.by_id.remove(&undo.producer),
+            Before::Other(Some(producer)) => self.by_id.insert(undo.producer, &producer),
+            Before::Other(None) => self.by_id.remove(undo.producer),
             Before::Same { oldest } => {
-                let producer = self
-                    .by_id
-                    .get_mut(&undo.producer)
-                    .expect("the batch to forget is remembered");
-                producer.batches.pop_back();
-                if let Some(oldest) = oldest {
-                    producer.batches.push_front(oldest);
-                }
+                let mut producer = self.get(undo.producer).expect("the batch to forget is remembered");
+                producer.batches.undo_push(oldest);
+                self.by_id.insert(undo.producer, &producer);
             }
         }
     }
 
-    pub fn get(&self, producer_id: i64) -> Option<&Producer> {
-        self.by_id.get(&producer_id)
+    pub fn contains(&self, producer_id: i64) -> bool {
+        self.by_id.contains(producer_id)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (i64, &Producer)> {
-        self.by_id.iter().map(|(id, producer)| (*id, producer))
+    pub fn get(&self, producer_id: i64) -> Option<Producer> {
+        self.by_id.get(producer_id)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (i64, Producer)> {
+        self.by_id.iter()
     }
 
     pub fn len(&self) -> usize {
@@ -308,23 +277,29 @@ impl Producers {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.by_id.is_empty()
+        self.len() == 0
     }
 
     pub fn encode(&self, out: &mut Writer) {
-        out.count(self.by_id.len());
-        for (id, producer) in &self.by_id {
-            out.i64(*id);
-            producer.encode(out);
+        for chunk in self.encode_shared(out) {
+            out.raw(&chunk);
         }
+    }
+
+    /// Writes the beginning of the encoding, and returns the rest by reference. Later changes do not affect it.
+    pub(super) fn encode_shared(&self, out: &mut Writer) -> Vec<Bytes> {
         encode_marks(&self.marks, out);
+        out.count(self.len());
+        self.by_id.share_chunks()
     }
 
     pub fn decode(input: &mut Reader<'_>) -> Result<Producers, WireError> {
-        let by_id = (0..input.count(14)?)
-            .map(|_| Ok((input.i64()?, Producer::decode(input)?)))
-            .collect::<Result<_, _>>()?;
         let marks = decode_marks(input)?;
+        let mut by_id = ProducerTable::default();
+        for _ in 0..input.count(MIN_ENCODED_BYTES)? {
+            let (id, producer) = Producer::decode_checked(input)?;
+            by_id.insert(id, &producer);
+        }
         Ok(Producers { by_id, marks })
     }
 
@@ -336,10 +311,10 @@ impl Producers {
         }
 
         let mut last_offsets: Vec<i64> = self
-            .iter()
-            .map(|(id, producer)| match transactions.open_of(id) {
+            .by_id.last_offsets()
+            .map(|(id, last_offset)| match transactions.open_of(id) {
                 Some(_) => i64::MAX,
-                None => producer.last_offset(),
+                None => last_offset,
             })
             .collect();
         let (_, oldest_kept, _) = last_offsets.select_nth_unstable(MAX_PRODUCERS / 4);
@@ -348,10 +323,7 @@ impl Producers {
 
     /// Removes the producers that last wrote below `offset` and have no open transaction.
     fn remove_below(&mut self, offset: i64, transactions: &Transactions) -> Vec<(i64, Producer)> {
-        let is_idle = |id: &i64, producer: &mut Producer| {
-            producer.last_offset() < offset && transactions.open_of(*id).is_none()
-        };
-        self.by_id.extract_if(.., is_idle).collect()
+        self.by_id.remove_if(|id, last_offset| last_offset < offset && transactions.open_of(id).is_none())
     }
 }
 
@@ -361,23 +333,20 @@ impl Undo {
         match &self.before {
             Before::Other(None) => _ = out.u8(0),
             Before::Other(Some(producer)) => {
-                out.u8(1);
-                producer.encode(out);
+                out.u8(1).raw(producer.encode(self.producer).as_bytes());
             }
             Before::Same { oldest: None } => _ = out.u8(2),
             Before::Same {
                 oldest: Some(oldest),
             } => {
-                out.u8(3);
-                oldest.encode(out);
+                out.u8(3).raw(oldest.encode().as_bytes());
             }
             Before::Marks(marks) => encode_marks(marks, out.u8(4)),
         }
 
         out.count(self.evicted.len());
         for (id, producer) in &self.evicted {
-            out.i64(*id);
-            producer.encode(out);
+            out.raw(producer.encode(*id).as_bytes());
         }
     }
 
@@ -385,7 +354,8 @@ impl Undo {
         let producer = input.i64()?;
         let before = match input.u8()? {
             0 => Before::Other(None),
-            1 => Before::Other(Some(Producer::decode(input)?)),
+            1 => { let (_, older) = Producer::decode_checked(input)?;
+ Before::Other(Some(Box::new(older))) }
             2 => Before::Same { oldest: None },
             3 => Before::Same {
                 oldest: Some(BatchMetadata::decode(input)?),
@@ -394,9 +364,7 @@ impl Undo {
             other => return Err(input.unknown("producer undo", other.into())),
         };
 
-        let evicted = (0..input.count(14)?)
-            .map(|_| Ok((input.i64()?, Producer::decode(input)?)))
-            .collect::<Result<_, _>>()?;
+        let evicted = read_all(input, MIN_ENCODED_BYTES, Producer::decode_checked)?;
         Ok(Undo {
             producer,
             before,
@@ -405,62 +373,7 @@ impl Undo {
     }
 }
 
-impl BatchMetadata {
-    fn encode(&self, out: &mut Writer) {
-        out.i32(self.first_sequence).i32(self.last_sequence);
-        out.i64(self.base_offset)
-            .i64(self.last_offset)
-            .i64(self.max_timestamp);
-    }
-
-    fn decode(input: &mut Reader<'_>) -> Result<BatchMetadata, WireError> {
-        Ok(BatchMetadata {
-            first_sequence: input.i32()?,
-            last_sequence: input.i32()?,
-            base_offset: input.i64()?,
-            last_offset: input.i64()?,
-            max_timestamp: input.i64()?,
-        })
-    }
-}
-
 impl Producer {
-    fn encode(&self, out: &mut Writer) {
-        out.option(self.marker, |out, marker| {
-            out.i64(marker.serial.0).i64(marker.offset);
-            out.i64(marker.timestamp_ms).i32(marker.coordinator_epoch)
-        });
-        out.i16(self.epoch).count(self.batches.len());
-        for batch in &self.batches {
-            batch.encode(out);
-        }
-    }
-
-    fn decode(input: &mut Reader<'_>) -> Result<Producer, WireError> {
-        let marker = input.option(|input| {
-            Ok(LastMarker {
-                serial: Serial(input.i64()?),
-                offset: input.i64()?,
-                timestamp_ms: input.i64()?,
-                coordinator_epoch: input.i32()?,
-            })
-        })?;
-        let epoch = input.i16()?;
-
-        let batches = (0..input.count(32)?)
-            .map(|_| BatchMetadata::decode(input))
-            .collect::<Result<VecDeque<_>, _>>()?;
-        if batches.is_empty() && marker.is_none() {
-            return Err(input.unknown("batches of a producer", 0));
-        }
-
-        Ok(Producer {
-            epoch,
-            batches,
-            marker,
-        })
-    }
-
     fn check_sequence(&self, first: i32, last: i32) -> Result<Verdict, SequenceError> {
         if let Some(seen) = self
             .batches
@@ -470,7 +383,7 @@ impl Producer {
             return Ok(Verdict::Duplicate(*seen));
         }
 
-        let newest = self.batches.back().map_or(-1, |seen| seen.last_sequence);
+        let newest = self.batches.last().map_or(-1, |seen| seen.last_sequence);
         if first == next_sequence(newest) {
             Ok(Verdict::New)
         } else {
@@ -482,7 +395,7 @@ impl Producer {
     }
 
     fn last_offset(&self) -> i64 {
-        let batch = self.batches.back().map_or(-1, |seen| seen.last_offset);
+        let batch = self.batches.last().map_or(-1, |seen| seen.last_offset);
         batch.max(self.marker.map_or(-1, |marker| marker.offset))
     }
 }

@@ -17,6 +17,7 @@ use super::control::Control;
 use super::enlistments::{Enlistments, Question};
 use super::log::{Appended, LocalStart, Log, Rejected};
 use super::validate::validate;
+use crate::buffers::shrink_if_sparse;
 use crate::raft::{
     HardState, Install, InvalidMessage, Leadership, Members, Persist, ProposeRejected, RaftAction,
     RaftGroup, Settings, Trim,
@@ -81,7 +82,9 @@ pub struct Replica<T> {
     /// Duplicate batches whose original is not committed yet.
     duplicates: Vec<Duplicate<T>>,
     enlistments: Enlistments<Queued<T>>,
+    /// This and the next are empty between calls, and are kept only for their capacity.
     actions: Vec<RaftAction>,
+    cycle_entries: Vec<Bytes>,
     is_tiered: bool,
 }
 
@@ -134,6 +137,7 @@ impl<T> Replica<T> {
             duplicates: Vec::new(),
             enlistments: Enlistments::new(),
             actions: Vec::new(),
+cycle_entries: Vec::new(),
             is_tiered: false,
         }
     }
@@ -312,11 +316,33 @@ impl<T> Replica<T> {
 
     /// Encodes everything that storage must remember, as of all actions emitted so far.
     pub fn encode(&self) -> Bytes {
-        let mut out = Writer::new();
+        self.encode_parts().concat().into()
+    }
+
+    /// Returns the same encoding in consecutive parts. The producers are neither encoded nor copied for it.
+    pub fn encode_parts(&self) -> Vec<Bytes> {
+        const USUAL_BYTES: usize = 512;
+
+        let mut out = Writer::with_capacity(USUAL_BYTES);
         out.u8(super::restore::VERSION);
         self.group.stored().encode(&mut out);
-        self.log.encode(&mut out);
-        out.finish()
+        let mut parts = self.log.encode_shared(&mut out);
+        parts.insert(0, out.finish_exact());
+        parts
+    }
+
+    /// Frees the memory that only speeds up a replica which is written often.
+    pub fn release_buffers(&mut self) {
+        self.group.release_buffers();
+        self.log.release_buffers();
+        shrink_if_sparse(&mut self.queued);
+        shrink_if_sparse(&mut self.written);
+        if self.proposed.values().all(VecDeque::is_empty) {
+            self.proposed = BTreeMap::new();
+        }
+        self.duplicates.shrink_to_fit();
+        self.actions = Vec::new();
+        self.cycle_entries = Vec::new();
     }
 
     /// Returns a snapshot from which another replica can start; none while this replica has no state of the group.
@@ -346,7 +372,7 @@ impl<T> Replica<T> {
         let in_sync = self.group.in_sync_count();
         let mut cycle = Cycle {
             first_index: self.group.last_index() + 1,
-            entries: Vec::with_capacity(self.queued.len()),
+            entries: std::mem::take(&mut self.cycle_entries),
         };
         while let Some(queued) = self.queued.pop_front() {
             // Checked here and not on arrival, because the term can change while an entry is parked.
@@ -369,7 +395,8 @@ impl<T> Replica<T> {
             return;
         }
 
-        let proposed = self.group.propose(cycle.entries);
+        let proposed = self.group.propose(cycle.entries.drain(..));
+self.cycle_entries = cycle.entries;
         assert_eq!(
             proposed,
             Ok(cycle.first_index),

@@ -3,7 +3,7 @@
 //! A peer is in sync while it responds and has the entries that the leader had some time ago: the last index moves
 //! constantly, so no peer ever equals it. A peer that left the ISR rejoins only after keeping up for a while.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::Peer;
 
@@ -24,7 +24,7 @@ pub(super) struct InSync {
     tick: u64,
     /// Samples of the last index, oldest first.
     samples: VecDeque<Sample>,
-    peers: BTreeMap<u64, Follower>,
+    peers: Vec<Follower>,
 }
 
 /// The leader's last index at one tick.
@@ -36,6 +36,9 @@ struct Sample {
 
 #[derive(Clone, Copy, Debug)]
 struct Follower {
+    replica: u64,
+    /// The last tick at which it was a voter.
+    voter_at: u64,
     /// The tick of its last response, or `None` if the peer is lost.
     last_response: Option<u64>,
     is_in_sync: bool,
@@ -52,7 +55,7 @@ impl InSync {
             term: 0,
             tick: 0,
             samples: VecDeque::new(),
-            peers: BTreeMap::new(),
+            peers: Vec::new(),
         }
     }
 
@@ -78,14 +81,9 @@ impl InSync {
             oldest.last_index
         };
 
-        let mut peers = BTreeMap::new();
         for peer in voters {
-            let fresh = Follower {
-                last_response: Some(tick),
-                is_in_sync: true,
-                caught_up_since: tick,
-            };
-            let mut follower = self.peers.get(&peer.replica).copied().unwrap_or(fresh);
+            let follower = self.find_or_add(peer.replica);
+            follower.voter_at = tick;
             if peer.is_active {
                 follower.last_response = Some(tick);
             }
@@ -100,15 +98,14 @@ impl InSync {
             }
 
             follower.is_in_sync |= tick - follower.caught_up_since >= lag.rejoin_ticks;
-            peers.insert(peer.replica, follower);
         }
 
-        self.peers = peers;
+        self.peers.retain(|follower| follower.voter_at == tick);
     }
 
     /// Takes a peer out of the ISR until it responds and keeps up again. Returns whether it was in sync.
     pub(super) fn remove(&mut self, replica: u64) -> bool {
-        let Some(peer) = self.peers.get_mut(&replica) else {
+        let Some(peer) = self.peers.iter_mut().find(|peer| peer.replica == replica) else {
             return false;
         };
 
@@ -118,7 +115,22 @@ impl InSync {
 
     /// A voter is in sync until a tick finds otherwise: after an election, and after its promotion.
     pub(super) fn contains(&self, term: u64, replica: u64) -> bool {
-        self.term != term || self.peers.get(&replica).is_none_or(|peer| peer.is_in_sync)
+        self.term != term || self.peers.iter().all(|peer| peer.replica != replica || peer.is_in_sync)
+    }
+
+    fn find_or_add(&mut self, replica: u64) -> &mut Follower {
+        let known = self.peers.iter().position(|peer| peer.replica == replica);
+        let position = known.unwrap_or(self.peers.len());
+        if known.is_none() {
+            self.peers.push(Follower {
+                replica,
+                voter_at: self.tick,
+                last_response: Some(self.tick),
+                is_in_sync: true,
+                caught_up_since: self.tick,
+            });
+        }
+        &mut self.peers[position]
     }
 
     fn take_sample(&mut self, last_index: u64) {

@@ -21,14 +21,15 @@ mod validate;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::collections::VecDeque;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use chronik_fault::injected;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 
+use crate::buffers::shrink_if_sparse;
 use crate::ids::GroupUid;
 use crate::wire::{Reader, WireError, Writer};
 use catch_up::CatchUp;
@@ -188,6 +189,9 @@ const MAX_IN_FLIGHT: usize = 64;
 const COLD_START_TERMS: u64 = 16;
 const STATE_VERSION: u8 = 1;
 
+/// raft-rs needs a logger. All groups share this one, which discards everything.
+static LOGGER: LazyLock<slog::Logger> = LazyLock::new(|| slog::Logger::root(slog::Discard, slog::o!()));
+
 impl RaftGroup {
     /// Builds a replica from its stored state alone.
     pub fn new(settings: &Settings, stored: Stored) -> RaftGroup {
@@ -211,15 +215,14 @@ impl RaftGroup {
             pre_vote: !injected!(NoPreVote),
             max_uncommitted_size: raft::NO_LIMIT,
             max_committed_size_per_ready: raft::NO_LIMIT,
-            // The next proposal carries the commit index, or `announce_commit` sends it.
+            // The next proposal or heartbeat carries the commit index, or `announce_commit` sends it.
             skip_bcast_commit: !settings.applies_entries,
             ..Config::default()
         };
 
         let members_as_of = stored.members_as_of;
         let storage = RaftStorage::new(stored, commit, settings.applies_entries);
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let node = RawNode::new(&config, storage, &logger)
+        let node = RawNode::new(&config, storage, &LOGGER)
             .expect("the configuration is valid by construction");
         let term = node.raft.term;
         // A new group begins with one entry, and a replica that joins with none.
@@ -344,7 +347,7 @@ impl RaftGroup {
     /// Returns whether this replica is the only member and voter; such a group needs no ticks and has a leader as soon
     /// as it exists.
     pub fn is_sole_member(&self) -> bool {
-        self.is_sole_voter() && self.node.raft.prs().iter().count() == 1
+        self.node.raft.prs().iter().len() == 1 && self.is_sole_voter()
     }
 
     /// Returns each peer's progress, sorted by replica; empty unless this replica is the leader.
@@ -413,9 +416,7 @@ impl RaftGroup {
 
     /// Returns the number of in-sync voters, this one included; meaningful only on the leader.
     pub fn in_sync_count(&self) -> usize {
-        let voters = self.node.raft.prs().conf().voters().ids();
-        voters
-            .iter()
+        self.node.store().voters()
             .filter(|voter| self.is_in_sync(*voter))
             .count()
     }
@@ -429,15 +430,17 @@ impl RaftGroup {
     pub fn replicated_index(&self, count: usize) -> u64 {
         // The commit index cannot answer this: the majority that committed an entry may have had fewer voters than
         // there are now.
-        let voters = self.node.raft.prs().conf().voters().ids();
-        let progress = self.node.raft.prs();
-        let mut matched: Vec<u64> = voters
-            .iter()
-            .map(|voter| progress.get(voter).map_or(0, |progress| progress.matched))
-            .collect();
+        let tracker = self.node.raft.prs();
+        let matched = self.node.store().voters().map(|voter| tracker.get(voter).map_or(0, |progress| progress.matched));
 
-        matched.sort_unstable_by_key(|index| Reverse(*index));
-        matched.get(count - 1).copied().unwrap_or(0)
+        // There are so few voters that counting for each is cheaper than allocating a list to sort.
+        let mut highest = 0;
+        for index in matched.clone() {
+            if index > highest && matched.clone().filter(|other| *other >= index).count() >= count {
+                highest = index;
+            }
+        }
+        highest
     }
 
     /// Returns whether a proposal would be accepted now.
@@ -481,11 +484,16 @@ impl RaftGroup {
         Ok(first)
     }
 
-    /// Returns the commit index, if this replica is the leader and has not broadcast it yet.
+    /// Returns the commit index, if this replica is the leader and has neither broadcast it nor heard from all peers
+    /// that they know it.
     pub fn unannounced_commit(&self) -> Option<u64> {
         let committed = self.node.raft.raft_log.committed;
-        let announces = self.is_leader() && !self.applies_entries && !self.is_sole_member();
-        if announces && committed > self.announced_commit {
+        if !self.is_leader() || self.applies_entries || committed <= self.announced_commit {
+            return None;
+        }
+
+        let mut peers = self.node.raft.prs().iter();
+        if peers.any(|(peer, progress)| *peer != self.replica() && progress.committed_index < committed) {
             Some(committed)
         } else {
             None
@@ -699,7 +707,7 @@ impl RaftGroup {
         self.is_hibernating = is_hibernating;
     }
 
-    /// Runs the ticks of one heartbeat interval at once, and frees the buffers that an idle group does not need.
+    /// Runs the ticks of one heartbeat interval at once.
     pub(crate) fn tick_hibernating(&mut self) {
         debug_assert!(
             self.is_hibernating,
@@ -708,11 +716,23 @@ impl RaftGroup {
         for _ in 0..self.node.raft.heartbeat_timeout() {
             self.tick();
         }
+    }
+
+    /// Frees empty buffers, and Raft's copy of the committed entries that no peer is known to lack.
+    pub(crate) fn release_buffers(&mut self) {
+        let mut unneeded = self.committed;
+        if self.is_leader() {
+            for (_, progress) in self.node.raft.prs().iter() {
+                unneeded = unneeded.min(progress.matched);
+            }
+        }
+        self.evict(unneeded);
+        self.node.mut_store().shrink_tail();
 
         let raft = &mut self.node.raft;
         raft.maybe_free_inflight_buffers();
         raft.raft_log.unstable.entries.shrink_to_fit();
-        self.unpersisted.shrink_to_fit();
+        shrink_if_sparse(&mut self.unpersisted);
     }
 
     /// Removes lost peers from the ISR, which the slow ticks of a hibernating group would do far too late. Returns
@@ -1033,6 +1053,11 @@ impl RaftGroup {
         self.node.mut_store().evict(index.min(evictable));
     }
 
+    /// Lets a cached entry refer to `copy` of its payload, so that the buffer of the original can be freed.
+    pub fn relocate_payload(&mut self, index: u64, copy: &Bytes) {
+        self.node.mut_store().relocate_payload(index, copy);
+    }
+
     /// Returns everything that storage must remember, as of all actions emitted so far.
     pub fn stored(&self) -> Stored {
         let storage = self.node.store();
@@ -1091,8 +1116,7 @@ impl RaftGroup {
     fn update_isr(&mut self) {
         let raft = &self.node.raft;
         let last_index = raft.raft_log.last_index();
-        let voter_ids = raft.prs().conf().voters().ids();
-        let voters = voter_ids.iter().map(|replica| {
+        let voters = raft.store().voters().map(|replica| {
             if replica == raft.id {
                 return Peer {
                     replica,
@@ -1130,8 +1154,10 @@ impl RaftGroup {
 
     /// Returns whether this replica's own vote is a majority.
     pub fn is_sole_voter(&self) -> bool {
-        let voters = self.node.raft.prs().conf().voters();
-        voters.contains(self.replica()) && voters.ids().iter().all(|voter| voter == self.replica())
+        let tracker = self.node.raft.prs();
+        let voters = tracker.conf().voters();
+        let has_other_voter = tracker.iter().any(|(member, _)| *member != self.replica() && voters.contains(*member));
+        !has_other_voter && voters.contains(self.replica())
     }
 
     /// Returns whether raft-rs can safely start an election now.

@@ -7,11 +7,13 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::stored::{HardState, Stored, changes_members};
 use super::{Fetch, Install};
+use crate::buffers::shrink_if_sparse;
 
 /// The trim point: all entries up to this one are deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,6 +65,8 @@ struct PendingFetch {
 const MAX_WAITING_FOR_A_FETCH: usize = 8;
 /// Maximum number of log positions that are fetched for peers at once.
 const MAX_FETCHES: usize = 8;
+/// Eviction leaves room for this many entries, so that a busy group whose tail is often empty does not allocate each time.
+const REUSED_TAIL_ENTRIES: usize = 16;
 
 impl RaftStorage {
     pub(super) fn new(stored: Stored, commit: u64, applies_entries: bool) -> RaftStorage {
@@ -95,6 +99,13 @@ impl RaftStorage {
 
     pub(super) fn conf_state(&self) -> &ConfState {
         &self.conf_state
+    }
+
+    /// Returns each voter once, those of both sets in a joint state.
+    pub(super) fn voters(&self) -> impl Iterator<Item = u64> + Clone {
+        let incoming = &self.conf_state.voters;
+        let leaving = self.conf_state.voters_outgoing.iter().filter(move |voter| !incoming.contains(voter));
+        incoming.iter().chain(leaving).copied()
     }
 
     pub(super) fn set_conf_state(&mut self, conf_state: ConfState) {
@@ -275,10 +286,24 @@ impl RaftStorage {
             .pop_front_if(|entry| entry.index <= index)
             .is_some()
         {}
+
+        if self.tail.capacity() > REUSED_TAIL_ENTRIES {
+            self.shrink_tail();
+        }
+    }
+
+    pub(super) fn relocate_payload(&mut self, index: u64, copy: &Bytes) {
+        if let Some(first) = self.tail.front()
+            && let Some(position) = index.checked_sub(first.index)
+            && let Some(entry) = self.tail.get_mut(position as usize)
+            && entry.data == *copy
+        {
+            entry.data = copy.clone();
+        }
     }
 
     pub(super) fn shrink_tail(&mut self) {
-        self.tail.shrink_to_fit();
+        shrink_if_sparse(&mut self.tail);
     }
 
     pub(super) fn trim_to(&mut self, trim: Trim) {
@@ -406,7 +431,17 @@ impl Storage for RaftStorage {
             .skip(skipped)
             .take(high.saturating_sub(cached_from.max(low)) as usize)
             .cloned();
-        let mut entries: Vec<Entry> = entry_without_payload.chain(cached).collect();
+
+        // A follower may be a million cached entries behind, so this stops once it has enough for one message.
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for entry in entry_without_payload.chain(cached) {
+            bytes += entry.data.len() as u64;
+            entries.push(entry);
+            if max_size.is_some_and(|max_size| bytes > max_size) {
+                break;
+            }
+        }
         raft::util::limit_size(&mut entries, max_size);
         Ok(entries)
     }

@@ -39,6 +39,16 @@ pub fn decompress_records(batch: &[u8], limit_bytes: usize) -> Result<Vec<u8>, R
     Ok(records)
 }
 
+/// Whether a batch is an LZ4 frame that declares blocks of more than 64 KiB. The decoder fills a whole block, of up to
+/// 4 MiB, before any limit applies.
+pub fn has_large_blocks(header: &BatchHeader, batch: &[u8]) -> bool {
+    /// The block descriptor follows the magic number and the flags.
+    const DESCRIPTOR_POSITION: usize = HEADER_LEN + 5;
+    const BLOCKS_OF_64_KIB: u8 = 0x40;
+
+    header.compression() == Ok(Compression::Lz4) && batch.get(DESCRIPTOR_POSITION) != Some(&BLOCKS_OF_64_KIB)
+}
+
 /// Compresses data in the framing that Kafka's Java client writes.
 pub fn compress(compression: Compression, data: &[u8]) -> Vec<u8> {
     let infallible = "writing to a Vec cannot fail";

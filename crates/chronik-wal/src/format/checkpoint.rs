@@ -8,6 +8,7 @@
 
 use std::io;
 use std::path::Path;
+use std::slice;
 
 use bytes::Bytes;
 
@@ -16,7 +17,7 @@ use crate::error::OpenError;
 use crate::format::checkpoint_copies;
 use crate::format::frame::{u32_at, u64_at};
 use crate::format::segment::{FORMAT_VERSION, LSN_MAX, check_format};
-use crate::record::{GroupUid, Trim};
+use crate::record::{GroupUid, StateParts, Trim};
 use crate::write::manifest::GroupState;
 
 const MAGIC: [u8; 8] = *b"CHRONCKP";
@@ -52,7 +53,7 @@ impl Checkpoint {
     /// The length of the file.
     pub(crate) fn file_bytes(&self) -> usize {
         let blobs = self.groups.iter().flat_map(|(_, group)| blobs_of(group));
-        let blob_bytes: usize = blobs.flatten().map(Bytes::len).sum();
+        let blob_bytes: usize = blobs.flatten().flatten().map(Bytes::len).sum();
         let list_bytes = |list: &ColdList| 3 * 8 + list.files.len() * ColdFile::ENCODED_BYTES;
         let cold_bytes = 8 + self.cold.iter().map(list_bytes).sum::<usize>();
         GROUPS_FROM + self.groups.len() * GROUP_BYTES + blob_bytes + cold_bytes
@@ -153,13 +154,14 @@ fn decode_cold(cursor: &mut Cursor<'_>) -> Option<Vec<ColdList>> {
     Some(lists)
 }
 
-fn blobs_of(group: &GroupState) -> [Option<&Bytes>; 5] {
+/// Returns the parts of each blob.
+fn blobs_of(group: &GroupState) -> [Option<&[Bytes]>; 5] {
     [
-        Some(&group.create),
-        group.hard_state.as_ref(),
-        group.conf_state.as_ref().map(|(_, blob)| blob),
-        group.snapshot.as_ref(),
-        group.state.as_ref(),
+        Some(slice::from_ref(&group.create)),
+        group.hard_state.as_ref().map(slice::from_ref),
+        group.conf_state.as_ref().map(|(_, blob)| slice::from_ref(blob)),
+        group.snapshot.as_ref().map(slice::from_ref),
+        group.state.as_deref(),
     ]
 }
 
@@ -180,11 +182,12 @@ fn encode_group(uid: GroupUid, group: &GroupState, out: &mut Vec<u8>) {
     }
 
     for blob in blobs_of(group) {
-        let len = blob.map_or(ABSENT, |blob| {
-            u32::try_from(blob.len()).expect("a blob came from a record")
+        let len = blob.map_or(ABSENT, |parts| {
+let len: usize = parts.iter().map(Bytes::len).sum();
+ u32::try_from(len).expect("a blob came from a record")
         });
         out.extend_from_slice(&len.to_le_bytes());
-        out.extend_from_slice(blob.map_or(&[][..], |blob| blob));
+        for part in blob.unwrap_or_default() { out.extend_from_slice(part); }
     }
 }
 
@@ -204,7 +207,7 @@ fn decode_group(cursor: &mut Cursor<'_>) -> Option<(GroupUid, GroupState)> {
     let hard_state = cursor.blob()?;
     let conf_state = cursor.blob()?.map(|blob| (applied, blob));
     let snapshot = cursor.blob()?;
-    let state = cursor.blob()?;
+    let state = cursor.blob()?.map(|blob| StateParts::from([blob]));
     let group = GroupState {
         create,
         hard_state,

@@ -878,6 +878,8 @@ impl GroupIndex {
     fn push(&mut self, row: Row) {
         if self.rows.is_empty() {
             self.rows_first = row.index;
+            // An idle group has only the entry of its last election.
+            self.rows.reserve_exact(1);
         }
         self.bytes += u64::from(row.len);
         self.rows.push_back(UnsealedRow::of(&row));
@@ -976,8 +978,12 @@ impl GroupIndex {
         }
 
         self.rows_first = span.last_index + 1;
+        if self.spans.is_empty() {
+            // Most groups never get a second span.
+            self.spans.reserve_exact(1);
+        }
         self.spans.push(span);
-        self.rows.shrink_to(self.rows.len().max(4));
+        self.rows.shrink_to_fit();
     }
 }
 

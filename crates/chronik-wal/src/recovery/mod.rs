@@ -116,7 +116,10 @@ impl RecoveredGroup {
             last_index: state.last_index,
             last_term: state.last_term,
             next_offset: state.next_offset,
-            state: state.state,
+            state: state.state.map(|parts| match &*parts {
+[whole] => whole.clone(),
+parts => parts.concat().into(),
+}),
         }
     }
 }

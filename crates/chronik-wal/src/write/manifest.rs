@@ -16,7 +16,7 @@ use crate::format::frame::{RecordHeader, record_bytes};
 use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
 use crate::mover::held::HeldFile;
-use crate::record::{GroupUid, Kind, Row, Trim};
+use crate::record::{StateParts, GroupUid, Kind, Row, Trim};
 use crate::stats::MoveRule;
 
 use self::cold::GroupCold;
@@ -40,7 +40,7 @@ pub(crate) struct GroupState {
     pub(crate) last_term: u64,
     pub(crate) next_offset: u64,
     /// The owner's state as of the last checkpoint.
-    pub(crate) state: Option<Bytes>,
+    pub(crate) state: Option<StateParts>,
 }
 
 impl GroupState {
@@ -154,7 +154,8 @@ const NUMBER_MAX: u64 = 1 << 62;
 /// The state of every group, and the live entries of every segment. It is unrelated to the manifest of a tiered partition.
 #[derive(Debug, Default)]
 pub(crate) struct LogManifest {
-    groups: FxHashMap<GroupUid, LogState>,
+    /// The values are boxed, because up to half of a hash table's slots are empty.
+    groups: FxHashMap<GroupUid, Box<LogState>>,
     segments: BTreeMap<u32, SegmentUse>,
     /// Cold files that the checkpoint on disk may still list.
     dropped: Vec<HeldFile>,
@@ -171,10 +172,7 @@ impl LogManifest {
     pub(crate) fn add_group(&mut self, uid: GroupUid, state: GroupState) {
         self.groups.insert(
             uid,
-            LogState {
-                state,
-                ..LogState::default()
-            },
+Box::new(LogState { state, ..LogState::default() }),
         );
     }
 
@@ -249,7 +247,7 @@ impl LogManifest {
         self.groups.iter().map(|(uid, group)| (*uid, &group.state))
     }
 
-    pub(crate) fn set_state(&mut self, uid: GroupUid, state: Bytes) {
+    pub(crate) fn set_state(&mut self, uid: GroupUid, state: StateParts) {
         if let Some(group) = self.groups.get_mut(&uid) {
             group.state.state = Some(state);
             group.state.snapshot = None;
@@ -417,6 +415,10 @@ impl LogManifest {
         used.live_entries += span.entries();
         used.live_spans += 1;
         group.span_bytes += span.bytes;
+        if group.spans.is_empty() {
+            // Most groups never get a second span.
+            group.spans.reserve_exact(1);
+        }
         group.spans.push_back(span);
     }
 

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::TrySendError;
 use std::thread::JoinHandle;
 
-use bytes::Bytes;
 use chronik_inbox::Sender;
 
 use crate::error::{RejectReason, Rejected};
@@ -13,7 +12,7 @@ use crate::format::frame::record_bytes;
 use crate::format::segment::bytes_to_hold;
 use crate::limits::SEGMENT_MAX_BYTES;
 use crate::mover::store::ColdStore;
-use crate::record::{GroupUid, MovePolicy, Task};
+use crate::record::{StateParts, GroupUid, MovePolicy, Task};
 use crate::stats::{Counters, Stats};
 use crate::write::appender::Command;
 
@@ -62,9 +61,9 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
     /// groups that changed since the last one. A group without an entry in `policies` keeps its last one.
     pub fn checkpoint(
         &self,
-        states: Vec<(GroupUid, Bytes)>,
+        states: Vec<(GroupUid, StateParts)>,
         policies: Vec<(GroupUid, MovePolicy)>,
-    ) -> Result<(), Rejected<Vec<(GroupUid, Bytes)>>> {
+    ) -> Result<(), Rejected<Vec<(GroupUid, StateParts)>>> {
         self.send(Command::Checkpoint(states, policies)).map_err(
             |(reason, command)| match command {
                 Command::Checkpoint(returned, _) => Rejected { reason, returned },

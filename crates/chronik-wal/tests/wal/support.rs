@@ -309,6 +309,11 @@ impl Log {
         self.requested_checkpoints += 1;
         self.is_checkpoint_due = false;
         let policies = self.policies.clone().into_iter().collect();
+        // Every state is passed in two parts, and must be read back as one.
+        let states = states.into_iter().map(|(group, mut state)| {
+            let second_half = state.split_off(state.len() / 2);
+            (group, chronik_wal::StateParts::from([state, second_half]))
+        }).collect();
         self.writer
             .checkpoint(states, policies)
             .expect("the queue is not full");

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use super::*;
 use crate::partition::Restore;
-use crate::raft::Lag;
+use crate::raft::{Lag, PeerHealth};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 /// Maximum message rounds until all replicas are quiet; needing more indicates a message loop.
@@ -114,6 +114,39 @@ fn a_request_for_more_replicas_does_not_block_others() {
     three.replicas[0].group_mut().tick();
     three.exchange_messages(3);
     assert_eq!(three.answers[1], (1, Outcome::Appended { base_offset: 0 }));
+}
+
+#[test]
+fn a_leader_stays_awake_until_a_heartbeat_has_carried_the_commit_index() {
+    let mut three = Three::new();
+    three.produce(1, 2);
+    three.exchange_messages(3);
+    assert_eq!(three.replicas[2].log().high_watermark(), 0);
+    assert!(!three.replicas[0].group().is_idle(|_| PeerHealth::Alive));
+
+    three.replicas[0].group_mut().tick();
+    three.exchange_messages(3);
+    assert_eq!(three.replicas[2].log().high_watermark(), 1);
+    assert_eq!(three.replicas[0].group().unannounced_commit(), None);
+    assert!(three.replicas[0].group().is_idle(|_| PeerHealth::Alive));
+}
+
+#[test]
+fn releasing_buffers_keeps_what_a_follower_or_a_producer_waits_for() {
+    let mut three = Three::new();
+    three.produce(1, 3);
+    three.exchange_messages(2);
+    three.replicas[0].release_buffers();
+
+    three.replicas[0].group_mut().tick();
+    three.exchange_messages(3);
+    assert_eq!(three.fetches, 0);
+    assert_eq!(three.answers, [(1, Outcome::Appended { base_offset: 0 })]);
+
+    let leader = &mut three.replicas[0];
+    leader.release_buffers();
+    assert_eq!(leader.actions.capacity() + leader.queued.capacity(), 0);
+    assert!(leader.proposed.is_empty());
 }
 
 #[test]

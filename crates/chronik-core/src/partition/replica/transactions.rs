@@ -212,7 +212,7 @@ impl<T> Replica<T> {
             && is_retried
             && header.is_transactional()
             && header.base_sequence >= 0
-            && self.log.producers().get(header.producer_id).is_none()
+            && !self.log.producers().contains(header.producer_id)
         {
             self.enlistments.turn_away(header);
         }
@@ -329,7 +329,7 @@ impl<T> Replica<T> {
         batch: &BatchHeader,
         starts_at_zero: bool,
     ) -> Result<(), SequenceError> {
-        if self.log.producers().get(batch.producer_id).is_some() {
+        if self.log.producers().contains(batch.producer_id) {
             return Ok(());
         }
 

@@ -49,7 +49,7 @@ impl FrameBuilder<'_> {
             filled: FRAME_HEADER_BYTES,
             records: 0,
             has_deletion: false,
-            done: Vec::new(),
+            done: Vec::with_capacity(work.len()),
         };
 
         while let Some(Work::Task(pending)) = work.front_mut() {

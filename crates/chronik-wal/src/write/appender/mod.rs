@@ -19,7 +19,6 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use chronik_fault::injected;
 use chronik_inbox::Inbox;
 
@@ -36,7 +35,7 @@ use crate::maintenance::jobs::Jobs;
 use crate::maintenance::{Job, Report, SealJob, failed};
 use crate::options::Options;
 use crate::read::open_files::OpenFiles;
-use crate::record::{GroupUid, MovePolicy, Record, Row, Task};
+use crate::record::{StateParts, GroupUid, MovePolicy, Record, Row, Task};
 use crate::stats::Counters;
 use crate::write::manifest::LogManifest;
 
@@ -47,7 +46,7 @@ pub(crate) use self::segments::NextSegment;
 
 pub(crate) enum Command<T> {
     Submit(Vec<Task<T>>),
-    Checkpoint(Vec<(GroupUid, Bytes)>, Vec<(GroupUid, MovePolicy)>),
+    Checkpoint(Vec<(GroupUid, StateParts)>, Vec<(GroupUid, MovePolicy)>),
     Move(Vec<(GroupUid, u64)>),
     /// Another thread has a report.
     Wake,
@@ -87,7 +86,7 @@ struct PendingTask<T> {
 
 enum Work<T> {
     Task(PendingTask<T>),
-    Checkpoint(Vec<(GroupUid, Bytes)>, Vec<(GroupUid, MovePolicy)>),
+    Checkpoint(Vec<(GroupUid, StateParts)>, Vec<(GroupUid, MovePolicy)>),
     Move(Vec<(GroupUid, u64)>),
 }
 

@@ -18,7 +18,6 @@ use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use bytes::Bytes;
 use chronik_fault::injected;
 
 use super::Appender;
@@ -37,7 +36,7 @@ use crate::maintenance::{CheckpointJob, Job, Report};
 use crate::mover::store::{LeaseRequest, Request, Wanted};
 use crate::mover::{Moved, Round};
 use crate::options::{Options, Stage};
-use crate::record::{GroupUid, MovePolicy};
+use crate::record::{StateParts, GroupUid, MovePolicy};
 use crate::stats::{BytesByRule, Counters, MoveRule};
 use crate::write::manifest::rounds::{self, Space};
 use crate::write::manifest::rules::Rules;
@@ -399,7 +398,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// nothing after it has been touched, so the manifest is exactly the state as of the last frame.
     pub(super) fn take_checkpoint(
         &mut self,
-        states: Vec<(GroupUid, Bytes)>,
+        states: Vec<(GroupUid, StateParts)>,
         policies: Vec<(GroupUid, MovePolicy)>,
     ) {
         for (uid, state) in states {

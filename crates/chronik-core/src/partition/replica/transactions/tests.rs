@@ -335,8 +335,8 @@ fn nothing_is_settled_beyond_an_open_transaction_whose_first_records_are_deleted
 /// Applies one step of three producers and of a coordinator whose messages are late, repeated and reordered.
 fn run_step(leader: &mut Leader, serial: &mut i64, (kind, id, choice): (u8, i64, u8)) {
     let known = leader.log().producers().get(id);
-    let current = known.map_or(0, |producer| producer.epoch);
-    let last = known.and_then(|producer| producer.batches.back());
+    let current = known.as_ref().map_or(0, |producer| producer.epoch);
+    let last = known.and_then(|producer| producer.batches.last().copied());
     let sequence = last.map_or(0, |batch| batch.last_sequence + 1);
     let open = leader.log().transactions().open_of(id);
     let open_serial = open.map_or(*serial, |transaction| transaction.open.serial.0);
