@@ -29,10 +29,10 @@ use crate::chaos;
 use definition::{config_section, config_table};
 
 pub(crate) use bucket_url::Provider;
-pub(crate) use memory::read_machine_memory;
 pub use bucket_url::{BucketUrl, ServerUrl};
 pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
+pub(crate) use memory::read_machine_memory;
 pub use security::{
     ADMIN_PORT, AdminTls, FreeText, InitialAuthorization, JwksSource, KafkaListener, PEER_PORT,
     PeerIdentity, PeerTls, Principals, TlsMode, UnsecuredPort,
@@ -392,7 +392,7 @@ config_table! {
         queued_request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
         /// Maximum number of partitions in all fetch sessions together; 0 turns sessions off. A consumer whose partitions do not fit uses full fetches, which cost more when many partitions are idle.
         fetch_session_partitions: u32 = "250000", range "0" to "100000000", change Restart;
-        /// Idempotent producers that the replicas of a node remember, counted once for each partition that they have written to; each takes 200 to 400 bytes. A tenant that has used up its share cannot start further producers until older ones expire.
+        /// Idempotent producers that the replicas of a node remember, counted once for each partition that they have written to; each takes 50 to 200 bytes. A tenant that has used up its share cannot start further producers until older ones expire.
         producers: u32 = "1000000", range "16" to "1000000000", change Restart;
     }
 
@@ -531,7 +531,7 @@ impl Environment {
                 .to_string_lossy()
                 .into_owned(),
             memory_limit: memory::read_cgroup_limit(),
-machine_memory: read_machine_memory().total,
+            machine_memory: read_machine_memory().total,
             ..Self::default()
         };
 

@@ -22,10 +22,20 @@ const BOUND: Duration = Duration::from_secs(60);
 #[test]
 fn a_follower_caches_older_batches_only_for_readers() {
     let dir = test_dir();
-    let options = tolerant_options(&dir).with("node.shards", "1").with("cache.tail_bytes", "8MiB").with("cluster.min_insync_replicas", "3");
+    let options = tolerant_options(&dir)
+        .with("node.shards", "1")
+        .with("cache.tail_bytes", "8MiB")
+        .with("cluster.min_insync_replicas", "3");
     let mut cluster = options.cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
-    assert_eq!(try_create(&mut Wire::connect_to(cluster.node(1).kafka_address()), TOPIC, ALL.len()), 0);
+    assert_eq!(
+        try_create(
+            &mut Wire::connect_to(cluster.node(1).kafka_address()),
+            TOPIC,
+            ALL.len()
+        ),
+        0
+    );
     cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
     let leader = cluster.await_leader(1, TOPIC, 0, &ALL).unwrap();
     let with_reader = leader % ALL.len() + 1;
@@ -48,7 +58,9 @@ fn a_follower_caches_older_batches_only_for_readers() {
 #[test]
 fn the_cache_counts_the_bookkeeping_of_small_batches() {
     let dir = test_dir();
-    let options = tolerant_options(&dir).with("node.shards", "1").with("cache.tail_bytes", "8MiB");
+    let options = tolerant_options(&dir)
+        .with("node.shards", "1")
+        .with("cache.tail_bytes", "8MiB");
     let node = options.start().unwrap();
     let mut wire = Wire::connect_to(node.kafka_address());
     create_topic(&mut wire, TOPIC, &[]);
@@ -70,12 +82,18 @@ fn a_checkpoint_remembers_a_producer_in_80_bytes() {
     let mut wire = Wire::connect_to(node.kafka_address());
     create_topic(&mut wire, TOPIC, &[]);
     let batches = |sequence: i32| -> Vec<Vec<u8>> {
-        (0..PRODUCERS).map(|producer| one_record(producer, sequence, b"value").build()).collect()
+        (0..PRODUCERS)
+            .map(|producer| one_record(producer, sequence, b"value").build())
+            .collect()
     };
-    let offsets: Vec<Vec<i64>> = (0..5).map(|sequence| produce_all(&mut wire, batches(sequence))).collect();
+    let offsets: Vec<Vec<i64>> = (0..5)
+        .map(|sequence| produce_all(&mut wire, batches(sequence)))
+        .collect();
 
     node.stop().unwrap();
-    let bytes = fs::metadata(dir.path().join("data/wal/checkpoint")).unwrap().len();
+    let bytes = fs::metadata(dir.path().join("data/wal/checkpoint"))
+        .unwrap()
+        .len();
     assert!(bytes <= 80 * PRODUCERS as u64, "{bytes}");
 
     // Every batch is recognized as a duplicate.
@@ -93,7 +111,12 @@ fn compressed_batches_are_accepted_on_both_sides_of_the_inline_limit() {
     let mut wire = Wire::connect_to(node.kafka_address());
     create_topic(&mut wire, TOPIC, &[]);
 
-    for compression in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+    for compression in [
+        Compression::Gzip,
+        Compression::Snappy,
+        Compression::Lz4,
+        Compression::Zstd,
+    ] {
         let small = one_record(-1, -1, b"value").build_compressed(compression);
         for value_bytes in [100, 40_000, 100_000] {
             let large = one_record(-1, -1, &vec![0; value_bytes]).build_compressed(compression);
@@ -110,9 +133,16 @@ fn one_record(producer: i64, sequence: i32, value: &[u8]) -> BatchBuilder {
 
 /// Sends the batches to the first partition in one request, and returns their offsets.
 fn produce_all(wire: &mut Wire, batches: Vec<Vec<u8>>) -> Vec<i64> {
-    let rows = batches.into_iter().map(|batch| PartitionProduceData::default().with_records(Some(Bytes::from(batch))));
-    let topic = TopicProduceData::default().with_name(topic_name(TOPIC)).with_partition_data(rows.collect());
-    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(30_000).with_topic_data(vec![topic]);
+    let rows = batches
+        .into_iter()
+        .map(|batch| PartitionProduceData::default().with_records(Some(Bytes::from(batch))));
+    let topic = TopicProduceData::default()
+        .with_name(topic_name(TOPIC))
+        .with_partition_data(rows.collect());
+    let request = ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(30_000)
+        .with_topic_data(vec![topic]);
 
     let mut offsets = Vec::new();
     for row in &wire.call(8, &request).responses[0].partition_responses {
@@ -129,6 +159,11 @@ fn is_cached(node: &Node, offset: i64) -> bool {
     let before = counter(node, MISSES);
     let mut wire = Wire::connect_to(node.kafka_address());
     let request = requests::fetch(TOPIC, [(0, offset)], 1).with_max_bytes(1);
-    wait::until("the batch", BOUND, || wire.fetch(11, &request).records.filter(|records| !records.is_empty())).unwrap();
+    wait::until("the batch", BOUND, || {
+        wire.fetch(11, &request)
+            .records
+            .filter(|records| !records.is_empty())
+    })
+    .unwrap();
     counter(node, MISSES) == before
 }

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::samples::{self, SAMPLE_INTERVAL, SampleLog};
 use super::{Readiness, history};
 use crate::clock;
-use crate::config::{read_machine_memory, self, Origin};
+use crate::config::{self, Origin, read_machine_memory};
 use crate::progress::ProgressMonitor;
 use crate::shard::DamagedFile;
 use crate::shard::event::{self, GroupView, Inspection, Role};
@@ -513,4 +513,3 @@ fn log_summary_to_proto(summary: logging::LogSummary) -> LogSummary {
         code: summary.code.map_or("", |code| code.name()).to_owned(),
     }
 }
-

@@ -300,7 +300,8 @@ impl Layers {
             problems: Vec::new(),
         });
 
-        let changes = memory::fit_defaults(config, environment, |path| !self.values.contains_key(path));
+        let changes =
+            memory::fit_defaults(config, environment, |path| !self.values.contains_key(path));
         for (path, text) in changes {
             let origin = Origin::MemoryLimit;
             self.values

@@ -120,7 +120,9 @@ fn parse_meminfo(text: &str) -> Memory {
     }
 }
 
-pub(crate) fn read_machine_memory() -> Memory { parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default()) }
+pub(crate) fn read_machine_memory() -> Memory {
+    parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default())
+}
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors.
 pub(super) fn read_cgroup_limit() -> Option<u64> {
@@ -158,7 +160,9 @@ fn find_limit(membership: &str, mount: &Path) -> Option<u64> {
 
 /// Without a memory limit the node may share its machine, so the cache then does not grow beyond `default_bytes`.
 fn size_tail_cache(default_bytes: u64, environment: &Environment) -> Size {
-    let mut bytes = environment.memory_limit.map_or(default_bytes, |limit| limit / TAIL_CACHE_SHARE);
+    let mut bytes = environment
+        .memory_limit
+        .map_or(default_bytes, |limit| limit / TAIL_CACHE_SHARE);
     if environment.machine_memory > 0 {
         bytes = bytes.min(environment.machine_memory / TAIL_CACHE_SHARE);
     }

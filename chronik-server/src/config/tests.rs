@@ -28,7 +28,7 @@ fn load(
         no_color: false,
         host_name: "chronik-12.zone3.example".to_owned(),
         memory_limit: None,
-machine_memory: 0,
+        machine_memory: 0,
         chaos: chaos::FaultSettings::default(),
     });
     layers.add_flags(

@@ -63,7 +63,11 @@ impl CommitNotifier {
         // this node knows to be committed.
         let deadline = if has_readers || replica.is_stateful() {
             now + MAX_DELAY_WITH_READERS
-        } else if replica.assignment().observers().is_empty() { return; } else { now + MAX_DELAY_WITH_OBSERVERS };
+        } else if replica.assignment().observers().is_empty() {
+            return;
+        } else {
+            now + MAX_DELAY_WITH_OBSERVERS
+        };
 
         self.pending.insert(
             group,
@@ -79,7 +83,7 @@ impl CommitNotifier {
     pub(crate) fn on_follower_read(&mut self, replica: &mut Replica) {
         self.follower_reads.insert(replica.uid(), Instant::now());
         self.take_pending(replica.uid());
-if let Some(committed) = replica.group().unannounced_commit() {
+        if let Some(committed) = replica.group().unannounced_commit() {
             replica.group_mut().announce_commit(committed);
         }
     }

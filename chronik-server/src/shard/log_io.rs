@@ -24,9 +24,9 @@ use chronik_core::raft::{Fetch, HardState, Install, Members, Persist, Trim};
 use chronik_core::shard::{Round, ShardId};
 use chronik_fault::injected;
 use chronik_inbox::Inbox;
-use chronik_wal::{StateParts, 
+use chronik_wal::{
     ColdChange, Durable, From, Index, Kind, MovePolicy, Record, RejectReason, Retention,
-    SegmentChange, Task, WalEvent, Writer,
+    SegmentChange, StateParts, Task, WalEvent, Writer,
 };
 
 use super::event::{Event, Installed, LogEvent, Token};

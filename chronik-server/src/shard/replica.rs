@@ -23,12 +23,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::buffers::shrink_if_sparse;
-use chronik_wal::StateParts;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::{Action, LocalStart};
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{InvalidMessage, Peer, RaftGroup, Trim};
+use chronik_wal::StateParts;
 
 use super::history::Change;
 use super::request::{Hint, Ticket};
@@ -125,7 +125,8 @@ impl Replica {
             last_election: None,
             lag_history: LagHistory::default(),
             proposed: VecDeque::new(),
-recent_writes: 0, has_written_since_turn: false,
+            recent_writes: 0,
+            has_written_since_turn: false,
         };
         // The election policy decides when a replica campaigns, not Raft's own timeout.
         replica.group_mut().defer_campaigns();
@@ -301,7 +302,11 @@ recent_writes: 0, has_written_since_turn: false,
     /// Encodes the group's state for a checkpoint, if it changed since the last one.
     fn take_dirty_state(&mut self) -> Option<StateParts> {
         let was_dirty = self.dirty.clear();
-        if was_dirty { Some(self.encode_parts()) } else { None }
+        if was_dirty {
+            Some(self.encode_parts())
+        } else {
+            None
+        }
     }
 
     /// Encodes the replica's state for a checkpoint. It reflects every entry that was appended, committed or not.

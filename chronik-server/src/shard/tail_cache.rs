@@ -22,7 +22,8 @@ use super::replica::{CachedBatches, PartitionReplica, ReplicaTable};
 const RECENT_SHARE: usize = 4;
 /// What an entry costs besides its batch: a place in three queues, each of which may be half empty, and the headers of
 /// its buffer. For a small batch that is more than the batch itself.
-const ENTRY_OVERHEAD_BYTES: usize = 2 * (size_of::<Entry>() + CachedBatches::ENTRY_BYTES + size_of::<EntryRef>()) + 64;
+const ENTRY_OVERHEAD_BYTES: usize =
+    2 * (size_of::<Entry>() + CachedBatches::ENTRY_BYTES + size_of::<EntryRef>()) + 64;
 /// A leader's batch of this size is a good part of its produce request, so copying it would free little.
 const UNCOPIED_BATCH_BYTES: usize = 64 << 10;
 
@@ -48,11 +49,20 @@ struct EntryRef {
 
 impl TailCache {
     pub(crate) fn new(max_bytes: usize) -> TailCache {
-        TailCache { max_bytes, recent: EvictionQueue::default(), retained: EvictionQueue::default() }
+        TailCache {
+            max_bytes,
+            recent: EvictionQueue::default(),
+            retained: EvictionQueue::default(),
+        }
     }
 
     /// Caches an entry that a partition accepted.
-    pub(crate) fn insert(&mut self, partition: &mut PartitionReplica, entry: &Entry, header: &BatchHeader) {
+    pub(crate) fn insert(
+        &mut self,
+        partition: &mut PartitionReplica,
+        entry: &Entry,
+        header: &BatchHeader,
+    ) {
         partition.cache_mut().push(entry, header);
         self.recent.push(EntryRef {
             group: partition.core().group().uid(),
@@ -106,7 +116,9 @@ impl EvictionQueue {
 /// elected.
 fn is_worth_retaining(partition: &PartitionReplica, index: u64) -> bool {
     let group = partition.core().group();
-    group.is_leader() || index > group.committed().min(group.persisted_index()) || partition.cache().has_readers()
+    group.is_leader()
+        || index > group.committed().min(group.persisted_index())
+        || partition.cache().has_readers()
 }
 
 /// Copies a batch into a buffer of its own. It arrived as a slice of a produce request or of a peer's frame, and would
@@ -122,7 +134,10 @@ fn detach_batch(partition: &mut PartitionReplica, index: u64) {
 
     let copy = Bytes::copy_from_slice(batch);
     *batch = copy.clone();
-    partition.core_mut().group_mut().relocate_payload(index, &copy);
+    partition
+        .core_mut()
+        .group_mut()
+        .relocate_payload(index, &copy);
 }
 
 /// The earlier entries go too, because a fetch expects no gap among the cached batches of a partition.

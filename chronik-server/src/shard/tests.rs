@@ -150,7 +150,9 @@ fn replicate(leader: &mut Replica) -> usize {
     leader.drain(&mut actions);
     while let Some(action) = actions.pop() {
         match action {
-            Action::Raft(RaftAction::Persist(persist)) => leader.persisted(persist.number, &mut actions),
+            Action::Raft(RaftAction::Persist(persist)) => {
+                leader.persisted(persist.number, &mut actions)
+            }
             Action::Raft(RaftAction::Send(messages)) => {
                 for message in messages {
                     let response = Message {
@@ -175,7 +177,8 @@ fn replicate(leader: &mut Replica) -> usize {
 
 #[test]
 fn a_commit_is_announced_separately_only_once_a_follower_is_read() {
-    let core = Restore::new_group(vec![ME.0, ME.0 + 1, ME.0 + 2]).into_replica(&settings(GROUP, ME));
+    let core =
+        Restore::new_group(vec![ME.0, ME.0 + 1, ME.0 + 2]).into_replica(&settings(GROUP, ME));
     let state = State::Partition(Box::new(PartitionReplica::new(core)));
     let mut replica = Replica::new(state, Vec::new(), Arc::default());
     replica.group_mut().assume_initial_leadership();

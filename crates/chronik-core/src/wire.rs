@@ -200,7 +200,9 @@ impl Writer {
     }
 
     pub(crate) fn with_capacity(bytes: usize) -> Self {
-        Writer { bytes: Vec::with_capacity(bytes) }
+        Writer {
+            bytes: Vec::with_capacity(bytes),
+        }
     }
 
     pub fn u8(&mut self, value: u8) -> &mut Self {

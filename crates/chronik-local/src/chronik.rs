@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use chronik_security::credentials::{Connector, Credentials};
 
-use crate::config::tail_cache_size;
 use crate::cluster::Cluster;
-use crate::config::test_shards;
+use crate::config::{tail_cache_size, test_shards};
 use crate::error::LocalError;
 use crate::node::Node;
 use crate::ports::free_port;

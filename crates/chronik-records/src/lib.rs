@@ -21,7 +21,7 @@ mod tests;
 pub use batch::{BatchError, BatchHeader, Compression};
 pub use builder::BatchBuilder;
 #[cfg(feature = "codecs")]
-pub use compression::{has_large_blocks, compress, decompress, decompress_records};
+pub use compression::{compress, decompress, decompress_records, has_large_blocks};
 pub use marker::Marker;
 pub use record::{Header, Record, RecordsError, records};
 #[cfg(feature = "codecs")]

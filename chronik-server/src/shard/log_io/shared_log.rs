@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use chronik_core::shard::{CheckpointBarrier, Round};
-use chronik_wal::{StateParts, MovePolicy, Writer};
+use chronik_wal::{MovePolicy, StateParts, Writer};
 use rustc_hash::FxHashMap;
 use tracing::warn;
 

@@ -27,13 +27,15 @@ impl CachedBatches {
     }
 
     pub(crate) fn has_readers(&self) -> bool {
-        self.fetched_at.is_some_and(|at| at.elapsed() < READER_TIMEOUT)
+        self.fetched_at
+            .is_some_and(|at| at.elapsed() < READER_TIMEOUT)
     }
 
     pub(crate) fn push(&mut self, entry: &Entry, header: &BatchHeader) {
         if self.entries.is_empty() {
- // A partition that is rarely written needs no room for more.
- self.entries.reserve_exact(1); }
+            // A partition that is rarely written needs no room for more.
+            self.entries.reserve_exact(1);
+        }
         self.entries.push_back(CachedEntry {
             index: entry.index,
             base_offset: header.base_offset,
@@ -44,7 +46,10 @@ impl CachedBatches {
 
     /// Returns the batch of an entry, if that is still cached.
     pub(crate) fn batch_mut(&mut self, index: u64) -> Option<&mut Bytes> {
-        let position = self.entries.binary_search_by_key(&index, |entry| entry.index).ok()?;
+        let position = self
+            .entries
+            .binary_search_by_key(&index, |entry| entry.index)
+            .ok()?;
         Some(&mut self.entries[position].bytes)
     }
 
@@ -99,8 +104,8 @@ impl CachedBatches {
             .pop_front_if(|entry| entry.index <= index)
             .is_some()
         {}
- shrink_if_sparse(&mut self.entries);
-   }
+        shrink_if_sparse(&mut self.entries);
+    }
 
     pub(crate) fn clear(&mut self) {
         self.entries = VecDeque::new();

@@ -361,7 +361,9 @@ impl ReplicaTable {
             let replica = replica.expect("the clock has the groups of the table");
             self.visits.count(Visit::Tick);
             let ticked = self.clock.tick(due, replica.group_mut(), &health);
-            if due.has_turn { replica.on_slow_tick(); }
+            if due.has_turn {
+                replica.on_slow_tick();
+            }
             if ticked.has_changed {
                 replica.record_lag();
                 replica.mark_changed();

@@ -253,7 +253,9 @@ impl Producers {
             Before::Other(Some(producer)) => self.by_id.insert(undo.producer, &producer),
             Before::Other(None) => self.by_id.remove(undo.producer),
             Before::Same { oldest } => {
-                let mut producer = self.get(undo.producer).expect("the batch to forget is remembered");
+                let mut producer = self
+                    .get(undo.producer)
+                    .expect("the batch to forget is remembered");
                 producer.batches.undo_push(oldest);
                 self.by_id.insert(undo.producer, &producer);
             }
@@ -311,7 +313,8 @@ impl Producers {
         }
 
         let mut last_offsets: Vec<i64> = self
-            .by_id.last_offsets()
+            .by_id
+            .last_offsets()
             .map(|(id, last_offset)| match transactions.open_of(id) {
                 Some(_) => i64::MAX,
                 None => last_offset,
@@ -323,7 +326,8 @@ impl Producers {
 
     /// Removes the producers that last wrote below `offset` and have no open transaction.
     fn remove_below(&mut self, offset: i64, transactions: &Transactions) -> Vec<(i64, Producer)> {
-        self.by_id.remove_if(|id, last_offset| last_offset < offset && transactions.open_of(id).is_none())
+        self.by_id
+            .remove_if(|id, last_offset| last_offset < offset && transactions.open_of(id).is_none())
     }
 }
 
@@ -354,8 +358,10 @@ impl Undo {
         let producer = input.i64()?;
         let before = match input.u8()? {
             0 => Before::Other(None),
-            1 => { let (_, older) = Producer::decode_checked(input)?;
- Before::Other(Some(Box::new(older))) }
+            1 => {
+                let (_, older) = Producer::decode_checked(input)?;
+                Before::Other(Some(Box::new(older)))
+            }
             2 => Before::Same { oldest: None },
             3 => Before::Same {
                 oldest: Some(BatchMetadata::decode(input)?),

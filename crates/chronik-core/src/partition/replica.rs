@@ -137,7 +137,7 @@ impl<T> Replica<T> {
             duplicates: Vec::new(),
             enlistments: Enlistments::new(),
             actions: Vec::new(),
-cycle_entries: Vec::new(),
+            cycle_entries: Vec::new(),
             is_tiered: false,
         }
     }
@@ -396,7 +396,7 @@ cycle_entries: Vec::new(),
         }
 
         let proposed = self.group.propose(cycle.entries.drain(..));
-self.cycle_entries = cycle.entries;
+        self.cycle_entries = cycle.entries;
         assert_eq!(
             proposed,
             Ok(cycle.first_index),

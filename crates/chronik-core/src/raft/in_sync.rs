@@ -115,7 +115,11 @@ impl InSync {
 
     /// A voter is in sync until a tick finds otherwise: after an election, and after its promotion.
     pub(super) fn contains(&self, term: u64, replica: u64) -> bool {
-        self.term != term || self.peers.iter().all(|peer| peer.replica != replica || peer.is_in_sync)
+        self.term != term
+            || self
+                .peers
+                .iter()
+                .all(|peer| peer.replica != replica || peer.is_in_sync)
     }
 
     fn find_or_add(&mut self, replica: u64) -> &mut Follower {

@@ -190,7 +190,8 @@ const COLD_START_TERMS: u64 = 16;
 const STATE_VERSION: u8 = 1;
 
 /// raft-rs needs a logger. All groups share this one, which discards everything.
-static LOGGER: LazyLock<slog::Logger> = LazyLock::new(|| slog::Logger::root(slog::Discard, slog::o!()));
+static LOGGER: LazyLock<slog::Logger> =
+    LazyLock::new(|| slog::Logger::root(slog::Discard, slog::o!()));
 
 impl RaftGroup {
     /// Builds a replica from its stored state alone.
@@ -416,7 +417,9 @@ impl RaftGroup {
 
     /// Returns the number of in-sync voters, this one included; meaningful only on the leader.
     pub fn in_sync_count(&self) -> usize {
-        self.node.store().voters()
+        self.node
+            .store()
+            .voters()
             .filter(|voter| self.is_in_sync(*voter))
             .count()
     }
@@ -431,7 +434,11 @@ impl RaftGroup {
         // The commit index cannot answer this: the majority that committed an entry may have had fewer voters than
         // there are now.
         let tracker = self.node.raft.prs();
-        let matched = self.node.store().voters().map(|voter| tracker.get(voter).map_or(0, |progress| progress.matched));
+        let matched = self
+            .node
+            .store()
+            .voters()
+            .map(|voter| tracker.get(voter).map_or(0, |progress| progress.matched));
 
         // There are so few voters that counting for each is cheaper than allocating a list to sort.
         let mut highest = 0;
@@ -493,7 +500,9 @@ impl RaftGroup {
         }
 
         let mut peers = self.node.raft.prs().iter();
-        if peers.any(|(peer, progress)| *peer != self.replica() && progress.committed_index < committed) {
+        if peers
+            .any(|(peer, progress)| *peer != self.replica() && progress.committed_index < committed)
+        {
             Some(committed)
         } else {
             None
@@ -1156,7 +1165,9 @@ impl RaftGroup {
     pub fn is_sole_voter(&self) -> bool {
         let tracker = self.node.raft.prs();
         let voters = tracker.conf().voters();
-        let has_other_voter = tracker.iter().any(|(member, _)| *member != self.replica() && voters.contains(*member));
+        let has_other_voter = tracker
+            .iter()
+            .any(|(member, _)| *member != self.replica() && voters.contains(*member));
         !has_other_voter && voters.contains(self.replica())
     }
 

@@ -104,7 +104,11 @@ impl RaftStorage {
     /// Returns each voter once, those of both sets in a joint state.
     pub(super) fn voters(&self) -> impl Iterator<Item = u64> + Clone {
         let incoming = &self.conf_state.voters;
-        let leaving = self.conf_state.voters_outgoing.iter().filter(move |voter| !incoming.contains(voter));
+        let leaving = self
+            .conf_state
+            .voters_outgoing
+            .iter()
+            .filter(move |voter| !incoming.contains(voter));
         incoming.iter().chain(leaving).copied()
     }
 

@@ -46,7 +46,8 @@ pub fn has_large_blocks(header: &BatchHeader, batch: &[u8]) -> bool {
     const DESCRIPTOR_POSITION: usize = HEADER_LEN + 5;
     const BLOCKS_OF_64_KIB: u8 = 0x40;
 
-    header.compression() == Ok(Compression::Lz4) && batch.get(DESCRIPTOR_POSITION) != Some(&BLOCKS_OF_64_KIB)
+    header.compression() == Ok(Compression::Lz4)
+        && batch.get(DESCRIPTOR_POSITION) != Some(&BLOCKS_OF_64_KIB)
 }
 
 /// Compresses data in the framing that Kafka's Java client writes.

@@ -159,7 +159,10 @@ fn blobs_of(group: &GroupState) -> [Option<&[Bytes]>; 5] {
     [
         Some(slice::from_ref(&group.create)),
         group.hard_state.as_ref().map(slice::from_ref),
-        group.conf_state.as_ref().map(|(_, blob)| slice::from_ref(blob)),
+        group
+            .conf_state
+            .as_ref()
+            .map(|(_, blob)| slice::from_ref(blob)),
         group.snapshot.as_ref().map(slice::from_ref),
         group.state.as_deref(),
     ]
@@ -183,11 +186,13 @@ fn encode_group(uid: GroupUid, group: &GroupState, out: &mut Vec<u8>) {
 
     for blob in blobs_of(group) {
         let len = blob.map_or(ABSENT, |parts| {
-let len: usize = parts.iter().map(Bytes::len).sum();
- u32::try_from(len).expect("a blob came from a record")
+            let len: usize = parts.iter().map(Bytes::len).sum();
+            u32::try_from(len).expect("a blob came from a record")
         });
         out.extend_from_slice(&len.to_le_bytes());
-        for part in blob.unwrap_or_default() { out.extend_from_slice(part); }
+        for part in blob.unwrap_or_default() {
+            out.extend_from_slice(part);
+        }
     }
 }
 

@@ -117,9 +117,9 @@ impl RecoveredGroup {
             last_term: state.last_term,
             next_offset: state.next_offset,
             state: state.state.map(|parts| match &*parts {
-[whole] => whole.clone(),
-parts => parts.concat().into(),
-}),
+                [whole] => whole.clone(),
+                parts => parts.concat().into(),
+            }),
         }
     }
 }

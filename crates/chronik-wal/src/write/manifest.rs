@@ -16,7 +16,7 @@ use crate::format::frame::{RecordHeader, record_bytes};
 use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
 use crate::mover::held::HeldFile;
-use crate::record::{StateParts, GroupUid, Kind, Row, Trim};
+use crate::record::{GroupUid, Kind, Row, StateParts, Trim};
 use crate::stats::MoveRule;
 
 use self::cold::GroupCold;
@@ -172,7 +172,10 @@ impl LogManifest {
     pub(crate) fn add_group(&mut self, uid: GroupUid, state: GroupState) {
         self.groups.insert(
             uid,
-Box::new(LogState { state, ..LogState::default() }),
+            Box::new(LogState {
+                state,
+                ..LogState::default()
+            }),
         );
     }
 

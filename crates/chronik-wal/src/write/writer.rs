@@ -12,7 +12,7 @@ use crate::format::frame::record_bytes;
 use crate::format::segment::bytes_to_hold;
 use crate::limits::SEGMENT_MAX_BYTES;
 use crate::mover::store::ColdStore;
-use crate::record::{StateParts, GroupUid, MovePolicy, Task};
+use crate::record::{GroupUid, MovePolicy, StateParts, Task};
 use crate::stats::{Counters, Stats};
 use crate::write::appender::Command;
 

@@ -310,10 +310,13 @@ impl Log {
         self.is_checkpoint_due = false;
         let policies = self.policies.clone().into_iter().collect();
         // Every state is passed in two parts, and must be read back as one.
-        let states = states.into_iter().map(|(group, mut state)| {
-            let second_half = state.split_off(state.len() / 2);
-            (group, chronik_wal::StateParts::from([state, second_half]))
-        }).collect();
+        let states = states
+            .into_iter()
+            .map(|(group, mut state)| {
+                let second_half = state.split_off(state.len() / 2);
+                (group, chronik_wal::StateParts::from([state, second_half]))
+            })
+            .collect();
         self.writer
             .checkpoint(states, policies)
             .expect("the queue is not full");

@@ -45,7 +45,10 @@ pub(super) type Row = Result<Batch, PartitionResponse>;
 /// Validates the batches on the calling I/O thread if that is cheap. If it returns false, the caller must pass all rows
 /// to [`validate_off_thread`].
 pub(super) fn try_validate_inline(rows: &mut [Row], now_ms: i64) -> bool {
-    let batches = rows.iter().flatten().map(|batch| (&batch.header, &batch.bytes[..]));
+    let batches = rows
+        .iter()
+        .flatten()
+        .map(|batch| (&batch.header, &batch.bytes[..]));
     let Some(limit_bytes) = inline_limit(batches) else {
         return false;
     };
@@ -82,7 +85,10 @@ fn inline_limit<'a>(batches: impl Iterator<Item = (&'a BatchHeader, &'a [u8])>) 
         }
     }
 
-    if bytes > SMALL_BATCH_BYTES || compressed_bytes > INLINE_COMPRESSED_BYTES || compressed_batches > INLINE_COMPRESSED_BATCHES {
+    if bytes > SMALL_BATCH_BYTES
+        || compressed_bytes > INLINE_COMPRESSED_BYTES
+        || compressed_batches > INLINE_COMPRESSED_BATCHES
+    {
         return None;
     }
     // The decoders need a limit that is a power of two.
@@ -90,7 +96,7 @@ fn inline_limit<'a>(batches: impl Iterator<Item = (&'a BatchHeader, &'a [u8])>) 
 }
 
 fn is_compressed(header: &BatchHeader) -> bool {
- header.compression() != Ok(Compression::None)
+    header.compression() != Ok(Compression::None)
 }
 
 pub(super) async fn validate_off_thread(
@@ -178,7 +184,11 @@ mod tests {
 
     use super::*;
 
-    fn limit_for(compression: Compression, value_bytes: usize, batch_count: usize) -> Option<usize> {
+    fn limit_for(
+        compression: Compression,
+        value_bytes: usize,
+        batch_count: usize,
+    ) -> Option<usize> {
         let mut builder = BatchBuilder::idempotent(1, 0, 0);
         builder.push(0, None, Some(&vec![0; value_bytes]), &[]);
         let batch = builder.build_compressed(compression);
@@ -188,7 +198,12 @@ mod tests {
 
     #[test]
     fn a_few_small_compressed_batches_share_one_inline_limit() {
-        for compression in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+        for compression in [
+            Compression::Gzip,
+            Compression::Snappy,
+            Compression::Lz4,
+            Compression::Zstd,
+        ] {
             assert_eq!(limit_for(compression, 100, 1), Some(64 << 10));
             assert_eq!(limit_for(compression, 100, 3), Some(16 << 10));
             assert_eq!(limit_for(compression, 100, 9), None);

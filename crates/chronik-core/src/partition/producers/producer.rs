@@ -13,7 +13,8 @@ const MAX_VARINT_BYTES: usize = 10;
 /// The id, the epoch, whether there is a marker, and the number of batches.
 pub(super) const MIN_ENCODED_BYTES: usize = 4;
 /// A marker adds four numbers to those, and each batch five.
-const MAX_ENCODED_BYTES: usize = (MIN_ENCODED_BYTES + 4 + 5 * REMEMBERED_BATCHES) * MAX_VARINT_BYTES;
+const MAX_ENCODED_BYTES: usize =
+    (MIN_ENCODED_BYTES + 4 + 5 * REMEMBERED_BATCHES) * MAX_VARINT_BYTES;
 
 /// One producer's recent past in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,7 +107,14 @@ impl Producer {
             batches.push(previous);
         }
 
-        Ok((id, Producer { epoch, batches, marker }))
+        Ok((
+            id,
+            Producer {
+                epoch,
+                batches,
+                marker,
+            },
+        ))
     }
 
     /// Like [`Producer::decode`], for bytes from a disk or a peer: it refuses a producer that has written nothing.
@@ -132,20 +140,33 @@ impl BatchMetadata {
 
     /// The differences wrap around, because clients choose sequences and timestamps.
     fn encode_after(&self, previous: &BatchMetadata, out: &mut Encoded) {
-        out.push(self.first_sequence.wrapping_sub(previous.last_sequence).into());
+        out.push(
+            self.first_sequence
+                .wrapping_sub(previous.last_sequence)
+                .into(),
+        );
         out.push(self.last_sequence.wrapping_sub(self.first_sequence).into());
         out.push(self.base_offset.wrapping_sub(previous.last_offset));
         out.push(self.last_offset.wrapping_sub(self.base_offset));
         out.push(self.max_timestamp.wrapping_sub(previous.max_timestamp));
     }
 
-    fn decode_after(previous: &BatchMetadata, input: &mut Reader<'_>) -> Result<BatchMetadata, WireError> {
+    fn decode_after(
+        previous: &BatchMetadata,
+        input: &mut Reader<'_>,
+    ) -> Result<BatchMetadata, WireError> {
         let first_sequence = previous.last_sequence.wrapping_add(read_varint(input)?);
         let last_sequence = first_sequence.wrapping_add(read_varint(input)?);
         let base_offset = previous.last_offset.wrapping_add(read_varint(input)?);
         let last_offset = base_offset.wrapping_add(read_varint(input)?);
         let max_timestamp = previous.max_timestamp.wrapping_add(read_varint(input)?);
-        Ok(BatchMetadata { first_sequence, last_sequence, base_offset, last_offset, max_timestamp })
+        Ok(BatchMetadata {
+            first_sequence,
+            last_sequence,
+            base_offset,
+            last_offset,
+            max_timestamp,
+        })
     }
 }
 
@@ -192,7 +213,10 @@ impl IntoIterator for RecentBatches {
 
 impl Encoded {
     fn new() -> Encoded {
-        Encoded { bytes: [0; MAX_ENCODED_BYTES], len: 0 }
+        Encoded {
+            bytes: [0; MAX_ENCODED_BYTES],
+            len: 0,
+        }
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
@@ -218,7 +242,8 @@ fn read_varint<T: TryFrom<i64>>(input: &mut Reader<'_>) -> Result<T, WireError> 
         zigzag |= u64::from(byte & 0x7f) << (7 * position);
         if byte < 0x80 {
             let number = (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed();
-            return T::try_from(number).map_err(|_| input.unknown("a number of a producer", zigzag));
+            return T::try_from(number)
+                .map_err(|_| input.unknown("a number of a producer", zigzag));
         }
     }
     Err(input.unknown("an endless varint", zigzag))

@@ -61,17 +61,22 @@ impl ProducerTable {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (i64, Producer)> {
-        self.encodings().map(|(slot, encoded)| (slot.id, decode(encoded)))
+        self.encodings()
+            .map(|(slot, encoded)| (slot.id, decode(encoded)))
     }
 
     /// Returns the id of each producer, and the last offset that it wrote.
     pub(super) fn last_offsets(&self) -> impl Iterator<Item = (i64, i64)> {
-        self.encodings().map(|(slot, _)| (slot.id, slot.last_offset))
+        self.encodings()
+            .map(|(slot, _)| (slot.id, slot.last_offset))
     }
 
     /// Returns all encoded producers without copying them.
     pub(super) fn share_chunks(&self) -> Vec<Bytes> {
-        self.chunks.iter().map(|chunk| Bytes::from_owner(SharedChunk(Arc::clone(&chunk.bytes)))).collect()
+        self.chunks
+            .iter()
+            .map(|chunk| Bytes::from_owner(SharedChunk(Arc::clone(&chunk.bytes))))
+            .collect()
     }
 
     /// Adds or replaces a producer.
@@ -94,9 +99,15 @@ impl ProducerTable {
     }
 
     /// Removes and returns the producers whose id and last offset satisfy a condition.
-    pub(super) fn remove_if(&mut self, is_removed: impl Fn(i64, i64) -> bool) -> Vec<(i64, Producer)> {
+    pub(super) fn remove_if(
+        &mut self,
+        is_removed: impl Fn(i64, i64) -> bool,
+    ) -> Vec<(i64, Producer)> {
         let mut removed = Vec::new();
-        if !self.last_offsets().any(|(id, last_offset)| is_removed(id, last_offset)) {
+        if !self
+            .last_offsets()
+            .any(|(id, last_offset)| is_removed(id, last_offset))
+        {
             return removed;
         }
 
@@ -126,7 +137,14 @@ impl ProducerTable {
             }
             Err(position) => {
                 let start = chunk.start_of(position);
-                chunk.slots.insert(position, Slot { id, last_offset, start });
+                chunk.slots.insert(
+                    position,
+                    Slot {
+                        id,
+                        last_offset,
+                        start,
+                    },
+                );
                 self.len += 1;
                 position
             }
@@ -166,7 +184,9 @@ impl Chunk {
     }
 
     fn start_of(&self, position: usize) -> usize {
-        self.slots.get(position).map_or(self.bytes.len(), |slot| slot.start)
+        self.slots
+            .get(position)
+            .map_or(self.bytes.len(), |slot| slot.start)
     }
 
     fn range_of(&self, position: usize) -> Range<usize> {
@@ -232,7 +252,8 @@ impl fmt::Debug for ProducerTable {
 }
 
 fn decode(encoded: &[u8]) -> Producer {
-    let (_, producer) = Producer::decode(&mut Reader::new(encoded)).expect("this table encoded the producer");
+    let (_, producer) =
+        Producer::decode(&mut Reader::new(encoded)).expect("this table encoded the producer");
     producer
 }
 
@@ -261,7 +282,11 @@ mod tests {
                 max_timestamp: 1_800_000_000_000 + 10_000 * i64::from(number),
             });
         }
-        Producer { epoch: 0, batches, marker: None }
+        Producer {
+            epoch: 0,
+            batches,
+            marker: None,
+        }
     }
 
     #[test]
@@ -277,7 +302,10 @@ mod tests {
 
         table.insert(1_000_500, &steady_producer(6));
         let second = table.share_chunks();
-        let copied = first.iter().zip(&second).filter(|(old, new)| old.as_ptr() != new.as_ptr());
+        let copied = first
+            .iter()
+            .zip(&second)
+            .filter(|(old, new)| old.as_ptr() != new.as_ptr());
         assert_eq!(copied.count(), 1);
         assert_eq!(first.concat(), state);
         assert_ne!(second.concat(), state);

@@ -231,7 +231,10 @@ impl Host {
             (last_index, self.clean_offset) = (*index, row.next_offset);
         }
 
-        let newest = log.producers().iter().flat_map(|(_, producer)| producer.batches);
+        let newest = log
+            .producers()
+            .iter()
+            .flat_map(|(_, producer)| producer.batches);
         let newest: BTreeSet<i64> = newest.map(|batch| batch.base_offset).collect();
         let needs_placeholder = |header: &BatchHeader| {
             header.next_offset() >= log.high_watermark() || newest.contains(&header.base_offset)

@@ -35,7 +35,7 @@ use crate::maintenance::jobs::Jobs;
 use crate::maintenance::{Job, Report, SealJob, failed};
 use crate::options::Options;
 use crate::read::open_files::OpenFiles;
-use crate::record::{StateParts, GroupUid, MovePolicy, Record, Row, Task};
+use crate::record::{GroupUid, MovePolicy, Record, Row, StateParts, Task};
 use crate::stats::Counters;
 use crate::write::manifest::LogManifest;
 

@@ -36,7 +36,7 @@ use crate::maintenance::{CheckpointJob, Job, Report};
 use crate::mover::store::{LeaseRequest, Request, Wanted};
 use crate::mover::{Moved, Round};
 use crate::options::{Options, Stage};
-use crate::record::{StateParts, GroupUid, MovePolicy};
+use crate::record::{GroupUid, MovePolicy, StateParts};
 use crate::stats::{BytesByRule, Counters, MoveRule};
 use crate::write::manifest::rounds::{self, Space};
 use crate::write::manifest::rules::Rules;
