@@ -470,17 +470,17 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
 
-  # a1 stays at twice its window, b1 below that, and c1 has a short peak; d1 is still starting.
+  # The backlog of a1 grows, that of b1 shrinks, and c1 has a short peak; d1 is still starting.
   - name: ChronikWalBacklog
     interval: 15s
     input_series:
-      - { series: 'chronik_wal_size_bytes{cluster="a", instance="a1"}', values: 200+0x80 }
+      - { series: 'chronik_wal_backlog_bytes{cluster="a", instance="a1"}', values: 200+1x80 }
       - { series: 'chronik_wal_window_bytes{cluster="a", instance="a1"}', values: 100+0x80 }
-      - { series: 'chronik_wal_size_bytes{cluster="b", instance="b1"}', values: 190+0x80 }
+      - { series: 'chronik_wal_backlog_bytes{cluster="b", instance="b1"}', values: 900-1x80 }
       - { series: 'chronik_wal_window_bytes{cluster="b", instance="b1"}', values: 100+0x80 }
-      - { series: 'chronik_wal_size_bytes{cluster="c", instance="c1"}', values: 250+0x8 100+0x72 }
+      - { series: 'chronik_wal_backlog_bytes{cluster="c", instance="c1"}', values: 250+0x8 100+0x72 }
       - { series: 'chronik_wal_window_bytes{cluster="c", instance="c1"}', values: 100+0x80 }
-      - { series: 'chronik_wal_size_bytes{cluster="d", instance="d1"}', values: 0+0x80 }
+      - { series: 'chronik_wal_backlog_bytes{cluster="d", instance="d1"}', values: 0+0x80 }
       - { series: 'chronik_wal_window_bytes{cluster="d", instance="d1"}', values: 0+0x80 }
     promql_expr_test:
       - expr: &WalBacklog sum without (alertname, alertstate) (ALERTS{alertname="ChronikWalBacklog", alertstate="firing"})

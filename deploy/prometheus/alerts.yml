@@ -366,17 +366,19 @@ groups:
           runbook: docs/monitoring.md#overdue-scrub
 
       - alert: ChronikWalBacklog
-        # Slowed producers keep the size near the limit, on either side of it.
+        # A large backlog that shrinks is normal after a deletion. Entries that cannot move show as dead bytes instead.
         expr: |
-          max by (cluster, instance) (max_over_time(chronik_wal_size_bytes[5m]))
-          / max by (cluster, instance) (chronik_wal_window_bytes > 0) >= 2
+          max by (cluster, instance) (
+            (max_over_time(chronik_wal_backlog_bytes[5m]) > chronik_wal_window_bytes and deriv(chronik_wal_backlog_bytes[10m]) >= 0)
+            or (chronik_wal_dead_bytes > chronik_wal_window_bytes and chronik_wal_pinned_segments > 0)
+          )
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: A WAL holds twice its window
+          summary: Moves to cold files do not keep up
           description: >-
-            The WAL of {{ $labels.instance }} holds {{ $value | humanize }} times its window: data does not move to cold
+            The WAL of {{ $labels.instance }} holds {{ $value | humanize1024 }}B that should leave it: data does not move to cold
             files fast enough, and producers may be slowed. Run `chronikctl storage status`.
           runbook: docs/monitoring.md#wal-backlog
 

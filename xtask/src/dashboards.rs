@@ -142,8 +142,10 @@ const DASHBOARDS: [(&str, &str, &[Row]); 5] = [
         ]),
         Row("Cold files", &[
             Chart("Cold files", "short", "Each belongs to one partition.", &[("{{instance}}", "chronik_cold_files{}")]),
-            Chart("Moved to cold files", "Bps", "Records that outlive the WAL's window.", &[("{{instance}}", "rate(chronik_cold_moved_bytes_total{}[])")]),
-            Chart("WAL backlog", "bytes", "Bytes beyond the window. Once they equal it, producers are slowed.", &[("{{instance}}", "chronik_wal_backlog_bytes{}")]),
+            Chart("Moved to cold files", "Bps", "The second write, by the rule that called for it.", &[("{{rule}}", "sum by (rule) (rate(chronik_wal_moved_bytes_total{}[]))")]),
+            Chart("Dead bytes", "bytes", "Deleted or moved records and padding in the WAL.", &[("{{instance}}", "chronik_wal_dead_bytes{}")]),
+            Chart("WAL index", "bytes", "Near wal.index_bytes, records move to cold files.", &[("{{instance}}", "chronik_wal_index_bytes{}")]),
+            Chart("WAL backlog", "bytes", "Due to move to cold files. While it exceeds the window and grows, producers are slowed.", &[("{{instance}}", "chronik_wal_backlog_bytes{}")]),
             Chart("Pinned segments", "short", "Held in the WAL by uncommitted or damaged entries.", &[("{{instance}}", "chronik_wal_pinned_segments{}")]),
         ]),
         Row("Bucket", &[
