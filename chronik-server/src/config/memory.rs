@@ -27,6 +27,9 @@ const TAIL_CACHE_PATH: &str = "cache.tail_bytes";
 const TAIL_CACHE_SHARE: u64 = 4;
 const MIN_TAIL_CACHE_BYTES: u64 = 28 * MIB;
 const MAX_TAIL_CACHE_BYTES: u64 = 64 << 30;
+const WAL_INDEX_PATH: &str = "wal.index_bytes";
+/// The WAL's index grows with the partitions, so its default must fit into what the budgets leave: one part in this many.
+const WAL_INDEX_SHARE: u64 = 8;
 
 /// A setting that is halved while the budgets do not fit.
 struct Adjustable {
@@ -186,6 +189,11 @@ pub(super) fn fit_defaults(
     let Some(limit) = environment.memory_limit else {
         return changes;
     };
+    let index_bytes = limit / WAL_INDEX_SHARE / MIB * MIB;
+    if is_default(WAL_INDEX_PATH) && index_bytes < config.wal.index_bytes.bytes() {
+        changes.push((WAL_INDEX_PATH, Size(index_bytes).to_string()));
+    }
+
     while peak_bytes(&config) > limit / 100 * BUDGET_PERCENT {
         let candidates = ADJUSTABLE.iter().filter(|setting| is_default(setting.path));
         let best = candidates
@@ -325,6 +333,7 @@ mod tests {
         let large = load(2048, &[("threads.cores", "64")]);
         assert!(lowered_paths(&large).contains(&"threads.decompression"));
         assert!(peak_bytes(&large.config) <= 2048 * MIB / 100 * BUDGET_PERCENT);
+        assert_eq!(large.config.wal.index_bytes, Size(256 * MIB));
         assert_eq!(large.warnings, [""; 0]);
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chronik_security::credentials::{Connector, Credentials};
 
 use crate::cluster::Cluster;
-use crate::config::{tail_cache_size, test_shards};
+use crate::config::{local_sizes, test_shards};
 use crate::error::LocalError;
 use crate::node::Node;
 use crate::ports::free_port;
@@ -67,13 +67,13 @@ impl ChronikOptions {
         }
     }
 
-    /// As [`Self::new`], with no setting changed but the size of the tail cache, whose default suits a node that has
+    /// As [`Self::new`], with no setting changed but the sizes of the tail cache and of segments, whose defaults suit a node that has
     /// its machine to itself.
     pub fn with_server_defaults(program: impl Into<PathBuf>, dir: impl Into<PathBuf>) -> Self {
         Self {
             program: program.into(),
             dir: dir.into(),
-            settings: vec![("cache.tail_bytes".to_owned(), tail_cache_size())],
+            settings: local_sizes(),
             numbered: Vec::new(),
             named_listeners: Vec::new(),
             security: None,

@@ -61,7 +61,15 @@ pub(crate) fn next_shards(dir: &Path) -> usize {
     COUNTS[*start.or_insert(nodes) % COUNTS.len()]
 }
 
-/// Returns `cache.tail_bytes` for a local node. The server's own variable overrides it.
-pub(crate) fn tail_cache_size() -> String {
-    std::env::var("CHRONIK_CACHE_TAIL_BYTES").unwrap_or_else(|_| "112MiB".to_owned())
+/// Returns the settings for a node that shares its machine and its disk. The server's own variables override them.
+pub(crate) fn local_sizes() -> Vec<(String, String)> {
+    let sizes = [
+        ("cache.tail_bytes", "CHRONIK_CACHE_TAIL_BYTES", "112MiB"),
+        ("wal.segment_size", "CHRONIK_WAL_SEGMENT_SIZE", "128MiB"),
+    ];
+    let settings = sizes.map(|(key, variable, size)| {
+        let value = std::env::var(variable).unwrap_or_else(|_| size.to_owned());
+        (key.to_owned(), value)
+    });
+    settings.into()
 }

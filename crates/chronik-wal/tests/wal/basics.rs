@@ -211,7 +211,7 @@ fn a_session_keeps_its_groups_close_from_the_first_request() {
 
 #[test]
 fn sequential_and_random_reads_return_the_requested_entries() {
-    const ENTRIES: u64 = 600;
+    const ENTRIES: u64 = 2400;
 
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = Options {
@@ -223,7 +223,7 @@ fn sequential_and_random_reads_return_the_requested_entries() {
     log.append(vec![create(1), create(2)]);
 
     // Runs of small and of large entries: the mean size says little, and some entries span two windows.
-    let len_of = |offset: u64| [30, 9_000, 40_000][offset as usize / 50 % 3];
+    let len_of = |offset: u64| [30, 5_000, 8_000][offset as usize / 200 % 3];
     let body = |offset: u64| vec![offset as u8; len_of(offset)];
     for first in (0..ENTRIES).step_by(10) {
         log.append(
