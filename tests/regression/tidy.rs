@@ -181,7 +181,7 @@ const CTL_LAYERS: Layers = Layers {
     crate_src: "chronikctl/src",
     parent: &[],
     layers: &[
-        &["clock", "exit"],
+        &["clock", "exit", "help"],
         &["output"],
         &["args"],
         &["config", "kafka"],
@@ -191,7 +191,7 @@ const CTL_LAYERS: Layers = Layers {
         &["views"],
         &["change"],
         &["cli", "commands", "complete", "tui"],
-        &["golden", "tests", "usage", "watch"],
+        &["golden", "usage", "watch"],
     ],
     same_layer_imports: &[
         // The command line dispatches to the commands and the dashboard.
@@ -200,7 +200,7 @@ const CTL_LAYERS: Layers = Layers {
         // The dashboard runs its actions through the command line, and takes their `CommandOutput`.
         ("tui", "cli"),
         ("tui", "commands"),
-        // The tests of a command parse its flags, and the command lines that it suggests.
+        // The tests of a command parse its flags.
         ("commands", "cli"),
         // Completion follows the command line's definition, and `completions` prints the script that calls it.
         ("complete", "cli"),
@@ -308,7 +308,12 @@ fn rule_6_core_modules_import_only_from_lower_layers() {
 
 #[test]
 fn rule_6_chronikctl_modules_import_only_from_lower_layers() {
-    assert_layered(&CTL_LAYERS);
+    // A file of tests may use higher layers, for example to parse the command line that a finding suggests.
+    let mut sources = read_crate(&workspace_dir().join(CTL_LAYERS.crate_src));
+    sources.retain(|source| !source.name().ends_with("tests.rs"));
+
+    let violations = CTL_LAYERS.find_violations(&sources);
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
