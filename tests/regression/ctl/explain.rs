@@ -80,7 +80,7 @@ fn explain_reports_a_consumer_group_without_members() {
 #[test]
 fn the_kafka_port_is_enough_to_find_a_dead_node() {
     let mut three = Three::with_topic("orders");
-    let expect = |three: &Three, line: &str, code: i32, text: &str| {
+    let expect = |three: &Three, line: &'static str, code: i32, text: &str| {
         let mut command = three.command();
         command.args(["-b", &three.cluster.bootstrap(), "--admin", "none"]);
         command.args(line.split(' '));
