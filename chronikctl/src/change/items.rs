@@ -3,7 +3,6 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::change::verify::Pending;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone};
 
@@ -57,14 +56,6 @@ impl Item {
     /// Renders the outcome; `done` is the word for success.
     pub(crate) fn cell(&self, done: &str) -> Cell {
         outcome_cell(self.verdict, done, self.error.as_ref())
-    }
-
-    /// Marks an accepted item as unverified if a node does not reflect it yet.
-    pub(crate) fn verified_against(self, pending: &Pending) -> Item {
-        match (self.done, pending.get(&self.name)) {
-            (true, Some(mismatch)) => Item::accepted(&self.name, Some(mismatch.clone())),
-            _ => self,
-        }
     }
 }
 
