@@ -104,18 +104,6 @@ pub(crate) struct Warning {
     pub(crate) message: String,
 }
 
-impl Warning {
-    /// The request that would have filled these columns has failed.
-    pub(crate) fn columns_empty(columns: &[&str], failure: &Failure) -> Warning {
-        let columns = columns.join(", ");
-        let cause = &failure.error.message;
-        Warning {
-            code: "COLUMNS_EMPTY".to_owned(),
-            message: format!("no data for columns: {columns} ({cause})"),
-        }
-    }
-}
-
 /// Output settings, determined once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Printer {
