@@ -217,12 +217,8 @@ impl Settings {
             sources.bootstrap.clear();
         }
 
-        let skipped_context = if context.is_tls_skipped {
-            Some(context.name.clone())
-        } else {
-            None
-        };
-        let mut login = Login::new(context.access.clone()).skipping(skipped_context);
+        let mut login =
+            Login::new(context.access.clone()).skipping(context.skipped_context.clone());
         if given.command_config.is_some() {
             login = login.with_properties(properties);
         }
@@ -400,9 +396,16 @@ fn context(
     let mut addresses = stripped.admin.iter().chain(&stripped.bootstrap);
     if !is_chosen && addresses.any(|address| !own_addresses.contains(address)) {
         // These may be of another cluster, which must not get the password of a context that is merely the current one.
-        context.is_tls_skipped =
-            context.access.tls_files().is_some() || context.access.has_properties();
+        if context.access.tls_files().is_some() || context.access.has_properties() {
+            context.skipped_context = Some(context.name.clone());
+        }
         context.access = Access::default();
+
+        // Nor should a prompt or the journal call it by that name. A protection stays, in case it is the same cluster.
+        if !context.protect && !context.read_only {
+            context.name = "default".to_owned();
+            sources.context = "default".to_owned();
+        }
     }
 
     if context.admin.is_empty() && context.bootstrap.is_empty() && !context.is_admin_off {

@@ -41,10 +41,6 @@ pub(super) struct Discovery {
 }
 
 impl Broker {
-    pub(crate) fn is_chronik(self) -> bool {
-        self != Broker::Kafka
-    }
-
     pub(crate) fn has_admin(self) -> bool {
         self == Broker::Chronik
     }

@@ -52,9 +52,9 @@ pub struct Context {
     /// The addresses came from flags or the environment, so nothing is persisted.
     #[serde(skip)]
     pub is_ad_hoc: bool,
-    /// Its TLS and login settings were left out, because it does not list those addresses.
+    /// The current context, if its TLS and login settings were left out because it does not list those addresses.
     #[serde(skip)]
-    pub is_tls_skipped: bool,
+    pub skipped_context: Option<String>,
     /// Keys that another version may know: they cause a warning and are preserved.
     #[serde(flatten)]
     #[schemars(skip)]

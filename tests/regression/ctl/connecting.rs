@@ -51,6 +51,10 @@ fn the_admin_port_is_discovered_and_used_only_if_it_is_the_clusters_own() {
             .contains("Chronik, Kafka port only")
     );
     home.check_round_trip();
+    assert_eq!(
+        home.succeed(&format!("context prompt -b {kafka}")),
+        "default\n"
+    );
 
     first.stop().unwrap();
     second.stop().unwrap();
