@@ -14,7 +14,7 @@ use crate::change::{Plan, Target, Value};
 use crate::cluster::configs::{NODE, Resource, SECRET, TOPIC, is_secret};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, text};
-use crate::output::Report;
+use crate::output::{Report, Tone};
 use crate::session::Session;
 use crate::views::settings::render;
 
@@ -72,7 +72,12 @@ pub(crate) async fn change(
                 .any(|write| write.target.to_string() == setting.name)
         });
 
+        let is_unlisted = after.is_empty();
         let mut report = render(&kafka.cluster_id, resource, after);
+        if is_unlisted {
+            let line = "the change was accepted; the cluster now lists no value for these settings";
+            report.headlines.push((Tone::Plain, line.to_owned()));
+        }
         verified.warn_of_pending(&mut report);
         Ok(report)
     };

@@ -36,6 +36,10 @@ pub(crate) fn rejection(error_code: i16, what: &str, message: Option<&str>) -> F
     );
     let (code, hint) = classify(error_code);
     let text = match message {
+        // For some denials, Kafka's message is a dump of the whole request.
+        Some(message) if code == Code::PermissionDenied && message.starts_with("Request ") => {
+            format!("{what}: {name}")
+        }
         // A message that already names the subject needs no prefix.
         Some(message) if message.contains(what) => format!("{message} ({name})"),
         Some(message) if !message.is_empty() => format!("{what}: {message} ({name})"),
@@ -96,6 +100,19 @@ fn lowercase_words(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_denial_leaves_out_the_dump_of_the_request() {
+        let failure = rejection(
+            31,
+            "reassignment",
+            Some("Request Request(processor=1) is not authorized."),
+        );
+        assert_eq!(
+            failure.error.message,
+            "reassignment: cluster authorization failed"
+        );
+    }
 
     #[test]
     fn a_rejection_has_a_message_a_code_and_a_hint() {

@@ -287,7 +287,7 @@ fn check_alter(error_code: i16, subject: &str, message: Option<&str>) -> Result<
     check(error_code, subject, message)
 }
 
-/// Names the missing right. Kafka's own message for a denial is a dump of the whole request.
+/// Names the missing right, which the broker's own message does not.
 fn check_right(error_code: i16, subject: &str, right: &str) -> Result<(), Failure> {
     if error_code == ResponseError::ClusterAuthorizationFailed.code() {
         return Err(rejection(

@@ -108,7 +108,7 @@ async fn abort_in_partition(
         let producer_id = producer.producer_id;
         if !producer.is_overdue() {
             let message = format!(
-                "producer {producer_id} has written in the last 15 minutes, and may have a transactional id that you may not describe"
+                "producer {producer_id} has written in the last 15 minutes, so its transaction may still end by itself"
             );
             plan.check("PRODUCER_ACTIVE", false, message);
         }
