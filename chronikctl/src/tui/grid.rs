@@ -230,7 +230,7 @@ impl Cell {
         let cell = Cell::reading(Unit::Percent, percent);
         match percent.get() {
             Some(90.5..) => cell.toned(Tone::Bad),
-            Some(75.0..) => cell.toned(Tone::Warn),
+            Some(80.5..) => cell.toned(Tone::Warn),
             Some(0.0..) => cell.toned(Tone::Good),
             _ => cell,
         }

@@ -112,7 +112,7 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
 pub(crate) const SYMBOLS: &[(&str, &str)] = &[
     ("▸", "the selected row"),
     (
-        "■ ▲ ✖",
+        "▮ ▲ ✖",
         "map: in sync (ok), under-replicated (isr), offline (off)",
     ),
     (
@@ -126,7 +126,7 @@ pub(crate) const SYMBOLS: &[(&str, &str)] = &[
         "x . -",
         "Raft: unreachable, no replica, replica not started",
     ),
-    ("↑ ↓", "the sort order"),
+    ("↑ ↓", "the sort order; in a chart, a spike that is cut off"),
     ("~ ≥ ≤", "an estimate; at least; at most"),
     ("▴", "on a time axis: a leader, node or config changed"),
     ("×4", "map: each cell shows the worst of four partitions"),

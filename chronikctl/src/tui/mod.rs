@@ -105,6 +105,8 @@ pub(crate) struct Args {
     speed: f64,
 }
 
+/// The header shows this much of an address.
+const MAX_NAME: usize = 32;
 /// Capacity of the event queue.
 const QUEUE: usize = 256;
 /// Capacity of the queue of replay controls.
@@ -172,7 +174,7 @@ fn create_state(settings: &Settings, args: &Args) -> State {
     let context = &settings.context;
     let known = ContextFile::read(&settings.paths.contexts).unwrap_or_default();
     let options = Options {
-        context: context.name.clone(),
+        context: name_cluster(settings),
         program: settings
             .with_cluster_flags("chronikctl ")
             .trim_end()
@@ -191,6 +193,17 @@ fn create_state(settings: &Settings, args: &Args) -> State {
     state.page_mut().filter.clone_from(&args.filter);
     state.play.speed = args.speed;
     state
+}
+
+/// A cluster that was given by its address has no better name than that.
+fn name_cluster(settings: &Settings) -> String {
+    let context = &settings.context;
+    match context.bootstrap.first().or(context.admin.first()) {
+        Some(address) if context.is_ad_hoc && !context.protect => {
+            address.chars().take(MAX_NAME).collect()
+        }
+        _ => context.name.clone(),
+    }
 }
 
 /// The terminal is in use by now, so a context that prompts for its password cannot be opened.

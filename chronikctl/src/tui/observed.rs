@@ -1,5 +1,6 @@
 //! What the polls have found, and what follows from it. Freezing the display keeps a copy of this.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use chronik_admin::v1::{ClusterEvent, Health};
@@ -81,9 +82,10 @@ impl Observed {
         }
 
         self.events.extend(events);
+        // One poll finds a failure and all its effects. The most important of them counts as the newest, so that it is listed first.
         self.events
             .make_contiguous()
-            .sort_by_key(|event| event.at_ms);
+            .sort_by_key(|event| (event.at_ms, rank_event(event).map(Reverse)));
         let surplus = self.events.len().saturating_sub(MAX_EVENTS);
         self.events.drain(..surplus);
 

@@ -96,6 +96,7 @@ fn outline(cell: &Cell, x: u32, y: u32) -> Option<String> {
         '─' => vec![(0, 8, WIDTH, 1)],
         '━' => vec![(0, 6, WIDTH, 5)],
         '│' => vec![(4, 0, 1, HEIGHT)],
+        '▮' => vec![(1, 3, WIDTH - 2, 10)],
         '▌' => vec![(0, 0, WIDTH / 2, HEIGHT)],
         '┤' => vec![(4, 0, 1, HEIGHT), left],
         '╭' => vec![right, down],

@@ -1,5 +1,7 @@
 //! The answers to "is the cluster well?" and "are its consumers well?": one word each, with its cause and effect.
 
+use std::cmp::Reverse;
+
 use chronik_admin::v1::{GroupLag, Reason};
 use chronik_admin::{FindingCode, Severity};
 
@@ -105,13 +107,15 @@ fn assess_health(state: &State) -> Verdict {
             plural(under_min_isr, "partition")
         ));
     }
-    let others = effects
-        .iter()
-        .filter(|reason| reason.code != FindingCode::UnderMinIsr.name());
-    effect.extend(others.map(|reason| reason.message.clone()));
     if is_available && accepts_all_writes(&observed.cluster) {
-        effect.push("every partition accepts writes".to_owned());
+        effect.push("still writable".to_owned());
     }
+    let mut others: Vec<&Reason> = effects
+        .iter()
+        .filter(|reason| reason.code != FindingCode::UnderMinIsr.name())
+        .collect();
+    others.sort_by_key(|reason| (is_tolerable(reason), Reverse(reason.count)));
+    effect.extend(others.iter().map(|reason| reason.message.clone()));
 
     Verdict {
         word: "UNHEALTHY",
@@ -197,7 +201,13 @@ pub(crate) fn assess_consumers(state: &State) -> Verdict {
         }
         (Some(worst), Status::Current) => worst,
     };
-    verdict.effect = count_statuses(&ranked);
+    if !ranked.is_empty() {
+        verdict.effect = format!(
+            "{}: {}",
+            plural(ranked.len() as u64, "group"),
+            count_statuses(&ranked)
+        );
+    }
     verdict
 }
 

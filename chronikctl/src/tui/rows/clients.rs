@@ -14,9 +14,8 @@ use crate::tui::grid::{Cell, Grid, Row};
 use crate::tui::series::Unit;
 use crate::tui::state::{Scope, State};
 
-const COLUMNS: [&str; 9] = [
+const COLUMNS: [&str; 8] = [
     "client",
-    "kind",
     "group",
     "topics",
     "parts#",
@@ -57,7 +56,6 @@ pub(crate) fn list_members(cluster: &Cluster, node: Option<NodeId>) -> Grid {
                 .sum();
             let cells = vec![
                 Cell::text(&member.client_id),
-                Cell::text("consumer").toned(Tone::Dim),
                 Cell::text(&group.group),
                 topics_cell(assigned.iter().map(|(offset, _)| offset.topic.as_str())),
                 Cell::number(assigned.len() as u64),
@@ -118,19 +116,10 @@ pub(crate) fn list_producers(state: &State) -> Grid {
         .sort_by_cached_key(|(_, states)| idle_ms(states, now_ms).unwrap_or(u64::MAX) / 60_000);
 
     for (id, states) in producers {
-        let is_in_transaction = states
-            .iter()
-            .any(|state| state.transaction_start_offset.is_some());
-        let kind = if is_in_transaction {
-            "in txn"
-        } else {
-            "producer"
-        };
         let last_write = idle_ms(&states, now_ms)
             .map(|ms| Cell::measured(ms as f64, format!("{} ago", duration_ms(ms))));
         let cells = vec![
-            Cell::text(format!("id {id}")),
-            Cell::text(kind).toned(Tone::Dim),
+            Cell::text(format!("producer {id}")),
             Cell::not_offered(),
             topics_cell(states.iter().map(|state| state.topic.as_str())),
             Cell::number(states.len() as u64),

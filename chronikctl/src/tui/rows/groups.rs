@@ -1,6 +1,7 @@
 //! The rows about consumer groups. The verdicts are those of the lag engine.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use chronik_admin::lag::Status;
 use chronik_admin::v1::{GroupLag, GroupOffset};
@@ -89,7 +90,7 @@ pub(crate) fn list_topic_groups(cluster: &Cluster, topic: &str) -> Grid {
     grid
 }
 
-/// A group's partitions, those of one member together.
+/// A group's partitions, those of one member together. The members that have a problem come first.
 pub(super) fn list_positions(cluster: &Cluster, name: &str) -> Grid {
     let mut grid = Grid::new(&[
         "member",
@@ -107,7 +108,15 @@ pub(super) fn list_positions(cluster: &Cluster, name: &str) -> Grid {
     };
 
     let mut offsets: Vec<&GroupOffset> = group.offsets.iter().collect();
-    offsets.sort_by_key(|offset| offset.member);
+    let troubled: BTreeSet<Option<u32>> = offsets
+        .iter()
+        .filter(|offset| !matches!(offset.status(), Status::Ok | Status::Watching))
+        .map(|offset| offset.member)
+        .collect();
+    offsets.sort_by_key(|offset| {
+        let client_id = group.member_of(offset).map(|member| &member.client_id);
+        (!troubled.contains(&offset.member), client_id, offset.member)
+    });
     let lags: Vec<Option<f64>> = offsets
         .iter()
         .map(|offset| Some(offset.lag? as f64))

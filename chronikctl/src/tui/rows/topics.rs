@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use crate::cluster::{Cluster, Topic};
+use crate::cluster::{Cluster, Part, Reading, Topic};
 use crate::output::{Tone, readable_value};
 use crate::tui::grid::{Cell, Grid, Row};
 use crate::tui::observed::Observed;
@@ -52,6 +52,14 @@ fn create_row(observed: &Observed, topic: &Topic) -> Row {
     } else {
         Cell::no_problem()
     };
+    // The size lacks the replicas on nodes that did not respond.
+    let size = match (
+        topic.size_bytes,
+        observed.cluster.why_unavailable(Part::Sizes),
+    ) {
+        (Reading::Measured(bytes), Some(_)) => Reading::Estimated(bytes),
+        (size, _) => size,
+    };
     let remote = match topic.remote_bytes.get() {
         Some(1..) => Cell::size(topic.remote_bytes),
         _ => Cell::not_offered(),
@@ -71,7 +79,7 @@ fn create_row(observed: &Observed, topic: &Topic) -> Row {
         problems,
         Cell::number(topic.partitions.len() as u64),
         Cell::number(topic.replication_factor() as u64),
-        Cell::size(topic.size_bytes),
+        Cell::size(size),
         remote,
         Cell::reading(Unit::PerSecond, topic.rates.records_in),
         Cell::reading(Unit::BytesPerSecond, topic.rates.bytes_in),

@@ -117,7 +117,7 @@ fn loading_empty_and_unreachable_are_different_displays() {
 #[test]
 fn the_map_shows_a_failover_for_ten_seconds_and_any_number_of_partitions() {
     let mut state = with(data(4, true), Screen::Overview);
-    assert!(text(&state).contains("orders ■■◇■"), "{}", text(&state));
+    assert!(text(&state).contains("orders ▮▮◇▮"), "{}", text(&state));
     for (after_ms, expected) in [(1_000, "orders ◆✖◇▲"), (11_000, "orders ▲✖◇▲")] {
         let mut later = data(4, false);
         later.at_ms += after_ms;

@@ -22,6 +22,8 @@ const WINDOW_SECONDS: [u64; 8] = [30, 60, 120, 240, 600, 1200, 1800, 3600];
 const WIDE: u16 = 44;
 /// A Braille character has two columns of four dots; these are the bits of each, from the bottom.
 const DOTS: [[u32; 4]; 2] = [[0x40, 0x04, 0x02, 0x01], [0x80, 0x20, 0x10, 0x08]];
+/// A past spike of this many times the usual level is cut off, since it would flatten the rest of its chart.
+const SPIKE_FACTOR: f64 = 4.0;
 const MARK: &str = "▴";
 
 /// Draws the charts of the cluster or of a node side by side, or in two rows if the area is tall.
@@ -32,15 +34,25 @@ pub(super) fn draw_metrics(
     node: Option<NodeId>,
     metrics: &[Metric],
 ) {
-    let per_row = if area.height >= 16 { 2 } else { metrics.len() };
+    let per_row = if area.height >= 16 && metrics.len() == 4 {
+        2
+    } else {
+        metrics.len()
+    };
     let rows = Layout::vertical(vec![Fill(1); metrics.len().div_ceil(per_row)]).split(area);
     for (metrics, row) in metrics.chunks(per_row).zip(rows.iter()) {
         let areas = Layout::horizontal(vec![Fill(1); metrics.len()]).split(*row);
         for (metric, area) in metrics.iter().zip(areas.iter()) {
-            let title = if usize::from(area.width) >= metric.title().len() + 13 {
+            // The current value needs its space too.
+            let space = usize::from(area.width).saturating_sub(16);
+            let name = if metric.title().len() <= space {
                 metric.title()
             } else {
                 metric.short_title()
+            };
+            let title: &str = match node {
+                Some(id) if name.len() + 8 <= space => &format!("Node {id}: {name}"),
+                _ => name,
             };
             draw(
                 canvas,
@@ -144,6 +156,12 @@ pub(super) fn draw(
     draw_value_axis(canvas, inner, margin, scale, unit);
     draw_time_axis(canvas, plot, window);
 
+    // A level that hardly moves would be a solid block.
+    let is_line = scale.floor > 0.0
+        || matches!(
+            metric,
+            Metric::Leaders | Metric::Size | Metric::Memory | Metric::Disk
+        );
     let inferred_until = window.slice_of(series.inferred_until_ms());
     for (column, pair) in values.chunks(2).enumerate() {
         let style = if inferred_until.is_some_and(|slice| 2 * column < slice) {
@@ -152,11 +170,25 @@ pub(super) fn draw(
             choose_style(canvas, metric, pair[0].max(pair[1]))
         };
         for (row, line) in (0..plot.height).rev().zip(skip(plot, column as u16).rows()) {
-            let sign = braille(pair, scale, plot.height, row);
+            let sign = braille(pair, scale, plot.height, row, is_line);
             canvas.put(line, sign.encode_utf8(&mut [0; 4]), style);
         }
     }
+    label_peak(canvas, plot, &values, scale, unit);
     draw_marks(canvas, plot, state, window);
+}
+
+/// Writes the value of a spike that is cut off at its top.
+fn label_peak(canvas: &mut Canvas<'_>, plot: Rect, values: &[f64], scale: Scale, unit: Unit) {
+    let beyond = values
+        .iter()
+        .enumerate()
+        .filter(|(_, value)| **value > scale.top);
+    if let Some((slice, peak)) = beyond.max_by(|first, second| first.1.total_cmp(second.1)) {
+        let label = format!("↑{}", unit.format(*peak));
+        let column = (slice as u16 / 2).min(plot.width.saturating_sub(width(&label) as u16));
+        canvas.line(skip(plot, column), &[(Tone::Plain, label)]);
+    }
 }
 
 /// A metric has the same colour on every page.
@@ -212,7 +244,12 @@ fn choose_scale(values: &[f64], metric: Metric) -> Scale {
         };
     }
 
-    let top = round_up(max * 1.05, unit);
+    let top = match find_usual_level(values) {
+        Some(usual) if max > SPIKE_FACTOR * usual && !metric.counts_problems() => {
+            round_up(usual * 1.5, unit)
+        }
+        _ => round_up(max * 1.05, unit),
+    };
     Scale {
         floor: 0.0,
         top: if unit == Unit::Percent {
@@ -221,6 +258,20 @@ fn choose_scale(values: &[f64], metric: Metric) -> Scale {
             top
         },
     }
+}
+
+/// Returns a level above most values and the newest one, unless that is zero.
+fn find_usual_level(values: &[f64]) -> Option<f64> {
+    let mut known: Vec<f64> = values
+        .iter()
+        .copied()
+        .filter(|value| !value.is_nan())
+        .collect();
+    let newest = *known.last()?;
+    known.sort_by(f64::total_cmp);
+
+    let level = known[known.len() * 85 / 100].max(newest);
+    if level > 0.0 { Some(level) } else { None }
 }
 
 fn draw_value_axis(canvas: &mut Canvas<'_>, area: Rect, margin: usize, scale: Scale, unit: Unit) {
@@ -305,15 +356,16 @@ fn draw_marks(canvas: &mut Canvas<'_>, plot: Rect, state: &State, window: Window
 }
 
 /// Returns the cell of a row, counted from the bottom, for two values. A known value has at least one dot.
-fn braille(pair: &[f64], scale: Scale, rows: u16, row: u16) -> char {
+fn braille(pair: &[f64], scale: Scale, rows: u16, row: u16, is_line: bool) -> char {
     let mut bits = 0;
     for (value, dots) in pair.iter().zip(DOTS).filter(|(value, _)| !value.is_nan()) {
         let share = (value - scale.floor) / (scale.top - scale.floor);
         let height = (share * f64::from(rows) * 4.0).round().max(1.0) as usize;
-        bits += dots
-            .iter()
-            .take(height.saturating_sub(usize::from(row) * 4))
-            .sum::<u32>();
+        for (level, dot) in (usize::from(row) * 4 + 1..).zip(dots) {
+            if level == height || (level < height && !is_line) {
+                bits |= dot;
+            }
+        }
     }
 
     if bits == 0 {
@@ -409,6 +461,15 @@ mod tests {
                 top: 120_000.0
             }
         );
+    }
+
+    #[test]
+    fn only_a_past_spike_is_cut_off() {
+        let mut values = [100.0; 40];
+        values[10] = 9_000.0;
+        assert_eq!(choose_scale(&values, Metric::RecordsIn).top, 160.0);
+        values[39] = 9_000.0;
+        assert_eq!(choose_scale(&values, Metric::RecordsIn).top, 10_000.0);
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, row: &Gro
     let spare = area
         .height
         .saturating_sub(1 + fit_height(state.grid().rows.len()));
-    let summary_height = spare.clamp((area.height / 3).max(9), area.height * 3 / 5);
+    let summary_height = spare.clamp((area.height / 3).max(9), (area.height / 2).max(11));
     let [heading, summary, partitions] =
         Layout::vertical([Length(1), Length(summary_height), Fill(1)]).areas(area);
 

@@ -14,7 +14,7 @@ use crate::tui::state::{Click, Scope, State};
 
 /// In the order of `Condition`: the symbol, its tone, and a long and a short name.
 const CONDITIONS: [(Condition, &str, Tone, &str, &str); 5] = [
-    (Condition::InSync, "■", Tone::Good, "in sync", "ok"),
+    (Condition::InSync, "▮", Tone::Good, "in sync", "ok"),
     (
         Condition::Reassigning,
         "◇",

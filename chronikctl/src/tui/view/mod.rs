@@ -50,10 +50,12 @@ pub(crate) fn render(buffer: &mut Buffer, state: &State, palette: Palette) -> Ta
     }
 
     let alerts = list_alerts(state);
+    // A tall screen keeps a line for an alert, so that the page does not jump when one appears.
+    let strip_height = (alerts.len() as u16).max(u16::from(area.height >= 40));
     let heights = [
         Length(1),
         Length(1),
-        Length(alerts.len() as u16),
+        Length(strip_height),
         Fill(1),
         Length(1),
     ];

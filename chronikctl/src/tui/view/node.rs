@@ -14,6 +14,7 @@ use crate::tui::series::Metric;
 use crate::tui::state::State;
 use crate::tui::verdict;
 
+const MIN_CHART_HEIGHT: u16 = 8;
 const CHRONIK_CHARTS: [Metric; 4] = [
     Metric::BytesIn,
     Metric::BytesOut,
@@ -69,12 +70,36 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, node: &No
         title: "Busiest consumers",
         grid: clients::list_members(state.cluster(), Some(node.id)).narrowed(columns),
         status: state.observed().status(Part::Groups),
-        empty: "No group member reads from it",
+        empty: "No group reads from it",
     };
     panels::draw_side_list(canvas, readers, state, &consumers);
 }
 
-pub(super) fn draw_charts(canvas: &mut Canvas<'_>, area: Rect, state: &State, id: NodeId) {
+/// Draws a row of charts for the selected node, and for as many of its neighbours as fit.
+pub(super) fn draw_comparison(
+    canvas: &mut Canvas<'_>,
+    area: Rect,
+    state: &State,
+    selected: NodeId,
+) {
+    // Narrower charts have no space for the node in their titles.
+    let rows = if area.width >= 140 {
+        (area.height / MIN_CHART_HEIGHT).max(1)
+    } else {
+        1
+    };
+    let mut pages = state.cluster().nodes.chunks(rows.into());
+    let Some(nodes) = pages.find(|nodes| nodes.iter().any(|node| node.id == selected)) else {
+        return;
+    };
+
+    let areas = Layout::vertical(vec![Fill(1); nodes.len()]).split(area);
+    for (node, area) in nodes.iter().zip(areas.iter()) {
+        draw_charts(canvas, *area, state, node.id);
+    }
+}
+
+fn draw_charts(canvas: &mut Canvas<'_>, area: Rect, state: &State, id: NodeId) {
     let metrics: &[Metric] = if state.cluster().admin.is_some() {
         &CHRONIK_CHARTS
     } else {

@@ -114,7 +114,7 @@ fn draw_busiest(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let ranked = topics::rank_topics(&observed.cluster);
     let shown = &ranked[..ranked.len().min(area.height.saturating_sub(3).into())];
     let columns: &[&str] = match area.width {
-        ..56 => &["topic", "size", "records"],
+        ..56 => &["topic", "records", "traffic"],
         56..76 => &["topic", "size", "records", "in", "traffic"],
         _ => &["topic", "size", "records", "in", "out", "traffic"],
     };
@@ -135,7 +135,7 @@ fn draw_groups(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let ranked = groups::rank_groups(&observed.cluster);
     let shown = &ranked[..ranked.len().min(area.height.saturating_sub(3).into())];
     let columns: &[&str] = match area.width {
-        ..56 => &["group", "status", "lag"],
+        ..56 => &["group", "status", "lag", "behind"],
         56..76 => &["group", "status", "lag", "behind", "history"],
         _ => &["group", "status", "members", "lag", "behind", "history"],
     };
@@ -170,14 +170,22 @@ fn draw_findings_and_events(canvas: &mut Canvas<'_>, area: Rect, state: &State) 
     let inner = canvas
         .panel(left, "Findings", &notes)
         .inner(Margin::new(1, 0));
-    for (finding, line) in findings.iter().zip(inner.rows()) {
-        canvas.line(
-            line,
-            &[
-                (verdict::finding_tone(finding), "● ".to_owned()),
-                (Tone::Plain, finding.message.clone()),
-            ],
-        );
+    let has_space = 2 * findings.len() <= usize::from(inner.height);
+    let mut lines = Vec::new();
+    for finding in findings {
+        lines.push([
+            (verdict::finding_tone(finding), "● ".to_owned()),
+            (Tone::Plain, finding.message.clone()),
+        ]);
+        if has_space && !finding.advice.is_empty() {
+            lines.push([
+                (Tone::Dim, "  → ".to_owned()),
+                (Tone::Dim, finding.advice.clone()),
+            ]);
+        }
+    }
+    for (pieces, line) in lines.iter().zip(inner.rows()) {
+        canvas.line(line, pieces);
     }
     draw_count(canvas, left, inner.height.into(), findings.len());
     canvas.on_click(left, Click::Key(KeyCommand::Explain));

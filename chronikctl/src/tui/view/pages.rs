@@ -110,7 +110,7 @@ fn draw_preview(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
                 group::draw_summary(canvas, area, state, row, &format!("Lag of {name}"));
             }
         }
-        (_, Some(Scope::Node(id))) => node::draw_charts(canvas, area, state, id),
+        (_, Some(Scope::Node(id))) => node::draw_comparison(canvas, area, state, id),
         (_, Some(Scope::Partition(name))) => {
             panels::draw_events(
                 canvas,

@@ -30,6 +30,9 @@ struct Layout {
 pub(super) const ARROW: &str = "▸";
 /// A text column is not shortened below this.
 const MIN_TEXT: usize = 14;
+/// The columns after this many are dropped before the gaps are narrowed.
+const MAIN_COLUMNS: usize = 8;
+const MAX_GAP: usize = 4;
 const MIN_BAR: usize = 3;
 const MAX_BAR: usize = 20;
 const SPARKLINE: std::ops::RangeInclusive<usize> = 7..=30;
@@ -74,6 +77,7 @@ pub(super) fn draw(
             1,
         );
 
+        let mut alarms = Vec::new();
         for ((cell, width), column) in row
             .cells
             .iter()
@@ -91,12 +95,19 @@ pub(super) fn draw(
                 }
                 kind => pad(&cell.text, *width, kind == ColumnKind::Number),
             };
+            if cell.tone == Tone::Bad && !row.is_gone {
+                alarms.push((rest, text.clone()));
+            }
             rest = skip(canvas.put(rest, &text, style), layout.gap as u16);
         }
 
         if table.selected == Some(at) {
             canvas.line(line, &[(Tone::Plain, ARROW.to_owned())]);
             canvas.highlight(line);
+            // The worst row is often the first, and so the selected one. It must still look bad.
+            for (place, text) in alarms {
+                canvas.put(place, text.trim_end(), canvas.palette.badge(Tone::Bad));
+            }
         }
 
         if let Some(click) = click(row) {
@@ -202,6 +213,9 @@ impl Layout {
         if let Some(at) = shown.iter().position(|kind| *kind == ColumnKind::Sparkline) {
             layout.widths[at] = (layout.widths[at] + spare).min(*SPARKLINE.end());
         }
+
+        let unused = space.saturating_sub(layout.total(&kinds));
+        layout.gap = (layout.gap + unused / layout.widths.len().max(1)).min(MAX_GAP);
         layout
     }
 
@@ -216,6 +230,10 @@ impl Layout {
         if kinds.last() == Some(&ColumnKind::Text) {
             self.shorten(last, MIN_TEXT, kinds, space);
         }
+        while self.total(kinds) > space && self.widths.len() > MAIN_COLUMNS {
+            self.widths.pop();
+        }
+        texts.retain(|at| *at < self.widths.len());
         if self.total(kinds) > space {
             self.gap = 1;
         }

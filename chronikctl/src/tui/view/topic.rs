@@ -14,6 +14,9 @@ use crate::tui::rows::{clients, groups, topics};
 use crate::tui::series::{Metric, Unit};
 use crate::tui::state::{Click, State};
 
+/// A wider page has the groups and producers beside the partitions.
+const WIDE: u16 = 140;
+
 pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, topic: &Topic) {
     let readers = SideList {
         title: "Groups",
@@ -28,27 +31,26 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, topic: &T
         empty: "None is writing",
     };
 
-    let listed = readers.grid.rows.len().max(writers.grid.rows.len()).max(2);
-    let clients_height = fit_height(listed).min((area.height / 4).max(5));
-    let spare = area
-        .height
-        .saturating_sub(1 + clients_height + fit_height(topic.partitions.len()));
-    let chart_height = spare.clamp((area.height / 4).max(6), area.height / 2);
-    let heights = [
-        Length(1),
-        Length(chart_height),
-        Fill(1),
-        Length(clients_height),
-    ];
-    let [heading, traffic, partitions, clients] = Layout::vertical(heights).areas(area);
-
+    let [heading, body] = Layout::vertical([Length(1), Fill(1)]).areas(area);
     canvas.heading(heading, &state.page().title(), &describe_topic(topic));
-    draw_summary(canvas, traffic, state, topic, "Records in");
-    panels::draw_rows(canvas, partitions, state, "Partitions");
+    let [summary, rest] =
+        Layout::vertical([Length((body.height * 3 / 10).max(6)), Fill(1)]).areas(body);
+    draw_summary(canvas, summary, state, topic, "Records in");
 
-    let [left, right] = split(clients);
-    panels::draw_side_list(canvas, left, state, &readers);
-    panels::draw_side_list(canvas, right, state, &writers);
+    let [partitions, groups, producers] = if area.width >= WIDE {
+        let [partitions, side] = split(rest);
+        let [groups, producers] = Layout::vertical([Fill(1); 2]).areas(side);
+        [partitions, groups, producers]
+    } else {
+        let listed = readers.grid.rows.len().max(writers.grid.rows.len()).max(1);
+        let height = fit_height(listed).min((rest.height / 3).max(5));
+        let [partitions, below] = Layout::vertical([Fill(1), Length(height)]).areas(rest);
+        let [groups, producers] = split(below);
+        [partitions, groups, producers]
+    };
+    panels::draw_rows(canvas, partitions, state, "Partitions");
+    panels::draw_side_list(canvas, groups, state, &readers);
+    panels::draw_side_list(canvas, producers, state, &writers);
 }
 
 /// Draws a topic's traffic beside the settings that it overrides.
@@ -99,7 +101,7 @@ pub(super) fn draw_summary(
 }
 
 fn split(area: Rect) -> [Rect; 2] {
-    Layout::horizontal([Fill(1), Length((area.width / 3).max(33))]).areas(area)
+    Layout::horizontal([Fill(1), Length((area.width / 3).max(36))]).areas(area)
 }
 
 fn describe_topic(topic: &Topic) -> Vec<String> {
