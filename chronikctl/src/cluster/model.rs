@@ -102,6 +102,8 @@ pub(crate) struct Disk {
     pub(crate) is_offline: bool,
     pub(crate) total_bytes: Reading<u64>,
     pub(crate) available_bytes: Reading<u64>,
+    /// Chronik's own figure. Like `df`, it counts reserved blocks as neither used nor free.
+    pub(crate) reported_percent: Option<u64>,
 }
 
 /// The Raft group that holds the cluster's metadata. Kafka's controllers need not be brokers.
@@ -412,6 +414,10 @@ impl Cluster {
 
 impl Disk {
     pub(crate) fn used_percent(&self) -> Option<u64> {
+        if self.reported_percent.is_some() {
+            return self.reported_percent;
+        }
+
         let total = self.total_bytes.get()?;
         let used = total.saturating_sub(self.available_bytes.get()?);
         used.saturating_mul(100).checked_div(total)

@@ -348,8 +348,9 @@ fn the_browser_shows_any_record_safely_and_a_dead_cluster_is_not_healthy() {
             && !text.contains("ready")
     });
     screen.keys(&["c", "j", "Enter"]);
-    let switched = screen.await_shown(" UNREACHABLE  other");
-    assert!(!switched.contains("odd"), "{switched}");
+    screen.await_text("nothing of the previous cluster", |text| {
+        text.starts_with(" UNREACHABLE  other") && !text.contains("odd")
+    });
     screen.keys(&["q"]);
     screen.await_exit();
 }

@@ -47,6 +47,7 @@ fn read_node(row: &NodeRow) -> Node {
             is_offline: false,
             total_bytes: Reading::Measured(disk.total_bytes),
             available_bytes: Reading::Measured(disk.available_bytes),
+            reported_percent: Some(disk.used_percent.into()),
         });
 
     Node {

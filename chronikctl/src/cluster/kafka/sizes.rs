@@ -118,6 +118,7 @@ fn add_report(cluster: &mut Cluster, node: NodeId, directories: &[DescribeLogDir
 fn read_disk(directory: &DescribeLogDirsResult) -> Disk {
     let space = |bytes: i64| Reading::measured_or(u64::try_from(bytes).ok(), Why::NotOffered);
     Disk {
+        reported_percent: None,
         path: directory.log_dir.to_string(),
         is_offline: directory.error_code != 0,
         total_bytes: space(directory.total_bytes),

@@ -31,7 +31,7 @@ pub(super) fn list_clients(state: &State) -> Grid {
     grid.offered()
 }
 
-/// The members of the consumer groups, the busiest first. With a node, only the partitions that it leads count.
+/// The members of the consumer groups. With a node, only the partitions that it leads count, and the busiest come first.
 pub(crate) fn list_members(cluster: &Cluster, node: Option<NodeId>) -> Grid {
     let mut rows = Vec::new();
     for group in cluster.groups.details.values() {
@@ -72,7 +72,9 @@ pub(crate) fn list_members(cluster: &Cluster, node: Option<NodeId>) -> Grid {
         }
     }
 
-    rows.sort_by_key(|(inflow, _)| Reverse(*inflow));
+    if node.is_some() {
+        rows.sort_by_key(|(inflow, _)| Reverse(*inflow));
+    }
     let mut grid = Grid::new(&COLUMNS);
     grid.rows = rows.into_iter().map(|(_, row)| row).collect();
     grid

@@ -11,6 +11,8 @@ use crate::tui::state::Scope;
 
 /// A partition is hot if it has this many times the median of its topic.
 const HOT_FACTOR: f64 = 3.0;
+/// With fewer records than this, the differences between partitions are chance.
+const MIN_LOAD: f64 = 20.0;
 
 /// Finds a partition by `TOPIC/PARTITION`.
 pub(crate) fn find_partition<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a Partition> {
@@ -50,7 +52,7 @@ pub(super) fn list_partitions(cluster: &Cluster) -> Grid {
     grid.offered()
 }
 
-/// The bar compares each partition's share of the topic's traffic, or of its records while the topic is idle.
+/// The bar compares each partition's share of the topic's traffic, or of its records while the topic is quiet.
 pub(super) fn list_topic_partitions(cluster: &Cluster, name: &str) -> Grid {
     let mut grid = Grid::new(&[
         "partition",
@@ -74,7 +76,7 @@ pub(super) fn list_topic_partitions(cluster: &Cluster, name: &str) -> Grid {
         .clone()
         .map(|partition| partition.records_per_second.get())
         .collect();
-    if !loads.iter().flatten().any(|rate| *rate > 0.0) {
+    if !loads.iter().flatten().any(|rate| *rate >= MIN_LOAD) {
         loads = partitions
             .clone()
             .map(|partition| Some(partition.records()? as f64))
@@ -117,7 +119,7 @@ pub(super) fn share_cells(loads: &[Option<f64>]) -> Vec<Cell> {
         let Some(load) = *load else {
             return Cell::none();
         };
-        let tone = if median > 0.0 && load >= HOT_FACTOR * median {
+        let tone = if load >= (HOT_FACTOR * median).max(MIN_LOAD) {
             Tone::Warn
         } else {
             Tone::Accent
@@ -140,7 +142,12 @@ pub(super) fn list_node_partitions(cluster: &Cluster, node: NodeId) -> Grid {
         .collect();
     held.sort_by_key(|(topic, partition)| {
         let rate = partition.records_per_second.get().unwrap_or(0.0);
-        Reverse((rate as u64, !topic.is_internal, partition.size_bytes.get()))
+        // Small changes of the rate must not make the rows change places.
+        Reverse((
+            (rate as u64).checked_ilog(4),
+            !topic.is_internal,
+            partition.size_bytes.get(),
+        ))
     });
 
     for (topic, partition) in held {

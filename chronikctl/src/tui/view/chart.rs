@@ -45,15 +45,11 @@ pub(super) fn draw_metrics(
         for (metric, area) in metrics.iter().zip(areas.iter()) {
             // The current value needs its space too.
             let space = usize::from(area.width).saturating_sub(16);
-            let name = if metric.title().len() <= space {
-                metric.title()
-            } else {
-                metric.short_title()
-            };
-            let title: &str = match node {
-                Some(id) if name.len() + 8 <= space => &format!("Node {id}: {name}"),
-                _ => name,
-            };
+            let prefix = node.map(|id| format!("Node {id}: ")).unwrap_or_default();
+            let titles =
+                [metric.title(), metric.short_title()].map(|name| format!("{prefix}{name}"));
+            let title = titles.iter().find(|title| title.len() <= space);
+            let title = title.map_or(metric.short_title(), String::as_str);
             draw(
                 canvas,
                 *area,
@@ -154,7 +150,7 @@ pub(super) fn draw(
     );
     let scale = choose_scale(&values, metric);
     draw_value_axis(canvas, inner, margin, scale, unit);
-    draw_time_axis(canvas, plot, window);
+    draw_time_axis(canvas, plot, window, scale);
 
     // A level that hardly moves would be a solid block.
     let is_line = scale.floor > 0.0
@@ -295,7 +291,7 @@ fn draw_value_axis(canvas: &mut Canvas<'_>, area: Rect, margin: usize, scale: Sc
     }
 }
 
-fn draw_time_axis(canvas: &mut Canvas<'_>, plot: Rect, window: Window) {
+fn draw_time_axis(canvas: &mut Canvas<'_>, plot: Rect, window: Window, scale: Scale) {
     let axis = Rect {
         y: plot.bottom(),
         height: 1,
@@ -310,7 +306,16 @@ fn draw_time_axis(canvas: &mut Canvas<'_>, plot: Rect, window: Window) {
     };
     let seconds = window.length_ms / 1000;
     if axis.width < 24 {
-        canvas.line(axis, &[(Tone::Dim, format_age(seconds))]);
+        // The border of a narrow chart has no space, so the label takes the place of the zero, if there is one.
+        let x = if scale.floor > 0.0 {
+            axis.x
+        } else {
+            axis.x - 5
+        };
+        canvas.line(
+            Rect { x, ..axis },
+            &[(Tone::Dim, format!("{:>4}", format_age(seconds)))],
+        );
         return;
     }
     canvas.line(labels, &[(Tone::Dim, format!(" {} ", format_age(seconds)))]);

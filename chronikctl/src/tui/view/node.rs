@@ -62,7 +62,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, node: &No
     let [partitions, readers] = Layout::horizontal([Percentage(60), Fill(1)]).areas(lists);
     panels::draw_rows(canvas, partitions, state, "Busiest partitions");
     let columns: &[&str] = if readers.width < 56 {
-        &["client", "in"]
+        &["group", "in"]
     } else {
         &["client", "group", "parts", "in", "lag"]
     };

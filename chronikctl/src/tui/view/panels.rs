@@ -265,7 +265,7 @@ fn describe_empty(state: &State) -> &'static str {
         Screen::Topics | Screen::Partitions => NO_TOPICS,
         Screen::Groups => NO_GROUPS,
         Screen::Clients => "No group members or idempotent producers",
-        Screen::Access => "Nothing to list",
+        Screen::Access => "No users, ACLs or quotas to show",
         Screen::Node => "No replicas",
         Screen::Reassign => "No reassignment is in progress",
         Screen::Transactions => "No transaction is open",

@@ -266,7 +266,13 @@ impl Layout {
 }
 
 fn pad(text: &str, space: usize, is_right_aligned: bool) -> String {
-    let text = shorten(text, space);
+    // The number of a partition says more than the end of its topic's name.
+    let text = match text.rsplit_once('/') {
+        Some((topic, index)) if index.parse::<u32>().is_ok() && space > index.len() + 1 => {
+            format!("{}/{index}", shorten(topic, space - index.len() - 1))
+        }
+        _ => shorten(text, space),
+    };
     let blanks = " ".repeat(space.saturating_sub(width(&text)));
     if is_right_aligned {
         blanks + &text
