@@ -141,7 +141,7 @@ impl Want {
                 Part::Rates if has_admin => &[Part::Topics],
                 _ if has_admin => &[],
                 Part::Rates => &[Part::Topics, Part::Configs, Part::Offsets, Part::Sizes],
-                Part::Groups => &[Part::Topics, Part::Configs],
+                Part::Groups => &[Part::Topics],
                 Part::Raft => &[Part::Topics, Part::ReplicaLag],
                 Part::Nodes | Part::Quorum | Part::NodeConfigs | Part::ReplicaLag => {
                     &[Part::Topics]

@@ -9,6 +9,7 @@ use chronik_admin::{AdminError, Code};
 use super::describe::describe_groups;
 use super::probes::Probes;
 use super::{Groups, requests};
+use crate::cluster::kafka::configs;
 use crate::cluster::{Cluster, Part, PartitionSet, Sources, Want, Why};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
@@ -98,6 +99,7 @@ impl Loader {
         sources
             .refresh_offsets(cluster, &partitions_of(&groups))
             .await;
+        Box::pin(load_cleanup_policies(sources, cluster, &groups)).await;
         for group in &mut groups {
             add_log_bounds(group, cluster);
         }
@@ -295,6 +297,27 @@ fn partitions_of(groups: &[Group]) -> PartitionSet {
             .insert(offset.partition.cast_signed());
     }
     partitions
+}
+
+/// A topic's cleanup policy matters only if it has deleted records and a group is behind. The settings of all topics
+/// would cost far more than the groups themselves.
+async fn load_cleanup_policies(sources: &mut Sources<'_>, cluster: &mut Cluster, groups: &[Group]) {
+    let mut names = BTreeSet::new();
+    for offset in groups.iter().flat_map(|group| &group.offsets) {
+        if let Some(topic) = cluster.topic(&offset.topic)
+            && topic.config.why_unknown() == Some(Why::NotLoaded)
+            && let Some(partition) = topic.partition(offset.partition.cast_signed())
+            && partition.start_offset.get() > Some(0)
+            && partition.end_offset.get() > Some(offset.committed)
+        {
+            names.insert(topic.name.clone());
+        }
+    }
+
+    let names: Vec<String> = names.into_iter().collect();
+    if let Err(failure) = configs::load_topics(sources, cluster, &names).await {
+        cluster.record_failure(Part::Configs, &failure);
+    }
 }
 
 fn add_log_bounds(group: &mut Group, cluster: &Cluster) {

@@ -42,7 +42,7 @@ pub(crate) async fn load_new_topics(
 }
 
 /// Rights are given by topic, so this fails only if no topic's settings can be read.
-async fn load_topics(
+pub(crate) async fn load_topics(
     sources: &mut Sources<'_>,
     cluster: &mut Cluster,
     names: &[String],
