@@ -277,8 +277,16 @@ impl GroupService {
 
     /// Returns a group's coordinator if it is not this node.
     fn remote_coordinator(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
-        let partition = self.coordinator.place(group);
-        let partition = partition.ok_or_else(|| unknown_group(group))?;
+        let Some(partition) = self.coordinator.place(group) else {
+            // A node without a metadata leader may have missed the creation of the offsets topic.
+            if self.broker.view().leader(GroupUid::META).node.is_none() {
+                let message =
+                    format!("the metadata log has no leader, so group {group} cannot be looked up");
+                return Err(AdminError::new(Code::NoLeader, message).hint("chronikctl doctor"));
+            }
+            return Err(unknown_group(group));
+        };
+
         let leader = self.broker.view().leader(partition).node.ok_or_else(|| {
             let message = format!("the coordinator of group {group} is not available");
             AdminError::new(Code::NoLeader, message)
