@@ -153,6 +153,8 @@ async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
         _ => Status::Unknown,
     };
     let value = match measurement.value {
+        // A chart of this value must not show zero for what could not be counted.
+        Value::Number(0) if status == Status::Unknown => None,
         Value::Number(value) => Some(value),
         _ => None,
     };

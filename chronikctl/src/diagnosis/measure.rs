@@ -80,7 +80,8 @@ impl Measurement {
 pub(crate) fn parts(metric: Metric, has_admin: bool) -> &'static [Part] {
     match metric {
         Metric::Nodes | Metric::Clock => &[Part::Nodes],
-        Metric::Groups => &[Part::Groups],
+        Metric::Groups if has_admin => &[Part::Groups],
+        Metric::Groups => &[Part::Groups, Part::HiddenTopics],
         Metric::Disk if has_admin => &[Part::Nodes],
         Metric::Disk => &[Part::Nodes, Part::Sizes],
         Metric::Lag if has_admin => &[Part::Nodes, Part::Raft],

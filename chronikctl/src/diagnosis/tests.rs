@@ -212,6 +212,9 @@ fn what_cannot_be_read_is_neither_safe_nor_zero() {
     }
 
     let mut cluster = healthy();
+    deny(&mut cluster, Part::HiddenTopics);
+    assert!(measure(&cluster, Metric::Groups).gap.is_some());
+
     deny(&mut cluster, Part::Groups);
     assert!(!is_complete(&cluster));
     for metric in [Metric::Groups, Metric::Disk, Metric::Clock] {

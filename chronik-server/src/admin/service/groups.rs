@@ -279,7 +279,13 @@ impl GroupService {
     fn remote_coordinator(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
         let Some(partition) = self.coordinator.place(group) else {
             // A node without a metadata leader may have missed the creation of the offsets topic.
-            if self.broker.view().leader(GroupUid::META).node.is_none() {
+            if self
+                .broker
+                .view()
+                .reachable_leader(GroupUid::META)
+                .node
+                .is_none()
+            {
                 let message =
                     format!("the metadata log has no leader, so group {group} cannot be looked up");
                 return Err(AdminError::new(Code::NoLeader, message).hint("chronikctl doctor"));
