@@ -27,6 +27,7 @@ services:
       CHRONIK_ADMIN_LISTEN: 0.0.0.0:9292
       # The default suits a node that has its machine to itself.
       CHRONIK_CACHE_TAIL_BYTES: 112MiB
+      CHRONIK_WAL_SEGMENT_SIZE: 128MiB
     healthcheck:
       # Readiness, so that `up --wait` and `condition: service_healthy` wait for a node that serves clients.
       test: [CMD, chronik-server, probe, --ready]
