@@ -20,7 +20,7 @@ const BATCH_BYTES: usize = 15 << 10;
 const MOVED: &str = "chronik_cold_moved_bytes_total";
 
 #[test]
-#[ignore = "full: writes 3 GiB"]
+#[ignore = "full: writes 2 GiB"]
 fn a_record_is_written_once_however_long_it_is_kept() {
     let program = server_program();
     let mut figures = Figures::default();
@@ -28,7 +28,14 @@ fn a_record_is_written_once_however_long_it_is_kept() {
     count_three_retentions(&program, &mut figures);
     count_replays(&program, &mut figures);
     count_index(&program, &mut figures);
+    assert!(figures.exceeded.is_empty(), "{:?}", figures.exceeded);
+}
 
+#[test]
+#[ignore = "full: fills two disks of 256 MiB"]
+fn a_disk_that_is_full_of_shared_segments_returns_to_the_bound_on_waste() {
+    let program = server_program();
+    let mut figures = Figures::default();
     println!("a deletion on a full disk:");
     count_full_disk(&program, 256 * MIB, 20, &mut figures, |node| {
         delete_topic(node, "doomed");
