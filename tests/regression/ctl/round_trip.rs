@@ -113,7 +113,7 @@ fn check_selection(shell: &Shell<'_>) {
 fn check_refusals(shell: &Shell<'_>) {
     // The first context becomes the current one.
     shell.succeed(
-        "ctl context add open --kafka
+        "ctl context add open
         ctl context add guarded --protect
         ctl context add frozen --read-only",
     );
