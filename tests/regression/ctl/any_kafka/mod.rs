@@ -150,11 +150,8 @@ fn create_fixture(console: &mut Console<'_>, cluster: &Cluster) {
     console.succeed(&format!(
         "acl create --allow {DESCRIBER} --operation describe --topic * --group * --transactional-id * --cluster --yes"
     ));
-    console.succeed("quota set --user bulk --producer-byte-rate 4096 --yes");
-    console.succeed(&format!(
-        "context add source -b {} --admin none",
-        cluster.bootstrap()
-    ));
+    console.succeed("quota set --user bulk --producer-byte-rate 4KiB/s --yes");
+    console.succeed(&format!("context add source -b {}", cluster.bootstrap()));
 }
 
 /// Uses the versions of the protocol that Kafka 2.8 has too.

@@ -59,10 +59,10 @@ fn change_topic(console: &mut Console<'_>) {
 fn change_access(console: &mut Console<'_>) {
     console.succeed("user create alice --password-file password --yes");
     console.succeed("user set-password alice --password-file password --iterations 5000 --yes");
-    console.succeed("quota set --user alice --consumer-byte-rate 7777 --yes");
+    console.succeed("quota set --user alice --consumer-byte-rate 7KiB/s --yes");
     let users = console.referee.users();
     console.check(users.contains("iterations=5000"), &users);
-    console.check(users.contains("consumer_byte_rate=7777"), &users);
+    console.check(users.contains("consumer_byte_rate=7168"), &users);
 
     console.succeed("acl create --allow alice --operation read --topic orders --yes");
     let acls = console.referee.acls();
@@ -89,8 +89,8 @@ fn check_denials(console: &mut Console<'_>) {
         "topic delete orders --yes",
         "user create alice --password-file password --yes",
         "user set-password watcher --password-file password --yes",
-        "user delete watcher --yes",
-        "quota set --user alice --consumer-byte-rate 7777 --yes",
+        "user delete watcher --checks warn --yes",
+        "quota set --user alice --consumer-byte-rate 7KiB/s --yes",
         "quota delete --user bulk --yes",
         "acl create --allow alice --operation read --topic orders --yes",
         "acl delete --principal watcher --yes",
