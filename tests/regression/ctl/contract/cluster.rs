@@ -4,6 +4,7 @@
 //! consumer group `billing`.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, PoisonError};
 
 use chronik_admin::v1::{
@@ -33,6 +34,8 @@ pub(super) struct Listeners {
 pub(super) struct FakeCluster {
     pub(super) health: Health,
     pub(super) listeners: Vec<Listeners>,
+    /// Whether the Kafka port hides that it is Chronik, as it does for the context `plain`.
+    pub(super) poses_as_kafka: AtomicBool,
     changes: Mutex<Vec<String>>,
 }
 
@@ -85,6 +88,7 @@ impl FakeCluster {
         FakeCluster {
             health,
             listeners,
+            poses_as_kafka: AtomicBool::new(false),
             changes: Mutex::default(),
         }
     }

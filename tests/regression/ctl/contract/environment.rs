@@ -8,6 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use chronik_local::wait;
 use rustix::fs::OFlags;
@@ -98,6 +99,10 @@ impl TestEnv {
         let words = text::words(typed);
         let (program, arguments) = words.split_first().expect("a program");
         assert_eq!(program, "chronikctl", "{line}");
+        let is_plain = typed.split(' ').any(|word| word == "plain");
+        self.healthy
+            .poses_as_kafka
+            .store(is_plain, Ordering::Relaxed);
 
         let output_dir = TempDir::new_in(self.dir.path()).expect("a directory for the output");
         let out = output_dir.path().join("out");

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes, BytesMut};
 use chronik_client::{text, topic_name};
@@ -9,7 +10,7 @@ use kafka_protocol::indexmap::IndexMap;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
-use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::api_versions_response::{ApiVersion, SupportedFeatureKey};
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
@@ -147,7 +148,7 @@ const HANDLERS: &[(ApiKey, Handler)] = &[
 ];
 
 /// Like Kafka 2.8, the fake cluster takes only one group in a request for a coordinator or for offsets.
-fn api_versions(_: &FakeCluster, _: u64, _: ApiVersionsRequest) -> ApiVersionsResponse {
+fn api_versions(cluster: &FakeCluster, _: u64, _: ApiVersionsRequest) -> ApiVersionsResponse {
     let offered = HANDLERS.iter().map(|(api, _)| {
         let max_version = match api {
             ApiKey::FindCoordinator => 3,
@@ -158,7 +159,13 @@ fn api_versions(_: &FakeCluster, _: u64, _: ApiVersionsRequest) -> ApiVersionsRe
             .with_api_key(*api as i16)
             .with_max_version(max_version)
     });
-    ApiVersionsResponse::default().with_api_keys(offered.collect())
+    let response = ApiVersionsResponse::default().with_api_keys(offered.collect());
+    if cluster.poses_as_kafka.load(Ordering::Relaxed) {
+        return response;
+    }
+
+    let feature = SupportedFeatureKey::default().with_name(text(chronik_admin::FEATURE_NAME));
+    response.with_supported_features(vec![feature])
 }
 
 /// A request as received by one node.
