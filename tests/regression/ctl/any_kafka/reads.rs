@@ -142,7 +142,6 @@ fn check_transactions(console: &mut Console<'_>) {
 fn check_further_rights(console: &mut Console<'_>) {
     for (line, expected) in [
         ("config get --topic orders --changed", "min.insync.replicas"),
-        ("config diff --all", "log"),
         ("quota list", "bulk"),
         ("consume orders --partitions 0 --count 10", "record"),
     ] {
@@ -152,6 +151,13 @@ fn check_further_rights(console: &mut Console<'_>) {
             let ended = console.succeed(line);
             console.check(ended.stdout.contains(expected), &ended);
         }
+    }
+
+    match console.situation {
+        Situation::DescribeOnly => console.deny("config diff"),
+        Situation::Healthy => _ = console.succeed("config diff"),
+        // The comparison lacks a node, which is not a success.
+        Situation::BrokerDown => _ = console.expect("config diff", &[1]),
     }
 
     // A migration has tests of its own. Here the source is the same cluster, so its records must match.

@@ -1,5 +1,7 @@
 //! What Kafka's own command-line tools say about a cluster.
 
+use std::process::Command;
+
 use chronik_local::kafka;
 use serde_json::{Value, json};
 
@@ -9,11 +11,16 @@ use crate::support::ctl::run;
 pub(super) struct Referee<'a> {
     dir: &'a TestDir,
     bootstrap: String,
+    class_path: String,
 }
 
 impl<'a> Referee<'a> {
     pub(super) fn new(dir: &'a TestDir, bootstrap: String) -> Self {
-        Self { dir, bootstrap }
+        Self {
+            dir,
+            bootstrap,
+            class_path: kafka::class_path().unwrap(),
+        }
     }
 
     /// `kafka-topics.sh --describe`, for all topics.
@@ -60,8 +67,14 @@ impl<'a> Referee<'a> {
     }
 
     fn run(&self, class: &str, arguments: &str) -> String {
-        let mut tool = kafka::tool(self.dir.path(), class).unwrap();
-        tool.env("JAVA_TOOL_OPTIONS", "-XX:TieredStopAtLevel=1");
+        let mut tool = Command::new("java");
+        // The tools run for seconds, and these flags shorten their start.
+        tool.args([
+            "-XX:TieredStopAtLevel=1",
+            "-XX:+UseSerialGC",
+            "-XX:-BytecodeVerificationRemote",
+        ]);
+        tool.args(["-cp", &self.class_path, class]);
         tool.args(["--bootstrap-server", &self.bootstrap]);
         let ended = run(tool.args(arguments.split(' ')), self.dir);
         assert_eq!(ended.code, 0, "{class} {arguments}: {ended:?}");
