@@ -492,7 +492,10 @@ fn override_addresses(
         sources.bootstrap = bootstrap.source;
         context.is_admin_off = false;
         context.is_ad_hoc = true;
-        context.cluster_id = None;
+        // Beside a named context they are another way to its cluster, since a plan is confirmed under that name.
+        if global.context.is_none() && environment.context.is_none() {
+            context.cluster_id = None;
+        }
     }
 
     let source = match (global.admin.as_deref(), environment.admin.as_deref()) {

@@ -7,6 +7,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 
 use super::retention;
+use super::topics::PlannedTopics;
 use super::units::plain_value;
 use crate::args::Consent;
 use crate::change::verify::{self, VERIFY_TIMEOUT};
@@ -42,6 +43,10 @@ pub(crate) async fn change(
 ) -> Result<Report, Failure> {
     let resource = &changes.resource;
     let mut kafka = session.verified_kafka().await?;
+    let planned = match resource {
+        Resource::Topic(name) => PlannedTopics::read(&mut kafka, std::slice::from_ref(name)).await?,
+        _ => PlannedTopics::default(),
+    };
     let before = resource.read(&mut kafka).await?;
     let action = match resource {
         Resource::Cluster => "change the defaults of all topics".to_owned(),
@@ -63,6 +68,7 @@ pub(crate) async fn change(
 
     let writes = plan.writes.clone();
     let act = async {
+        planned.check_not_recreated(&mut kafka).await?;
         alter(&mut kafka, changes, false).await?;
         let verified = verify::await_writes(&mut kafka, &writes, VERIFY_TIMEOUT).await?;
         let mut after = resource.read(&mut kafka).await?;

@@ -108,9 +108,9 @@ async fn describe_expired(
     };
     let sizes = sizes(kafka, name).await;
     let mut counted = 0;
-    let mut all = 0;
-    let mut records = 0;
-    let mut bytes = Some(0);
+    let mut all: i64 = 0;
+    let mut records: i64 = 0;
+    let mut bytes = Some(0_u64);
 
     for (partition, at) in first_kept {
         let (Some(&start), Some(&end)) = (starts.get(&partition), ends.get(&partition)) else {
@@ -120,10 +120,10 @@ async fn describe_expired(
         let by_time = ResolvedOffset { start, end, at };
         let found = apply_size_limit(by_time, size.copied(), retention.bytes);
         counted += 1;
-        all += end - start;
-        records += found.at - start;
+        all = all.saturating_add(end - start);
+        records = records.saturating_add(found.at - start);
         bytes = match (bytes, estimate_bytes(&found, size)) {
-            (Some(sum), Some(more)) => Some(sum + more),
+            (Some(sum), Some(more)) => Some(sum.saturating_add(more)),
             _ => None,
         };
     }

@@ -1,5 +1,8 @@
 //! The requests that create, extend, trim and delete topics.
 
+use std::collections::BTreeMap;
+
+use chronik_admin::Code;
 use chronik_client::requests;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -10,9 +13,10 @@ use kafka_protocol::messages::delete_records_request::{
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest,
 };
+use uuid::Uuid;
 
 use super::verify::Rejections;
-use crate::cluster::kafka::lookup::{find, leaders};
+use crate::cluster::kafka::lookup::{find, leaders, name_of};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, outcome, rejection, text, topic_name};
 
@@ -35,6 +39,41 @@ pub(crate) struct Created {
     /// All settings in effect, including the defaults.
     pub(crate) configs: Vec<(String, String)>,
     pub(crate) error_code: i16,
+}
+
+/// The topics that a plan describes. Requests name their topics, and while the operator reads the plan, a name may pass
+/// to a new topic.
+#[derive(Default)]
+pub(crate) struct PlannedTopics {
+    ids: BTreeMap<String, Uuid>,
+}
+
+impl PlannedTopics {
+    /// Leaves out the topics for which the broker tells no id.
+    pub(crate) async fn read(kafka: &mut Kafka, names: &[String]) -> Result<PlannedTopics, Failure> {
+        let mut ids = BTreeMap::new();
+        for topic in kafka.metadata(Some(names)).await?.topics {
+            if !topic.topic_id.is_nil() {
+                ids.insert(name_of(&topic), topic.topic_id);
+            }
+        }
+        Ok(PlannedTopics { ids })
+    }
+
+    pub(crate) async fn check_not_recreated(&self, kafka: &mut Kafka) -> Result<(), Failure> {
+        if self.ids.is_empty() {
+            return Ok(());
+        }
+
+        let names: Vec<String> = self.ids.keys().cloned().collect();
+        for (name, id) in PlannedTopics::read(kafka, &names).await?.ids {
+            if self.ids.get(&name) != Some(&id) {
+                let message = format!("nothing was changed: topic {name} has been recreated since the plan was made");
+                return Err(Failure::new(Code::Stale, message).hint("repeat with --dry-run"));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Created {

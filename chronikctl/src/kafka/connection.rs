@@ -8,7 +8,7 @@ use chronik_client::{AsyncConnection, BrokerVersions, ClientError, Versioned};
 use chronik_context::{Login, Port};
 use chronik_security::credentials::Connector;
 use chronik_security::tls::names_refusal;
-use kafka_protocol::messages::ApiKey;
+use kafka_protocol::messages::{ApiKey, MetadataRequest, MetadataResponse};
 
 use crate::exit::Failure;
 
@@ -17,6 +17,8 @@ const MAX_THROTTLE: Duration = Duration::from_secs(300);
 
 pub(super) struct Connection {
     address: String,
+    /// The cluster that has responded at this address.
+    cluster_id: String,
     inner: AsyncConnection,
     versions: BrokerVersions,
     timeouts: Timeouts,
@@ -29,8 +31,32 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects, logs in, and asks the broker for its versions.
+    /// Connects to a broker of this cluster, or of any if the id is empty, and returns the brokers that it lists.
+    ///
+    /// From this machine, an advertised address such as `localhost:9092` may lead to another cluster.
     pub(super) async fn open(
+        address: &str,
+        cluster_id: &str,
+        timeouts: Timeouts,
+        login: &Login,
+    ) -> Result<(Connection, MetadataResponse), Failure> {
+        let mut connection = Connection::handshake(address, timeouts, login).await?;
+        let no_topics = MetadataRequest::default().with_topics(Some(Vec::new()));
+        let metadata = connection.exchange(&no_topics, timeouts.call).await;
+        let metadata = metadata.map_err(|failure| connection.explain_first_failure(failure))?;
+
+        let found = metadata.cluster_id.as_deref().unwrap_or_default();
+        if !cluster_id.is_empty() && found != cluster_id {
+            let message = format!("{address} leads to cluster {found}, not to cluster {cluster_id}");
+            return Err(Failure::new(Code::Unreachable, message)
+                .hint("check the brokers' advertised addresses, and any port forwarding on this machine"));
+        }
+        found.clone_into(&mut connection.cluster_id);
+        Ok((connection, metadata))
+    }
+
+    /// Connects, logs in, and asks the broker for its versions.
+    async fn handshake(
         address: &str,
         timeouts: Timeouts,
         login: &Login,
@@ -63,6 +89,7 @@ impl Connection {
 
         Ok(Connection {
             address: address.to_owned(),
+            cluster_id: String::new(),
             inner,
             versions,
             timeouts,
@@ -82,8 +109,14 @@ impl Connection {
         if self.login.connector(Port::Kafka)?.credentials().sasl
             != self.connector.credentials().sasl
         {
-            *self = Box::pin(Connection::open(&self.address, self.timeouts, &self.login)).await?;
+            let opening = Connection::open(&self.address, &self.cluster_id, self.timeouts, &self.login);
+            let (reopened, _) = Box::pin(opening).await?;
+            *self = reopened;
         }
+        self.exchange(request, timeout).await
+    }
+
+    async fn exchange<R: Versioned>(&mut self, request: &R, timeout: Duration) -> Result<R::Response, Failure> {
         let Some(version) = self.versions.choose(request) else {
             let api = ApiKey::try_from(R::KEY).expect("every request has an API key");
             return Err(Failure::not_offered(format!(
@@ -123,7 +156,7 @@ impl Connection {
     }
 
     /// A SASL listener closes a connection that has not logged in, and gives no reason.
-    pub(super) fn explain_first_failure(&self, mut failure: Failure) -> Failure {
+    fn explain_first_failure(&self, mut failure: Failure) -> Failure {
         let error = &mut failure.error;
         if self.connector.credentials().sasl.is_none()
             && error.code == Code::Unreachable

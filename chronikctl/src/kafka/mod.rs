@@ -16,7 +16,7 @@ use chronik_security::tls::names_refusal;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
-use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
+use kafka_protocol::messages::MetadataResponse;
 use tokio::time::sleep;
 
 use crate::exit::Failure;
@@ -63,18 +63,18 @@ impl Kafka {
         timeouts: Timeouts,
         login: &Login,
     ) -> Result<Kafka, Failure> {
+        Kafka::connect_to_cluster(bootstrap, "", timeouts, login).await
+    }
+
+    /// Passes over the brokers of other clusters, unless the id is empty.
+    async fn connect_to_cluster(bootstrap: &[String], cluster_id: &str, timeouts: Timeouts, login: &Login) -> Result<Kafka, Failure> {
         // A prompt must not use up the time of an attempt.
         login.connector(Port::Kafka)?;
         let attempt = |(index, address): (usize, &String)| {
             let address = address.clone();
             async move {
                 sleep(STAGGER * u32::try_from(index).unwrap_or(u32::MAX)).await;
-                let mut connection = Connection::open(&address, timeouts, login).await?;
-                let no_topics = MetadataRequest::default().with_topics(Some(Vec::new()));
-                let metadata = connection.send(&no_topics, timeouts.call).await;
-                let metadata =
-                    metadata.map_err(|failure| connection.explain_first_failure(failure))?;
-                Ok::<_, Failure>((connection, metadata))
+                Connection::open(&address, cluster_id, timeouts, login).await
             }
         };
         let mut attempts: FuturesUnordered<_> = bootstrap.iter().enumerate().map(attempt).collect();
@@ -259,7 +259,8 @@ impl Kafka {
             let message = format!("broker {node} is not in the cluster's metadata");
             Failure::new(Code::Unreachable, message)
         })?;
-        Connection::open(address, self.timeouts, &self.login).await
+        let (connection, _) = Connection::open(address, &self.cluster_id, self.timeouts, &self.login).await?;
+Ok(connection)
     }
 
     /// Tries the bootstrap addresses last. They still lead to a cluster whose brokers have all moved.
@@ -268,7 +269,7 @@ impl Kafka {
         addresses.retain(|address| !self.bootstrap.contains(address));
         addresses.extend_from_slice(&self.bootstrap);
 
-        let reconnected = Kafka::connect(&addresses, self.timeouts, &self.login).await?;
+        let reconnected = Kafka::connect_to_cluster(&addresses, &self.cluster_id, self.timeouts, &self.login).await?;
         self.any = reconnected.any;
         self.admin_address = reconnected.admin_address;
         Ok(())

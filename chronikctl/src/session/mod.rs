@@ -2,7 +2,7 @@
 
 mod broker;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -30,6 +30,8 @@ pub(crate) struct Session {
     pub(crate) dashboard: Option<Dashboard>,
     /// What the lag engine has seen of each consumer group. It is kept here so that it outlasts a frame of `--watch`.
     pub(crate) lag_histories: RefCell<BTreeMap<String, lag::History>>,
+    /// The cluster that has responded first. It is pinned for the session even if no context pins it.
+    cluster_id: OnceCell<String>,
     discovery: RefCell<Option<Discovery>>,
     /// Left by the discovery, so that the command does not log in again, or wait for the same timeout again.
     spare: RefCell<Option<Attempt>>,
@@ -65,9 +67,19 @@ impl Session {
             settings,
             dashboard: None,
             lag_histories: RefCell::default(),
+            cluster_id: OnceCell::new(),
             discovery: RefCell::default(),
             spare: RefCell::default(),
             known_brokers: RefCell::default(),
+        }
+    }
+
+    /// Starts another session, which accepts only the cluster of this one.
+    pub(crate) fn for_same_cluster(&self) -> Session {
+        Session {
+            cluster_id: self.cluster_id.clone(),
+            known_brokers: self.known_brokers.clone(),
+            ..Session::new(self.settings.clone())
         }
     }
 
@@ -203,7 +215,17 @@ impl Session {
     /// Rejects a response from a cluster other than the context's, and pins the cluster ID on first contact.
     pub(crate) fn check_cluster(&self, cluster_id: &str) -> Result<(), Failure> {
         let file = &self.settings.paths.contexts;
-        Ok(self.settings.context.check_cluster(cluster_id, file)?)
+        self.settings.context.check_cluster(cluster_id, file)?;
+        if cluster_id.is_empty() {
+            return Ok(());
+        }
+
+        let first = self.cluster_id.get_or_init(|| cluster_id.to_owned());
+        if first != cluster_id {
+            let message = format!("the addresses have led to two clusters, first {first} and now {cluster_id}");
+            return Err(Failure::new(Code::WrongCluster, message).hint("chronikctl context validate"));
+        }
+        Ok(())
     }
 
     /// Connects a Kafka client to the context's addresses, or to the Kafka listeners that the admin API reports.

@@ -25,7 +25,7 @@ use crate::{cli, clock};
 pub(super) async fn run_action(session: Rc<Session>, action: Action, out: Sender<Event>) {
     let (proposals, mut proposed) = channel(1);
     let command_line = action.arguments();
-    let mut session = Session::new(session.settings.clone());
+    let mut session = session.for_same_cluster();
     session.dashboard = Some(Dashboard {
         command_line,
         proposals,

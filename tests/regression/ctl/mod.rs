@@ -30,6 +30,7 @@ mod recovery;
 mod restore_points;
 mod rolling_restart;
 mod round_trip;
+mod safeguards;
 mod snapshots;
 mod transactions;
 mod zones;

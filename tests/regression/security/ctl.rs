@@ -1,8 +1,7 @@
 //! `chronikctl` with TLS and a login: secured local clusters, bad credentials, and the search for a leaked password.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::sync::{MutexGuard, PoisonError};
@@ -10,12 +9,10 @@ use std::sync::{MutexGuard, PoisonError};
 use chronik_local::{ChronikOptions, KafkaOptions, Security, SecurityLevel, wait};
 use chronik_security::certificate::{self, write_private};
 use chronik_security::jwt::TestSigner;
-use rustix::fs::OFlags;
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::json;
 
 use crate::support::ctl::LOCAL_PORTS;
-use crate::support::home::{Home, WRONG_PASSWORD, find_files_with};
+use crate::support::home::{Home, WRONG_PASSWORD, find_files_with, open_terminal};
 use crate::support::security::{TIMEOUT, secured_broker, secured_options};
 use crate::support::{server, test_dir};
 
@@ -188,33 +185,15 @@ fn check_prompt(home: &Home, security: &Security, admin: &str) {
     home.succeed(&format!(
         "context add prompt --admin {admin} --tls-ca {CERTS}/ca.crt --sasl-user admin"
     ));
-    let master =
-        openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("a terminal");
-    grantpt(&master)
-        .and_then(|()| unlockpt(&master))
-        .expect("a terminal that opens");
-
-    let name = ptsname(&master, Vec::new()).expect("a name");
-    let terminal = || {
-        let mut options = File::options();
-        options
-            .read(true)
-            .write(true)
-            .custom_flags(OFlags::NOCTTY.bits().cast_signed());
-        options
-            .open(name.to_str().expect("text"))
-            .expect("the other end")
-    };
-
+    let (master, terminal) = open_terminal();
     let mut command = home.command("topic list -c prompt");
     command
-        .stdin(terminal())
-        .stderr(terminal())
+        .stdin(terminal.try_clone().expect("a descriptor"))
+        .stderr(terminal)
         .stdout(Stdio::null());
 
     let mut child = command.spawn().expect("chronikctl starts");
     drop(command);
-    let master = File::from(master);
     let mut shown = Vec::new();
     BufReader::new(&master)
         .read_until(b':', &mut shown)

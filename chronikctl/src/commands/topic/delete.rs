@@ -37,6 +37,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
     let (mut kafka, mut plan) = begin(session, "delete", &topics).await?;
     let cluster_id = plan.cluster_id.clone();
+    let planned = topics::PlannedTopics::read(&mut kafka, &topics).await?;
     for name in &topics {
         plan_deletion(&mut plan, &mut kafka, name).await?;
     }
@@ -46,6 +47,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let writes = plan.writes.clone();
     let act = async {
+        planned.check_not_recreated(&mut kafka).await?;
         let rejections = topics::delete(&mut kafka, &topics).await?;
         let deleted = verify::await_items(&mut kafka, &writes, rejections, VERIFY_TIMEOUT).await?;
         Ok(items(&cluster_id, "topic", "deleted", deleted))
@@ -106,6 +108,11 @@ fn hash(topics: &[String]) -> String {
 /// Describes the data that will be lost. Fails if the topic does not exist.
 async fn plan_deletion(plan: &mut Plan, kafka: &mut Kafka, name: &str) -> Result<(), Failure> {
     let topic = lookup::find(kafka, name).await?;
+    if topic.is_internal {
+        let message = format!("the brokers keep their own state in {name}, such as the offsets of all consumer groups");
+        plan.check("INTERNAL_TOPIC", false, message);
+    }
+
     let leaders = lookup::leaders(&topic);
     let start = lookup::offsets(kafka, name, &leaders, EARLIEST).await;
     let end = lookup::offsets(kafka, name, &leaders, LATEST).await;
@@ -113,7 +120,7 @@ async fn plan_deletion(plan: &mut Plan, kafka: &mut Kafka, name: &str) -> Result
         .iter()
         .map(|(partition, end)| end - start.get(partition).unwrap_or(&0));
     let partitions = plural(topic.partitions.len() as u64, "partition");
-    let records = plural(records.sum::<i64>().unsigned_abs(), "record");
+    let records = plural(records.fold(0, i64::saturating_add).unsigned_abs(), "record");
     let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(end.len()));
     plan.change(format!(
         "permanently delete topic {name}: {partitions} with {records}{unknown}"

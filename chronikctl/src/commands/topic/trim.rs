@@ -55,13 +55,21 @@ struct Partition {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (mut kafka, mut plan) = begin(session, "trim", std::slice::from_ref(&args.topic)).await?;
     let cluster_id = plan.cluster_id.clone();
+    let planned = topics::PlannedTopics::read(&mut kafka, std::slice::from_ref(&args.topic)).await?;
     let positions = args
         .before
         .find(&mut kafka, &args.topic, args.partition)
         .await?;
+    if let LogPosition::Offset(offset) = args.before
+        && positions.values().all(|found| offset > found.end)
+    {
+        let message = format!("offset {offset} is beyond the end of the log, so every record would be deleted");
+        return Err(Failure::usage(message).hint("write a time as @EPOCH_MS, or delete all records with --before end"));
+    }
+
     let sizes = sizes(&mut kafka, &args.topic).await;
-    let mut all_records = 0;
-    let mut all_bytes = Some(0);
+    let mut all_records: i64 = 0;
+    let mut all_bytes = Some(0_u64);
 
     for (partition, found) in &positions {
         let records = found.at - found.start;
@@ -75,9 +83,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let partition = format!("{}/{partition}", args.topic);
         plan.record(Target::LogStart { partition }, found.start, found.at);
 
-        all_records += records;
+        all_records = all_records.saturating_add(records);
         all_bytes = match (all_bytes, size) {
-            (Some(sum), Some(more)) => Some(sum + more),
+            (Some(sum), Some(more)) => Some(sum.saturating_add(more)),
             _ => None,
         };
     }
@@ -88,6 +96,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     }
 
     let act = async {
+        planned.check_not_recreated(&mut kafka).await?;
         let mut rejected = BTreeMap::new();
         for (partition, found) in &positions {
             let trimmed = topics::trim(&mut kafka, &args.topic, *partition, found.at).await;

@@ -1,0 +1,79 @@
+//! `chronikctl` changes only what its plan has shown, and does not vouch for what ACLs hide from it.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
+
+use chronik_local::wait;
+
+use crate::support::ctl::CHANGE_BOUND;
+use crate::support::home::{Home, open_terminal};
+use crate::support::security::secured_broker;
+use crate::support::tolerant_options;
+
+#[test]
+fn no_address_leads_a_change_to_another_cluster() {
+    let home = Home::new();
+    let mut local = tolerant_options(&home.dir).cluster(1).unwrap();
+    local.start().unwrap();
+    home.succeed(&format!("context add local -b {}", local.bootstrap()));
+    home.check_round_trip();
+
+    let remote_home = Home::new();
+    let options = tolerant_options(&remote_home.dir).with("cluster.id", "remote");
+    let mut remote = options.cluster(1).unwrap();
+    remote.start().unwrap();
+    let kafka = remote.bootstrap();
+    let admin = remote.node(1).admin_address().unwrap();
+    home.succeed(&format!("topic create greetings -p 1 -r 1 --yes -b {kafka}"));
+
+    home.fail(&format!("topic delete greetings --yes -c local -b {kafka}"), 11, "belongs to cluster remote");
+    home.fail(&format!("topic list --admin {admin} -b {}", local.bootstrap()), 11, "two clusters");
+
+    // This is how a broker that advertises localhost:9092 looks through a forwarded port.
+    remote.stop().unwrap();
+    remote.node_mut(1).set("kafka.advertised", &local.bootstrap());
+    remote.spawn(&[1]).unwrap();
+    wait::until("the new advertised address", CHANGE_BOUND, || {
+        let nodes = home.finish(&mut home.command(&format!("node list -o json --admin none -b {kafka}")));
+        nodes.stdout.find(&local.bootstrap())
+    })
+    .unwrap();
+    home.fail(&format!("topic delete greetings --yes -b {kafka}"), 3, "not to cluster remote");
+    assert_eq!(home.succeed("consume greetings"), "hello\n");
+
+    local.stop().unwrap();
+    remote.stop().unwrap();
+}
+
+#[test]
+fn records_that_the_operator_did_not_mean_are_kept() {
+    let home = Home::new();
+    let mut cluster = tolerant_options(&home.dir).cluster(1).unwrap();
+    cluster.start().unwrap();
+    home.succeed(&format!("context add local -b {}", cluster.bootstrap()));
+    home.check_round_trip();
+
+    home.fail("topic trim greetings --before 1700000000000 --yes", 2, "@EPOCH_MS");
+
+    for line in ["topic delete greetings", "topic trim greetings --before end", "topic alter greetings --set retention.ms=1h"] {
+        let (master, terminal) = open_terminal();
+        let child = home
+            .command(&format!("{line} -o json"))
+            .stdin(terminal.try_clone().unwrap())
+            .stderr(terminal)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        BufReader::new(&master).skip_until(b'?').expect("a prompt");
+
+        home.succeed("topic delete greetings --yes");
+        home.check_round_trip();
+        writeln!(&master, "y").unwrap();
+
+        let output = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+        assert!(output.contains("has been recreated"), "{line}: {output}");
+        assert_eq!(home.succeed("consume greetings"), "hello\n");
+    }
+    cluster.stop().unwrap();
+}
