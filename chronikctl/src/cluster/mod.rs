@@ -18,6 +18,7 @@ pub(crate) mod snapshots;
 mod sources;
 mod totals;
 pub(crate) mod transactions;
+mod visibility;
 mod want;
 
 pub(crate) use history::History;

@@ -385,7 +385,7 @@ impl Cluster {
             Part::Reassignments => self.reassignments = Reading::Unknown(why),
             Part::Transactions => self.transactions = Reading::Unknown(why),
             Part::HangingTransactions => self.hanging_transactions = Reading::Unknown(why),
-            Part::HiddenTopics => {}
+            Part::HiddenTopics | Part::HiddenGroups => {}
             // These are lists, which are shown with their age.
             Part::Topics | Part::Nodes | Part::Groups | Part::ReplicaLag | Part::Raft => {}
         }

@@ -9,7 +9,7 @@ use super::admin::usage::Counters;
 use super::schedule::{Attempt, REFUSED_MS, SMALL_CLUSTER, Scale, Schedule, Step};
 use super::{
     Cluster, NodeId, NodeState, Part, PartitionSet, PastRates, Reading, Sources, Topic, Want, Why,
-    admin, groups, kafka, totals, transactions,
+    admin, groups, kafka, totals, transactions, visibility,
 };
 use crate::exit::Failure;
 use crate::session::Session;
@@ -380,7 +380,9 @@ impl<'a> Poller<'a> {
             }
             Part::Reassignments => kafka::replication::load_reassignments(sources, cluster).await,
             Part::HiddenTopics if has_admin_topics => Ok(()),
-            Part::HiddenTopics => kafka::metadata::check_sees_all_topics(sources, cluster).await,
+            Part::HiddenTopics => visibility::require_all_topics(sources.kafka().await?).await,
+Part::HiddenGroups if has_admin => Ok(()),
+Part::HiddenGroups => visibility::require_all_groups(sources.kafka().await?).await,
             Part::HangingTransactions => {
                 let names: Vec<String> = cluster
                     .topics

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::clock;
-use crate::cluster::PartitionSet;
+use crate::cluster::{PartitionSet, visibility};
 use crate::cluster::kafka::lookup::{LATEST, Offsets, find, leaders, name_of, offsets};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, is_retriable, outcome, text, topic_name};
@@ -292,7 +292,8 @@ pub(crate) async fn retain_forgotten(
         return Ok(());
     }
 
-    require_all_ids_visible(kafka).await?;
+    // The transaction of an id that the caller may not describe would look forgotten.
+    visibility::require_all_transactional_ids(kafka).await?;
     let known = list_with_offline(kafka).await?;
     if !known.unreachable_nodes.is_empty() {
         let message = format!(
@@ -312,20 +313,6 @@ pub(crate) async fn retain_forgotten(
     let topics = BTreeSet::from_iter(suspects.iter().map(|producer| producer.topic.clone()));
     let present = read_producers(kafka, &Vec::from_iter(topics), &PartitionSet::new()).await?;
     suspects.retain(|producer| present.contains(producer));
-    Ok(())
-}
-
-/// A coordinator silently leaves out the ids that the caller may not describe, and their transactions would look
-/// forgotten. Only a super user or an ACL for all ids allows describing an id that was just made up.
-async fn require_all_ids_visible(kafka: &mut Kafka) -> Result<(), Failure> {
-    let id = TransactionalId(text(&uuid::Uuid::new_v4().to_string()));
-    let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![id]);
-    for state in kafka.send_any(&request).await?.transaction_states {
-        if state.error_code == ResponseError::TransactionalIdAuthorizationFailed.code() {
-            let subject = "finding hanging transactions (needs Describe on all transactional ids)";
-            return check(state.error_code, subject, None);
-        }
-    }
     Ok(())
 }
 

@@ -42,6 +42,8 @@ pub(crate) enum Part {
     HangingTransactions,
     /// Has no values, but is unavailable if ACLs may hide topics, which Metadata does without a word.
     HiddenTopics,
+    /// The same for consumer groups.
+    HiddenGroups,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,6 +79,7 @@ impl Part {
             Part::Transactions => "transactions",
             Part::HangingTransactions => "hanging transactions",
             Part::HiddenTopics => "whether there are more topics",
+Part::HiddenGroups => "whether there are more consumer groups",
         }
     }
 
@@ -93,6 +96,7 @@ impl Part {
             Part::Transactions => "Describe on transactional ids",
             Part::HangingTransactions => "Read on topics",
             Part::HiddenTopics => "Describe on all topics",
+Part::HiddenGroups => "Describe on all groups",
         }
     }
 }
@@ -141,12 +145,14 @@ impl Want {
                 Part::Rates if has_admin => &[Part::Topics],
                 _ if has_admin => &[],
                 Part::Rates => &[Part::Topics, Part::Configs, Part::Offsets, Part::Sizes],
-                Part::Groups => &[Part::Topics],
+                // A group's commits in hidden topics are left out too, so its lag would be too low.
+Part::Groups if self.groups.is_some() => &[Part::Topics, Part::HiddenTopics],
+Part::Groups => &[Part::Topics, Part::HiddenTopics, Part::HiddenGroups],
                 Part::Raft => &[Part::Topics, Part::ReplicaLag],
                 Part::Nodes | Part::Quorum | Part::NodeConfigs | Part::ReplicaLag => {
                     &[Part::Topics]
                 }
-                Part::Topics | Part::Reassignments | Part::Transactions | Part::HiddenTopics => &[],
+                Part::Topics | Part::Reassignments | Part::Transactions | Part::HiddenTopics | Part::HiddenGroups => &[],
             };
             complete.parts.extend(needed);
         }

@@ -81,7 +81,7 @@ pub(crate) fn parts(metric: Metric, has_admin: bool) -> &'static [Part] {
     match metric {
         Metric::Nodes | Metric::Clock => &[Part::Nodes],
         Metric::Groups if has_admin => &[Part::Groups],
-        Metric::Groups => &[Part::Groups, Part::HiddenTopics],
+        Metric::Groups => &[Part::Groups, Part::HiddenTopics, Part::HiddenGroups],
         Metric::Disk if has_admin => &[Part::Nodes],
         Metric::Disk => &[Part::Nodes, Part::Sizes],
         Metric::Lag if has_admin => &[Part::Nodes, Part::Raft],

@@ -77,3 +77,28 @@ fn records_that_the_operator_did_not_mean_are_kept() {
     }
     cluster.stop().unwrap();
 }
+
+#[test]
+fn a_check_is_unknown_while_acls_hide_groups_or_topics() {
+    let home = Home::new();
+    let (broker, security) = secured_broker(|options| options);
+    let properties = security.admin().java_properties().unwrap();
+    fs::write(home.path("admin.properties"), properties.expose()).unwrap();
+    fs::write(home.path("password"), "the-password-of-the-monitor").unwrap();
+    home.succeed(&format!("context add local -F admin.properties -b {}", broker.bootstrap()));
+    home.succeed("user create monitor --password-file password --yes");
+    let check = "check groups --admin none --sasl-user monitor --password-from file:password";
+
+    home.succeed("acl create --allow monitor --operation describe --topic * --cluster --yes");
+    home.fail(check, 3, "Describe on all groups");
+
+    home.succeed("acl create --allow monitor --operation describe --group * --yes");
+    home.succeed("acl create --deny stranger --operation all --topic pay --group pay --yes");
+    home.succeed(check);
+
+    home.succeed("acl create --deny monitor --operation describe --group pay --yes");
+    home.fail(check, 3, "Describe on all groups");
+    home.succeed("acl create --deny monitor --operation all --topic hr- --prefixed --yes");
+    home.fail(check, 3, "Describe on all topics");
+    broker.finish();
+}

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
@@ -44,20 +43,6 @@ pub(crate) async fn update_topics(
     for described in metadata.topics.iter().filter(|topic| topic.error_code == 0) {
         if let Some(topic) = cluster.topic_mut(&name_of(described)) {
             topic.update_layout(read_topic(described));
-        }
-    }
-    Ok(())
-}
-
-/// Only a user who may describe every topic is told that a topic with an arbitrary name does not exist.
-pub(crate) async fn check_sees_all_topics(
-    sources: &mut Sources<'_>,
-    cluster: &mut Cluster,
-) -> Result<(), Failure> {
-    let names = ["chronikctl-visibility-probe".to_owned()];
-    for topic in sources.metadata(cluster, Some(&names)).await?.topics {
-        if topic.error_code == ResponseError::TopicAuthorizationFailed.code() {
-            return check(topic.error_code, "topics", None);
         }
     }
     Ok(())
