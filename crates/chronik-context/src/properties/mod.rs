@@ -105,6 +105,7 @@ impl Properties {
 
     fn parse(text: &str) -> Result<Properties, String> {
         let mut properties = Properties::default();
+        let mut misspelled_bootstrap = None;
         for (name, value) in syntax::parse_file(text)? {
             let name = librdkafka_name(&name);
             let starts_with_any =
@@ -117,7 +118,16 @@ impl Properties {
                 return Err(format!(
                     "the security property {name} is unknown or not supported; correct or remove it"
                 ));
+            } else if resembles_bootstrap_servers(name) {
+                misspelled_bootstrap = Some(name.to_owned());
             }
+        }
+
+        // Without addresses, the command and the file's login would go to the current context.
+        if let Some(name) = misspelled_bootstrap
+            && properties.bootstrap_servers().is_none()
+        {
+            return Err(format!("the property {name} is unknown; name the brokers in bootstrap.servers"));
         }
         Ok(properties)
     }
@@ -213,6 +223,7 @@ impl Properties {
     /// The TLS settings, or `None` for plaintext. A store is not opened if a flag replaces it.
     pub(crate) fn tls(&self, flags: &Access) -> Result<Option<TlsFiles>, Error> {
         if !self.protocol()?.ends_with("ssl") && flags.tls_files().is_none() {
+            self.check_plaintext_is_meant(flags)?;
             return Ok(None);
         }
         let is_pem = |name: &str| {
@@ -262,6 +273,21 @@ impl Properties {
         Ok(credentials.tls)
     }
 
+    /// A misspelled or forgotten `security.protocol` must not send a password or a token in the clear.
+    fn check_plaintext_is_meant(&self, flags: &Access) -> Result<(), Error> {
+        if self.get("security.protocol").is_some() {
+            return Ok(());
+        }
+
+        let has_security = self.values.keys().any(|name| name != "bootstrap.servers");
+        let has_login = flags.sasl_user.is_some() || flags.token_from.is_some();
+        if has_security || (has_login && flags.command_config.is_some()) {
+            return Err(Error::usage("there are TLS or login settings, but the client properties have no security.protocol")
+                .hint("set it to SASL_SSL, SSL, SASL_PLAINTEXT or PLAINTEXT"));
+        }
+        Ok(())
+    }
+
     fn set_certificate_and_key(&mut self, path: &str) {
         self.values.remove("ssl.certificate.pem");
         self.values.remove("ssl.key.pem");
@@ -288,6 +314,11 @@ pub(crate) fn parse_flag(flag: &str) -> Result<(&str, &str), Error> {
         .hint(format!("use one of {}", SETTINGS.join(", "))));
     }
     Ok((name, value))
+}
+
+fn resembles_bootstrap_servers(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.contains("strap") && name.contains("serv")
 }
 
 fn librdkafka_name(name: &str) -> &str {

@@ -94,3 +94,26 @@ fn a_binary_key_store_is_refused_unless_a_flag_replaces_it() {
     };
     assert_eq!(properties.tls(&flags).unwrap(), flags.tls_files());
 }
+
+#[test]
+fn a_login_is_sent_in_the_clear_only_if_the_file_says_so() {
+    let flags = Access {
+        command_config: Some("client.properties".to_owned()),
+        token_from: Some("env:TOKEN".to_owned()),
+        ..Access::default()
+    };
+    let tls = |text: &str, flags: &Access| Properties::parse(text).unwrap().tls(flags);
+
+    assert!(tls("securty.protocol=SASL_SSL", &flags).is_err());
+    assert!(tls("ssl.ca.location=ca.pem", &Access::default()).is_err());
+    assert!(tls("security.protocol=SASL_PLAINTEXT", &flags).is_ok());
+    assert!(tls("bootstrap.servers=a:1", &Access::default()).is_ok());
+}
+
+#[test]
+fn misspelled_bootstrap_servers_do_not_select_the_current_context() {
+    for name in ["bootstrap.server", "boostrap.servers", "KAFKA_BOOTSTRAP_SERVERS"] {
+        assert!(Properties::parse(&format!("{name}=a:1")).is_err());
+        assert!(Properties::parse(&format!("{name}=a:1\nbootstrap.servers=a:1")).is_ok());
+    }
+}
