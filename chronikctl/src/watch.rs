@@ -8,7 +8,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::cli::{self, Command};
 use crate::commands::CommandOutput;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Format, Printer, Tone, note, print};
+use crate::output::{Format, Printer, Tone, escape, note, print};
 use crate::session::Session;
 
 /// Moves the cursor home and clears the screen below it.
@@ -61,7 +61,7 @@ fn frame(text: &str) -> String {
 
 fn render_failure(printer: &Printer, failure: &Failure, is_screen: bool) -> String {
     if is_screen {
-        let line = format!("no response: {}", failure.error.message);
+        let line = format!("no response: {}", escape(&failure.error.message, &[]));
         return format!("{}\n", printer.paint.paint(Tone::Bad, &line));
     }
     note(&format!("no response: {}", failure.error.message));

@@ -44,7 +44,9 @@ pub(crate) async fn change(
     let resource = &changes.resource;
     let mut kafka = session.verified_kafka().await?;
     let planned = match resource {
-        Resource::Topic(name) => PlannedTopics::read(&mut kafka, std::slice::from_ref(name)).await?,
+        Resource::Topic(name) => {
+            PlannedTopics::read(&mut kafka, std::slice::from_ref(name)).await?
+        }
         _ => PlannedTopics::default(),
     };
     let before = resource.read(&mut kafka).await?;

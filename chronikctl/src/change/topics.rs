@@ -50,7 +50,10 @@ pub(crate) struct PlannedTopics {
 
 impl PlannedTopics {
     /// Leaves out the topics for which the broker tells no id.
-    pub(crate) async fn read(kafka: &mut Kafka, names: &[String]) -> Result<PlannedTopics, Failure> {
+    pub(crate) async fn read(
+        kafka: &mut Kafka,
+        names: &[String],
+    ) -> Result<PlannedTopics, Failure> {
         let mut ids = BTreeMap::new();
         for topic in kafka.metadata(Some(names)).await?.topics {
             if !topic.topic_id.is_nil() {
@@ -68,7 +71,9 @@ impl PlannedTopics {
         let names: Vec<String> = self.ids.keys().cloned().collect();
         for (name, id) in PlannedTopics::read(kafka, &names).await?.ids {
             if self.ids.get(&name) != Some(&id) {
-                let message = format!("nothing was changed: topic {name} has been recreated since the plan was made");
+                let message = format!(
+                    "nothing was changed: topic {name} has been recreated since the plan was made"
+                );
                 return Err(Failure::new(Code::Stale, message).hint("repeat with --dry-run"));
             }
         }

@@ -381,8 +381,8 @@ impl<'a> Poller<'a> {
             Part::Reassignments => kafka::replication::load_reassignments(sources, cluster).await,
             Part::HiddenTopics if has_admin_topics => Ok(()),
             Part::HiddenTopics => visibility::require_all_topics(sources.kafka().await?).await,
-Part::HiddenGroups if has_admin => Ok(()),
-Part::HiddenGroups => visibility::require_all_groups(sources.kafka().await?).await,
+            Part::HiddenGroups if has_admin => Ok(()),
+            Part::HiddenGroups => visibility::require_all_groups(sources.kafka().await?).await,
             Part::HangingTransactions => {
                 let names: Vec<String> = cluster
                     .topics

@@ -97,9 +97,11 @@ impl Scale {
             Part::Nodes => VISIBLE_MS,
             Part::Offsets | Part::Groups => self.cover_offsets_ms().max(PASS_MS),
             Part::Sizes => pass_ms.max(SIZES_MS),
-            Part::Configs | Part::NodeConfigs | Part::HangingTransactions | Part::HiddenTopics | Part::HiddenGroups => {
-                CONFIGS_MS
-            }
+            Part::Configs
+            | Part::NodeConfigs
+            | Part::HangingTransactions
+            | Part::HiddenTopics
+            | Part::HiddenGroups => CONFIGS_MS,
             _ if self.partitions > SMALL_CLUSTER => pass_ms,
             Part::Topics | Part::ReplicaLag | Part::Raft if self.has_admin => STATUS_MS,
             _ => VISIBLE_MS,

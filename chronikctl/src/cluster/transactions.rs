@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::clock;
-use crate::cluster::{PartitionSet, visibility};
 use crate::cluster::kafka::lookup::{LATEST, Offsets, find, leaders, name_of, offsets};
+use crate::cluster::{PartitionSet, visibility};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, is_retriable, outcome, text, topic_name};
 use crate::output::listed;

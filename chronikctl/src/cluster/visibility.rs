@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 
 use chronik_admin::v1::AclFilter;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{DescribeGroupsRequest, DescribeTransactionsRequest, GroupId, TransactionalId};
+use kafka_protocol::messages::{
+    DescribeGroupsRequest, DescribeTransactionsRequest, GroupId, TransactionalId,
+};
 
 use super::access::kafka::acls;
 use crate::exit::Failure;

@@ -79,7 +79,7 @@ impl Part {
             Part::Transactions => "transactions",
             Part::HangingTransactions => "hanging transactions",
             Part::HiddenTopics => "whether there are more topics",
-Part::HiddenGroups => "whether there are more consumer groups",
+            Part::HiddenGroups => "whether there are more consumer groups",
         }
     }
 
@@ -96,7 +96,7 @@ Part::HiddenGroups => "whether there are more consumer groups",
             Part::Transactions => "Describe on transactional ids",
             Part::HangingTransactions => "Read on topics",
             Part::HiddenTopics => "Describe on all topics",
-Part::HiddenGroups => "Describe on all groups",
+            Part::HiddenGroups => "Describe on all groups",
         }
     }
 }
@@ -146,13 +146,17 @@ impl Want {
                 _ if has_admin => &[],
                 Part::Rates => &[Part::Topics, Part::Configs, Part::Offsets, Part::Sizes],
                 // A group's commits in hidden topics are left out too, so its lag would be too low.
-Part::Groups if self.groups.is_some() => &[Part::Topics, Part::HiddenTopics],
-Part::Groups => &[Part::Topics, Part::HiddenTopics, Part::HiddenGroups],
+                Part::Groups if self.groups.is_some() => &[Part::Topics, Part::HiddenTopics],
+                Part::Groups => &[Part::Topics, Part::HiddenTopics, Part::HiddenGroups],
                 Part::Raft => &[Part::Topics, Part::ReplicaLag],
                 Part::Nodes | Part::Quorum | Part::NodeConfigs | Part::ReplicaLag => {
                     &[Part::Topics]
                 }
-                Part::Topics | Part::Reassignments | Part::Transactions | Part::HiddenTopics | Part::HiddenGroups => &[],
+                Part::Topics
+                | Part::Reassignments
+                | Part::Transactions
+                | Part::HiddenTopics
+                | Part::HiddenGroups => &[],
             };
             complete.parts.extend(needed);
         }

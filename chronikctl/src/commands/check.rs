@@ -278,7 +278,9 @@ fn report(cluster_id: &str, check: &Check) -> Report {
     let data = check.value.map_or_else(String::new, |value| {
         format!(" | {name}={value};{};{}", check.warn, check.crit)
     });
-    let line = format!("CHRONIK {} - {}{data}", check.status, check.message);
+    // To Nagios, a bar in the name of a group would begin the performance data.
+    let message = check.message.replace('|', r"\u007c");
+    let line = format!("CHRONIK {} - {message}{data}", check.status);
     report.headlines.push((tone, line));
     report.verdict = Verdict::Monitor(check.status.code());
     report

@@ -13,7 +13,7 @@ use crate::args::duration;
 use crate::clock;
 use crate::cluster::{History, Part, Poller, Want, admin};
 use crate::exit::{Failure, Verdict};
-use crate::output::{BrokenPipe, Format, Printer, note, print};
+use crate::output::{BrokenPipe, Format, Printer, escape, note, print};
 use crate::session::Session;
 use crate::views::events::tone;
 use crate::views::reading::warnings;
@@ -182,14 +182,15 @@ impl Args {
 
 fn line(printer: &Printer, event: &ClusterEvent) -> String {
     let time = clock::rfc3339(event.at_ms);
+    let message = escape(&event.message, &[]);
     match printer.format {
         Format::Jsonl => format!("{}\n", json!(event)),
-        Format::Tsv => format!("{time}\t{}\t{}\n", event.kind, event.message),
+        Format::Tsv => format!("{time}\t{}\t{message}\n", event.kind),
         _ => {
             let kind = printer
                 .paint
                 .paint(tone(&event.kind), &format!("{:<22}", event.kind));
-            format!("{time}  {kind} {}\n", event.message)
+            format!("{time}  {kind} {message}\n")
         }
     }
 }

@@ -47,9 +47,11 @@ impl Connection {
 
         let found = metadata.cluster_id.as_deref().unwrap_or_default();
         if !cluster_id.is_empty() && found != cluster_id {
-            let message = format!("{address} leads to cluster {found}, not to cluster {cluster_id}");
-            return Err(Failure::new(Code::Unreachable, message)
-                .hint("check the brokers' advertised addresses, and any port forwarding on this machine"));
+            let message =
+                format!("{address} leads to cluster {found}, not to cluster {cluster_id}");
+            return Err(Failure::new(Code::Unreachable, message).hint(
+                "check the brokers' advertised addresses, and any port forwarding on this machine",
+            ));
         }
         found.clone_into(&mut connection.cluster_id);
         Ok((connection, metadata))
@@ -109,14 +111,19 @@ impl Connection {
         if self.login.connector(Port::Kafka)?.credentials().sasl
             != self.connector.credentials().sasl
         {
-            let opening = Connection::open(&self.address, &self.cluster_id, self.timeouts, &self.login);
+            let opening =
+                Connection::open(&self.address, &self.cluster_id, self.timeouts, &self.login);
             let (reopened, _) = Box::pin(opening).await?;
             *self = reopened;
         }
         self.exchange(request, timeout).await
     }
 
-    async fn exchange<R: Versioned>(&mut self, request: &R, timeout: Duration) -> Result<R::Response, Failure> {
+    async fn exchange<R: Versioned>(
+        &mut self,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Response, Failure> {
         let Some(version) = self.versions.choose(request) else {
             let api = ApiKey::try_from(R::KEY).expect("every request has an API key");
             return Err(Failure::not_offered(format!(

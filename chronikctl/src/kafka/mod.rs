@@ -15,8 +15,8 @@ use chronik_context::{Login, Port};
 use chronik_security::tls::names_refusal;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::MetadataResponse;
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use tokio::time::sleep;
 
 use crate::exit::Failure;
@@ -67,7 +67,12 @@ impl Kafka {
     }
 
     /// Passes over the brokers of other clusters, unless the id is empty.
-    async fn connect_to_cluster(bootstrap: &[String], cluster_id: &str, timeouts: Timeouts, login: &Login) -> Result<Kafka, Failure> {
+    async fn connect_to_cluster(
+        bootstrap: &[String],
+        cluster_id: &str,
+        timeouts: Timeouts,
+        login: &Login,
+    ) -> Result<Kafka, Failure> {
         // A prompt must not use up the time of an attempt.
         login.connector(Port::Kafka)?;
         let attempt = |(index, address): (usize, &String)| {
@@ -259,8 +264,9 @@ impl Kafka {
             let message = format!("broker {node} is not in the cluster's metadata");
             Failure::new(Code::Unreachable, message)
         })?;
-        let (connection, _) = Connection::open(address, &self.cluster_id, self.timeouts, &self.login).await?;
-Ok(connection)
+        let (connection, _) =
+            Connection::open(address, &self.cluster_id, self.timeouts, &self.login).await?;
+        Ok(connection)
     }
 
     /// Tries the bootstrap addresses last. They still lead to a cluster whose brokers have all moved.
@@ -269,7 +275,9 @@ Ok(connection)
         addresses.retain(|address| !self.bootstrap.contains(address));
         addresses.extend_from_slice(&self.bootstrap);
 
-        let reconnected = Kafka::connect_to_cluster(&addresses, &self.cluster_id, self.timeouts, &self.login).await?;
+        let reconnected =
+            Kafka::connect_to_cluster(&addresses, &self.cluster_id, self.timeouts, &self.login)
+                .await?;
         self.any = reconnected.any;
         self.admin_address = reconnected.admin_address;
         Ok(())

@@ -167,11 +167,8 @@ impl Printer {
         let text = self.render(report)?;
         if !self.has_envelope(report) {
             for warning in &report.warnings {
-                note(
-                    &self
-                        .paint_errors()
-                        .paint(Tone::Warn, &format!("warning: {}", warning.message)),
-                );
+                let line = format!("warning: {}", escape(&warning.message, &[]));
+                write_note(&self.paint_errors().paint(Tone::Warn, &line));
             }
         }
 
@@ -207,16 +204,16 @@ impl Printer {
             _ => {
                 let paint = self.paint_errors();
                 let error = &failure.error;
-                note(&format!(
+                write_note(&format!(
                     "{} {}",
                     paint.paint(Tone::Bad, "error:"),
-                    error.message
+                    escape(&error.message, LAYOUT)
                 ));
                 if !error.hint.is_empty() {
-                    note(&format!(
+                    write_note(&format!(
                         "{} {}",
                         paint.paint(Tone::Dim, " next:"),
-                        error.hint
+                        escape(&error.hint, LAYOUT)
                     ));
                 }
             }
@@ -253,7 +250,7 @@ impl Printer {
     fn page(&self, report: &Report) -> String {
         let mut text = String::new();
         let line = |(tone, line): &(Tone, String)| {
-            format!("{}\n", self.paint.paint(*tone, &escape(line, LAYOUT)))
+            format!("{}\n", self.paint.paint(*tone, &escape(line, &['\t'])))
         };
         text.extend(report.headlines.iter().map(line));
 
@@ -292,8 +289,12 @@ impl Printer {
 /// Whether a full-screen view owns the terminal, which a printed line would corrupt.
 static IS_MUTED: AtomicBool = AtomicBool::new(false);
 
-/// One line on standard error.
+/// One line on standard error. It may quote a name that a client has chosen, or a broker's message.
 pub(crate) fn note(line: &str) {
+    write_note(&escape(line, &[]));
+}
+
+fn write_note(line: &str) {
     if !IS_MUTED.load(Ordering::Relaxed) {
         // A closed standard error cannot be reported anywhere.
         _ = writeln!(io::stderr(), "{line}");

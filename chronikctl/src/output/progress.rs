@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::interval;
 
-use super::{duration_ms, note, plural};
+use super::{duration_ms, escape, note, plural};
 
 /// A progress line, which is cleared when it is dropped.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Progress {
             if self.bar.is_finished() {
                 self.bar.reset();
             }
-            self.bar.set_message(line.to_owned());
+            self.bar.set_message(escape(line, &[]));
         } else if self
             .logged
             .as_ref()

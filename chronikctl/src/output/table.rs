@@ -61,7 +61,7 @@ impl Cell {
     pub(crate) fn toned(tone: Tone, text: impl ToString) -> Cell {
         Cell {
             // Clients choose the names of consumer groups and members.
-            text: super::escape(&text.to_string(), super::LAYOUT),
+            text: super::escape(&text.to_string(), &['\t']),
             tone,
         }
     }
@@ -199,14 +199,14 @@ impl Table {
         text
     }
 
-    /// Renders all columns tab-separated; tabs and line breaks in cells become spaces.
+    /// Renders all columns tab-separated; tabs in cells become spaces.
     pub(crate) fn tsv(&self, headers: bool) -> String {
         let heads: Vec<String> = self
             .columns
             .iter()
             .map(|column| column.name.to_owned())
             .collect();
-        let plain = |cell: &Cell| cell.text.replace(['\t', '\n', '\r'], " ");
+        let plain = |cell: &Cell| cell.text.replace('\t', " ");
         let rows = self.rows.iter().map(|row| row.iter().map(plain).collect());
         let heading = if headers { Some(heads) } else { None };
         let lines = heading.into_iter().chain(rows);

@@ -118,3 +118,14 @@ fn sizes_and_durations_are_compact() {
         .to_vec();
     assert_eq!(spans, ["12ms", "3.4s", "5m10s", "2h03m", "4d01h"]);
 }
+
+#[test]
+fn a_name_cannot_forge_a_line() {
+    let name = "billing\nchronik_check_status 0";
+    let mut forged = report();
+    forged.headlines[0].1 = name.to_owned();
+    forged.tables[0].row(vec![2.into(), name.into(), Cell::none()]);
+
+    let text = printer(Format::Table).render(&forged).unwrap();
+    assert_eq!(text.matches(r"billing\nchronik").count(), 2, "{text}");
+}

@@ -222,8 +222,12 @@ impl Session {
 
         let first = self.cluster_id.get_or_init(|| cluster_id.to_owned());
         if first != cluster_id {
-            let message = format!("the addresses have led to two clusters, first {first} and now {cluster_id}");
-            return Err(Failure::new(Code::WrongCluster, message).hint("chronikctl context validate"));
+            let message = format!(
+                "the addresses have led to two clusters, first {first} and now {cluster_id}"
+            );
+            return Err(
+                Failure::new(Code::WrongCluster, message).hint("chronikctl context validate")
+            );
         }
         Ok(())
     }

@@ -192,7 +192,9 @@ pub(crate) fn assess_consumers(state: &State) -> Verdict {
         (_, Status::Loading) => Verdict::unknown("loading the consumer groups"),
         (_, Status::Denied) => Verdict::unknown("this user may not see all consumer groups"),
         (_, Status::Failed(why) | Status::NotOffered(why)) => Verdict::unknown(why),
-        _ if matches!(observed.status(Part::HiddenGroups), Status::Denied) => Verdict::unknown("there may be groups that this user may not see"),
+        _ if matches!(observed.status(Part::HiddenGroups), Status::Denied) => {
+            Verdict::unknown("there may be groups that this user may not see")
+        }
         _ if !observed.cluster.groups.unreachable_nodes.is_empty() => {
             Verdict::unknown("the groups of a node that does not respond may be missing")
         }

@@ -25,21 +25,38 @@ fn no_address_leads_a_change_to_another_cluster() {
     remote.start().unwrap();
     let kafka = remote.bootstrap();
     let admin = remote.node(1).admin_address().unwrap();
-    home.succeed(&format!("topic create greetings -p 1 -r 1 --yes -b {kafka}"));
+    home.succeed(&format!(
+        "topic create greetings -p 1 -r 1 --yes -b {kafka}"
+    ));
 
-    home.fail(&format!("topic delete greetings --yes -c local -b {kafka}"), 11, "belongs to cluster remote");
-    home.fail(&format!("topic list --admin {admin} -b {}", local.bootstrap()), 11, "two clusters");
+    home.fail(
+        &format!("topic delete greetings --yes -c local -b {kafka}"),
+        11,
+        "belongs to cluster remote",
+    );
+    home.fail(
+        &format!("topic list --admin {admin} -b {}", local.bootstrap()),
+        11,
+        "two clusters",
+    );
 
     // This is how a broker that advertises localhost:9092 looks through a forwarded port.
     remote.stop().unwrap();
-    remote.node_mut(1).set("kafka.advertised", &local.bootstrap());
+    remote
+        .node_mut(1)
+        .set("kafka.advertised", &local.bootstrap());
     remote.spawn(&[1]).unwrap();
     wait::until("the new advertised address", CHANGE_BOUND, || {
-        let nodes = home.finish(&mut home.command(&format!("node list -o json --admin none -b {kafka}")));
+        let nodes =
+            home.finish(&mut home.command(&format!("node list -o json --admin none -b {kafka}")));
         nodes.stdout.find(&local.bootstrap())
     })
     .unwrap();
-    home.fail(&format!("topic delete greetings --yes -b {kafka}"), 3, "not to cluster remote");
+    home.fail(
+        &format!("topic delete greetings --yes -b {kafka}"),
+        3,
+        "not to cluster remote",
+    );
     assert_eq!(home.succeed("consume greetings"), "hello\n");
 
     local.stop().unwrap();
@@ -54,9 +71,24 @@ fn records_that_the_operator_did_not_mean_are_kept() {
     home.succeed(&format!("context add local -b {}", cluster.bootstrap()));
     home.check_round_trip();
 
-    home.fail("topic trim greetings --before 1700000000000 --yes", 2, "@EPOCH_MS");
+    home.fail(
+        "topic trim greetings --before 1700000000000 --yes",
+        2,
+        "@EPOCH_MS",
+    );
 
-    for line in ["topic delete greetings", "topic trim greetings --before end", "topic alter greetings --set retention.ms=1h"] {
+    // A name cannot erase a line of the plan.
+    home.fail(
+        "group seek a\x1b[2K --topic greetings --to end",
+        4,
+        r"group a\u001b[2K",
+    );
+
+    for line in [
+        "topic delete greetings",
+        "topic trim greetings --before end",
+        "topic alter greetings --set retention.ms=1h",
+    ] {
         let (master, terminal) = open_terminal();
         let child = home
             .command(&format!("{line} -o json"))
@@ -85,7 +117,10 @@ fn a_check_is_unknown_while_acls_hide_groups_or_topics() {
     let properties = security.admin().java_properties().unwrap();
     fs::write(home.path("admin.properties"), properties.expose()).unwrap();
     fs::write(home.path("password"), "the-password-of-the-monitor").unwrap();
-    home.succeed(&format!("context add local -F admin.properties -b {}", broker.bootstrap()));
+    home.succeed(&format!(
+        "context add local -F admin.properties -b {}",
+        broker.bootstrap()
+    ));
     home.succeed("user create monitor --password-file password --yes");
     let check = "check groups --admin none --sasl-user monitor --password-from file:password";
 

@@ -94,8 +94,11 @@ pub(crate) fn find_files_with(secrets: &[&str], dir: &Path) -> Vec<PathBuf> {
 
 /// Returns the test's end of a new terminal, and the end for a command.
 pub(crate) fn open_terminal() -> (File, File) {
-    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("a terminal");
-    grantpt(&master).and_then(|()| unlockpt(&master)).expect("a terminal that opens");
+    let master =
+        openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("a terminal");
+    grantpt(&master)
+        .and_then(|()| unlockpt(&master))
+        .expect("a terminal that opens");
 
     let name = ptsname(&master, Vec::new()).expect("a name");
     let terminal = File::options()

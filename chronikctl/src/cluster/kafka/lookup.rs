@@ -64,7 +64,8 @@ pub(crate) async fn offsets(
             .flat_map(|topic| topic.partitions);
         // Only a search by time may find no offset. To DeleteRecords, -1 would mean all records.
         let lowest = if timestamp >= 0 { -1 } else { 0 };
-        let known = responses.filter(|partition| partition.error_code == 0 && partition.offset >= lowest);
+        let known =
+            responses.filter(|partition| partition.error_code == 0 && partition.offset >= lowest);
         offsets.extend(known.map(|partition| (partition.partition_index, partition.offset)));
     }
 

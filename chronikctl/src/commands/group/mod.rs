@@ -64,7 +64,10 @@ fn sort_rows(cluster: &Cluster, order: Order) -> Result<Vec<&GroupLag>, Failure>
     if order == Order::Lag {
         rows.sort_by_key(|row| Reverse(row.known_lag()));
     }
-    if rows.is_empty() && cluster.why_unavailable(Part::HiddenGroups).is_none() && cluster.why_unavailable(Part::Groups).is_none() {
+    if rows.is_empty()
+        && cluster.why_unavailable(Part::HiddenGroups).is_none()
+        && cluster.why_unavailable(Part::Groups).is_none()
+    {
         note("no consumer groups");
     }
     Ok(rows)

@@ -109,7 +109,9 @@ fn hash(topics: &[String]) -> String {
 async fn plan_deletion(plan: &mut Plan, kafka: &mut Kafka, name: &str) -> Result<(), Failure> {
     let topic = lookup::find(kafka, name).await?;
     if topic.is_internal {
-        let message = format!("the brokers keep their own state in {name}, such as the offsets of all consumer groups");
+        let message = format!(
+            "the brokers keep their own state in {name}, such as the offsets of all consumer groups"
+        );
         plan.check("INTERNAL_TOPIC", false, message);
     }
 
@@ -120,7 +122,10 @@ async fn plan_deletion(plan: &mut Plan, kafka: &mut Kafka, name: &str) -> Result
         .iter()
         .map(|(partition, end)| end - start.get(partition).unwrap_or(&0));
     let partitions = plural(topic.partitions.len() as u64, "partition");
-    let records = plural(records.fold(0, i64::saturating_add).unsigned_abs(), "record");
+    let records = plural(
+        records.fold(0, i64::saturating_add).unsigned_abs(),
+        "record",
+    );
     let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(end.len()));
     plan.change(format!(
         "permanently delete topic {name}: {partitions} with {records}{unknown}"

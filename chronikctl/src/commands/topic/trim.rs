@@ -55,7 +55,8 @@ struct Partition {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (mut kafka, mut plan) = begin(session, "trim", std::slice::from_ref(&args.topic)).await?;
     let cluster_id = plan.cluster_id.clone();
-    let planned = topics::PlannedTopics::read(&mut kafka, std::slice::from_ref(&args.topic)).await?;
+    let planned =
+        topics::PlannedTopics::read(&mut kafka, std::slice::from_ref(&args.topic)).await?;
     let positions = args
         .before
         .find(&mut kafka, &args.topic, args.partition)
@@ -63,8 +64,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if let LogPosition::Offset(offset) = args.before
         && positions.values().all(|found| offset > found.end)
     {
-        let message = format!("offset {offset} is beyond the end of the log, so every record would be deleted");
-        return Err(Failure::usage(message).hint("write a time as @EPOCH_MS, or delete all records with --before end"));
+        let message = format!(
+            "offset {offset} is beyond the end of the log, so every record would be deleted"
+        );
+        return Err(Failure::usage(message)
+            .hint("write a time as @EPOCH_MS, or delete all records with --before end"));
     }
 
     let sizes = sizes(&mut kafka, &args.topic).await;

@@ -127,7 +127,9 @@ impl Properties {
         if let Some(name) = misspelled_bootstrap
             && properties.bootstrap_servers().is_none()
         {
-            return Err(format!("the property {name} is unknown; name the brokers in bootstrap.servers"));
+            return Err(format!(
+                "the property {name} is unknown; name the brokers in bootstrap.servers"
+            ));
         }
         Ok(properties)
     }

@@ -112,7 +112,11 @@ fn a_login_is_sent_in_the_clear_only_if_the_file_says_so() {
 
 #[test]
 fn misspelled_bootstrap_servers_do_not_select_the_current_context() {
-    for name in ["bootstrap.server", "boostrap.servers", "KAFKA_BOOTSTRAP_SERVERS"] {
+    for name in [
+        "bootstrap.server",
+        "boostrap.servers",
+        "KAFKA_BOOTSTRAP_SERVERS",
+    ] {
         assert!(Properties::parse(&format!("{name}=a:1")).is_err());
         assert!(Properties::parse(&format!("{name}=a:1\nbootstrap.servers=a:1")).is_ok());
     }
