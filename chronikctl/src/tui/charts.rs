@@ -26,6 +26,8 @@ const MAX_SAMPLES: usize = 3600;
 /// All topics together keep about this many samples, and so do all groups.
 const SHARED_SAMPLES: usize = 200_000;
 const MIN_SAMPLES: usize = 15;
+/// A group is not listed while its coordinator moves, so its series is kept for this long.
+const MISSING_GROUP_MS: u64 = 120_000;
 /// The interval and the number of the samples that a Chronik node keeps.
 const PAST_STEP_MS: u64 = 10_000;
 const PAST_STEPS: u64 = 360;
@@ -41,7 +43,7 @@ impl Charts {
 
         self.record_replicas(cluster);
         self.record_topics(before, cluster);
-        self.record_groups(cluster);
+        self.record_groups(before, cluster);
         self.metrics
             .retain(|(node, _), _| node.is_none_or(|id| cluster.node(id).is_some()));
     }
@@ -213,12 +215,16 @@ impl Charts {
         }
     }
 
-    fn record_groups(&mut self, cluster: &Cluster) {
+    fn record_groups(&mut self, before: &Cluster, cluster: &Cluster) {
         let groups = &cluster.groups;
         let capacity = share_samples(groups.rows.len());
-        let mut known = std::mem::take(&mut self.groups);
         for row in &groups.rows {
-            let mut series = known.remove(&row.group).unwrap_or_default();
+            let series = self.groups.entry(row.group.clone()).or_default();
+            if (1..before.at_ms).contains(&series.end_ms()) {
+                // The group was missing from the previous poll.
+                series.push(before.at_ms, Reading::Unknown(Why::Unreachable), capacity);
+            }
+
             // A partial lag would look like progress.
             let lag = if row.unknown > 0 {
                 None
@@ -230,8 +236,9 @@ impl Charts {
                 Reading::measured_or(lag, Why::Unreachable),
                 capacity,
             );
-            self.groups.insert(row.group.clone(), series);
         }
+        self.groups
+            .retain(|_, series| series.end_ms() + MISSING_GROUP_MS > cluster.at_ms);
 
         // A sum that lacks some groups would look like a recovery.
         let is_complete =

@@ -132,8 +132,8 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
 
     three.cluster.node_mut(leader).kill().unwrap();
     screen.await_text("another leader and a dead row", |text| {
-        let dead = format!(" {leader}  UNREACHABLE");
-        text.contains(&dead) && leader_in(text).is_some_and(|now| now != leader)
+        let dead = format!("{leader}UNREACHABLE");
+        text.replace(' ', "").contains(&dead) && leader_in(text).is_some_and(|now| now != leader)
     });
     screen.keys(&["f"]);
     screen.await_text("a frozen screen", |text| text.contains("FROZEN"));

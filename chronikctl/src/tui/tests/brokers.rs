@@ -85,6 +85,24 @@ fn charts_open_with_the_history_of_all_nodes() {
 }
 
 #[test]
+fn the_lag_chart_of_a_group_outlives_its_coordinator() {
+    let mut state = page(Scenario::Kafka, Screen::Groups);
+    let mut returned = state.cluster().clone();
+    let mut missing = returned.clone();
+    missing.at_ms += 5_000;
+    missing.groups.rows.clear();
+    returned.at_ms += 10_000;
+    for cluster in [missing, returned] {
+        state.update(Event::Update(Update::Polled(Box::new(cluster))));
+    }
+
+    assert_eq!(
+        state.observed().charts.group("billing").unwrap().span_ms(),
+        70_000
+    );
+}
+
+#[test]
 fn brackets_step_through_the_marks() {
     let mut state = page(Scenario::DeadNode, Screen::Overview);
     press(&mut state, "[[");

@@ -666,7 +666,7 @@ fn nodes_are_drained_and_undrained_as_actions() {
         "chronikctl node undrain 2 --no-wait"
     );
 
-    press(&mut state, "\x1b\nAjj");
+    press(&mut state, "\x1bAjj");
     assert_eq!(
         requested(&press(&mut state, "\n")),
         "chronikctl snapshot create --node 2 --no-wait"

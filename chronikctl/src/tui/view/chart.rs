@@ -1,5 +1,7 @@
 //! Values over time: charts with axes and marks, and sparklines.
 
+use std::ops::Range;
+
 use ratatui::layout::Constraint::Fill;
 use ratatui::layout::{Layout, Rect};
 use ratatui::style::Style;
@@ -150,7 +152,7 @@ pub(super) fn draw(
     );
     let scale = choose_scale(&values, metric);
     draw_value_axis(canvas, inner, margin, scale, unit);
-    draw_time_axis(canvas, plot, window, scale);
+    draw_time_axis(canvas, plot, window);
 
     // A level that hardly moves would be a solid block.
     let is_line = scale.floor > 0.0
@@ -158,6 +160,7 @@ pub(super) fn draw(
             metric,
             Metric::Leaders | Metric::Size | Metric::Memory | Metric::Disk
         );
+    let dots = place_dots(&values, scale, plot.height, is_line);
     let inferred_until = window.slice_of(series.inferred_until_ms());
     for (column, pair) in values.chunks(2).enumerate() {
         let style = if inferred_until.is_some_and(|slice| 2 * column < slice) {
@@ -166,7 +169,7 @@ pub(super) fn draw(
             choose_style(canvas, metric, pair[0].max(pair[1]))
         };
         for (row, line) in (0..plot.height).rev().zip(skip(plot, column as u16).rows()) {
-            let sign = braille(pair, scale, plot.height, row, is_line);
+            let sign = braille(&dots[2 * column..], row);
             canvas.put(line, sign.encode_utf8(&mut [0; 4]), style);
         }
     }
@@ -291,7 +294,7 @@ fn draw_value_axis(canvas: &mut Canvas<'_>, area: Rect, margin: usize, scale: Sc
     }
 }
 
-fn draw_time_axis(canvas: &mut Canvas<'_>, plot: Rect, window: Window, scale: Scale) {
+fn draw_time_axis(canvas: &mut Canvas<'_>, plot: Rect, window: Window) {
     let axis = Rect {
         y: plot.bottom(),
         height: 1,
@@ -299,23 +302,14 @@ fn draw_time_axis(canvas: &mut Canvas<'_>, plot: Rect, window: Window, scale: Sc
     };
     canvas.line(axis, &[(Tone::Dim, "─".repeat(axis.width.into()))]);
 
-    // The labels are in the panel's border, which leaves the axis to the marks.
+    // If they fit, the labels are in the panel's border, which leaves the axis to the marks.
     let labels = Rect {
         y: axis.y + 1,
         ..axis
     };
     let seconds = window.length_ms / 1000;
     if axis.width < 24 {
-        // The border of a narrow chart has no space, so the label takes the place of the zero, if there is one.
-        let x = if scale.floor > 0.0 {
-            axis.x
-        } else {
-            axis.x - 5
-        };
-        canvas.line(
-            Rect { x, ..axis },
-            &[(Tone::Dim, format!("{:>4}", format_age(seconds)))],
-        );
+        canvas.line(axis, &[(Tone::Dim, format_age(seconds))]);
         return;
     }
     canvas.line(labels, &[(Tone::Dim, format!(" {} ", format_age(seconds)))]);
@@ -360,14 +354,37 @@ fn draw_marks(canvas: &mut Canvas<'_>, plot: Rect, state: &State, window: Window
     }
 }
 
-/// Returns the cell of a row, counted from the bottom, for two values. A known value has at least one dot.
-fn braille(pair: &[f64], scale: Scale, rows: u16, row: u16, is_line: bool) -> char {
-    let mut bits = 0;
-    for (value, dots) in pair.iter().zip(DOTS).filter(|(value, _)| !value.is_nan()) {
+/// Returns the dots of each value, counted from the bottom. A known value has at least one. An area is filled below
+/// it, and a line is joined to the previous value.
+fn place_dots(values: &[f64], scale: Scale, rows: u16, is_line: bool) -> Vec<Range<usize>> {
+    let mut dots = Vec::with_capacity(values.len());
+    let mut previous: Option<usize> = None;
+    for value in values {
+        if value.is_nan() {
+            previous = None;
+            dots.push(0..0);
+            continue;
+        }
+
         let share = (value - scale.floor) / (scale.top - scale.floor);
         let height = (share * f64::from(rows) * 4.0).round().max(1.0) as usize;
-        for (level, dot) in (usize::from(row) * 4 + 1..).zip(dots) {
-            if level == height || (level < height && !is_line) {
+        let from = if is_line {
+            previous.unwrap_or(height)
+        } else {
+            1
+        };
+        dots.push(from.min(height) - 1..from.max(height));
+        previous = Some(height);
+    }
+    dots
+}
+
+/// Returns the cell of a row, counted from the bottom, for the first two columns of dots.
+fn braille(columns: &[Range<usize>], row: u16) -> char {
+    let mut bits: u32 = 0;
+    for (filled, dots) in columns.iter().zip(DOTS) {
+        for (level, dot) in (usize::from(row) * 4..).zip(dots) {
+            if filled.contains(&level) {
                 bits |= dot;
             }
         }

@@ -57,7 +57,16 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let listed = user_topics
         .max(cluster.groups.rows.len())
         .clamp(2, OVERVIEW_ROWS);
-    let events_height = if is_tall { rest.height / 6 + 1 } else { 0 };
+    let news = state
+        .observed()
+        .events
+        .len()
+        .max(2 * state.observed().findings.len());
+    let events_height = if is_tall {
+        fit_height(news.saturating_sub(1)).min(rest.height / 6 + 1)
+    } else {
+        0
+    };
     let heights = [
         Fill(1),
         Length(nodes_height),

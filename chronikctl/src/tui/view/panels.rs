@@ -354,7 +354,7 @@ pub(super) fn draw_events(
             |next: &&ClusterEvent| (next.at_ms, &next.kind) == (event.at_ms, &event.kind);
         let more = match std::iter::from_fn(|| newest.next_if(is_alike)).count() {
             0 => String::new(),
-            count => format!(", and {count} more"),
+            count => format!("×{} ", count + 1),
         };
         let pieces = [
             (
@@ -362,8 +362,8 @@ pub(super) fn draw_events(
                 format!("{}  ", &clock::rfc3339(event.at_ms)[11..19]),
             ),
             (event_tone(event), format!("{:<16} ", event.kind)),
+            (Tone::Strong, more),
             (Tone::Plain, event.message.clone()),
-            (Tone::Dim, more),
         ];
         canvas.line(line, &pieces);
     }

@@ -33,8 +33,12 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, topic: &T
 
     let [heading, body] = Layout::vertical([Length(1), Fill(1)]).areas(area);
     canvas.heading(heading, &state.page().title(), &describe_topic(topic));
-    let [summary, rest] =
-        Layout::vertical([Length((body.height * 3 / 10).max(6)), Fill(1)]).areas(body);
+    // The chart grows into the space that the lists do not need.
+    let spare = body
+        .height
+        .saturating_sub(fit_height(topic.partitions.len()) + fit_height(2));
+    let summary_height = spare.min(body.height * 2 / 5).max(body.height / 4).max(6);
+    let [summary, rest] = Layout::vertical([Length(summary_height), Fill(1)]).areas(body);
     draw_summary(canvas, summary, state, topic, "Records in");
 
     let [partitions, groups, producers] = if area.width >= WIDE {
