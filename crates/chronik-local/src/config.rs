@@ -62,13 +62,17 @@ pub(crate) fn next_shards(dir: &Path) -> usize {
 }
 
 /// Returns the settings for a node that shares its machine and its disk. The server's own variables override them.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a local node inherits the variables of the server"
+)]
 pub(crate) fn local_sizes() -> Vec<(String, String)> {
     let sizes = [
         ("cache.tail_bytes", "CHRONIK_CACHE_TAIL_BYTES", "112MiB"),
         ("wal.segment_size", "CHRONIK_WAL_SEGMENT_SIZE", "128MiB"),
     ];
     let settings = sizes.map(|(key, variable, size)| {
-        let value = std::env::var(variable).unwrap_or_else(|_| size.to_owned());
+        let value = env::var(variable).unwrap_or_else(|_| size.to_owned());
         (key.to_owned(), value)
     });
     settings.into()
