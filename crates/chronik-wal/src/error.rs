@@ -67,7 +67,7 @@ impl OpenError {
     }
 }
 
-/// Why a running log stopped. Nothing is acknowledged after one of these.
+/// Why a move failed, or why a running log stopped. A stopped log acknowledges nothing more.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WalError {
@@ -79,6 +79,10 @@ pub enum WalError {
         #[source]
         source: io::Error,
     },
+    #[error(
+        "the disk has too little free space for a move; free some, or shorten the retention of the oldest records"
+    )]
+    NoSpaceToMove,
     #[error("record of unknown Raft group {group:#x}: it was never created or already destroyed")]
     UnknownGroup { group: GroupUid },
     #[error("Raft group {group:#x}: index {index} or its offset is beyond 2^62")]

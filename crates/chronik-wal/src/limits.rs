@@ -76,6 +76,10 @@ pub(crate) const MOVE_SYNC_COST_BYTES: u64 = 16 << 10;
 /// Pause after a round that failed or had no space.
 pub(crate) const MOVE_RETRY: Duration = Duration::from_secs(1);
 
+/// This many attempts in a row that find no space count as a failed round. A few are normal on a full disk, until the
+/// segments of the previous round are deleted.
+pub(crate) const MOVE_ATTEMPTS_WITHOUT_SPACE: u64 = 10;
+
 /// Producers are never slowed to less than this.
 pub(crate) const RATE_LIMIT_MIN_BYTES_PER_S: u64 = 1 << 20;
 
@@ -110,9 +114,6 @@ pub(crate) const WASTE_PERCENT_URGENT: u64 = 40;
 /// The disk is short when less than this share of the space that the log can use is free. Spares are given up earlier.
 pub(crate) const SHORT_FREE_PERCENT: u64 = 10;
 pub(crate) const SPARES_FREE_PERCENT: u64 = 20;
-
-/// The ballast is at most as long as this many segments.
-pub(crate) const BALLAST_MAX_SEGMENTS: u64 = 3;
 
 /// Smallest segment: a header and a few frames.
 pub(crate) const SEGMENT_MIN_BYTES: u64 = 16 * BLOCK_BYTES as u64;

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::io::{AlignedBuffer, create_reserved, open_write, sync_directory};
-use crate::limits::{BALLAST_MAX_SEGMENTS, MAINTENANCE_STEP_BYTES};
+use crate::io::{AlignedBuffer, create_reserved, free_bytes, open_write, sync_directory};
+use crate::limits::MAINTENANCE_STEP_BYTES;
 use crate::maintenance::remove_if_exists;
 
 /// Number of recycled segments that are kept beyond the wanted number.
@@ -46,9 +46,7 @@ impl Pool {
             let path = entry?.path();
             let len = std::fs::metadata(&path).map_or(0, |file| file.len());
             let has_size = len == segment_bytes;
-            let is_ballast_size =
-                (segment_bytes..=BALLAST_MAX_SEGMENTS * segment_bytes).contains(&len);
-            if path.ends_with(BALLAST_NAME) && is_ballast_size {
+            if path.ends_with(BALLAST_NAME) {
                 continue;
             }
 
@@ -96,15 +94,33 @@ impl Pool {
     /// Takes over the sizes that the WAL thread asks for, where they are above the usual ones.
     pub(crate) fn set_sizes(&mut self, limit: usize, ballast_bytes: u64) {
         self.limit = limit.max(self.wanted + SURPLUS);
-        self.ballast_bytes = ballast_bytes.max(self.segment_bytes);
+
+        // It is 0 until the WAL thread has started.
+        if ballast_bytes == 0 || ballast_bytes == self.ballast_bytes {
+            return;
+        }
+        self.ballast_bytes = ballast_bytes;
+        if self.ballast_len() > 2 * ballast_bytes {
+            // This fails if a round has just taken the file. A ballast that stays too long does no harm either.
+            let _ = open_write(&self.ballast(), false).and_then(|file| file.set_len(ballast_bytes));
+        }
+    }
+
+    fn ballast_len(&self) -> u64 {
+        std::fs::metadata(self.ballast()).map_or(0, |file| file.len())
     }
 
     pub(crate) fn has_ballast(&self) -> bool {
-        std::fs::metadata(self.ballast()).is_ok_and(|file| file.len() >= self.ballast_bytes)
+        self.ballast_len() >= self.ballast_bytes
     }
 
-    /// Creates the ballast file; leaves nothing behind if there is no space for it.
+    /// Creates the ballast file, or replaces a shorter one.
     pub(crate) fn create_ballast(&self) -> io::Result<()> {
+        // An attempt that fails takes all free space for a moment, in which the WAL thread finds none for a round.
+        if free_bytes(&self.directory) < self.ballast_bytes.saturating_sub(self.ballast_len()) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+
         let loaded = create_reserved(&self.ballast(), self.ballast_bytes);
         if loaded.is_err() {
             self.drop_ballast();

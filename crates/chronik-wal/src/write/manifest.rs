@@ -2,6 +2,7 @@
 //! hold live entries. The WAL thread feeds it every record it writes, and recovery every record it finds.
 
 mod cold;
+pub(crate) mod reserve;
 pub(crate) mod rounds;
 pub(crate) mod rules;
 

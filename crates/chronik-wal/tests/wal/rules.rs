@@ -91,6 +91,25 @@ fn waste_moves_the_oldest_segments_until_it_is_within_its_bound() {
 }
 
 #[test]
+fn recent_waste_is_freed_without_moving_the_old_segments_of_other_groups() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = open_cold(&options(dir.path()), &[1, 2, 3]);
+    write(&mut log, &[(1, LARGE)], 45);
+    write(&mut log, &[(2, LARGE)], 15);
+    write(
+        &mut log,
+        &[(2, LARGE), (3, LARGE), (3, LARGE), (3, LARGE)],
+        40,
+    );
+
+    log.append(vec![Record::new(Kind::GroupDestroy, 3, Bytes::new())]);
+    log.tick_until(|log| log.index.cold_index(2) > 15);
+    settle(&mut log);
+    assert_eq!(log.index.cold_index(1), 0);
+    log.close();
+}
+
+#[test]
 fn only_a_group_whose_entries_are_small_on_average_moves_behind_the_window() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut log = open_cold(&options(dir.path()), &[1, 2, 3]);

@@ -29,7 +29,7 @@ use crate::event::{SegmentChange, WalEvent};
 use crate::format::checkpoint::Checkpoint;
 use crate::io::free_bytes;
 use crate::limits::{
-    BALLAST_MAX_SEGMENTS, BLOCK_BYTES, MOVE_RETRY, SHORT_FREE_PERCENT, SPARES_FREE_PERCENT,
+    BLOCK_BYTES, MOVE_ATTEMPTS_WITHOUT_SPACE, MOVE_RETRY, SHORT_FREE_PERCENT, SPARES_FREE_PERCENT,
 };
 use crate::maintenance::pool::SURPLUS;
 use crate::maintenance::{CheckpointJob, Job, Report};
@@ -38,6 +38,7 @@ use crate::mover::{Moved, Round};
 use crate::options::{Options, Stage};
 use crate::record::{GroupUid, MovePolicy, StateParts};
 use crate::stats::{BytesByRule, Counters, MoveRule};
+use crate::write::manifest::reserve::ballast_bytes;
 use crate::write::manifest::rounds::{self, Space};
 use crate::write::manifest::rules::Rules;
 
@@ -60,6 +61,7 @@ pub(crate) struct Moves {
     /// The segment that was rolled for a move. One round takes it together with the older ones, once it is sealed.
     pub(super) awaited_seal: Option<u32>,
     pub(super) retry_at: Option<Instant>,
+    attempts_without_space: u64,
     /// Replacements that wait for a lease on their cold files.
     waiting: Vec<LeaseRequest>,
 }
@@ -84,6 +86,7 @@ impl Moves {
             is_freeing_space: false,
             awaited_seal: None,
             retry_at: None,
+            attempts_without_space: 0,
             waiting: Vec::new(),
         }
     }
@@ -107,6 +110,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             let ballast = std::fs::metadata(self.layout.ballast()).map_or(0, |file| file.len());
             let reserve = free.saturating_add(ballast);
             Space {
+                is_disk_full: self.counters.is_disk_full(),
                 // The log grows meanwhile.
                 usual_bytes: free / 3,
                 // The checkpoint that frees the segments needs space too.
@@ -120,8 +124,12 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.counters.set_wants_checkpoint(true);
         }
         if plan.lacks_space {
-            self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
-        } else if plan.round.is_none() {
+            self.postpone_round();
+            return;
+        }
+
+        self.moves.attempts_without_space = 0;
+        if plan.round.is_none() {
             self.moves.throttle.note_idle();
         }
 
@@ -144,6 +152,18 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                     self.moves.throttle.note_round(bytes);
                 }
             }
+        }
+        self.publish_backlog();
+    }
+
+    /// Schedules another attempt at a round, and tells the owner if the mover is stuck.
+    fn postpone_round(&mut self) {
+        self.moves.retry_at = Some(Instant::now() + MOVE_RETRY);
+        self.moves.attempts_without_space += 1;
+        if self.moves.attempts_without_space == MOVE_ATTEMPTS_WITHOUT_SPACE {
+            self.moves.attempts_without_space = 0;
+            Counters::add(&self.counters.failed_rounds, 1);
+            (self.sink)(WalEvent::MoveFailed(WalError::NoSpaceToMove));
         }
         self.publish_backlog();
     }
@@ -357,14 +377,10 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         Ok(())
     }
 
-    /// The ballast must hold a round of one full segment and its checkpoint, so that a full disk can always be emptied.
-    fn size_ballast(&self, groups: usize) {
-        let segment_bytes = self.options.segment_bytes;
-        let padding = segment_bytes.min((groups * 2 * BLOCK_BYTES) as u64);
-        let extra = padding + checkpoint_space(self.state.checkpoints.file_bytes());
-        // Rounded, so that the file is rarely made anew.
-        let bytes = segment_bytes + extra.next_power_of_two();
-        let bytes = bytes.min(BALLAST_MAX_SEGMENTS * segment_bytes);
+    /// Tells the maintenance thread how long the ballast must be.
+    fn size_ballast(&self) {
+        let checkpoint_bytes = checkpoint_space(self.state.checkpoints.file_bytes());
+        let bytes = ballast_bytes(&self.manifest, self.options.segment_bytes, checkpoint_bytes);
         Counters::set(&self.counters.ballast_bytes, bytes);
     }
 
@@ -420,7 +436,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         let file_bytes = checkpoint.file_bytes() as u64;
         let dropped_files = self.manifest.take_dropped();
         let number = self.state.checkpoints.begin(lsn, file_bytes, dropped_files);
-        self.size_ballast(checkpoint.groups.len());
+        self.size_ballast();
 
         let job = CheckpointJob {
             checkpoint,
@@ -561,7 +577,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
     }
 
-    /// Updates everything that follows from the set of segments: the number of spares, the rate limit, and the statistics.
+    /// Updates everything that follows from the set of segments: the ballast, the spares, the rate limit, and the statistics.
     pub(crate) fn count_segments(&mut self) {
         let mut unsealed = 0;
         let mut sealed = 0;
@@ -580,6 +596,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
 
         Counters::set(&self.counters.wal_bytes, bytes);
+        self.size_ballast();
         self.limit_spares();
         self.publish_backlog();
         let cold = self.manifest.cold_totals();

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chronik_fault::injected;
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 
-use super::{LogManifest, SegmentUse, Span};
+use super::{LogManifest, NO_SEGMENT, SegmentUse, Span};
 use crate::limits::{GROUP_COST_BYTES, ROUND_MAX_BYTES, WASTE_PERCENT};
 use crate::mover::live::Source;
 use crate::mover::{Round, Target};
@@ -18,6 +18,7 @@ use crate::stats::{BytesByRule, MoveRule};
 /// The disk space that a round may take.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Space {
+    pub(crate) is_disk_full: bool,
     pub(crate) usual_bytes: u64,
     /// For a round that leads to more free space.
     pub(crate) reserve_bytes: u64,
@@ -58,20 +59,34 @@ pub(crate) fn plan(manifest: &mut LogManifest, space: impl FnOnce() -> Space) ->
 
     // Rounds go from old to new, and the backlog of a large deletion takes hours. Compaction and repair get every other
     // round meanwhile.
+    let mut is_for_wanted = false;
     if manifest.has_wanted && selection.first_omitted.is_some() {
         manifest.is_turn_of_wanted = !manifest.is_turn_of_wanted;
         let wanted = select(manifest, |_| false, Groups::Wanted);
         if manifest.is_turn_of_wanted && !wanted.sources.is_empty() {
             selection = wanted;
+            is_for_wanted = true;
         }
     }
 
-    if !selection.sources.is_empty() {
-        let space = space();
-        plan.round = round_within(manifest, selection, space.usual_bytes)
-            .or_else(|| round_on_full_disk(manifest, space.reserve_bytes));
-        plan.lacks_space = plan.round.is_none();
+    if selection.sources.is_empty() {
+        return plan;
     }
+
+    let space = space();
+    if space.is_disk_full {
+        // The size of the ballast assumes that these rounds are as large as it allows.
+        plan.round = round_on_full_disk(manifest, space.reserve_bytes);
+    } else if !is_for_wanted && is_waste_behind_dense_segment(manifest) {
+        plan.round = round_of_wasteful(manifest, space.usual_bytes);
+    }
+    if plan.round.is_none() {
+        plan.round = round_within(manifest, selection, space.usual_bytes);
+    }
+    if plan.round.is_none() && !space.is_disk_full {
+        plan.round = round_on_full_disk(manifest, space.reserve_bytes);
+    }
+    plan.lacks_space = plan.round.is_none();
     plan
 }
 
@@ -95,30 +110,47 @@ pub(crate) fn count_by_rule(manifest: &LogManifest, round: &Round) -> BytesByRul
 /// Segments with much waste of their own free space soonest. If the older entries of their groups do not fit, whole older
 /// segments go first.
 fn round_on_full_disk(manifest: &LogManifest, reserve_bytes: u64) -> Option<Round> {
-    let is_due = |used: &SegmentUse| used.due == Some(MoveRule::Waste);
-    let is_wasteful = |used: &SegmentUse| {
-        is_due(used) && used.dead_bytes() > used.live_bytes / 100 * WASTE_PERCENT
-    };
-    let frees_a_segment = |round: &Round| {
-        let mut left = FxHashMap::default();
-        round.sources.iter().any(|source| {
-            let number = source.segment.short_number();
-            let left = left.entry(number);
-            let left = left.or_insert(manifest.segments[&number].live_entries);
-            *left -= source
-                .spans
-                .iter()
-                .map(|(_, span)| span.entries())
-                .sum::<u64>();
-            *left == 0
-        })
-    };
+    if let Some(round) = round_of_wasteful(manifest, reserve_bytes) {
+        return Some(round);
+    }
 
-    let round_of = |is_target: &dyn Fn(&SegmentUse) -> bool| {
-        let selection = select(manifest, is_target, Groups::None);
-        round_within(manifest, selection, reserve_bytes).filter(frees_a_segment)
-    };
-    round_of(&is_wasteful).or_else(|| round_of(&is_due))
+    let selection = select(manifest, is_due_for_waste, Groups::None);
+    round_within(manifest, selection, reserve_bytes)
+        .filter(|round| freed_bytes(manifest, round) > 0)
+}
+
+/// Returns a round that empties only segments with much waste, if it frees more than it takes. It leaves the other groups of
+/// older segments where they are, which may be terabytes that would free nothing.
+fn round_of_wasteful(manifest: &LogManifest, disk_bytes: u64) -> Option<Round> {
+    let selection = select(manifest, is_wasteful, Groups::None);
+    round_within(manifest, selection, disk_bytes)
+        .filter(|round| freed_bytes(manifest, round) > round.disk_bytes)
+}
+
+fn is_waste_behind_dense_segment(manifest: &LogManifest) -> bool {
+    let mut due = manifest.segments().filter(|used| is_due_for_waste(used));
+    let has_dense = due.any(|used| !is_wasteful(used));
+    has_dense && due.any(is_wasteful)
+}
+
+fn is_due_for_waste(used: &SegmentUse) -> bool {
+    used.due == Some(MoveRule::Waste)
+}
+
+fn is_wasteful(used: &SegmentUse) -> bool {
+    is_due_for_waste(used) && used.dead_bytes() > used.live_bytes / 100 * WASTE_PERCENT
+}
+
+/// The size of the segments that a round empties.
+fn freed_bytes(manifest: &LogManifest, round: &Round) -> u64 {
+    let mut bytes = 0;
+    for source in &round.sources {
+        let entries: u64 = source.spans.iter().map(|(_, span)| span.entries()).sum();
+        if entries == manifest.segments[&source.segment.short_number()].live_entries {
+            bytes += source.file_bytes;
+        }
+    }
+    bytes
 }
 
 /// The groups whose entries are selected even if they are in no target segment.
@@ -173,6 +205,7 @@ fn select(
     let targets: FxHashSet<u32> = targets.map(|(number, _)| *number).collect();
 
     // Spans are in the order of their segments.
+    let oldest = targets.iter().min().copied().unwrap_or(0);
     let newest = targets.iter().max().copied().unwrap_or(0);
     let mut selection = Selection::default();
     for (uid, group) in &manifest.groups {
@@ -180,7 +213,9 @@ fn select(
         let last = group
             .spans
             .range(..count)
-            .rfind(|span| targets.contains(&span.segment));
+            .rev()
+            .take_while(|span| span.segment >= oldest || span.segment == NO_SEGMENT)
+            .find(|span| targets.contains(&span.segment));
         let mut due_index = 0;
         let mut wanted_index = last.map_or(0, |span| span.last_index);
         if groups == Groups::All
