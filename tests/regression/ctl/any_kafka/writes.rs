@@ -82,7 +82,7 @@ fn check_denials(console: &mut Console<'_>) {
         "topic alter orders --set retention.ms=30d --yes",
         "config set --topic orders max.message.bytes=123456 --yes",
         "produce orders --partition 0 --file records",
-        "partition reassign orders/0 --to 1,2 --yes",
+        "partition reassign orders/0 --to 1,2 --checks warn --yes",
         "topic trim orders --partition 0 --before 3 --yes",
         "group seek billing --topic orders --partition 0 --to 7 --yes",
         "group delete billing --yes",
