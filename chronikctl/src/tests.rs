@@ -171,7 +171,10 @@ fn every_output_kind_has_a_valid_schema() {
 #[test]
 fn schemas_list_required_fields() {
     fn examine(kind: &str, schema: &Value) {
-        if let Some(fields) = schema["properties"].as_object() {
+        // A field may itself be named `properties`.
+        if schema["type"] == "object"
+            && let Some(fields) = schema["properties"].as_object()
+        {
             let required = schema["required"].as_array();
             let is_empty = required.is_none_or(Vec::is_empty);
             assert!(fields.is_empty() || !is_empty, "{kind}: {schema}");

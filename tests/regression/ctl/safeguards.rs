@@ -77,6 +77,13 @@ fn records_that_the_operator_did_not_mean_are_kept() {
         "@EPOCH_MS",
     );
 
+    home.succeed("group seek readers --topic greetings --to start --yes");
+    home.fail(
+        "topic delete __consumer_offsets --yes",
+        11,
+        "INTERNAL_TOPIC",
+    );
+
     // A name cannot erase a line of the plan.
     home.fail(
         "group seek a\x1b[2K --topic greetings --to end",
