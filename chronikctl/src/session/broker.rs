@@ -124,6 +124,13 @@ async fn verify_admin_address(settings: &Settings, kafka: &Kafka) -> Result<Stri
         )));
     }
 
+    // Without TLS the admin port takes every caller for an administrator. A user who has chosen a login with few rights
+    // must not get all of them unasked.
+    let kafka_connector = settings.login.connector(Port::Kafka)?;
+    if kafka_connector.credentials().sasl.is_some() && !settings.login.uses_tls() {
+        return Err(Failure::usage("without TLS it would ignore your login"));
+    }
+
     // The connector has the TLS settings of the Kafka connection, so there is no fallback to plaintext.
     let connector = settings.login.connector(Port::Admin)?;
     let client = Client::connect_with(address, settings.timeouts, &connector).await?;

@@ -69,11 +69,7 @@ impl<'a> Referee<'a> {
     fn run(&self, class: &str, arguments: &str) -> String {
         let mut tool = Command::new("java");
         // The tools run for seconds, and these flags shorten their start.
-        tool.args([
-            "-XX:TieredStopAtLevel=1",
-            "-XX:+UseSerialGC",
-            "-XX:-BytecodeVerificationRemote",
-        ]);
+        tool.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
         tool.args(["-cp", &self.class_path, class]);
         tool.args(["--bootstrap-server", &self.bootstrap]);
         let ended = run(tool.args(arguments.split(' ')), self.dir);

@@ -134,8 +134,9 @@ fn spans(line: &str) -> String {
     for key in ["took_ms", "produced_per_second", "consumed_per_second"] {
         let key = format!("\"{key}\": ");
         if let Some((before, after)) = line.clone().split_once(&key) {
-            let figures = after.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
-            line = format!("{before}{key}0{figures}");
+            // A rate is null until it has been sampled twice.
+            let rest = after.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '.');
+            line = format!("{before}{key}0{rest}");
         }
     }
 
