@@ -24,7 +24,8 @@ use crate::admin::errors::{blocked, check_cluster};
 use crate::admin::fanout::{FORWARD_TIMEOUT, Fanout};
 use crate::admin::names;
 use crate::broker::Broker;
-use crate::coordinator::CoordinatorHandle;
+use crate::coordinator::{CoordinatorHandle, OFFSETS_TOPIC};
+use crate::metadata::View;
 use crate::{clock, limits};
 
 /// Generation of an offset commit that does not come from a member.
@@ -73,11 +74,14 @@ impl GroupService {
         &self,
         request: GroupListRequest,
     ) -> Result<GroupList, AdminError> {
+        let view = self.broker.view();
         let mut list = self.list_local().await?;
         for (node, response) in self.fanout.broadcast(request).await? {
             match response.result {
                 Ok(remote) => list.groups.extend(remote.groups),
-                Err(_) => list.unreachable_nodes.push(node.0),
+                Err(_) if may_coordinate(&view, node) => list.unreachable_nodes.push(node.0),
+                // Other nodes have taken over its groups.
+                Err(_) => {}
             }
         }
         list.groups.sort_by(|a, b| a.group.cmp(&b.group));
@@ -404,6 +408,22 @@ impl GroupService {
             None => Ok(()),
         }
     }
+}
+
+/// Whether groups can be missing from a list to which this node did not contribute.
+fn may_coordinate(view: &View, node: NodeId) -> bool {
+    // Without a metadata leader, the view may be out of date.
+    if view.reachable_leader(GroupUid::META).node.is_none() {
+        return true;
+    }
+    let Some(topic) = view.catalog.topic(OFFSETS_TOPIC) else {
+        return false;
+    };
+
+    topic.partitions.iter().any(|partition| {
+        let leader = view.leader(partition.group).node;
+        leader.is_none_or(|leader| leader == node)
+    })
 }
 
 fn group_error(error: GroupError) -> AdminError {
