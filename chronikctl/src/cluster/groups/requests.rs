@@ -1,6 +1,7 @@
 //! Single requests about consumer groups in the Kafka protocol.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use chronik_admin::v1::{Group, GroupSummary};
 use chronik_client::requests::find_group_coordinator;
@@ -22,6 +23,7 @@ use crate::kafka::{Kafka, check, rejection, text, topic_name};
 pub(super) const DEAD: &str = "Dead";
 /// The generation id of a commit made from outside the group.
 const NO_GENERATION: i32 = -1;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Offsets, by topic and partition.
 pub(crate) type TopicOffsets = BTreeMap<String, Offsets>;
@@ -99,6 +101,29 @@ pub(crate) async fn describe(
         ..GroupSummary::default()
     }];
     Box::pin(describe_groups(kafka, &listings)).await.remove(0)
+}
+
+/// Returns a group's coordinator and its description. Like every Kafka client, it waits for a coordinator that is still
+/// being elected or loading its state.
+pub(crate) async fn find_and_describe(
+    kafka: &mut Kafka,
+    group: &str,
+) -> Result<(i32, Group), Failure> {
+    let deadline = Instant::now() + kafka.timeout();
+    loop {
+        let failure = match coordinator(kafka, group).await {
+            Ok(node) => match describe(kafka, node, group).await {
+                Ok(described) => return Ok((node, described)),
+                Err(failure) => failure,
+            },
+            Err(failure) => failure,
+        };
+
+        if !failure.error.retryable || Instant::now() >= deadline {
+            return Err(failure);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
 }
 
 pub(crate) fn exists(group: &Group) -> bool {

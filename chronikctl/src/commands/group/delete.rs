@@ -4,7 +4,7 @@ use crate::args::Consent;
 use crate::change::items::{Item, items};
 use crate::change::verify::{self, VERIFY_TIMEOUT};
 use crate::change::{self, Plan, Target, Value};
-use crate::cluster::groups::requests::{self, committed, coordinator, describe};
+use crate::cluster::groups::requests::{self, committed, find_and_describe};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::{Report, plural};
@@ -22,8 +22,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let group = &args.group;
-    let coordinator = coordinator(&mut kafka, group).await?;
-    let described = describe(&mut kafka, coordinator, group).await?;
+    let (coordinator, described) = find_and_describe(&mut kafka, group).await?;
     let positions = committed(&mut kafka, coordinator, group).await?;
     if !requests::exists(&described) {
         return Err(requests::unknown_group(group));

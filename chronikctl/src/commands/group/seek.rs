@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::args::{Consent, integer};
 use crate::change::items::{Item, worst};
 use crate::change::{self, Plan};
-use crate::cluster::groups::requests::{TopicOffsets, commit, committed, coordinator, describe};
+use crate::cluster::groups::requests::{TopicOffsets, commit, committed, find_and_describe};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::{Cell, Column, Report, Rows, Table, Warning};
@@ -73,8 +73,7 @@ struct Seek {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
-    let coordinator = coordinator(&mut kafka, &args.group).await?;
-    let described = describe(&mut kafka, coordinator, &args.group).await?;
+    let (coordinator, described) = find_and_describe(&mut kafka, &args.group).await?;
     let before = committed(&mut kafka, coordinator, &args.group).await?;
     let seek = plan_seek(&mut kafka, args, &before).await?;
 

@@ -12,7 +12,7 @@ use chronik_local::{Cluster, KafkaOptions};
 
 use self::console::{Broker, Console, DESCRIBER, Situation, USERS_LISTENER};
 use super::{ALL, command, run};
-use crate::support::transactional_producer::{GROUP_KEY, LONG_MS, Producer, TRANSACTION_KEY};
+use crate::support::transactional_producer::{LONG_MS, Producer, TRANSACTION_KEY};
 use crate::support::{TestDir, test_dir, tolerant_options};
 
 #[test]
@@ -141,7 +141,6 @@ fn create_fixture(console: &mut Console<'_>, cluster: &Cluster) {
     console.succeed("topic create orders payments -p 3 -r 3 --config min.insync.replicas=2 --yes");
     cluster.await_preferred_leaders(&ALL, "orders").unwrap();
     console.succeed("produce orders --partition 0 --file records");
-    Producer::new(&[cluster.node(1)], "unused", "orders").find_coordinator(GROUP_KEY, "billing");
     console.succeed("group seek billing --topic orders --partition 0 --to 4 --yes");
 
     console.succeed(&format!(
