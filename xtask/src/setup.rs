@@ -56,6 +56,9 @@ pub(crate) const TO_PACKAGE: &[Requirement] = &[
     // buildah needs it unless it runs as root.
     program("newuidmap", "uidmap"),
     program("update-ca-certificates", "ca-certificates"),
+    // For the image of the chaos agent.
+    program("nft", "nftables"),
+    program("ip", "iproute2"),
 ];
 
 /// For the scripts in `tests/regression/deploy`, which fetch the programs that Debian lacks with `micromamba`.
@@ -70,6 +73,12 @@ pub(crate) const TO_VERIFY: &[Requirement] = &[
     program("curl", "curl"),
     program("openssl", "openssl"),
     program("ip", "iproute2"),
+    program("nft", "nftables"),
+    program("ssh", "openssh-client"),
+    program("mkfs.ext4", "e2fsprogs"),
+    program("ps", "procps"),
+    program("java", "default-jdk-headless"),
+    program("mvn", "maven"),
     program("objdump", "binutils"),
     program("podman", "podman"),
     program("crun", "crun"),

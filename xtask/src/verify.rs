@@ -7,22 +7,23 @@ use xtask::{XtaskError, output, step, workspace_dir};
 
 use crate::{Outcome, dist, setup};
 
-const CHECKS: [&str; 7] = [
+const CHECKS: &[&str] = &[
     "image",
     "package",
     "systemd",
     "compose",
     "helm",
+    "kubelet",
     "workflows",
     "site",
 ];
 /// The checks of what `cargo xtask dist` writes.
-const OF_PACKAGES: [&str; 3] = ["image", "package", "systemd"];
+const OF_PACKAGES: [&str; 4] = ["image", "package", "systemd", "kubelet"];
 
 #[derive(Args)]
 pub(crate) struct Options {
     /// The checks to run
-    #[arg(value_name = "NAME", value_parser = CHECKS, default_values = CHECKS)]
+    #[arg(value_name = "NAME", value_parser = CHECKS.to_vec(), default_values = CHECKS)]
     names: Vec<String>,
     /// Use the programs in this directory instead of building them
     #[arg(long, value_name = "DIR")]
@@ -30,6 +31,9 @@ pub(crate) struct Options {
     /// Use the packages in this directory instead of running `cargo xtask dist`
     #[arg(long, value_name = "DIR")]
     dist: Option<PathBuf>,
+    /// Further arguments for the script of the check; `-- --help` lists them
+    #[arg(last = true, value_name = "ARGUMENT")]
+    arguments: Vec<String>,
 }
 
 pub(crate) fn run(options: &Options) -> Outcome {
@@ -54,6 +58,8 @@ pub(crate) fn run(options: &Options) -> Outcome {
         if let Some(dir) = &packages {
             script.arg("--dist").arg(dir);
         }
+        script.args(&options.arguments);
+
         if let Err(error) = step::run(&format!("verify {name}"), &mut script) {
             output::line(&error.to_string());
             failed.push(name.as_str());

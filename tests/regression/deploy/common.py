@@ -104,12 +104,12 @@ def run(*command, **options):
     return done.stdout
 
 
-def wait_for(what, condition, timeout=TIMEOUT):
+def wait_for(what, condition, timeout=TIMEOUT, interval=0.2):
     """Returns the first true result of `condition()`."""
     deadline = time.monotonic() + timeout
     while not (result := condition()):
         check(time.monotonic() < deadline, f"waited {timeout} s for {what}")
-        time.sleep(0.2)
+        time.sleep(interval)
     return result
 
 
@@ -127,6 +127,22 @@ def program(name, package=None):
         run("micromamba", "create", "--yes", "--prefix", prefix, *channel, package, timeout=INSTALL_TIMEOUT)
     check(path.exists(), f"`{name}` is not in the conda-forge package {package}")
     return path
+
+
+def unpack_debian(*packages):
+    """A directory with the files of Debian's packages. Installing them would start their services on this machine."""
+    root = ROOT / "target/tools/debian" / "+".join(packages)
+    if not root.exists():
+        step(f"unpacking {', '.join(packages)} from Debian")
+        root.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=root.parent) as work:
+            run("apt-get", "download", *packages, cwd=work, timeout=INSTALL_TIMEOUT)
+            for deb in Path(work).glob("*.deb"):
+                run("dpkg-deb", "--extract", deb, "root", cwd=work)
+            # Another check may have unpacked them meanwhile.
+            if not root.exists():
+                Path(work, "root").rename(root)
+    return root
 
 
 def http_get(url, *curl_options, host=None):

@@ -1,13 +1,15 @@
-"""A throwaway machine that runs a real systemd, for installing the package without changing this one."""
+"""A throwaway machine that runs a real systemd, for installing and breaking things without changing this one."""
 
+import contextlib
 import os
+import tempfile
 from pathlib import Path
 
 import common
 from common import check, run
 
 # Writes go to a tmpfs above this machine's root. None of this machine's units or generators is visible, so only the
-# journal starts, and the kernel's settings are read-only.
+# journal starts, and the kernel's settings are read-only, except those of its own network.
 BOOT = r"""
 set -e
 mount -t tmpfs tmpfs "$1"
@@ -19,7 +21,9 @@ for dir in dev run tmp etc/systemd etc/dpkg/dpkg.cfg.d lib/systemd/system lib/sy
     mount -t tmpfs -o mode=755 tmpfs $dir
 done
 cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
-mkdir dev/pts etc/systemd/system
+mkdir dev/pts dev/net etc/systemd/system
+mknod -m 666 dev/net/tun c 10 200
+chmod 1777 tmp
 mount -t devpts -o newinstance devpts dev/pts
 ln -s pts/ptmx dev/ptmx
 cp /lib/systemd/system/systemd-journald.service /lib/systemd/system/systemd-journald*.socket lib/systemd/system
@@ -29,9 +33,11 @@ for target in sysinit basic multi-user network-online timers; do
 done
 mount -t proc proc proc
 mount --bind --read-only proc/sys proc/sys
+mount --bind proc/sys/net proc/sys/net
+mount -o remount,bind,rw proc/sys/net
 mount -t sysfs -o ro sysfs sys
 mount -t cgroup2 cgroup2 sys/fs/cgroup
-mount --bind --read-only "$2" mnt
+mount --rbind --read-only "$2" mnt
 ip link set lo up
 pivot_root . media
 umount --lazy /media
@@ -45,33 +51,45 @@ def find_one(directory, pattern):
     return found[0]
 
 
-def _create_cgroup():
-    """A child of our own cgroup, for systemd to manage."""
-    mount = run("findmnt", "--types=cgroup2", "--first-only", "--noheadings", "--output=TARGET").strip()
-    ours = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
-    cgroup = Path(f"{mount}{ours}/chronik-check-{os.getpid()}")
-    cgroup.mkdir()
+def _create_cgroup(controller):
+    """A child of our own cgroup, in version 1 of `controller` or, for "", in version 2. None if that is not mounted."""
+    kind = ["--types=cgroup", f"--options={controller}"] if controller else ["--types=cgroup2"]
+    mount = common.attempt("findmnt", *kind, "--first-only", "--noheadings", "--output=TARGET").stdout.strip()
+    if not mount:
+        return None
+    ours = Path("/proc/self/cgroup").read_text().rpartition(f":{controller}:")[2].splitlines()[0]
+    cgroup = Path(tempfile.mkdtemp(prefix=f"chronik-check-{os.getpid()}-", dir=f"{mount}{ours}"))
+    cgroup.chmod(0o755)
 
     def remove():
-        common.wait_for("the machine to end", lambda: "populated 0" in (cgroup / "cgroup.events").read_text())
-        for directory, _, _ in os.walk(cgroup, topdown=False):
-            os.rmdir(directory)
+        # The kernel refuses while a process is left.
+        with contextlib.suppress(OSError):
+            for directory, _, _ in os.walk(cgroup, topdown=False):
+                os.rmdir(directory)
+        return not cgroup.exists()
 
-    common.cleanup.callback(remove)
+    common.cleanup.callback(common.wait_for, "the machine to end", remove)
     return cgroup
 
 
 class Machine:
-    """Pass it as `host=`. It has a loopback network of its own, and sees the directory `packages` at /mnt."""
+    """Pass it as `host=`. It sees the directory `files` at /mnt, and has the network of `host`, or else only loopback."""
 
-    def __init__(self, packages):
+    def __init__(self, files, host=None):
         check(os.geteuid() == 0, "run this check as root")
         check(not Path("/etc/chronik/chronik.toml").exists(), "Chronik is installed here; run this check on another machine")
-        self.deb = f"/mnt/{find_one(packages, '*.deb').name}"
-        join = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', _create_cgroup()]
-        namespaces = ["--mount", "--pid", "--net", "--uts", "--ipc", "--cgroup"]
-        boot = ["unshare", *namespaces, "--fork", "--kill-child", "sh", "-c", BOOT, "boot", common.temp_dir(), packages]
-        init = common.Process("the machine", *join, *boot, env={"PATH": common.SYSTEM_PATH})
+        host = host or common.Host("machine", "127.0.0.1")
+        self.name = host.name
+        self.address = host.address
+        join = []
+        self.blkio = _create_cgroup("blkio")
+        for cgroup in filter(None, (_create_cgroup(""), self.blkio)):
+            join += ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', cgroup]
+        namespaces = ["--mount", "--pid", "--uts", "--ipc", "--cgroup"]
+        boot = ["unshare", *namespaces, "--fork", "--kill-child", "sh", "-c", BOOT, "boot", common.temp_dir(), files]
+        # The machine ends with this script, even if that is killed.
+        bound = ["setpriv", "--pdeathsig=KILL"]
+        init = common.Process(self.name, *bound, *join, *boot, host=host, env={"PATH": common.SYSTEM_PATH})
         children = Path(f"/proc/{init.popen.pid}/task/{init.popen.pid}/children")
 
         def find_systemd():
@@ -81,7 +99,7 @@ class Machine:
             return next((pid for pid in pids if Path(f"/proc/{pid}/comm").read_text() == "systemd\n"), None)
 
         target = f"--target={common.wait_for('systemd to start', find_systemd)}"
-        self.enter = ["nsenter", target, *namespaces, "--root", "--wd", "env", "-i", f"PATH={common.SYSTEM_PATH}", "HOME=/run"]
+        self.enter = ["nsenter", target, "--net", *namespaces, "--root", "--wd", "env", "-i", f"PATH={common.SYSTEM_PATH}", "HOME=/run"]
         common.wait_for("systemd to answer", lambda: self.succeeds("systemctl is-active multi-user.target"))
         common.cleanup.push(self._print_journal)
 
@@ -92,6 +110,9 @@ class Machine:
     def shell(self, script):
         """Requires that every command succeeds, and returns the output."""
         return run("bash", "-e", "-o", "pipefail", "-c", script, host=self).strip()
+
+    def write(self, path, text):
+        run("install", "-D", "--mode=644", "/dev/stdin", path, input=text, host=self)
 
     def succeeds(self, script):
         return common.attempt("bash", "-c", script, host=self).returncode == 0

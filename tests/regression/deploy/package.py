@@ -45,8 +45,9 @@ def check_archive(args):
 
 def check_deb(args):
     machine = Machine(args.dist)
+    deb = f"/mnt/{find_one(args.dist, '*.deb').name}"
     step("install the package: nothing starts")
-    machine.shell(f"dpkg --install {machine.deb}")
+    machine.shell(f"dpkg --install {deb}")
     check(machine.shell("dpkg --verify chronik") == "", "installed files differ from the package")
     check(machine.shell("stat -c '%U %a' /var/lib/chronik") == "chronik 750", "the data directory is not private")
     check((machine.unit("ActiveState"), machine.unit("UnitFileState")) == ("inactive", "disabled"), "it started by itself")
@@ -59,7 +60,7 @@ def check_deb(args):
 
     step("upgrade: the node keeps running and the edited configuration stays")
     pid = machine.unit("MainPID")
-    machine.shell(f"""dpkg-deb --raw-extract {machine.deb} /tmp/next
+    machine.shell(f"""dpkg-deb --raw-extract {deb} /tmp/next
         sed -i 's/^Version: .*/&+1/' /tmp/next/DEBIAN/control
         echo '# new' >> /tmp/next{CONFIG}
         dpkg-deb -Znone --build /tmp/next /tmp/next.deb""")
@@ -74,7 +75,7 @@ def check_deb(args):
     check(machine.unit("ActiveState") == "inactive", "the node did not stop cleanly")
 
     step("purge and install again: the records are still there")
-    machine.shell(f"dpkg --purge chronik; test ! -e {CONFIG}; dpkg --install {machine.deb}")
+    machine.shell(f"dpkg --purge chronik; test ! -e {CONFIG}; dpkg --install {deb}")
     check(machine.unit("UnitFileState") == "disabled", "the purge left the unit enabled")
     machine.shell("systemctl start chronik")
     machine.wait_ready()

@@ -102,6 +102,7 @@ pub(super) const STEPS: &[Step] = &[
     Step::new("verify-systemd", 20, "cargo xtask verify systemd --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
     Step::released("verify-compose", 30, "cargo xtask verify compose --bin {bin}"),
     Step::released("verify-helm", 30, "cargo xtask verify helm --bin {bin}"),
+    Step::new("verify-kubelet", 45, "cargo xtask verify kubelet --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
     Step::released("verify-workflows", 30, "cargo xtask verify workflows --bin {bin}"),
     Step::released("verify-site", 30, "cargo xtask verify site --bin {bin}"),
     // In a build directory of its own: one package alone gets other features, and would replace the release binaries.
