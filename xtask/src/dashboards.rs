@@ -194,7 +194,7 @@ const DASHBOARDS: [(&str, &str, &[Row]); 5] = [
             Chart("Requests", "reqps", "By API.", &[("{{api}}", "sum by (api) (rate(chronik_kafka_requests_total{}[]))")]),
             Chart("Errors", "ops", "By name. Some are routine, such as MEMBER_ID_REQUIRED when a consumer joins.", &[("{{error}}", "sum by (error) (rate(chronik_kafka_errors_total{}[]))")]),
             Chart("Request latency, p99", "s", "Fetch and JoinGroup include their intentional wait.", &[("{{api}}", "histogram_quantile(0.99, sum by (api, le) (rate(chronik_kafka_request_latency_seconds_bucket{}[])))")]),
-            Chart("Produce latency by phase, p99", "s", "The commit phase is replication and fsync.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_produce_latency_seconds_bucket{}[])))")]),
+            Chart("Produce latency by phase, p99", "s", "The followers phase is the wait that remains after the leader's fsync.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_produce_latency_seconds_bucket{}[])))")]),
             Chart("Fetch latency by phase, p99", "s", "The wait phase is the time until records exist.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_fetch_latency_seconds_bucket{}[])))")]),
             Chart("Request memory", "bytes", "Held by requests that have no response yet.", &[("{{instance}}", "chronik_kafka_request_bytes_in_flight{}")]),
             Chart("Requests waiting for memory", "short", "Their user has used up its share of the working memory.", &[("{{instance}}", "chronik_kafka_requests_awaiting_memory{}")]),

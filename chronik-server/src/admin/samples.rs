@@ -5,9 +5,9 @@ use std::fs;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use chronik_admin::v1::{HostPressure, NodeSample, PhaseTime};
+use chronik_admin::v1::{HostPressure, NodeSample, PhaseTime, RoundTripTime, ThrottleTime};
 
-use crate::telemetry::metrics::{FetchPhase, Metrics, ProducePhase};
+use crate::telemetry::metrics::{FetchPhase, Label, Metrics, PeerNode, ProducePhase, QuotaKind};
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// One hour.
@@ -52,8 +52,10 @@ pub(super) fn read_phase_times(metrics: &Metrics) -> Vec<PhaseTime> {
     let fetch = &metrics.fetch.latency;
     let histograms = [
         ("produce total", produce.at(ProducePhase::Total)),
+        ("produce fsync", produce.at(ProducePhase::Fsync)),
+        ("produce followers", produce.at(ProducePhase::Followers)),
+        ("produce queue", produce.at(ProducePhase::Queue)),
         ("produce check", produce.at(ProducePhase::Check)),
-        ("produce commit", produce.at(ProducePhase::Commit)),
         ("fetch plan", fetch.at(FetchPhase::Plan)),
         ("fetch read", fetch.at(FetchPhase::Read)),
     ];
@@ -66,6 +68,43 @@ pub(super) fn read_phase_times(metrics: &Metrics) -> Vec<PhaseTime> {
             total_us: histogram.sum_us(),
         })
         .collect()
+}
+
+/// Leaves out the last series of the metric, which all nodes with large ids share.
+pub(super) fn read_round_trips(metrics: &Metrics) -> Vec<RoundTripTime> {
+    let mut round_trips = Vec::new();
+    for node_id in 0..PeerNode::COUNT as u64 - 1 {
+        let histogram = metrics.peer.round_trip.at(PeerNode(node_id));
+        let count = histogram.count();
+        if count > 0 {
+            round_trips.push(RoundTripTime {
+                node_id,
+                count,
+                total_us: histogram.sum_us(),
+            });
+        }
+    }
+    round_trips
+}
+
+/// Returns the quotas that have slowed down producers or consumers.
+pub(super) fn read_throttle_times(metrics: &Metrics) -> Vec<ThrottleTime> {
+    let mut throttles = Vec::new();
+    for kind in [
+        QuotaKind::ProducerByteRate,
+        QuotaKind::ConsumerByteRate,
+        QuotaKind::RequestPercentage,
+        QuotaKind::WalBacklog,
+    ] {
+        let total = metrics.quota.throttle_time.at(kind).total();
+        if !total.is_zero() {
+            throttles.push(ThrottleTime {
+                quota: QuotaKind::text(kind.position()),
+                total_us: total.as_micros() as u64,
+            });
+        }
+    }
+    throttles
 }
 
 /// Returns `None` if the kernel has no pressure stall information.

@@ -1,5 +1,7 @@
 //! Produce: a batch goes to its partition's Raft group, and the response comes back once it is durable.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
@@ -10,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{AppendError, Appended};
 use crate::shard::request::{Append, Payload};
+use crate::telemetry::produce_times::ProduceTimes;
 use crate::telemetry::traces::PhaseStart;
 
 /// An in-flight append. Dropping it discards the result but does not cancel the append.
@@ -35,6 +38,15 @@ impl Appends {
         if let Some(first) = self.batches.first_mut() {
             first.dequeued = start;
         }
+    }
+
+    /// Has the shard note the progress of the batches pushed so far, which are about to be submitted.
+    pub(crate) fn start_timing(&mut self) -> Arc<ProduceTimes> {
+        let times = Arc::new(ProduceTimes::submitted_now());
+        if let Some(first) = self.batches.first_mut() {
+            first.times = Some(times.clone());
+        }
+        times
     }
 
     /// Batches pushed from now on are rejected unless their partition has this leader epoch.
@@ -82,7 +94,7 @@ impl Appends {
             group,
             payload,
             expected_epoch: self.expected_epoch,
-            dequeued: PhaseStart::default(),
+            dequeued: PhaseStart::default(),times: None,
             reply: sender,
         });
         PendingAppend { reply }

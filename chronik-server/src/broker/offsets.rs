@@ -41,6 +41,8 @@ pub struct Offsets {
     shard: ShardRouter,
     fetcher: Fetcher,
     remote: RemoteReads,
+    /// Which replica answers the queries for an offset.
+    source: Source,
 }
 
 impl Offsets {
@@ -49,6 +51,15 @@ impl Offsets {
             shard,
             fetcher,
             remote,
+            source: Source::Leader,
+        }
+    }
+
+    /// Returns a handle whose queries the local replica answers from what it knows to be committed, even without a leader.
+    pub fn allow_stale(&self) -> Offsets {
+        Offsets {
+            source: Source::Stale,
+            ..self.clone()
         }
     }
 
@@ -61,7 +72,7 @@ impl Offsets {
             .await
     }
 
-    /// Returns the end of the log. It covers every record acknowledged before this call.
+    /// Returns the end of the log. Unless stale answers are allowed, it covers every record acknowledged before this call.
     pub async fn log_end(
         &self,
         group: GroupUid,
@@ -242,6 +253,7 @@ impl Offsets {
         self.shard.send(DataEvent::FindOffset(Find {
             group,
             expected_epoch,
+            source: self.source,
             query,
             reply,
         }));

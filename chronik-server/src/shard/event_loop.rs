@@ -556,8 +556,12 @@ impl Shard {
     }
 
     /// Queues a batch in its partition, which assigns its offset when it is drained.
-    fn queue_append(&mut self, append: Append) {
+    fn queue_append(&mut self, mut append: Append) {
         append.dequeued.note();
+        if let Some(times) = &append.times {
+            times.note_dequeue();
+        }
+
         let bytes = match &append.payload {
             Payload::Batch { bytes, .. } => bytes.len(),
             // A marker is accepted even on a full disk. Without it, `read_committed` consumers could not read what the
@@ -606,7 +610,12 @@ impl Shard {
             return;
         }
 
-        let replica = self.replicas.touch(append.group);
+        let mut replica = self.replicas.touch(append.group);
+        if let Some(replica) = &mut replica
+            && let Some(times) = append.times.take()
+        {
+            replica.watch_fsync(times);
+        }
         match replica.and_then(Replica::partition_mut) {
             Some(partition) => partition.append(append),
             None => _ = append.reply.send(Err(AppendError::UnknownGroup)),

@@ -130,13 +130,14 @@ impl ReadIndexQueue {
                             })
                         }
                         Source::Leader | Source::Confirmed => is_unconfirmed(partition.group),
-                        Source::Own => false,
+                        Source::Own | Source::Stale => false,
                     };
                     if needs_round {
                         groups.push(partition.group);
                     }
                 }
             }
+            ReadRequest::Offset(find) if find.source == Source::Stale => {}
             ReadRequest::Offset(find) => {
                 let asks_leader_for_end = find.query == OffsetQuery::End
                     && !injected!(ReadNotConfirmed)

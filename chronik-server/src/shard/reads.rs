@@ -168,7 +168,7 @@ pub(crate) fn limit_response(results: &mut [Result<Found, ReadError>], max_bytes
     max_bytes - budget.bytes
 }
 
-/// Responds to an offset query, which only the leader serves.
+/// Responds to an offset query, which only the leader serves unless it is a stale read.
 pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
     let group = find.group;
     if replicas.is_cut_off() {
@@ -180,7 +180,7 @@ pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
     let partition = check_readable(
         replicas.get(group),
         find.expected_epoch,
-        Source::Leader,
+        find.source,
         false,
     );
 
@@ -443,6 +443,16 @@ fn check_readable(
         return Ok(partition);
     }
 
+    // A stale read may be of the last copy, so damage does not rule out the whole replica. As on a leader, the read from
+    // the disk verifies each entry, and fails at a damaged one.
+    if source == Source::Stale {
+        if partition.log().awaits_restore() {
+            return Err(ReadError::NotReady);
+        }
+        check_epoch(replica, expected_epoch)?;
+        return Ok(partition);
+    }
+
     let group = replica.group();
     // An observer that is cut off serves what it knows to be committed: its readers cannot reach the leader either.
     let is_cut_off = replica.is_observer() && replica.leader().is_none() && group.last_index() > 0;
@@ -466,11 +476,16 @@ fn check_readable(
         return Err(ReadError::NotLeader(replica.leader_hint()));
     }
 
+    check_epoch(replica, expected_epoch)?;
+    Ok(partition)
+}
+
+fn check_epoch(replica: &Replica, expected_epoch: Option<i32>) -> Result<(), ReadError> {
     let epoch = replica.epoch();
     match expected_epoch {
         Some(expected) if expected < epoch => Err(ReadError::FencedEpoch(epoch)),
         Some(expected) if expected > epoch => Err(ReadError::UnknownEpoch(epoch)),
-        _ => Ok(partition),
+        _ => Ok(()),
     }
 }
 

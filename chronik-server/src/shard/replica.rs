@@ -33,6 +33,7 @@ use chronik_wal::StateParts;
 use super::history::Change;
 use super::request::{Hint, Ticket};
 use crate::metadata::{FollowerLag, GroupStatus};
+use crate::telemetry::produce_times::ProduceTimes;
 pub(crate) use assignment::{Assignment, GroupName};
 pub(crate) use cached_batches::CachedBatches;
 use changes::ChangeFlag;
@@ -66,6 +67,8 @@ pub(crate) struct Replica {
     lag_history: LagHistory,
     /// The leader's uncommitted proposals, oldest first, for measuring the commit latency.
     proposed: VecDeque<Proposed>,
+    /// The produce requests that wait for this replica's fsync, oldest first.
+    unsynced: VecDeque<Unsynced>,
     /// How often it has appended entries since its last pause; see [`Replica::on_slow_tick`].
     recent_writes: u8,
     has_written_since_turn: bool,
@@ -77,6 +80,12 @@ const BUSY_WRITES: u8 = 3;
 struct Proposed {
     last_index: u64,
     at: Instant,
+}
+
+struct Unsynced {
+    /// The end of the log after the batch was proposed; `None` until the next drain.
+    last_index: Option<u64>,
+    times: Arc<ProduceTimes>,
 }
 
 #[derive(Clone, Copy)]
@@ -124,7 +133,7 @@ impl Replica {
             leader_since: Instant::now(),
             last_election: None,
             lag_history: LagHistory::default(),
-            proposed: VecDeque::new(),
+            proposed: VecDeque::new(),unsynced: VecDeque::new(),
             recent_writes: 0,
             has_written_since_turn: false,
         };
@@ -338,7 +347,7 @@ impl Replica {
             return;
         }
 
-        shrink_if_sparse(&mut self.proposed);
+        shrink_if_sparse(&mut self.proposed);shrink_if_sparse(&mut self.unsynced);
         if let Some(partition) = self.partition_mut() {
             partition.core_mut().release_buffers();
         }
@@ -378,12 +387,36 @@ impl Replica {
 
         if !self.group().is_leader() {
             // Otherwise a follower would keep these timestamps forever.
-            self.proposed.clear();
+            self.proposed.clear();self.unsynced.clear();
         } else if last_index > before {
             self.proposed.push_back(Proposed {
                 last_index,
                 at: Instant::now(),
             });
+        }
+
+        for unsynced in self.unsynced.iter_mut().rev() {
+            if unsynced.last_index.is_some() {
+                break;
+            }
+            unsynced.last_index = Some(last_index);
+        }
+        // A batch that has added nothing to the log, such as a duplicate, has no fsync to wait for.
+        self.note_fsyncs();
+    }
+
+    /// Notes in `times` when the batches that the next drain proposes have become durable on this node.
+    pub(crate) fn watch_fsync(&mut self, times: Arc<ProduceTimes>) {
+        self.unsynced.push_back(Unsynced { last_index: None, times });
+    }
+
+    fn note_fsyncs(&mut self) {
+        let persisted = self.group().persisted_index();
+        while let Some(synced) = self
+            .unsynced
+            .pop_front_if(|oldest| oldest.last_index.is_some_and(|index| index <= persisted))
+        {
+            synced.times.note_fsync();
         }
     }
 
@@ -394,6 +427,7 @@ impl Replica {
             State::Metadata(metadata) => metadata.persisted(number, out),
             State::Partition(partition) => partition.core_mut().persisted(number, out),
         }
+        self.note_fsyncs();
     }
 
     /// The first entry on this node's disk. It is before Raft's trim point if the replica has backfilled entries.

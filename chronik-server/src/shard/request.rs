@@ -1,5 +1,7 @@
 //! The parts of produce and fetch requests that a replica itself handles, and the errors that it responds with.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::producers::SequenceError;
@@ -8,6 +10,7 @@ use chronik_core::transaction::End;
 use chronik_records::BatchHeader;
 use tokio::sync::oneshot;
 
+use crate::telemetry::produce_times::ProduceTimes;
 use crate::telemetry::traces::PhaseStart;
 
 /// One batch for one partition.
@@ -19,6 +22,8 @@ pub(crate) struct Append {
     pub(crate) expected_epoch: Option<i32>,
     /// For a traced request: when the shard took the batch from its inbox.
     pub(crate) dequeued: PhaseStart,
+    /// Set on the first batch of a produce request.
+    pub(crate) times: Option<Arc<ProduceTimes>>,
     pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
 }
 

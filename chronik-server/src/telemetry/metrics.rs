@@ -157,7 +157,7 @@ metrics_table! {
 
     /// Producing.
     produce: ProduceMetrics {
-        /// Time a produced batch spends in each phase.
+        /// Time a produce request spends in each phase. `check`, `queue`, `fsync` and `followers` add up to `total`.
         latency: Family<ProducePhase, Seconds> = "chronik_produce_latency_seconds";
         /// Batches accepted.
         batches: Counter = "chronik_produce_batches_total";

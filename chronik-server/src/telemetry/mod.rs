@@ -2,6 +2,7 @@
 
 pub mod logging;
 pub mod metrics;
+pub(crate) mod produce_times;
 pub mod traces;
 
 /// The version that this node reports. A `chaos` build that stands in for another program has its own.

@@ -137,6 +137,10 @@ finding_codes! {
     DeletionsOnHold = "DELETIONS_ON_HOLD", Warning;
     DeletionsPaused = "DELETIONS_PAUSED", Warning;
 
+    // The latency of requests.
+    ProduceSlow = "PRODUCE_SLOW", Warning;
+    ClientsThrottled = "CLIENTS_THROTTLED", Note, "raise the quota, or have these clients send or read less";
+
     // Processes and their logs.
     FilesNearLimit = "FILES_NEAR_LIMIT", Warning, "raise the limit (LimitNOFILE=), and restart the node";
     MemoryLow = "MEMORY_LOW", Warning;

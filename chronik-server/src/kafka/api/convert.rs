@@ -13,6 +13,9 @@ use uuid::Uuid;
 
 use crate::kafka::error_code::{ErrorCode, Rejection};
 
+/// The replica id with which a tool asks for what one replica has, whether or not it is the leader.
+pub(super) const DEBUGGING_REPLICA: i32 = -2;
+
 /// The default timeout of admin clients.
 const MAX_ADMIN_TIMEOUT_MS: i32 = 60_000;
 

@@ -262,11 +262,15 @@ async fn fetch(
     } else {
         request.max_wait_ms.clamp(0, MAX_WAIT_MS)
     };
+    let source = if request.allows_stale {
+        Source::Stale
+    } else if context.version() >= FOLLOWERS_FROM {
+        Source::AnyReplica
+    } else {
+        Source::Leader
+    };
     let mut limits = FetchLimits {
-        source: match context.version() {
-            FOLLOWERS_FROM.. => Source::AnyReplica,
-            _ => Source::Leader,
-        },
+        source,
         read_committed: request.read_committed,
         // Whole batches rarely fill the quota's share exactly, so a fetch must not wait for that.
         min_bytes: (request.min_bytes.max(0) as usize)

@@ -16,8 +16,8 @@ use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicNam
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
-use super::convert::{group_of, timeout};
-use crate::broker::{Bounds, ReadError};
+use super::convert::{DEBUGGING_REPLICA, group_of, timeout};
+use crate::broker::{Bounds, Offsets, ReadError};
 use crate::kafka::authorization::Access;
 use crate::kafka::decompression::Lane;
 use crate::kafka::error_code::ErrorCode;
@@ -32,8 +32,6 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 /// The isolation level that sees only offsets below the last stable offset.
 const READ_COMMITTED: i8 = 1;
-/// The replica id with which tools ask for what a broker has, whether or not it is still the leader.
-const DEBUGGING_REPLICA: i32 = -2;
 /// Earlier responses carry no leader epoch.
 const EPOCH_FROM: i16 = 4;
 /// Before this version a leader without a committed entry of its own is "not available".
@@ -60,7 +58,13 @@ pub(in crate::kafka) async fn handle(
 ) -> ListOffsetsResponse {
     let access = Access::of(context);
     let read_committed = request.isolation_level == READ_COMMITTED;
-    let may_be_stale = request.replica_id.0 == DEBUGGING_REPLICA;
+
+    // A stale answer needs no round of heartbeats, so it does not wake a hibernating partition either.
+    let offsets = if request.replica_id.0 == DEBUGGING_REPLICA {
+        &context.broker().offsets().allow_stale()
+    } else {
+        context.broker().offsets()
+    };
 
     // From version 10 on, the client limits the wait for the bucket.
     let limit = if request.timeout_ms > 0 {
@@ -87,7 +91,7 @@ pub(in crate::kafka) async fn handle(
                     context,
                     deadline,
                     partition.partition_index,
-                    find(context, topic, partition, read_committed, may_be_stale),
+                    find(context, offsets, topic, partition, read_committed),
                 )
             })
             .buffered(CONCURRENT_PARTITIONS);
@@ -129,28 +133,25 @@ async fn with_deadline(
 }
 
 async fn find(
-    context: &RequestContext,
+    context: &RequestContext,offsets: &Offsets,
     topic: Result<&Topic, ErrorCode>,
     requested: ListOffsetsPartition,
     read_committed: bool,
-    may_be_stale: bool,
 ) -> ListOffsetsPartitionResponse {
     let index = requested.partition_index;
     let position = match topic.and_then(|topic| group_of(topic, index)) {
-        Ok(group) => locate(context, group, &requested, read_committed, may_be_stale).await,
+        Ok(group) => locate(context, offsets, group, &requested, read_committed).await,
         Err(error) => Err(error),
     };
     row(context.version(), index, position)
 }
 
 async fn locate(
-    context: &RequestContext,
+    context: &RequestContext,offsets: &Offsets,
     group: GroupUid,
     requested: &ListOffsetsPartition,
     read_committed: bool,
-    may_be_stale: bool,
 ) -> Result<Position, ErrorCode> {
-    let broker = context.broker();
     let expected_epoch = if requested.current_leader_epoch >= 0 {
         Some(requested.current_leader_epoch)
     } else {
@@ -169,13 +170,7 @@ async fn locate(
 
     match requested.timestamp {
         LATEST => {
-            // Confirming the leadership takes a round of heartbeats, which wakes a hibernating partition.
-            let bounds = if may_be_stale {
-                broker.offsets().bounds(group, expected_epoch).await
-            } else {
-                broker.offsets().log_end(group, expected_epoch).await
-            };
-            let bounds = bounds.map_err(error)?;
+            let bounds = offsets.log_end(group, expected_epoch).await.map_err(error)?;
             Ok(Position {
                 offset: bounds.visible_end(read_committed),
                 timestamp_ms: -1,
@@ -183,7 +178,6 @@ async fn locate(
             })
         }
         EARLIEST | EARLIEST_LOCAL | LATEST_TIERED => {
-            let offsets = broker.offsets();
             let bounds = offsets.bounds(group, expected_epoch).await.map_err(error)?;
             let offset = match (requested.timestamp, bounds.last_remote_offset) {
                 (EARLIEST, _) => bounds.start_offset,
@@ -198,11 +192,11 @@ async fn locate(
                 epoch: epoch.unwrap_or(bounds.epoch),
             })
         }
-        MAX_TIMESTAMP => at_time(context, group, expected_epoch, None, read_committed)
+        MAX_TIMESTAMP => at_time(context, offsets, group, expected_epoch, None, read_committed)
             .await
             .map_err(error),
         timestamp @ 0.. => at_time(
-            context,
+            context,offsets,
             group,
             expected_epoch,
             Some(timestamp),
@@ -226,7 +220,7 @@ fn first_version(timestamp: i64) -> i16 {
 
 /// Returns the first record at or after a timestamp, or the first with the maximum timestamp.
 async fn at_time(
-    context: &RequestContext,
+    context: &RequestContext,offsets: &Offsets,
     group: GroupUid,
     expected_epoch: Option<i32>,
     timestamp_ms: Option<i64>,
@@ -235,10 +229,7 @@ async fn at_time(
     let _turn = context.charge().user().await_search_turn().await;
     let mut from = 0;
     loop {
-        let found = context
-            .broker()
-            .offsets()
-            .batch_at(group, expected_epoch, from, timestamp_ms)
+        let found = offsets.batch_at(group, expected_epoch, from, timestamp_ms)
             .await?;
         let Some(bytes) = found.batch else {
             return Ok(NOT_FOUND);

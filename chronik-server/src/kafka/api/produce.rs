@@ -28,7 +28,8 @@ use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::RequestOrder;
 use crate::metadata::{GroupStatus, View};
-use crate::telemetry::metrics::{Operation, ProducePhase};
+use crate::telemetry::metrics::Operation;
+use crate::telemetry::produce_times::ProduceTimes;
 use crate::telemetry::traces::Span;
 pub(in crate::kafka) use request::ProduceRequest;
 use request::{PartitionData, TOPIC_IDS_FROM, TopicData};
@@ -65,28 +66,28 @@ pub(in crate::kafka) fn start(
         let pause = order.pause_reading();
         return Box::pin(async move {
             let (topics, rows) = check_headers(&context, request);
-            let progress = validate_and_submit(&context, rows).await;
+            let submitted = validate_and_submit(&context, rows).await;
             drop(pause);
-            respond(context, acks, topics, progress, deadline).await
+            respond(context, acks, topics, submitted, deadline).await
         });
     }
 
     let (topics, mut rows) = check_headers(&context, request);
     let now_ms = record_time_ms(&context);
     if validation::try_validate_inline(&mut rows, now_ms) {
-        let progress = submit(&context, rows, now_ms);
-        return Box::pin(respond(context, acks, topics, progress, deadline));
+        let submitted = submit(&context, rows, now_ms);
+        return Box::pin(respond(context, acks, topics, submitted, deadline));
     }
 
     let pause = order.pause_reading();
     Box::pin(async move {
-        let progress = validate_and_submit(&context, rows).await;
+        let submitted = validate_and_submit(&context, rows).await;
         drop(pause);
-        respond(context, acks, topics, progress, deadline).await
+        respond(context, acks, topics, submitted, deadline).await
     })
 }
 
-async fn validate_and_submit(context: &RequestContext, rows: Vec<Row>) -> Vec<Progress> {
+async fn validate_and_submit(context: &RequestContext, rows: Vec<Row>) -> Submitted {
     let rows = validation::validate_off_thread(context, rows, record_time_ms(context)).await;
     submit(context, rows, record_time_ms(context))
 }
@@ -101,19 +102,17 @@ async fn respond(
     context: RequestContext,
     acks: i16,
     topics: Vec<TopicRows>,
-    progress: Vec<Progress>,
+    submitted: Submitted,
     deadline: Instant,
 ) -> Outcome {
+    let Submitted { progress, times } = submitted;
     if context.span().is_sampled() {
         describe_request(context.span(), acks, &topics, &progress);
     }
     let responses = await_acks(&context, topics, progress, deadline).await;
     context.span().start_phase("produce.respond");
 
-    let latency = &context.kafka().metrics().produce.latency;
-    latency
-        .at(ProducePhase::Total)
-        .observe(context.arrived_at().elapsed());
+    times.record_phases(context.arrived_at().into_std(), context.kafka().metrics());
 
     let throttle_ms = context.throttle().settle();
     if acks != NO_ACK {
@@ -159,6 +158,12 @@ fn describe_request(span: &Span, acks: i16, topics: &[TopicRows], progress: &[Pr
     span.set_number("chronik.partitions", progress.len());
     span.set_number("chronik.bytes", bytes);
     span.set_number("chronik.acks", acks);
+}
+
+/// A request whose valid batches are on their way to the log.
+struct Submitted {
+    progress: Vec<Progress>,
+    times: Arc<ProduceTimes>,
 }
 
 /// The state of a partition until its response is ready.
@@ -264,7 +269,7 @@ fn check_transaction(access: &Access<'_>, request: &ProduceRequest) -> Result<()
     access.check(authorization::transactional_id(id))
 }
 
-fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Vec<Progress> {
+fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Submitted {
     let mut appends = Appends::default();
     let progress = rows.into_iter().map(|row| match row {
         Ok(batch) => push_batch(&mut appends, batch, now_ms),
@@ -273,13 +278,9 @@ fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Vec<Progress
     let progress = progress.collect();
     context.span().start_phase("produce.queue");
     appends.note_dequeue(context.span().add_phase("produce.commit"));
+    let times = appends.start_timing();
     context.broker().append(appends);
-
-    let latency = &context.kafka().metrics().produce.latency;
-    latency
-        .at(ProducePhase::Check)
-        .observe(context.arrived_at().elapsed());
-    progress
+    Submitted { progress, times }
 }
 
 fn push_batch(appends: &mut Appends, batch: Batch, now_ms: i64) -> Progress {

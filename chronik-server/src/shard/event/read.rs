@@ -57,6 +57,9 @@ pub enum Source {
     Confirmed,
     /// The local replica, up to the commit index it knows, regardless of which node leads.
     Own,
+    /// Like [`Source::Own`], for a client that has asked for a stale read. A node that is cut off from the metadata log
+    /// refuses it, because the client's rights may have been revoked.
+    Stale,
 }
 
 /// The data of a partition from an offset onward.
@@ -84,6 +87,8 @@ pub(crate) enum Data {
 pub(crate) struct Find {
     pub(crate) group: GroupUid,
     pub(crate) expected_epoch: Option<i32>,
+    /// [`Source::Leader`] or [`Source::Stale`].
+    pub(crate) source: Source,
     pub(crate) query: OffsetQuery,
     pub(crate) reply: oneshot::Sender<Result<Position, ReadError>>,
 }

@@ -34,7 +34,6 @@ use crate::shard::replica::{Applied, MetadataState, Replica, ReplicaCreation, Re
 use crate::shard::request::Ticket;
 use crate::shard::tiering::recovers_from_bucket;
 use crate::shard::transactions::report_if_full;
-use crate::telemetry::metrics::ProducePhase;
 
 impl Shard {
     /// Executes, in order, the actions that the replica of `group` has put into `self.actions`.
@@ -119,8 +118,6 @@ impl Shard {
 
         for latency in replica.take_commit_latencies() {
             self.metrics.raft.commit_latency.observe(latency);
-            let phases = &self.metrics.produce.latency;
-            phases.at(ProducePhase::Commit).observe(latency);
         }
 
         replica.evict_if_unreplicated();

@@ -52,12 +52,16 @@ macro_rules! labels {
 }
 
 labels! {
-    /// Where a produced batch spends its time.
+    /// Where a produce request spends its time.
     ProducePhase = "phase" {
         /// Decoding and checking.
         Check = "check",
-        /// From the proposal to the commit, the sync included; one sample may stand for many batches.
-        Commit = "commit",
+        /// Waiting for the shard's thread.
+        Queue = "queue",
+        /// Until the leader has the batch on its disk. Replication runs meanwhile.
+        Fsync = "fsync",
+        /// The rest: waiting for followers after the leader's fsync, and for the coordinator at the start of a transaction.
+        Followers = "followers",
         /// From the request's last byte to its response.
         Total = "total",
     }

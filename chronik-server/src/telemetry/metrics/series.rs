@@ -285,6 +285,11 @@ impl SecondsSummary {
         self.sum_us.store(sum_us, RELAXED);
         self.count.store(count, RELAXED);
     }
+
+    /// The sum of all observations, in microseconds.
+    pub fn sum_us(&self) -> u64 {
+        self.sum_us.load(RELAXED)
+    }
 }
 
 impl<L: Label, M> Family<L, M> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use chronik_core::fetch_session::Position;
 use chronik_core::ids::TopicId;
 
+use crate::kafka::api::convert::DEBUGGING_REPLICA;
 use crate::kafka::codec::wire::{WireError, WireReader};
 
 /// From version 15 on, this tagged field begins with the replica id.
@@ -14,6 +15,8 @@ const REPLICA_STATE_TAG: u32 = 1;
 pub(in crate::kafka) struct FetchRequest {
     /// Whether it has a replica id. That changes only the right that it needs: Chronik's replicas do not fetch.
     pub(super) claims_replica: bool,
+    /// Whether it asks for what the local replica has, even without a leader. It needs the rights of a consumer.
+    pub(super) allows_stale: bool,
     pub(super) max_wait_ms: i32,
     pub(super) min_bytes: i32,
     pub(super) max_bytes: i32,
@@ -84,6 +87,7 @@ impl FetchRequest {
 
         Ok(FetchRequest {
             claims_replica: replica_id >= 0,
+allows_stale: replica_id == DEBUGGING_REPLICA,
             max_wait_ms,
             min_bytes,
             max_bytes,
