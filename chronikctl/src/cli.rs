@@ -131,7 +131,7 @@ pub(crate) enum Command {
     /// Waits for a condition; exits 10 on timeout
     #[command(subcommand)]
     Wait(wait::Wait),
-    /// Explains the state of a resource, with evidence from the nodes
+    /// Explains the state of a partition, node or group, or high latency, with evidence
     #[command(subcommand)]
     Explain(explain::Explain),
     /// Inspects and manages Raft groups: one per partition, plus `meta` for the metadata log
@@ -180,9 +180,9 @@ pub(crate) enum Command {
         after_help = "Examples:\n  echo hello | chronikctl produce greetings\n  chronikctl produce orders -k customer-7 -H source=cli --file order.json -v\n  chronikctl produce orders -K : -z zstd --file keys-and-values.txt\n  echo | chronikctl produce customers -k customer-7 --tombstones\n  chronikctl produce orders-copy --json --file orders.jsonl"
     )]
     Produce(produce::Args),
-    /// Prints the records of a topic, or finds them by key or content; stops at the end unless -f is given
+    /// Prints or searches the records of a topic, or replays them to another; stops at the end unless -f is given
     #[command(
-        after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide    # find the records with this key\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --isolation read-committed\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json"
+        after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide    # find the records with this key\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --isolation read-committed\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json\n  chronikctl consume orders.dlq --grep error=timeout --resend-to orders --dry-run    # replay dead letters\n  chronikctl consume orders.dlq --records 0:17,2:100-199 --resend-to orders\n  chronikctl consume orders --from-node 3 --stale    # one replica, also without a quorum"
     )]
     Consume(consume::Args),
     /// Opens a live dashboard: health, throughput, topics, messages and consumer lag
@@ -335,9 +335,7 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::Group(group) => group::run(session, group).await.map(CommandOutput::from),
         Command::Txn(txn) => txn::run(session, txn).await.map(CommandOutput::from),
         Command::Produce(args) => produce::run(session, args).await,
-        Command::Consume(args) => consume::run(session, args)
-            .await
-            .map(CommandOutput::Printed),
+        Command::Consume(args) => consume::run(session, args).await,
         Command::Cluster(cluster) => cluster::run(session, cluster).await,
         Command::Upgrade(upgrade) => upgrade::run(session, upgrade)
             .await

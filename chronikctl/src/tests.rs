@@ -138,7 +138,13 @@ fn every_mutating_command_has_a_dry_run() {
         let flags = command["flags"].as_array().unwrap();
         let has_dry_run = flags.iter().any(|flag| flag["long"] == "--dry-run");
         let is_data = command["path"] == "produce";
-        assert_eq!(writes && !is_data, has_dry_run, "{}", command["path"]);
+        let can_resend = command["path"] == "consume";
+        assert_eq!(
+            (writes && !is_data) || can_resend,
+            has_dry_run,
+            "{}",
+            command["path"]
+        );
     }
 }
 

@@ -272,10 +272,10 @@ impl LocalNode {
             connections: metrics.kafka.connections.get().unsigned_abs(),
             phases: samples::read_phase_times(metrics),
             pressure: samples::read_host_pressure(),
-fsyncs: metrics.wal.syncs.get(),
-fsync_us: metrics.wal.sync_latency.sum_us(),
-round_trips: samples::read_round_trips(metrics),
-throttles: samples::read_throttle_times(metrics),
+            fsyncs: metrics.wal.syncs.get(),
+            fsync_us: metrics.wal.sync_latency.sum_us(),
+            round_trips: samples::read_round_trips(metrics),
+            throttles: samples::read_throttle_times(metrics),
         }
     }
 

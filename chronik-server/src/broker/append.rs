@@ -94,7 +94,8 @@ impl Appends {
             group,
             payload,
             expected_epoch: self.expected_epoch,
-            dequeued: PhaseStart::default(),times: None,
+            dequeued: PhaseStart::default(),
+            times: None,
             reply: sender,
         });
         PendingAppend { reply }

@@ -177,12 +177,7 @@ pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
         return;
     }
 
-    let partition = check_readable(
-        replicas.get(group),
-        find.expected_epoch,
-        find.source,
-        false,
-    );
+    let partition = check_readable(replicas.get(group), find.expected_epoch, find.source, false);
 
     let position = partition.and_then(|partition| {
         let bounds = partition.bounds();

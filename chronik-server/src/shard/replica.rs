@@ -133,7 +133,8 @@ impl Replica {
             leader_since: Instant::now(),
             last_election: None,
             lag_history: LagHistory::default(),
-            proposed: VecDeque::new(),unsynced: VecDeque::new(),
+            proposed: VecDeque::new(),
+            unsynced: VecDeque::new(),
             recent_writes: 0,
             has_written_since_turn: false,
         };
@@ -347,7 +348,8 @@ impl Replica {
             return;
         }
 
-        shrink_if_sparse(&mut self.proposed);shrink_if_sparse(&mut self.unsynced);
+        shrink_if_sparse(&mut self.proposed);
+        shrink_if_sparse(&mut self.unsynced);
         if let Some(partition) = self.partition_mut() {
             partition.core_mut().release_buffers();
         }
@@ -387,7 +389,8 @@ impl Replica {
 
         if !self.group().is_leader() {
             // Otherwise a follower would keep these timestamps forever.
-            self.proposed.clear();self.unsynced.clear();
+            self.proposed.clear();
+            self.unsynced.clear();
         } else if last_index > before {
             self.proposed.push_back(Proposed {
                 last_index,
@@ -407,7 +410,10 @@ impl Replica {
 
     /// Notes in `times` when the batches that the next drain proposes have become durable on this node.
     pub(crate) fn watch_fsync(&mut self, times: Arc<ProduceTimes>) {
-        self.unsynced.push_back(Unsynced { last_index: None, times });
+        self.unsynced.push_back(Unsynced {
+            last_index: None,
+            times,
+        });
     }
 
     fn note_fsyncs(&mut self) {

@@ -100,7 +100,8 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
                 admission: None,
             },
             expected_epoch: None,
-            dequeued: Default::default(),times: None,
+            dequeued: Default::default(),
+            times: None,
             reply,
         });
 }

@@ -47,9 +47,13 @@ impl ProduceTimes {
             (ProducePhase::Followers, None),
         ] {
             let end = end.map_or(now, |end| now.min(*end));
-            latency.at(phase).observe(end.saturating_duration_since(start));
+            latency
+                .at(phase)
+                .observe(end.saturating_duration_since(start));
             start = end;
         }
-        latency.at(ProducePhase::Total).observe(now.saturating_duration_since(arrived_at));
+        latency
+            .at(ProducePhase::Total)
+            .observe(now.saturating_duration_since(arrived_at));
     }
 }

@@ -9,6 +9,7 @@ mod observe;
 pub(crate) mod operation;
 pub(crate) mod partitions;
 pub(crate) mod propagation;
+pub(crate) mod resend;
 pub(crate) mod retention;
 pub(crate) mod snapshot;
 pub(crate) mod topics;

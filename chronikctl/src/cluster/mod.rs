@@ -8,6 +8,7 @@ mod events;
 pub(crate) mod groups;
 mod history;
 pub(crate) mod kafka;
+pub(crate) mod latency;
 pub(crate) mod lost_quorum;
 mod model;
 pub(crate) mod placement;

@@ -56,6 +56,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("explain node", "Explanation", Needs::Kafka),
     read("explain group", "Explanation", Needs::Kafka),
     read("explain operation", "Explanation", Needs::Admin),
+    read("explain latency", "Latency", Needs::Admin),
     read("raft status", "RaftStatus", Needs::Kafka),
     read("raft history", "RaftHistory", Needs::Admin),
     write("raft step-down", "LeaderChange", Needs::Admin),
@@ -242,6 +243,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Identity", schema::<chronik_admin::v1::Identity>),
     ("ItemList", schema::<change::items::ItemList>),
     ("Journal", schema::<journal::Journal>),
+    ("Latency", schema::<explain::Latency>),
     ("LeaderChange", schema::<raft::LeaderChange>),
     ("LeaderDistribution", schema::<leaders::LeaderDistribution>),
     ("LocalCluster", schema::<cluster::LocalCluster>),
@@ -267,6 +269,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("RaftStatus", schema::<raft::RaftOutput<'static>>),
     ("ReassignmentList", schema::<partition::ReassignmentList>),
     ("Record", schema::<consume::Record<'static>>),
+    ("Resent", schema::<consume::Resent>),
     (
         "RestartCheck",
         schema::<crate::diagnosis::restart::RestartCheck>,

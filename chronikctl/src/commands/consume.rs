@@ -2,23 +2,29 @@
 
 mod reader;
 mod render;
+mod resend;
+mod stale;
 
 use chronik_admin::Code;
+use clap::builder::NonEmptyStringValueParser;
 use regex_lite::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use self::reader::Reader;
+use self::reader::{Reader, Sink};
 use self::render::{Renderer, Template};
+use super::CommandOutput;
+use crate::args::Consent;
 use crate::change;
-use crate::cluster::kafka::lookup::Offsets;
-use crate::exit::{Failure, Verdict};
+use crate::cluster::kafka::lookup::{Offsets, partitions_on};
+use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::note;
-use crate::records::{Isolation, LogPosition, Member, find_or_suggest};
+use crate::records::{self, Isolation, LogPosition, Member, OffsetSet, find_or_suggest};
 use crate::session::Session;
 
 pub(crate) use self::render::Record;
+pub(crate) use self::resend::Resent;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -42,6 +48,10 @@ pub(crate) struct Args {
     /// Stop before this position, written as for --from, instead of at the current end
     #[arg(long, value_name = "POSITION", conflicts_with = "follow", value_parser = LogPosition::parse)]
     until: Option<LogPosition>,
+    /// Only the records at these partitions and offsets, such as 0:17,2:100-199
+    #[arg(long, value_name = "PARTITION:OFFSET,..", value_parser = OffsetSet::parse,
+          conflicts_with_all = ["partitions", "from", "last", "until", "follow", "group"])]
+    records: Option<OffsetSet>,
     /// Stop after printing this many records
     #[arg(short = 'n', long, value_name = "COUNT")]
     count: Option<u64>,
@@ -54,51 +64,78 @@ pub(crate) struct Args {
     /// Join this consumer group and commit what was read; --from applies only where it has no committed offset
     #[arg(short, long, conflicts_with_all = ["partitions", "last", "key", "grep"])]
     group: Option<String>,
-    /// The context's name, to join a group in a protected context in scripts
-    #[arg(long, value_name = "CONTEXT", requires = "group")]
-    confirm: Option<String>,
     /// Print each record as this template: %t topic, %p partition, %o offset, %k key, %v value, %h headers as
     /// NAME=VALUE pairs, %d time, %T epoch ms, %K and %V sizes, %%, \n, \t, \{. A pipe or file gets the exact bytes
     #[arg(long, value_name = "TEMPLATE", value_parser = Template::parse)]
     format: Option<Template>,
+    /// Read this node's replicas instead of the leaders, which works without a quorum; needs --stale
+    #[arg(long, value_name = "ID", requires = "stale", conflicts_with_all = ["group", "follow", "resend_to"])]
+    from_node: Option<i32>,
+    /// Accept that the replicas of --from-node may lack the newest records
+    #[arg(long, requires = "from_node", conflicts_with_all = ["group", "follow", "resend_to"])]
+    stale: bool,
+    /// Replay the selected records to this topic instead of printing them: copies keys, values and headers byte for byte
+    #[arg(long, value_name = "TOPIC", aliases = ["replay-to", "copy-to"], value_parser = NonEmptyStringValueParser::new(),
+          conflicts_with_all = ["group", "follow", "format"])]
+    resend_to: Option<String>,
+    /// With --resend-to: send each record to the partition with the same number, instead of choosing one by its key
+    #[arg(long, requires = "resend_to")]
+    keep_partition: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput, Failure> {
+    if let Some(target) = &args.resend_to {
+        let report = Box::pin(resend::run(session, args, target)).await?;
+        return Ok(report.into());
+    }
+    if args.consent.dry_run {
+        return Err(Failure::usage("--dry-run applies only to --resend-to"));
+    }
+
     let renderer = Renderer::new(session.settings.printer.format, args.format.clone())?;
     if let Some(group) = &args.group {
         let action = format!("commit offsets of group {group}");
-        change::confirm_stream(session, args.confirm.as_deref(), &action)?;
+        change::confirm_stream(session, args.consent.confirm.as_deref(), &action)?;
     }
 
     let mut kafka = session.verified_kafka().await?;
     let topic = find_or_suggest(&mut kafka, &args.topic, "chronikctl topic list").await?;
-    let partitions = topic.partitions.iter();
-    let mut wanted: Vec<i32> = partitions.map(|known| known.partition_index).collect();
-    if let Some(missing) = args
-        .partitions
-        .iter()
-        .find(|partition| !wanted.contains(partition))
-    {
-        let message = format!("{} has no partition {missing}", args.topic);
-        return Err(
-            Failure::usage(message).hint(format!("chronikctl topic describe {}", args.topic))
-        );
+    let mut wanted = select_partitions(args, topic.partitions.len())?;
+    let mut reader = Reader::new(args, Sink::Print(renderer), topic.partitions.len());
+    if let Some(node) = args.from_node {
+        let hosted = partitions_on(&topic, node);
+        let readable = stale::select_replicas(&kafka, &args.topic, node, &wanted, &hosted)?;
+        if readable.len() < wanted.len() {
+            reader.mark_incomplete();
+        }
+        wanted = readable;
     }
 
-    let mut reader = Reader::new(args, renderer, wanted.len());
     if let Some(group) = &args.group {
         let member = Member::new(group, &args.topic);
         read_in_group(session, args, kafka, member, &mut reader).await?;
     } else {
-        wanted
-            .retain(|partition| args.partitions.is_empty() || args.partitions.contains(partition));
         reader.assign(&mut kafka, &wanted, &Offsets::new()).await?;
         while !reader.is_done() {
             reader.poll(&mut kafka).await?;
         }
     }
 
-    Ok(reader.finish())
+    if let Some(node) = args.from_node {
+        stale::report_ends(&args.topic, node, reader.log_ends());
+    }
+    Ok(CommandOutput::Printed(reader.finish()))
+}
+
+/// Returns the partitions that the flags name, or else all of them.
+fn select_partitions(args: &Args, partition_count: usize) -> Result<Vec<i32>, Failure> {
+    let named = match &args.records {
+        Some(records) => records.partitions(),
+        None => args.partitions.clone(),
+    };
+    records::select_partitions(&args.topic, partition_count, &named)
 }
 
 /// Reads as a member of a group. However that ends, commits what was printed and leaves the group.

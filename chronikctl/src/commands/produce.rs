@@ -20,7 +20,7 @@ use crate::kafka;
 use crate::output::{
     Cell, Column, PROGRESS_DELAY, Progress, Report, Rows, Table, Tone, note, plural,
 };
-use crate::records::{Produced, Unsent, find_or_suggest, send};
+use crate::records::{Produced, Producer, Unsent, find_or_suggest};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -129,10 +129,8 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
     let shows_batches = args.verbose || !session.settings.printer.is_human_readable();
     let begun = Instant::now();
     let mut progress = Progress::new();
-    let mut produced = Produced {
-        topic: args.topic.clone(),
-        ..Produced::default()
-    };
+    let mut produced = Produced::new(&args.topic);
+    let mut producer = Producer::start(&mut kafka).await;
     let mut input = Input::new(args, source);
     for round_robin in (0..partitions.max(1)).cycle() {
         let chunk = input.read_chunk()?;
@@ -142,7 +140,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
 
         let expected = produced.records + chunk.len() as u64;
         let sent = match encode_batches(args, &chunk, partitions, round_robin) {
-            Ok(mut unsent) => send(&mut kafka, &mut unsent, &mut produced).await,
+            Ok(mut unsent) => producer.send(&mut kafka, &mut unsent, &mut produced).await,
             Err(failure) => Err(failure),
         };
         if let Err(failure) = sent {

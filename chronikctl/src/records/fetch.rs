@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_client::{AbortedBatches, millis, requests};
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::BrokerId;
 
 use super::Isolation;
-use crate::cluster::kafka::lookup::Offsets;
+use crate::cluster::kafka::lookup::{CONSUMER, DEBUGGING_REPLICA, Offsets};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check};
 
@@ -25,6 +26,7 @@ pub(crate) struct Fetch<'a> {
 pub(crate) struct Fetched {
     pub(crate) partition: i32,
     pub(crate) error_code: i16,
+    pub(crate) high_watermark: i64,
     pub(crate) last_stable_offset: i64,
     /// Empty unless the fetch asked for committed records only.
     pub(crate) aborted: AbortedBatches,
@@ -38,7 +40,26 @@ impl Fetch<'_> {
         kafka: &mut Kafka,
         broker: i32,
     ) -> Result<Vec<Fetched>, Failure> {
+        self.send_as(kafka, broker, CONSUMER).await
+    }
+
+    /// Reads the broker's own replicas, whether or not they have a leader.
+    pub(crate) async fn send_stale(
+        self,
+        kafka: &mut Kafka,
+        broker: i32,
+    ) -> Result<Vec<Fetched>, Failure> {
+        self.send_as(kafka, broker, DEBUGGING_REPLICA).await
+    }
+
+    async fn send_as(
+        self,
+        kafka: &mut Kafka,
+        broker: i32,
+        replica_id: i32,
+    ) -> Result<Vec<Fetched>, Failure> {
         let request = requests::fetch(self.topic, self.offsets, self.partition_bytes)
+            .with_replica_id(BrokerId(replica_id))
             .with_max_wait_ms(millis(self.wait))
             .with_min_bytes(1)
             .with_max_bytes(self.partition_bytes * 16)
@@ -59,6 +80,7 @@ impl Fetch<'_> {
             fetched.push(Fetched {
                 partition: data.partition_index,
                 error_code: data.error_code,
+                high_watermark: data.high_watermark,
                 last_stable_offset: data.last_stable_offset,
                 aborted: AbortedBatches::new(aborted),
                 batches: data.records.unwrap_or_default(),
@@ -71,5 +93,9 @@ impl Fetch<'_> {
 impl Fetched {
     pub(crate) fn is_out_of_range(&self) -> bool {
         self.error_code == ResponseError::OffsetOutOfRange.code()
+    }
+
+    pub(crate) fn is_storage_error(&self) -> bool {
+        self.error_code == ResponseError::KafkaStorageError.code()
     }
 }

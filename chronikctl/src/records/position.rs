@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use chronik_admin::Code;
 
-use crate::cluster::kafka::lookup::{EARLIEST, LATEST, Offsets, find, require_offsets};
+use crate::cluster::kafka::lookup::{
+    EARLIEST, LATEST, Offsets, find, replica_offsets, require_offsets,
+};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::{args, clock};
@@ -90,9 +92,24 @@ impl LogPosition {
         start: &Offsets,
         end: &Offsets,
     ) -> Result<BTreeMap<i32, ResolvedOffset>, Failure> {
+        self.resolve_on(kafka, None, topic, start, end).await
+    }
+
+    /// Like [`LogPosition::resolve`]. If a node is given, its replicas are asked instead of the leaders.
+    pub(crate) async fn resolve_on(
+        self,
+        kafka: &mut Kafka,
+        node: Option<i32>,
+        topic: &str,
+        start: &Offsets,
+        end: &Offsets,
+    ) -> Result<BTreeMap<i32, ResolvedOffset>, Failure> {
         let wanted: Vec<i32> = start.keys().copied().collect();
-        let at = match self {
-            LogPosition::Time(ms) => require_offsets(kafka, topic, &wanted, ms).await?,
+        let at = match (self, node) {
+            (LogPosition::Time(ms), Some(node)) => {
+                replica_offsets(kafka, node, topic, &wanted, ms).await?
+            }
+            (LogPosition::Time(ms), None) => require_offsets(kafka, topic, &wanted, ms).await?,
             _ => Offsets::new(),
         };
         let place = |partition| {

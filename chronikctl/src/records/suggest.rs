@@ -1,4 +1,4 @@
-//! Suggests the topic that the user probably meant.
+//! Finds the topic and the partitions that the user has named, and suggests what a wrong name probably meant.
 
 use chronik_admin::Code;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
@@ -28,4 +28,21 @@ pub(crate) async fn find_or_suggest(
         Some((_, known)) => format!("did you mean {known}? If not: {next_step}"),
         None => next_step.to_owned(),
     }))
+}
+
+/// Returns the named partitions, or all if none is named.
+pub(crate) fn select_partitions(
+    topic: &str,
+    partition_count: usize,
+    named: &[i32],
+) -> Result<Vec<i32>, Failure> {
+    let all = 0..i32::try_from(partition_count).unwrap_or(i32::MAX);
+    if let Some(missing) = named.iter().find(|partition| !all.contains(*partition)) {
+        let message = format!("{topic} has no partition {missing}");
+        return Err(Failure::usage(message).hint(format!("chronikctl topic describe {topic}")));
+    }
+
+    Ok(all
+        .filter(|partition| named.is_empty() || named.contains(partition))
+        .collect())
 }

@@ -174,6 +174,14 @@ pub(super) fn available_actions(state: &State) -> Vec<Choice> {
     }
 
     let fill = |purpose| Choice::Fill(Form::new(purpose, &[]));
+    if let Some(browser) = &state.browser {
+        let records = browser.marked_records();
+        if records.range_count() > 0 {
+            let topic = browser.query().topic.clone();
+            choices.push(fill(Purpose::Resend { topic, records }));
+        }
+    }
+
     if let Some(topic) = state.selected_topic() {
         choices.push(Choice::Fill(setting_form(state, &topic)));
         choices.push(fill(Purpose::AddPartitions(topic.clone())));

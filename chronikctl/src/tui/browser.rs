@@ -1,12 +1,12 @@
 //! The message browser's state: a bounded window of a topic's records, which is filled one page at a time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::data::Status;
 use super::grid::{Cell, Grid, Row};
 use super::message::{Excerpt, Message, ValueFormat};
 use crate::output::{Tone, bytes, plural};
-use crate::records::LogPosition;
+use crate::records::{LogPosition, OffsetSet};
 
 /// What is read.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,6 +51,8 @@ pub(crate) struct Browser {
     progress: Option<MessagePage>,
     failure: Option<String>,
     format: ValueFormat,
+    /// The partitions and offsets that are marked for a resend. They outlast jumps and searches.
+    marked: BTreeSet<(i32, i64)>,
 }
 
 /// Bounds of the window; the oldest messages are dropped.
@@ -71,6 +73,7 @@ impl Browser {
             progress: None,
             failure: None,
             format: ValueFormat::default(),
+            marked: BTreeSet::new(),
         }
     }
 
@@ -111,6 +114,24 @@ impl Browser {
         self.messages.get(at)
     }
 
+    pub(super) fn toggle_mark(&mut self, at: usize) {
+        let Some(message) = self.messages.get(at) else {
+            return;
+        };
+        let position = (message.partition, message.offset);
+        if !self.marked.remove(&position) {
+            self.marked.insert(position);
+        }
+    }
+
+    pub(super) fn marked_records(&self) -> OffsetSet {
+        let mut records = OffsetSet::default();
+        for &(partition, offset) in &self.marked {
+            records.push(partition, offset..offset.saturating_add(1));
+        }
+        records
+    }
+
     /// Starts over at a position, or at the newest records.
     pub(super) fn restart(&mut self, from: Option<LogPosition>) {
         let query = Query {
@@ -120,6 +141,7 @@ impl Browser {
         };
         *self = Browser {
             format: self.format,
+            marked: std::mem::take(&mut self.marked),
             ..Browser::new(query)
         };
     }
@@ -197,6 +219,11 @@ impl Browser {
         grid.rows.extend(self.messages.iter().map(|message| {
             let size = message.value.as_ref().map_or(0, |value| value.length);
             let time = message.time();
+            let offset = if self.marked.contains(&(message.partition, message.offset)) {
+                Cell::text(format!("*{}", message.offset)).toned(Tone::Accent)
+            } else {
+                Cell::text(message.offset)
+            };
             let cells = vec![
                 Cell::text(
                     time.get("2026-".len().."2026-11-21 18:55:40".len())
@@ -204,7 +231,7 @@ impl Browser {
                 )
                 .toned(Tone::Dim),
                 Cell::text(message.partition),
-                Cell::text(message.offset),
+                offset,
                 Cell::text(bytes(size as u64)).toned(Tone::Dim),
                 preview(&message.key, KEY_PREVIEW_BYTES),
                 preview(&message.value, PREVIEW_BYTES),
@@ -242,6 +269,12 @@ impl Browser {
         );
         if !self.query.filter.is_empty() {
             notes.push((Tone::Warn, format!("filter: {}", self.query.filter)));
+        }
+        if !self.marked.is_empty() {
+            notes.push((
+                Tone::Accent,
+                format!("{} marked; a resends", self.marked.len()),
+            ));
         }
 
         notes

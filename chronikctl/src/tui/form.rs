@@ -4,6 +4,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::action::Action;
 use crate::cli::Cli;
+use crate::records::OffsetSet;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Form {
@@ -22,6 +23,7 @@ pub(crate) enum Purpose {
     AlterTopic(String),
     AddPartitions(String),
     Seek(String),
+    Resend { topic: String, records: OffsetSet },
     Jump,
     Search,
 }
@@ -48,6 +50,7 @@ impl Form {
             Purpose::AlterTopic(topic) => format!("change a setting of topic {topic}"),
             Purpose::AddPartitions(topic) => format!("add partitions to topic {topic}"),
             Purpose::Seek(group) => format!("seek consumer group {group}"),
+            Purpose::Resend { topic, .. } => format!("resend the marked messages of {topic}"),
             Purpose::Jump => "jump to an offset or time".to_owned(),
             Purpose::Search => "filter messages".to_owned(),
         }
@@ -77,6 +80,7 @@ impl Form {
                 ("topic", "empty for all topics of the group"),
                 ("partition", "empty for all partitions"),
             ],
+            Purpose::Resend { .. } => &[("to", "the topic that gets the copies")],
             Purpose::Jump => &[
                 ("position", POSITION),
                 ("partition", "empty for all partitions"),
@@ -140,6 +144,12 @@ impl Form {
                     option("--partition", value(2)),
                 ];
                 (parts.concat(), Some(group.as_str()))
+            }
+            Purpose::Resend { topic, records } => {
+                // Even an empty target is passed on: without that option, the command would print the records.
+                let mut all = words(&format!("consume --records={records}"));
+                all.push(format!("--resend-to={}", value(0)));
+                (all, Some(topic.as_str()))
             }
             Purpose::Jump | Purpose::Search => return None,
         };

@@ -34,6 +34,8 @@ pub(crate) enum KeyCommand {
     Config,
     /// Prompts for the message browser's position.
     Jump,
+    /// Marks or unmarks a message for a resend.
+    MarkMessage,
     /// Switches to the other view of a tab, of the map or of a message's value.
     View,
     PreviousMark,
@@ -83,8 +85,8 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
         "a topic's messages; a topic's settings, a node's properties",
     ),
     (
-        "o, g, G",
-        "in messages: jump to an offset or time, the start, live",
+        "o, g, G, x",
+        "in messages: jump, the start, live; mark for a resend with a",
     ),
     (
         "v",
@@ -184,6 +186,7 @@ pub(crate) fn key_command(key: KeyEvent) -> Option<KeyCommand> {
         KeyCode::Char('m') => KeyCommand::Messages,
         KeyCode::Char('e') => KeyCommand::Config,
         KeyCode::Char('o') => KeyCommand::Jump,
+        KeyCode::Char('x') => KeyCommand::MarkMessage,
         KeyCode::Char('v') => KeyCommand::View,
         KeyCode::Char('[') => KeyCommand::PreviousMark,
         KeyCode::Char(']') => KeyCommand::NextMark,

@@ -190,6 +190,7 @@ impl State {
             KeyCommand::First => browser.restart(Some(LogPosition::Start)),
             KeyCommand::Freeze if is_following => self.select(|at, _| at),
             KeyCommand::Last | KeyCommand::Freeze => browser.restart(None),
+            KeyCommand::MarkMessage => self.toggle_message_mark(),
             KeyCommand::View => browser.cycle_format(),
             KeyCommand::Open | KeyCommand::Json => {
                 self.select(|at, _| at);
@@ -262,7 +263,9 @@ impl State {
                 }
             },
             KeyCommand::Config => return self.open_settings(),
-            KeyCommand::Jump => return self.decline("this key works only in the message browser"),
+            KeyCommand::Jump | KeyCommand::MarkMessage => {
+                return self.decline("this key works only in the message browser");
+            }
             KeyCommand::View => self.switch_view(),
             KeyCommand::PreviousMark => self.step_mark(false),
             KeyCommand::NextMark => self.step_mark(true),

@@ -342,6 +342,17 @@ impl State {
         self.browser.as_ref()?.message(self.selected_position()?)
     }
 
+    pub(super) fn toggle_message_mark(&mut self) {
+        // This pauses the browser, so that the marked message stays in view.
+        self.select(|at, _| at);
+        if let Some(at) = self.selected_position()
+            && let Some(browser) = &mut self.browser
+        {
+            browser.toggle_mark(at);
+            self.invalidate(|screen| screen == Screen::Messages);
+        }
+    }
+
     fn selected_position(&self) -> Option<usize> {
         let (grid, indices) = self.rows();
         self.selected(&grid, &indices)

@@ -1,13 +1,9 @@
 //! The rates and latencies of Chronik's nodes, from the difference between two samples of their counters.
 
-use std::collections::BTreeMap;
-
-use chronik_admin::v1::{LatencyBucket, NodeSample, NodeStatus};
+use chronik_admin::v1::{NodeSample, NodeStatus};
 
 use super::series::Metric;
-
-/// Number of requests by the bounds of their latency in microseconds.
-type Buckets = BTreeMap<(u64, u64), u64>;
+use crate::cluster::latency::{Buckets, add_difference, quantile_ms};
 
 /// What one node or several did between two samples.
 #[derive(Default)]
@@ -85,31 +81,6 @@ pub(super) fn sample_status(status: &NodeStatus) -> NodeSample {
     }
 }
 
-fn add_difference(sum: &mut Buckets, before: &[LatencyBucket], now: &[LatencyBucket]) {
-    for bucket in now {
-        let earlier = before
-            .iter()
-            .find(|earlier| earlier.from_us == bucket.from_us);
-        let added = bucket
-            .count
-            .saturating_sub(earlier.map_or(0, |earlier| earlier.count));
-        *sum.entry((bucket.from_us, bucket.to_us)).or_default() += added;
-    }
-}
-
-/// Estimates a quantile by linear interpolation within its bucket, as Prometheus does; NaN without requests.
-fn quantile_ms(buckets: &Buckets, quantile: f64) -> f64 {
-    let mut rank = buckets.values().sum::<u64>() as f64 * quantile;
-    for (&(from_us, to_us), &count) in buckets {
-        if count > 0 && rank <= count as f64 {
-            let width = to_us.saturating_sub(from_us) as f64;
-            return (from_us as f64 + width * rank / count as f64) / 1000.0;
-        }
-        rank -= count as f64;
-    }
-    f64::NAN
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,22 +99,5 @@ mod tests {
         traffic.add(&sample(2_000, 150), &sample(4_000, 350));
         traffic.add(&sample(1_000, 0), &sample(2_000, 10));
         assert_eq!(traffic.list_values()[0], (Metric::BytesIn, 110.0));
-    }
-
-    #[test]
-    fn quantiles_cover_only_the_requests_since_the_previous_poll() {
-        let bucket = |from_us, to_us, count| LatencyBucket {
-            from_us,
-            to_us,
-            count,
-        };
-        let before = [bucket(500, 1000, 7), bucket(30_000, 30_000, 1000)];
-        let now = [bucket(500, 1000, 97), bucket(1000, 3000, 10), before[1]];
-        let mut buckets = Buckets::new();
-        assert!(quantile_ms(&buckets, 0.5).is_nan());
-
-        add_difference(&mut buckets, &before, &now);
-        assert!((quantile_ms(&buckets, 0.45) - 0.75).abs() < 1e-9);
-        assert!((quantile_ms(&buckets, 0.99) - 2.8).abs() < 1e-9);
     }
 }

@@ -133,7 +133,8 @@ async fn with_deadline(
 }
 
 async fn find(
-    context: &RequestContext,offsets: &Offsets,
+    context: &RequestContext,
+    offsets: &Offsets,
     topic: Result<&Topic, ErrorCode>,
     requested: ListOffsetsPartition,
     read_committed: bool,
@@ -147,7 +148,8 @@ async fn find(
 }
 
 async fn locate(
-    context: &RequestContext,offsets: &Offsets,
+    context: &RequestContext,
+    offsets: &Offsets,
     group: GroupUid,
     requested: &ListOffsetsPartition,
     read_committed: bool,
@@ -170,7 +172,10 @@ async fn locate(
 
     match requested.timestamp {
         LATEST => {
-            let bounds = offsets.log_end(group, expected_epoch).await.map_err(error)?;
+            let bounds = offsets
+                .log_end(group, expected_epoch)
+                .await
+                .map_err(error)?;
             Ok(Position {
                 offset: bounds.visible_end(read_committed),
                 timestamp_ms: -1,
@@ -192,11 +197,19 @@ async fn locate(
                 epoch: epoch.unwrap_or(bounds.epoch),
             })
         }
-        MAX_TIMESTAMP => at_time(context, offsets, group, expected_epoch, None, read_committed)
-            .await
-            .map_err(error),
+        MAX_TIMESTAMP => at_time(
+            context,
+            offsets,
+            group,
+            expected_epoch,
+            None,
+            read_committed,
+        )
+        .await
+        .map_err(error),
         timestamp @ 0.. => at_time(
-            context,offsets,
+            context,
+            offsets,
             group,
             expected_epoch,
             Some(timestamp),
@@ -220,7 +233,8 @@ fn first_version(timestamp: i64) -> i16 {
 
 /// Returns the first record at or after a timestamp, or the first with the maximum timestamp.
 async fn at_time(
-    context: &RequestContext,offsets: &Offsets,
+    context: &RequestContext,
+    offsets: &Offsets,
     group: GroupUid,
     expected_epoch: Option<i32>,
     timestamp_ms: Option<i64>,
@@ -229,7 +243,8 @@ async fn at_time(
     let _turn = context.charge().user().await_search_turn().await;
     let mut from = 0;
     loop {
-        let found = offsets.batch_at(group, expected_epoch, from, timestamp_ms)
+        let found = offsets
+            .batch_at(group, expected_epoch, from, timestamp_ms)
             .await?;
         let Some(bytes) = found.batch else {
             return Ok(NOT_FOUND);

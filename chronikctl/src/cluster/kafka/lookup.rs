@@ -11,8 +11,9 @@ use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use tokio::time::sleep;
 
+pub(crate) use super::offsets::{CONSUMER, DEBUGGING_REPLICA};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, topic_name};
+use crate::kafka::{Kafka, check, observers, topic_name};
 
 /// Offsets by partition; partitions whose leader does not respond are missing.
 pub(crate) type Offsets = BTreeMap<i32, i64>;
@@ -117,6 +118,47 @@ pub(crate) async fn offsets_with_retry(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the partitions of which a node has a replica, as a voter or as an observer.
+pub(crate) fn partitions_on(topic: &MetadataResponseTopic, node: i32) -> Vec<i32> {
+    let hosted = topic.partitions.iter().filter(|partition| {
+        partition
+            .replica_nodes
+            .iter()
+            .any(|replica| replica.0 == node)
+            || observers(partition).contains(&node)
+    });
+    hosted.map(|partition| partition.partition_index).collect()
+}
+
+/// Returns the offset of each of these partitions according to one node's replicas, which need no leader.
+pub(crate) async fn replica_offsets(
+    kafka: &mut Kafka,
+    node: i32,
+    topic: &str,
+    partitions: &[i32],
+    timestamp: i64,
+) -> Result<Offsets, Failure> {
+    let request = requests::list_offsets(topic, partitions.iter().copied(), timestamp)
+        .with_replica_id(DEBUGGING_REPLICA.into());
+    let response = kafka.send(node, &request).await?;
+
+    let mut offsets = Offsets::new();
+    for row in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        let what = format!("{topic}/{} on node {node}", row.partition_index);
+        check(row.error_code, &what, None)
+            .map_err(|failure| failure.hint(format!("chronikctl explain node {node}")))?;
+        offsets.insert(row.partition_index, row.offset);
+    }
+
+    if offsets.len() != partitions.len()
+        || !partitions.iter().all(|wanted| offsets.contains_key(wanted))
+    {
+        let message = format!("node {node} has not listed the offsets of the requested partitions");
+        return Err(Failure::new(Code::Internal, message));
+    }
+    Ok(offsets)
 }
 
 /// Returns the start and end offsets of each partition of a topic whose leader responds.

@@ -9,10 +9,10 @@ use crate::cluster::{Cluster, NodeId, Part, PartitionSet, Reading, Sources, Why}
 use crate::exit::Failure;
 use crate::kafka::rejection;
 
-const CONSUMER: i32 = -1;
-/// With this replica id, any replica on Kafka answers with the end of its own log. A leader on Chronik answers with its
-/// high watermark, but does not confirm its leadership first, which would wake a hibernating partition.
-pub(super) const DEBUGGING_REPLICA: i32 = -2;
+pub(crate) const CONSUMER: i32 = -1;
+/// With this replica id, any replica on Kafka answers with the end of its own log. One on Chronik answers with its high
+/// watermark. A leader does not confirm its leadership first, which would wake a hibernating partition.
+pub(crate) const DEBUGGING_REPLICA: i32 = -2;
 
 /// The partitions to ask each broker about.
 #[derive(Default)]

@@ -96,12 +96,7 @@ pub(crate) async fn load_lag(
     sources: &mut Sources<'_>,
     cluster: &mut Cluster,
 ) -> Result<(), Failure> {
-    // A follower on Chronik does not answer ListOffsets.
-    let (query, why_unknown) = if cluster.is_chronik {
-        (Query::default(), Why::NotOffered)
-    } else {
-        (plan_lag_query(cluster), Why::Unreachable)
-    };
+    let query = plan_lag_query(cluster);
     let ends = query.send(sources, DEBUGGING_REPLICA, LATEST).await;
 
     for topic in &mut cluster.topics {
@@ -113,7 +108,7 @@ pub(crate) async fn load_lag(
                     (Some(leader), Some(follower)) => {
                         Reading::Measured(leader.max(follower).abs_diff(follower))
                     }
-                    _ => Reading::Unknown(why_unknown),
+                    _ => Reading::Unknown(Why::Unreachable),
                 };
                 lagging.push(ReplicaLag {
                     node,

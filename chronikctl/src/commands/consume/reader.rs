@@ -1,4 +1,4 @@
-//! Fetches a set of partitions from their leaders, and prints the records that pass the filters.
+//! Fetches a set of partitions from their leaders or from one node, and prints or collects the records that pass the filters.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,8 +10,9 @@ use tokio::time::sleep;
 
 use super::Args;
 use super::render::{Renderer, readable};
+use super::resend::Chosen;
 use crate::cluster::kafka::lookup::{
-    EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, require_offsets,
+    EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, replica_offsets, require_offsets,
 };
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{FetchedRecord, Kafka, check, decode_records, is_retriable};
@@ -26,14 +27,23 @@ const SHORT_WAIT: Duration = Duration::from_millis(50);
 /// Retry interval while no partition has a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Where the records go that pass the filters.
+pub(super) enum Sink<'a> {
+    Print(Renderer),
+    /// Only their offsets are kept, for a resend.
+    Collect(&'a mut Chosen),
+}
+
 pub(super) struct Reader<'a> {
     args: &'a Args,
-    renderer: Renderer,
+    sink: Sink<'a>,
     partition_count: usize,
     /// Every record before these offsets was printed or filtered out.
     next: Offsets,
     /// The offsets at which to stop; empty when following.
     ends: Offsets,
+    /// The high watermarks at the start.
+    log_ends: Offsets,
     /// Partitions whose last fetch failed: since when, and whether that was reported.
     failing: BTreeMap<i32, (Instant, bool)>,
     scanned: u64,
@@ -43,13 +53,14 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(args: &'a Args, renderer: Renderer, partition_count: usize) -> Self {
+    pub(super) fn new(args: &'a Args, sink: Sink<'a>, partition_count: usize) -> Self {
         Reader {
             args,
-            renderer,
+            sink,
             partition_count,
             next: Offsets::new(),
             ends: Offsets::new(),
+            log_ends: Offsets::new(),
             failing: BTreeMap::new(),
             scanned: 0,
             printed: 0,
@@ -64,6 +75,25 @@ impl<'a> Reader<'a> {
 
     pub(super) fn partition_count(&self) -> usize {
         self.partition_count
+    }
+
+    pub(super) fn log_ends(&self) -> &Offsets {
+        &self.log_ends
+    }
+
+    pub(super) fn scanned(&self) -> u64 {
+        self.scanned
+    }
+
+    /// The number of offsets before the positions at which it stops.
+    pub(super) fn count_unread(&self) -> u64 {
+        let ends = self.ends.iter();
+        ends.map(|(partition, end)| (end - self.next[partition]).max(0).unsigned_abs())
+            .sum()
+    }
+
+    pub(super) fn mark_incomplete(&mut self) {
+        self.has_skipped = true;
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -86,9 +116,10 @@ impl<'a> Reader<'a> {
         let args = self.args;
         let topic = &args.topic;
         // No other member would read a partition that this one skips.
-        let start = match args.group {
-            Some(_) => require_offsets(kafka, topic, partitions, EARLIEST).await?,
-            None => offsets_with_retry(kafka, topic, partitions, EARLIEST).await?,
+        let start = if args.group.is_some() || args.from_node.is_some() {
+            self.list_offsets(kafka, partitions, EARLIEST).await?
+        } else {
+            offsets_with_retry(kafka, topic, partitions, EARLIEST).await?
         };
         for partition in partitions
             .iter()
@@ -101,12 +132,25 @@ impl<'a> Reader<'a> {
         }
 
         let reachable: Vec<i32> = start.keys().copied().collect();
-        let end = require_offsets(kafka, topic, &reachable, LATEST).await?;
-        let from = args.from.resolve(kafka, topic, &start, &end).await?;
+        let end = self.list_offsets(kafka, &reachable, LATEST).await?;
+        let from = args
+            .from
+            .resolve_on(kafka, args.from_node, topic, &start, &end)
+            .await?;
         let until = args.until.unwrap_or(LogPosition::End);
-        let until = until.resolve(kafka, topic, &start, &end).await?;
+        let until = until
+            .resolve_on(kafka, args.from_node, topic, &start, &end)
+            .await?;
         let mut next = Offsets::new();
         for (partition, from) in from {
+            if let Some(records) = &args.records
+                && let Some(span) = records.span_from(partition, 0)
+            {
+                next.insert(partition, self.check_offset(partition, span.start, from)?);
+                self.ends.insert(partition, span.end.min(from.end));
+                continue;
+            }
+
             let stop = until[&partition].at;
             let first = match (committed.get(&partition), args.last, args.from) {
                 (Some(&offset), ..) | (None, None, LogPosition::Offset(offset)) => {
@@ -122,7 +166,21 @@ impl<'a> Reader<'a> {
         }
 
         self.next = next;
+        self.log_ends = end;
         Ok(())
+    }
+
+    async fn list_offsets(
+        &self,
+        kafka: &mut Kafka,
+        partitions: &[i32],
+        timestamp: i64,
+    ) -> Result<Offsets, Failure> {
+        let topic = &self.args.topic;
+        match self.args.from_node {
+            Some(node) => replica_offsets(kafka, node, topic, partitions, timestamp).await,
+            None => require_offsets(kafka, topic, partitions, timestamp).await,
+        }
     }
 
     /// Returns the first offset from `offset` on that is still in the log; one past the end is an error.
@@ -183,8 +241,12 @@ impl<'a> Reader<'a> {
             } else {
                 "skipping"
             };
+            let problem = match self.args.from_node {
+                Some(node) => format!("is not served by node {node}"),
+                None => "has no reachable leader".to_owned(),
+            };
             note(&format!(
-                "warning: {topic}/{partition} has no reachable leader: {action} its records from offset {from}"
+                "warning: {topic}/{partition} {problem}: {action} its records from offset {from}"
             ));
             self.has_skipped |= self.ends.remove(&partition).is_some();
         }
@@ -192,12 +254,18 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Returns the partitions whose leaders served the fetch.
-    async fn fetch(&mut self, kafka: &mut Kafka) -> Result<Vec<i32>, Failure> {
+    /// Groups the unfinished partitions by the broker that serves them.
+    async fn locate_partitions(
+        &mut self,
+        kafka: &mut Kafka,
+    ) -> Result<BTreeMap<i32, Vec<i32>>, Failure> {
         let args = self.args;
-        let mut served = Vec::new();
+        if let Some(node) = args.from_node {
+            return Ok(BTreeMap::from([(node, self.unfinished())]));
+        }
+
         let topic = match find(kafka, &args.topic).await {
-            Err(failure) if failure.error.retryable => return Ok(served),
+            Err(failure) if failure.error.retryable => return Ok(BTreeMap::new()),
             found => found?,
         };
         if args.follow && args.group.is_none() && args.partitions.is_empty() {
@@ -215,12 +283,21 @@ impl<'a> Reader<'a> {
             }
         }
 
-        let wait = if by_leader.len() == 1 {
+        Ok(by_leader)
+    }
+
+    /// Returns the partitions whose brokers served the fetch.
+    async fn fetch(&mut self, kafka: &mut Kafka) -> Result<Vec<i32>, Failure> {
+        let args = self.args;
+        let by_broker = self.locate_partitions(kafka).await?;
+
+        let mut served = Vec::new();
+        let wait = if by_broker.len() == 1 {
             WAIT
         } else {
             SHORT_WAIT
         };
-        for (leader, partitions) in by_leader {
+        for (broker, partitions) in by_broker {
             let wanted = partitions
                 .iter()
                 .map(|partition| (*partition, self.next[partition]));
@@ -231,7 +308,12 @@ impl<'a> Reader<'a> {
                 partition_bytes: FETCH_BYTES,
                 isolation: args.isolation,
             };
-            let fetched = match fetch.send(kafka, leader).await {
+            let fetched = if args.stale {
+                fetch.send_stale(kafka, broker).await
+            } else {
+                fetch.send(kafka, broker).await
+            };
+            let fetched = match fetched {
                 Err(failure) if failure.error.retryable => continue,
                 fetched => fetched?,
             };
@@ -244,6 +326,8 @@ impl<'a> Reader<'a> {
                 }
                 if data.is_out_of_range() {
                     self.skip_deleted(kafka, partition).await?;
+                } else if args.stale && data.is_storage_error() {
+                    self.stop_at_damage(partition, broker);
                 } else if !is_retriable(code) {
                     self.print_records(data)?;
                     served.push(partition);
@@ -259,11 +343,14 @@ impl<'a> Reader<'a> {
 
     /// Moves on to the start of the log if retention has overtaken the reader.
     async fn skip_deleted(&mut self, kafka: &mut Kafka, partition: i32) -> Result<(), Failure> {
-        let topic = &self.args.topic;
-        let logs = LogPosition::Start
-            .find(kafka, topic, Some(partition))
-            .await?;
-        let next = self.check_offset(partition, self.next[&partition], logs[&partition])?;
+        let start = self.list_offsets(kafka, &[partition], EARLIEST).await?[&partition];
+        let end = self.list_offsets(kafka, &[partition], LATEST).await?[&partition];
+        let log = ResolvedOffset {
+            start,
+            end,
+            at: start,
+        };
+        let next = self.check_offset(partition, self.next[&partition], log)?;
         self.next.insert(partition, next);
         Ok(())
     }
@@ -288,6 +375,9 @@ impl<'a> Reader<'a> {
         check(data.error_code, &what, None)?;
         let invalid =
             |error: RecordsError| Failure::new(Code::Internal, format!("{what}: {error}"));
+        if self.args.stale {
+            self.stop_at_high_watermark(partition, data.high_watermark);
+        }
         if self.args.isolation == Isolation::ReadCommitted {
             self.stop_at_open_transaction(partition, data.last_stable_offset);
         }
@@ -308,6 +398,25 @@ impl<'a> Reader<'a> {
         }
 
         Ok(())
+    }
+
+    /// For a stale read, Apache Kafka lists the end of the replica's log, but serves only what is committed.
+    fn stop_at_high_watermark(&mut self, partition: i32, high_watermark: i64) {
+        for ends in [&mut self.ends, &mut self.log_ends] {
+            if let Some(end) = ends.get_mut(&partition) {
+                *end = high_watermark.min(*end);
+            }
+        }
+    }
+
+    /// A stale read has no other replica to turn to.
+    fn stop_at_damage(&mut self, partition: i32, node: i32) {
+        note(&format!(
+            "warning: node {node} cannot read {}/{partition} at offset {}: skipping the rest of the partition; see `chronikctl doctor`, and continue with a later --from",
+            self.args.topic, self.next[&partition]
+        ));
+        self.ends.remove(&partition);
+        self.has_skipped = true;
     }
 
     /// Lowers the offset at which to stop to the last stable offset: nothing after it can be read yet.
@@ -334,11 +443,29 @@ impl<'a> Reader<'a> {
                 next = record.offset;
                 break;
             }
+            if let Some(listed) = &self.args.records
+                && !listed.contains(partition, record.offset)
+            {
+                continue;
+            }
+
             self.scanned += 1;
             if self.passes_filters(record) {
                 self.printed += 1;
-                output.extend(self.renderer.render(topic, partition, record));
+                match &mut self.sink {
+                    Sink::Print(renderer) => {
+                        output.extend(renderer.render(topic, partition, record))
+                    }
+                    Sink::Collect(chosen) => self.is_output_closed = !chosen.add(partition, record),
+                }
             }
+        }
+
+        // There is no need to fetch what lies between the listed records.
+        if let Some(listed) = &self.args.records
+            && let Some(span) = listed.span_from(partition, next)
+        {
+            next = span.start;
         }
 
         match print_bytes(&output) {
@@ -363,7 +490,8 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn finish(self) -> Verdict {
-        let is_search = self.args.key.is_some() || self.args.grep.is_some();
+        let is_search =
+            self.args.key.is_some() || self.args.grep.is_some() || self.args.records.is_some();
         let is_in_vain = is_search && self.printed == 0 && !self.args.follow;
         if is_in_vain {
             note(&format!("no match in {}", plural(self.scanned, "record")));

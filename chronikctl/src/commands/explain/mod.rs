@@ -2,6 +2,7 @@
 //! command to run.
 
 mod group;
+mod latency;
 mod node;
 mod operation;
 mod partition;
@@ -18,12 +19,14 @@ use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 use crate::views::reading::report_unavailable;
 
+pub(crate) use latency::Latency;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Explain {
     /// Why a partition, or `meta`, has no leader, lags, or is being reassigned
     #[command(after_help = "Examples:\n  chronikctl explain partition orders/3")]
     Partition(partition::Args),
-    /// Why a node is unreachable, not ready, out of disk space, or lagging
+    /// Why a node is unreachable, not ready, out of disk space, lagging, or slow
     #[command(after_help = "Examples:\n  chronikctl explain node 3")]
     Node(node::Args),
     /// Why a consumer group is not making progress
@@ -32,6 +35,12 @@ pub(crate) enum Explain {
     /// Why the reassignments of an operation have not completed
     #[command(after_help = "Examples:\n  chronikctl explain operation 4711")]
     Operation(operation::Args),
+    /// Why producing is slow: the slowest node, and whether it waits for its disk, followers, a CPU or a quota
+    #[command(
+        alias = "slow",
+        after_help = "Examples:\n  chronikctl explain latency\n  chronikctl explain latency --node 2 --over 15m -o wide"
+    )]
+    Latency(latency::Args),
 }
 
 /// The state of a resource and its causes.
@@ -47,6 +56,7 @@ pub(crate) struct Explanation {
 pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Report, Failure> {
     match explain {
         Explain::Partition(args) => partition::run(session, args).await,
+        Explain::Latency(args) => latency::run(session, args).await,
         Explain::Node(args) => node::run(session, args).await,
         Explain::Group(args) => group::run(session, args).await,
         Explain::Operation(args) => operation::run(session, args).await,
@@ -80,6 +90,11 @@ fn render(settings: &Settings, cluster_id: &str, mut explanation: Explanation) -
     let headline = format!("{subject}: {state}: {verdict}");
     report.headlines.push((tone, headline));
 
+    append_causes(&mut report, causes);
+    report
+}
+
+fn append_causes(report: &mut Report, causes: &[Finding]) {
     for cause in causes {
         let first = format!("! {}  {}", cause.code, cause.message);
         report.footers.push((Tone::Bad, first));
@@ -88,6 +103,4 @@ fn render(settings: &Settings, cluster_id: &str, mut explanation: Explanation) -
         report.footers.extend(lines);
         report.footers.extend(cause.remedy_lines("    "));
     }
-
-    report
 }

@@ -1,7 +1,8 @@
 //! `chronikctl explain node`: the node's own state, how the cluster sees it, and the affected partitions.
 
 use super::{Explanation, render, render_with_gaps};
-use crate::cluster::{NodeState, Part, Poller, Want, admin};
+use crate::cluster::{NodeState, Part, Poller, Want, admin, latency};
+use crate::diagnosis::chronik::latency::find_slow_produce;
 use crate::diagnosis::chronik::node::causes;
 use crate::diagnosis::{HEALTH_PARTS, general};
 use crate::exit::Failure;
@@ -59,10 +60,18 @@ async fn explain_with_admin(session: &Session, args: &Args) -> Result<Report, Fa
         None => "unreachable".to_owned(),
     };
 
+    let mut causes = causes(row, &view, &groups);
+    let latencies = latency::load(session, &view, latency::RECENT).await;
+    if let Some(own) = latencies.iter().find(|node| node.node_id == args.node)
+        && let Some(slow) = find_slow_produce(own, &latencies)
+    {
+        causes.push(slow.next("chronikctl explain latency"));
+    }
+
     let explanation = Explanation {
         subject: format!("node {}", args.node),
         state,
-        causes: causes(row, &view, &groups),
+        causes,
     };
     Ok(render(&session.settings, &view.cluster_id, explanation))
 }

@@ -7,15 +7,11 @@ use serde::Deserialize;
 use super::Args;
 use crate::exit::Failure;
 use crate::output::plural;
-use crate::records::Field;
+use crate::records::{CHUNK_BYTES, FRAMING_BYTES, Field};
 
 /// Far above the line of any record that a broker accepts uncompressed.
 const MAX_LINE_BYTES: u64 = 256 << 20;
 const CHUNK_RECORDS: usize = 1000;
-/// Half of a broker's default limit for a batch.
-const CHUNK_BYTES: usize = 512 << 10;
-/// An upper bound for the lengths and deltas in front of a record or header.
-const FRAMING_BYTES: usize = 32;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct InputRecord {

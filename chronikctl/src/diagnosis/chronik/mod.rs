@@ -1,6 +1,7 @@
 //! Findings from what only Chronik's admin API tells: the nodes' views of each other, Raft state, logs and metrics.
 
 mod examine;
+pub(crate) mod latency;
 pub(crate) mod node;
 pub(crate) mod operation;
 mod outage;

@@ -2,6 +2,7 @@
 
 use chronik_admin::v1::{NodeSample, NodeStatus};
 
+use crate::cluster::latency::{Pressure, phase_mean_ms};
 use crate::cluster::{Cluster, Node, NodeId, NodeState, Reading, Why};
 use crate::output::{Tone, bytes, duration_ms};
 use crate::tui::charts::fullest_disk_percent;
@@ -25,8 +26,6 @@ const COLUMNS: [&str; 13] = [
     "rack",
     "address",
 ];
-/// Tasks that wait for a resource for this share of the time are noticeably slowed.
-const HIGH_PRESSURE_PERCENT: f64 = 20.0;
 
 /// The columns of the overview.
 pub(super) fn summarize_nodes(state: &State) -> Grid {
@@ -176,10 +175,9 @@ pub(crate) fn list_phases(state: &State) -> Grid {
     };
 
     let mut means = Vec::new();
-    for (before, now) in first.phases.iter().zip(&last.phases) {
-        if now.count > before.count {
-            let total_ms = now.total_us.saturating_sub(before.total_us) as f64 / 1000.0;
-            means.push((&now.phase, total_ms / (now.count - before.count) as f64));
+    for time in &last.phases {
+        if let Some(mean_ms) = phase_mean_ms(first, last, &time.phase) {
+            means.push((&time.phase, mean_ms));
         }
     }
 
@@ -203,21 +201,12 @@ pub(crate) fn list_pressure(state: &State) -> Grid {
     let Some([first, last]) = find_samples(state) else {
         return grid;
     };
-    let (Some(before), Some(now)) = (first.pressure, last.pressure) else {
+    let Some(pressure) = Pressure::between(first, last) else {
         return grid;
     };
-    if last.uptime_ms <= first.uptime_ms {
-        return grid;
-    }
 
-    let elapsed_us = (last.uptime_ms - first.uptime_ms) as f64 * 1000.0;
-    for (resource, waited_us) in [
-        ("CPU", now.cpu_us.saturating_sub(before.cpu_us)),
-        ("I/O", now.io_us.saturating_sub(before.io_us)),
-        ("memory", now.memory_us.saturating_sub(before.memory_us)),
-    ] {
-        let percent = (100.0 * waited_us as f64 / elapsed_us).min(100.0);
-        let tone = if percent >= HIGH_PRESSURE_PERCENT {
+    for (resource, percent) in pressure.by_resource() {
+        let tone = if percent >= Pressure::HIGH_PERCENT {
             Tone::Warn
         } else {
             Tone::Good

@@ -774,7 +774,7 @@ pub(super) fn samples(node_id: u64, seconds: u64) -> NodeSamples {
         let phases = [
             ("produce total", 3_400),
             ("produce check", 90),
-            ("produce commit", 3_100),
+            ("produce fsync", 3_100),
         ];
         let phases = phases.map(|(phase, mean_us)| PhaseTime {
             phase: phase.to_owned(),

@@ -308,7 +308,7 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         Screen::ConsumerGroup => {
             "m next messages|a seek, delete|v members|X explain|/ filter|S sort"
         }
-        Screen::Messages => "enter open|/ filter|o jump|g start|G live|v format|f pause",
+        Screen::Messages => "enter open|/ filter|o jump|g start|G live|v format|f pause|x mark",
         Screen::Transactions => "a abort|/ filter|z old ones|y JSON|S sort|: go to",
         Screen::Reassign if has_admin => {
             "T throttle|p pause|C cancel|v events|a actions|enter open|/ filter"

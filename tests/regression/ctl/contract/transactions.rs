@@ -63,8 +63,11 @@ pub(super) fn describe(
 pub(super) fn fence(
     cluster: &FakeCluster,
     _: u64,
-    _: InitProducerIdRequest,
+    request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
+    if request.transactional_id.is_none() {
+        return InitProducerIdResponse::default().with_producer_id(1.into());
+    }
     cluster.change(ABORT);
     InitProducerIdResponse::default().with_error_code(ResponseError::ConcurrentTransactions.code())
 }

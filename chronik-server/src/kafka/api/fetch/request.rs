@@ -87,7 +87,7 @@ impl FetchRequest {
 
         Ok(FetchRequest {
             claims_replica: replica_id >= 0,
-allows_stale: replica_id == DEBUGGING_REPLICA,
+            allows_stale: replica_id == DEBUGGING_REPLICA,
             max_wait_ms,
             min_bytes,
             max_bytes,

@@ -17,7 +17,7 @@ use crate::commands::cluster::LocalCluster;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, decode_records, partition_for_key};
 use crate::output::note;
-use crate::records::{Fetch, Isolation, Member, send_batches};
+use crate::records::{Fetch, Isolation, Member, Produced, Producer};
 use crate::session::Session;
 
 /// The interval between batches, and the shortest between two rounds of fetches.
@@ -93,6 +93,7 @@ async fn produce(
     sequence: &mut u64,
 ) -> Result<Infallible, Failure> {
     let mut kafka = target.connect().await?;
+    let mut producer = Producer::start(&mut kafka).await;
     let mut ticks = interval(TICK);
     // No burst follows an outage.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -123,7 +124,10 @@ async fn produce(
         let batches = batches.into_iter();
         let batches = batches
             .map(|(partition, (records, batch))| (partition, (records, batch.build().into())));
-        send_batches(&mut kafka, stream.topic, batches.collect()).await?;
+        let mut unsent = batches.collect();
+        producer
+            .send(&mut kafka, &mut unsent, &mut Produced::new(stream.topic))
+            .await?;
     }
 }
 

@@ -1,0 +1,272 @@
+//! `chronikctl consume --resend-to`: plans the copy of a selection of records to another topic.
+//!
+//! The first pass applies the filters and keeps only the offsets of the matches. After the confirmation, the second pass
+//! copies the records at these offsets. So nothing is sent that the plan has not counted, even if a topic is resent to
+//! itself, or if a consumer puts the copies back into the source meanwhile.
+
+use chronik_admin::Code;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::reader::{Reader, Sink};
+use super::{Args, select_partitions};
+use crate::change::resend::{Copier, Destination, FETCH_BYTES, ORIGIN_HEADER};
+use crate::change::topics::PlannedTopics;
+use crate::change::{self, Plan};
+use crate::cluster::kafka::lookup::Offsets;
+use crate::exit::{Failure, Verdict};
+use crate::kafka::{FetchedRecord, Kafka};
+use crate::output::{Progress, Report, Tone, bytes, plural};
+use crate::records::{OffsetSet, TopicReader, find_or_suggest};
+use crate::session::Session;
+
+/// The limit of a selection, in runs of adjacent offsets. Each takes 16 bytes.
+const MAX_RANGES: usize = 4_000_000;
+
+/// The records that have passed the filters.
+#[derive(Default)]
+pub(super) struct Chosen {
+    offsets: OffsetSet,
+    records: u64,
+    bytes: u64,
+    largest_bytes: usize,
+    without_key: u64,
+    tombstones: u64,
+    scanned: u64,
+    /// Some records could not be read, or the filters could not judge them.
+    is_incomplete: bool,
+}
+
+/// The outcome of `consume --resend-to`.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct Resent {
+    source: String,
+    target: String,
+    /// The records that the plan has counted.
+    selected: u64,
+    /// The copies that were acknowledged.
+    records: u64,
+    /// Why not all were sent.
+    error: Option<String>,
+    /// The value of `--records` with which the same filters select the rest.
+    remaining: Option<String>,
+}
+
+impl Chosen {
+    /// Returns whether there is room for another record.
+    pub(super) fn add(&mut self, partition: i32, record: &FetchedRecord) -> bool {
+        let mut size = record.key.as_deref().map_or(0, <[u8]>::len);
+        size += record.value.as_deref().map_or(0, <[u8]>::len);
+        for (name, value) in &record.headers {
+            size += name.len() + value.as_deref().map_or(0, <[u8]>::len);
+        }
+
+        self.offsets
+            .push(partition, record.offset..record.offset + 1);
+        self.records += 1;
+        self.bytes += size as u64;
+        self.largest_bytes = self.largest_bytes.max(size);
+        self.without_key += u64::from(record.key.is_none());
+        self.tombstones += u64::from(record.value.is_none());
+        self.offsets.range_count() < MAX_RANGES
+    }
+}
+
+pub(super) async fn run(session: &Session, args: &Args, target: &str) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
+    let source = find_or_suggest(&mut kafka, &args.topic, "chronikctl topic list").await?;
+    let planned = PlannedTopics::read(&mut kafka, &[target.to_owned()]).await?;
+    let destination = Destination::read(&mut kafka, target, args.keep_partition).await?;
+
+    let chosen = choose_records(session, args, &mut kafka, source.partitions.len()).await?;
+    let mut resent = Resent {
+        source: args.topic.clone(),
+        target: target.to_owned(),
+        selected: chosen.records,
+        ..Resent::default()
+    };
+    if chosen.records == 0 && !chosen.is_incomplete {
+        return Ok(render(&kafka.cluster_id, &resent));
+    }
+    destination.check_partitions(&chosen.offsets)?;
+
+    let plan = build_plan(session, args, &kafka.cluster_id, &chosen, &destination);
+    let act = async {
+        let mut reader = TopicReader::new(&source, FETCH_BYTES);
+        reader.refresh(&mut kafka).await?;
+        planned.check_not_recreated(&mut kafka).await?;
+
+        let mut copier =
+            Copier::start(&mut kafka, &args.topic, &chosen.offsets, &destination).await;
+        let mut progress = Progress::new();
+        let copy = async {
+            while copier.copy_next(&mut kafka, &mut reader).await? {
+                if session.dashboard.is_none() {
+                    progress.show_count(copier.acknowledged(), chosen.records, "record", None);
+                }
+            }
+            Ok::<(), Failure>(())
+        };
+        let outcome = tokio::select! {
+            outcome = copy => outcome,
+            Ok(()) = tokio::signal::ctrl_c() => Err(Failure::interrupted("interrupted")),
+        };
+        progress.end();
+
+        resent.records = copier.acknowledged();
+        match outcome {
+            Err(failure) if resent.records == 0 && !failure.error.retryable => return Err(failure),
+            Err(failure) => {
+                resent.error = Some(failure.error.message);
+                resent.remaining = Some(copier.remaining(args.records.as_ref()).to_string());
+            }
+            Ok(()) if resent.records < resent.selected => {
+                resent.error = Some(
+                    "they have been deleted or compacted away since the plan was made".to_owned(),
+                );
+            }
+            Ok(()) => {}
+        }
+        Ok(render(&kafka.cluster_id, &resent))
+    };
+    change::execute(session, &args.consent, plan, Box::pin(act)).await
+}
+
+/// The first pass.
+async fn choose_records(
+    session: &Session,
+    args: &Args,
+    kafka: &mut Kafka,
+    partition_count: usize,
+) -> Result<Chosen, Failure> {
+    let partitions = select_partitions(args, partition_count)?;
+    let mut chosen = Chosen::default();
+    let mut reader = Reader::new(args, Sink::Collect(&mut chosen), partition_count);
+    reader.assign(kafka, &partitions, &Offsets::new()).await?;
+
+    let total = reader.count_unread();
+    let mut progress = Progress::new();
+    while !reader.is_done() {
+        reader.poll(kafka).await?;
+        if session.dashboard.is_none() {
+            progress.show_count(
+                total.saturating_sub(reader.count_unread()),
+                total,
+                "offset",
+                None,
+            );
+        }
+    }
+    progress.end();
+
+    let scanned = reader.scanned();
+    let verdict = reader.finish();
+    chosen.scanned = scanned;
+    chosen.is_incomplete = verdict == Verdict::SomeFailed;
+    if chosen.offsets.range_count() >= MAX_RANGES {
+        let message = format!(
+            "nothing was sent: the selection has more than {MAX_RANGES} separate runs of records"
+        );
+        return Err(Failure::new(Code::Blocked, message)
+            .hint("resend it in parts, with -p or with --from and --until"));
+    }
+    Ok(chosen)
+}
+
+fn build_plan(
+    session: &Session,
+    args: &Args,
+    cluster_id: &str,
+    chosen: &Chosen,
+    destination: &Destination,
+) -> Plan {
+    let source = &args.topic;
+    let target = &destination.topic;
+    let records = plural(chosen.records, "record");
+    let mut plan = Plan::new(
+        session,
+        cluster_id,
+        format!("resend {records} from {source} to {target}"),
+    );
+    plan.status_command = format!("chronikctl consume {target} --grep {ORIGIN_HEADER} -o wide");
+
+    if chosen.is_incomplete {
+        plan.check("INCOMPLETE", false, format!("some records of {source} could not be read or decoded, so the selection may lack matches"));
+    }
+    if destination.is_compacted && chosen.without_key > 0 {
+        let keyless = plural(chosen.without_key, "record");
+        plan.check(
+            "KEY_MISSING",
+            false,
+            format!("{target} is compacted, and would reject {keyless} without a key"),
+        );
+    }
+    if let Some(limit) = destination.max_batch_bytes
+        && chosen.largest_bytes > limit
+    {
+        let message = format!(
+            "a record has {}, and {target} takes it only if it compresses to max.message.bytes={limit}",
+            bytes(chosen.largest_bytes as u64)
+        );
+        plan.check("RECORD_TOO_LARGE", false, message);
+    }
+
+    plan.change(format!(
+        "append {records} ({}) of the {} searched to {target}; {source} keeps them",
+        bytes(chosen.bytes),
+        chosen.scanned
+    ));
+    plan.change(format!(
+        "each copy gets the current time and the header {ORIGIN_HEADER}"
+    ));
+    if args.keep_partition {
+        plan.change("each copy goes to the partition with the same number");
+    } else {
+        plan.change("keys are partitioned as the Java client does it; see --keep-partition");
+    }
+    if destination.is_compacted {
+        plan.change(format!(
+            "{target} is compacted: the copies, with {} among them, replace any newer values of their keys",
+            plural(chosen.tombstones, "tombstone")
+        ));
+    }
+    plan.change("this cannot be undone, and running it twice sends the records twice");
+    plan
+}
+
+fn render(cluster_id: &str, resent: &Resent) -> Report {
+    let mut report = Report::of("Resent", cluster_id, resent);
+    if resent.selected == 0 {
+        let line = format!("nothing was sent: no record of {} matches", resent.source);
+        report.headlines.push((Tone::Warn, line));
+        report.verdict = Verdict::No;
+        return report;
+    }
+
+    let line = format!(
+        "{} resent from {} to {}",
+        plural(resent.records, "record"),
+        resent.source,
+        resent.target
+    );
+    let Some(error) = &resent.error else {
+        report.headlines.push((Tone::Good, line));
+        return report;
+    };
+
+    let unsent = plural(resent.selected.saturating_sub(resent.records), "record");
+    report.headlines.push((Tone::Plain, line));
+    report
+        .headlines
+        .push((Tone::Bad, format!("{unsent} not resent: {error}")));
+    if let Some(remaining) = &resent.remaining {
+        let line = format!("to continue, use the same filters with --records {remaining}");
+        report.headlines.push((Tone::Plain, line));
+        let line = format!(
+            "that may repeat the last request; the header {ORIGIN_HEADER} identifies such copies"
+        );
+        report.headlines.push((Tone::Dim, line));
+    }
+    report.verdict = Verdict::SomeFailed;
+    report
+}
