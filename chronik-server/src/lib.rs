@@ -30,3 +30,4 @@ pub mod storage;
 pub mod telemetry;
 mod tier;
 pub mod tls;
+pub mod traffic;

@@ -12,7 +12,7 @@ use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoa
 use crate::commands::{
     CommandOutput, api, backup, bundle, cert, check, cluster, completions, config, consume,
     context, doctor, events, explain, group, health, help_json, journal, leaders, man, migrate,
-    node, output_schema, partition, produce, raft, rebalance, snapshot, storage, topic, txn,
+    node, output_schema, partition, produce, raft, rebalance, snapshot, storage, top, topic, txn,
     upgrade, version, wait,
 };
 use crate::exit::{Failure, Verdict};
@@ -118,6 +118,11 @@ pub(crate) enum Command {
         after_help = "Examples:\n  chronikctl status\n  chronikctl status --extra\n  chronikctl status -w\n  chronikctl status -o json | jq .data.health.healthy"
     )]
     Status(status::Args),
+    /// Finds noisy clients, busy topics and groups, and hot partitions and keys; -w keeps the table live
+    #[command(
+        after_help = "Examples:\n  chronikctl top -w\n  chronikctl top --topic orders --sort in    # who produces to this topic\n  chronikctl top partitions\n  chronikctl top keys orders"
+    )]
+    Top(top::Top),
     /// Checks whether the cluster is healthy; exits 10 if not
     #[command(
         after_help = "Examples:\n  chronikctl health\n  chronikctl health --wait=1m --expect-nodes 3"
@@ -217,7 +222,7 @@ pub(crate) enum Command {
     /// Manages bearer tokens for the admin API
     #[command(subcommand, alias = "tokens")]
     Token(token::Token),
-    /// Manages the quotas of Kafka clients
+    /// Throttles Kafka clients with quotas; `top` finds the noisy ones
     #[command(subcommand)]
     Quota(quota::Quota),
     /// Shows your principal and your role in the admin API
@@ -300,6 +305,7 @@ pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandO
 async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput, Failure> {
     match command {
         Command::Status(args) => status::run(session, args).await.map(CommandOutput::from),
+        Command::Top(args) => top::run(session, args).await.map(CommandOutput::from),
         Command::Health(args) => health::run(session, args).await.map(CommandOutput::from),
         Command::Check(args) => check::run(session, args).await,
         Command::Wait(wait) => wait::run(session, wait).await.map(CommandOutput::from),
@@ -377,7 +383,7 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
 /// Whether a command is read-only and can therefore be repeated.
 pub(crate) fn is_read(command: &Command) -> bool {
     match command {
-        Command::Status(_) | Command::Health(_) | Command::Check(_) => true,
+        Command::Status(_) | Command::Top(_) | Command::Health(_) | Command::Check(_) => true,
         Command::Explain(_) | Command::Doctor(_) | Command::Migrate(_) => true,
         Command::Config(config) => !matches!(config, config::Config::Set(_)),
         Command::Raft(raft) => matches!(raft, raft::Raft::Status(_) | raft::Raft::History(_)),

@@ -103,12 +103,12 @@ fn noun(command: &str, arg: &str) -> Option<ArgKind> {
         ("raft" | "wait", "group") | ("partition" | "explain" | "storage", "partition") => {
             Some(ArgKind::Partition)
         }
-        ("node" | "explain", "node") | ("rebalance", "drain" | "fill") | ("partition", "on") => {
-            Some(ArgKind::Node)
-        }
+        ("node" | "explain" | "top", "node")
+        | ("rebalance", "drain" | "fill")
+        | ("partition", "on") => Some(ArgKind::Node),
         ("rebalance" | "explain" | "wait", "operation") => Some(ArgKind::Operation),
         (_, "principal" | "principals")
-        | ("user" | "quota", "user")
+        | ("user" | "quota" | "top", "user")
         | ("acl", "allow" | "deny") => Some(ArgKind::User),
         ("token", "token") => Some(ArgKind::Token),
         _ => None,

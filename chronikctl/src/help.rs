@@ -4,7 +4,10 @@ use clap::Command;
 
 /// Each heading with its commands.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Look", &["tui", "status", "doctor", "explain", "events"]),
+    (
+        "Look",
+        &["tui", "status", "top", "doctor", "explain", "events"],
+    ),
     (
         "Topics and records",
         &["topic", "consume", "produce", "partition", "txn"],

@@ -91,6 +91,17 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
             "a password is never a flag: it comes from a prompt or from --password-file",
             "chronikctl user create --help",
         ),
+        ("", "client" | "clients" | "connections")
+        | ("cluster", "connections")
+        | ("top", "producers" | "consumers") => (
+            "`top clients` shows who is connected, and what each client produces and consumes",
+            "chronikctl top clients",
+        ),
+        ("cluster", "quotas") => ("quota is a top-level command", "chronikctl quota --help"),
+        ("topic", "analyze") => (
+            "`top clients` shows the rates and batch sizes of a topic's producers",
+            "chronikctl top clients --topic TOPIC",
+        ),
         ("cluster", "logdirs") => (
             "`topic list` shows the size of each topic",
             "chronikctl topic list --sort size",

@@ -71,7 +71,9 @@ const SERVER_LAYERS: Layers = Layers {
             "progress",
             "telemetry",
         ],
-        &["accept", "audit", "bucket", "deletion", "storage", "tls"],
+        &[
+            "accept", "audit", "bucket", "deletion", "storage", "tls", "traffic",
+        ],
         &["metadata", "peer", "remote", "rpc"],
         &["shard"],
         &["broker"],

@@ -176,6 +176,11 @@ pub(super) async fn serve(
         client.connected_at = Instant::now();
     }
 
+    let _listed = kafka.traffic().register(
+        &client.meter,
+        client.identity.principal(),
+        client.identity.address(),
+    );
     let _admitted = kafka
         .quota_usage()
         .admit_user(client.identity.principal())?;
@@ -313,7 +318,11 @@ impl ConnectionState {
         session_expires_at: Option<Instant>,
     ) -> Self {
         let has_logged_in = client.listener.settings().protocol.has_sasl();
-        let gate = Gate::new(kafka.quota_usage(), client.identity.principal().clone());
+        let gate = Gate::new(
+            kafka.quota_usage(),
+            client.identity.principal().clone(),
+            client.meter.clone(),
+        );
         let memory = kafka.memory().of_user(&client.identity);
         ConnectionState {
             busy: if has_logged_in {
@@ -400,8 +409,9 @@ impl ConnectionState {
         self.busy.get_or_insert_with(|| self.activity.mark_busy());
         self.unanswered.push(body.api(), len, self.active_at);
         self.kafka.update_budget_metric();
-        self.gate
-            .set_client_id(header.client_id.as_deref().unwrap_or_default());
+        let client_id = header.client_id.as_deref().unwrap_or_default();
+        self.client.meter.count_request(client_id);
+        self.gate.set_client_id(client_id);
         if body.api() == ApiKey::Produce {
             self.gate.admit_produce(len)?;
         }

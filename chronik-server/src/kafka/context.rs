@@ -15,6 +15,7 @@ use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::executor::{Executor, ThreadPool};
 use crate::limits::LOGIN_BUDGET_BYTES;
 use crate::telemetry::metrics::Metrics;
+use crate::traffic::Traffic;
 
 pub struct KafkaContext {
     auth: Auth,
@@ -33,6 +34,7 @@ pub struct KafkaContext {
     /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
     lookup_decompression: Decompression,
     quota_usage: Arc<Usage>,
+    traffic: Arc<Traffic>,
     metrics: Arc<Metrics>,
 }
 
@@ -43,6 +45,7 @@ impl KafkaContext {
         (coordinator, transactions): (CoordinatorHandle, TransactionHandle),
         node: NodeSettings,
         limits: Limits,
+        traffic: Arc<Traffic>,
         metrics: Arc<Metrics>,
     ) -> io::Result<KafkaContext> {
         let memory = NodeMemory::new(limits.request_bytes, limits.frame.produce_bytes);
@@ -72,6 +75,7 @@ impl KafkaContext {
             produce_decompression: Decompression::new(small_threads, large_threads),
             lookup_decompression: Decompression::new(small_threads, large_threads),
             quota_usage: Arc::new(quota_usage),
+            traffic,
             metrics,
         })
     }
@@ -130,6 +134,10 @@ impl KafkaContext {
 
     pub(super) fn quota_usage(&self) -> &Arc<Usage> {
         &self.quota_usage
+    }
+
+    pub(super) fn traffic(&self) -> &Arc<Traffic> {
+        &self.traffic
     }
 
     /// Updates the metric of memory currently held by requests.

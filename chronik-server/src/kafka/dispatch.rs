@@ -182,7 +182,7 @@ macro_rules! apis {
                 }
                 Body::ApiVersions(request) => {
                     let view = context.broker().view();
-                    let response = api::api_versions::handle(context.version(), request.as_deref(), &view.catalog);
+                    let response = api::api_versions::handle(context.version(), request.as_deref(), &view.catalog, context.meter());
                     Box::pin(std::future::ready(respond(&context, response)))
                 }
                 $(Body::$api(request) => Box::pin(async move {

@@ -233,6 +233,7 @@ async fn serve_stream(
         listener: listener.clone(),
         identity: identity.map_err(|error| ConnectionError::LoginRefused(error.to_string()))?,
         connected_at: Instant::now(),
+        meter: kafka.traffic().new_meter(),
     };
 
     let kafka = kafka.clone();

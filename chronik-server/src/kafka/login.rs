@@ -116,6 +116,7 @@ impl<'a, R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Login<'a, R, W> {
                         version,
                         request.as_deref(),
                         &self.kafka.broker().view().catalog,
+                        &self.client.meter,
                     );
                     // Decoded tagged fields take many times the frame's memory, and the client decides how long the write takes.
                     drop(request);

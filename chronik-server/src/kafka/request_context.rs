@@ -16,6 +16,7 @@ use crate::broker::{Broker, Topics, View};
 use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::telemetry::metrics::ErrorNumber;
 use crate::telemetry::traces::{ErrorName, Span};
+use crate::traffic::Meter;
 
 use super::KafkaContext;
 use super::admission::{Charge, RequestMemory};
@@ -32,6 +33,7 @@ pub(super) struct Client {
     pub(super) identity: Identity,
     /// When it could first send requests: after TLS and the login.
     pub(super) connected_at: Instant,
+    pub(super) meter: Arc<Meter>,
 }
 
 /// One request being served. It holds the request's memory reservation until the response is ready.
@@ -80,6 +82,10 @@ impl RequestContext {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    pub(super) fn meter(&self) -> &Meter {
+        &self.client.meter
     }
 
     pub(super) fn charge(&self) -> &Arc<Charge> {
@@ -188,6 +194,7 @@ impl RequestContext {
         if error != ErrorCode::None {
             let errors = &self.kafka.metrics().kafka.errors;
             errors.at(ErrorNumber(error.number())).increment();
+            self.meter().count_error(error.number());
             if let Some(named) = ResponseError::try_from_code(error.number()) {
                 self.span.fail(ErrorName(&named));
             }

@@ -65,6 +65,7 @@ use crate::telemetry::metrics::{Metrics, Visit};
 use crate::telemetry::traces::Exporter;
 use crate::tier::TierService;
 use crate::tls::{self, Port, Tls};
+use crate::traffic::Traffic;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
@@ -455,6 +456,7 @@ async fn start_services(
     };
     let tier = tier.run(started.tier_jobs, started.replica_jobs, stopping.clone());
 
+    let traffic = Arc::new(Traffic::default());
     let admin_executor = admin.executor();
     let admin = admin.start_services(admin::Components {
         shard: shard.clone(),
@@ -465,6 +467,7 @@ async fn start_services(
         snapshots,
         scrubber: started.scrubber.clone(),
         bucket: bucket.clone(),
+        traffic: traffic.clone(),
         metric_limits: config.metrics.clone(),
         backup_schedule: chronik_core::tier::backup::Schedule {
             every_ms: config.backup.every.map(|every| every.as_millis() as u64),
@@ -524,6 +527,7 @@ async fn start_services(
         (groups, transactions),
         node_settings,
         resources::kafka_limits(&config, caps),
+        traffic,
         metrics,
     );
     let kafka_context = Arc::new(kafka_context.map_err(ServerError::System)?);

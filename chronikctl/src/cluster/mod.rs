@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod admin;
+pub(crate) mod clients;
 pub(crate) mod configs;
 pub(crate) mod drift;
 mod events;

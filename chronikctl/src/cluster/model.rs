@@ -7,6 +7,7 @@ use chronik_admin::v1::{ClusterView, NodeRow, OperationList, RaftStatus, Transac
 use serde::{Deserialize, Serialize};
 
 use super::admin::evidence::Evidence;
+use super::clients::Counted;
 use super::groups::Groups;
 use super::transactions::Producer;
 use super::{Part, Reading, Unavailable, Why};
@@ -29,6 +30,7 @@ pub(crate) struct Cluster {
     /// By name, including internal topics. A user sees only the topics that it may describe.
     pub(crate) topics: Vec<Topic>,
     pub(crate) groups: Groups,
+    pub(crate) clients: Reading<Box<Counted>>,
     pub(crate) reassignments: Reading<Vec<Reassignment>>,
     pub(crate) transactions: Reading<TransactionList>,
     pub(crate) hanging_transactions: Reading<Vec<Producer>>,
@@ -382,6 +384,7 @@ impl Cluster {
                     };
                 }
             }
+            Part::Clients => self.clients = Reading::Unknown(why),
             Part::Reassignments => self.reassignments = Reading::Unknown(why),
             Part::Transactions => self.transactions = Reading::Unknown(why),
             Part::HangingTransactions => self.hanging_transactions = Reading::Unknown(why),

@@ -9,7 +9,7 @@ use super::admin::usage::Counters;
 use super::schedule::{Attempt, REFUSED_MS, SMALL_CLUSTER, Scale, Schedule, Step};
 use super::{
     Cluster, NodeId, NodeState, Part, PartitionSet, PastRates, Reading, Sources, Topic, Want, Why,
-    admin, groups, kafka, totals, transactions, visibility,
+    admin, clients, groups, kafka, totals, transactions, visibility,
 };
 use crate::exit::Failure;
 use crate::session::Session;
@@ -184,6 +184,9 @@ impl<'a> Poller<'a> {
         }
         if has_new_rows(&self.want.visible_groups, &want.visible_groups) {
             self.schedule.hasten(Step::VisibleGroups);
+        }
+        if want.clients != self.want.clients {
+            self.schedule.hasten(Step::Load(Part::Clients));
         }
         if want.has(Part::Raft) != self.want.has(Part::Raft) {
             // Both fill the same list of Raft groups.
@@ -375,6 +378,7 @@ impl<'a> Poller<'a> {
             Part::Raft => Err(Failure::not_offered(
                 "only Chronik's admin API has Raft groups, and the lag of replicas in time",
             )),
+            Part::Clients => clients::load_counted(sources, cluster, &want.clients).await,
             Part::Reassignments if has_admin => {
                 admin::replication::load_operations(sources, cluster).await
             }

@@ -94,7 +94,7 @@ impl Scale {
                 cover_ms.max(STATUS_MS)
             }
             Part::Groups if self.has_admin => VISIBLE_MS,
-            Part::Nodes => VISIBLE_MS,
+            Part::Nodes | Part::Clients => VISIBLE_MS,
             Part::Offsets | Part::Groups => self.cover_offsets_ms().max(PASS_MS),
             Part::Sizes => pass_ms.max(SIZES_MS),
             Part::Configs

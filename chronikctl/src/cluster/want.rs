@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use chronik_admin::v1::ClientListRequest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,8 @@ pub(crate) enum Part {
     ReplicaLag,
     /// Every Raft group of Chronik, and so the lag of every replica. This is expensive on a large cluster.
     Raft,
+    /// The traffic of clients, which only Chronik counts.
+    Clients,
     /// Reassignments in progress.
     Reassignments,
     /// Transactions that are open.
@@ -54,6 +57,8 @@ pub(crate) struct Want {
     pub(crate) topics: Option<Vec<String>>,
     /// Only these consumer groups.
     pub(crate) groups: Option<Vec<String>>,
+    /// Which clients, and in what order.
+    pub(crate) clients: ClientListRequest,
     /// The time over which `load` measures rates.
     pub(crate) sample: Duration,
     /// The rows on screen, which the poller refreshes more often than the rest.
@@ -75,6 +80,7 @@ impl Part {
             Part::Rates => "rates",
             Part::ReplicaLag => "replica lag",
             Part::Raft => "Raft groups",
+            Part::Clients => "clients",
             Part::Reassignments => "reassignments",
             Part::Transactions => "transactions",
             Part::HangingTransactions => "hanging transactions",
@@ -94,7 +100,7 @@ impl Part {
             Part::NodeConfigs => "DescribeConfigs on the cluster",
             Part::Groups => "Describe on groups",
             Part::Transactions => "Describe on transactional ids",
-            Part::HangingTransactions => "Read on topics",
+            Part::Clients | Part::HangingTransactions => "Read on topics",
             Part::HiddenTopics => "Describe on all topics",
             Part::HiddenGroups => "Describe on all groups",
         }
@@ -153,6 +159,7 @@ impl Want {
                     &[Part::Topics]
                 }
                 Part::Topics
+                | Part::Clients
                 | Part::Reassignments
                 | Part::Transactions
                 | Part::HiddenTopics
@@ -164,6 +171,8 @@ impl Want {
         // Chronik has one throttle for the cluster, which comes with its reassignments.
         if has_admin {
             complete.parts.remove(&Part::NodeConfigs);
+        } else {
+            complete.parts.remove(&Part::Clients);
         }
         complete
     }

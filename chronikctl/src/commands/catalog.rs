@@ -5,7 +5,7 @@ use schemars::{JsonSchema, Schema};
 
 use super::{
     bundle, cert, check, cluster, consume, context, explain, group, journal, leaders, migrate,
-    node, partition, raft, rebalance, snapshot, storage, topic, version,
+    node, partition, raft, rebalance, snapshot, storage, top, topic, version,
 };
 use crate::change::{self, Plan};
 use crate::exit::ErrorBody;
@@ -46,6 +46,10 @@ pub(crate) struct Entry {
 /// All commands, in the order of the help.
 pub(crate) const COMMANDS: &[Entry] = &[
     read("status", "ClusterStatus", Needs::Kafka),
+    read("top clients", "TopClients", Needs::Kafka),
+    read("top topics", "TopTopics", Needs::Kafka),
+    read("top partitions", "TopPartitions", Needs::Kafka),
+    read("top groups", "TopGroups", Needs::Kafka),
     read("health", "Health", Needs::Kafka),
     read("check", "Check", Needs::Kafka),
     read("wait leader", "RaftStatus", Needs::Kafka),
@@ -309,6 +313,10 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("TokenCreated", schema::<chronik_admin::v1::TokenCreated>),
     ("TokenDeleted", schema::<chronik_admin::v1::TokenDeleted>),
     ("TokenList", schema::<chronik_admin::v1::TokenList>),
+    ("TopClients", schema::<top::TopClients>),
+    ("TopGroups", schema::<top::TopGroups>),
+    ("TopPartitions", schema::<top::TopPartitions>),
+    ("TopTopics", schema::<top::TopTopics>),
     ("Topic", schema::<topic::TopicDescription>),
     ("TopicList", schema::<topic::TopicList>),
     ("Transaction", schema::<chronik_admin::v1::Transaction>),

@@ -30,6 +30,7 @@ pub(crate) mod rebalance;
 pub(crate) mod security;
 pub(crate) mod snapshot;
 pub(crate) mod storage;
+pub(crate) mod top;
 pub(crate) mod topic;
 pub(crate) mod txn;
 pub(crate) mod upgrade;

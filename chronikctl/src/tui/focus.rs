@@ -1,14 +1,15 @@
 //! What the page on screen needs from the cluster. Nothing else is polled.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::data::Subject;
 use super::rows::groups::rank_groups;
 use super::rows::topics::rank_topics;
+use super::rows::traffic;
 use super::screens::Screen;
 use super::state::{Scope, State};
-use crate::cluster::{Cluster, Part, PartitionSet, Want};
+use crate::cluster::clients::find_written;
+use crate::cluster::{Part, PartitionSet, Want};
 use crate::diagnosis::{HEALTH_PARTS, restart};
 
 #[derive(Clone, Debug, Default)]
@@ -34,9 +35,8 @@ const ALWAYS: [Part; 5] = [
 ];
 /// The overview lists no more topics and groups than this.
 pub(super) const OVERVIEW_ROWS: usize = 10;
-/// The lists of clients have the members of this many groups, and the producers of this many partitions.
+/// Without Chronik's admin API, the lists of clients have the members of this many groups.
 pub(super) const MAX_CLIENT_GROUPS: usize = 50;
-const MAX_PRODUCER_PARTITIONS: usize = 200;
 /// The recording of a cluster up to this size has every Raft group, whichever page was open.
 const MAX_RECORDED_RAFT_GROUPS: usize = 1_000;
 
@@ -44,7 +44,9 @@ impl Focus {
     pub(super) fn of(state: &State) -> Focus {
         let subject = state.subject();
         let written = match &subject {
-            Some(Subject::Producers(topic)) => find_written(state.cluster(), topic.as_deref()),
+            Some(Subject::Producers(topic)) => {
+                find_written(state.cluster(), topic.as_deref(), None)
+            }
             _ => PartitionSet::new(),
         };
 
@@ -61,6 +63,7 @@ impl Focus {
     /// Whether the user is waiting for something new. Rows that merely scroll into view wait for the next poll.
     pub(super) fn is_urgent_after(&self, before: &Focus) -> bool {
         self.want.parts != before.want.parts
+            || self.want.clients != before.want.clients
             || self.subject != before.subject
             || self.finished_actions != before.finished_actions
             || self.scope != before.scope
@@ -76,7 +79,7 @@ fn create_want(state: &State) -> Want {
 
     if matches!(
         screen,
-        Screen::Topic | Screen::Node | Screen::Partitions | Screen::Partition | Screen::Clients
+        Screen::Topic | Screen::Node | Screen::Partitions | Screen::Partition
     ) {
         want.parts.insert(Part::Offsets);
     }
@@ -88,6 +91,10 @@ fn create_want(state: &State) -> Want {
     }
     if screen == Screen::Node {
         want.parts.extend(restart::parts(has_admin));
+    }
+    if let Some(request) = traffic::create_request(state) {
+        want.parts.insert(Part::Clients);
+        want.clients = request;
     }
 
     match (screen, &state.page().scope) {
@@ -108,7 +115,7 @@ fn create_want(state: &State) -> Want {
             want.visible_topics.sort_unstable();
             want.visible_topics.dedup();
         }
-        (Screen::Clients | Screen::Node, _) => {
+        (Screen::Clients | Screen::Node, _) if !has_admin => {
             let active = cluster.groups.rows.iter().filter(|row| row.members > 0);
             want.visible_groups = active
                 .take(MAX_CLIENT_GROUPS)
@@ -127,24 +134,4 @@ fn create_want(state: &State) -> Want {
 fn topic_of(partition: &str) -> Option<String> {
     let (topic, _) = partition.rsplit_once('/')?;
     Some(topic.to_owned())
-}
-
-/// Returns the busiest partitions of a topic, or of all. On Chronik it leaves out the idle ones, because the request
-/// for their producers would wake them from hibernation.
-fn find_written(cluster: &Cluster, wanted: Option<&str>) -> PartitionSet {
-    let mut partitions = Vec::new();
-    for (topic, partition) in cluster.partitions() {
-        let is_wanted = wanted.map_or(!topic.is_internal, |name| name == topic.name);
-        let rate = partition.records_per_second.get().unwrap_or(0.0).ceil() as u64;
-        if is_wanted && partition.leader.is_some() && (rate > 0 || !cluster.is_chronik) {
-            partitions.push((Reverse(rate), &topic.name, partition.index));
-        }
-    }
-    partitions.sort_unstable();
-
-    let mut written = PartitionSet::new();
-    for (_, topic, index) in partitions.into_iter().take(MAX_PRODUCER_PARTITIONS) {
-        written.entry(topic.clone()).or_default().insert(index);
-    }
-    written
 }

@@ -19,6 +19,8 @@ pub(crate) struct Form {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Throttle,
+    /// With the flags that name the user and the client id.
+    SetQuota(Vec<String>),
     CreateTopic,
     AlterTopic(String),
     AddPartitions(String),
@@ -46,6 +48,7 @@ impl Form {
     pub(crate) fn title(&self) -> String {
         match &self.purpose {
             Purpose::Throttle => "throttle reassignments".to_owned(),
+            Purpose::SetQuota(entity) => format!("set a quota for {}", entity.join(" ")),
             Purpose::CreateTopic => "create a topic".to_owned(),
             Purpose::AlterTopic(topic) => format!("change a setting of topic {topic}"),
             Purpose::AddPartitions(topic) => format!("add partitions to topic {topic}"),
@@ -61,6 +64,17 @@ impl Form {
         const POSITION: &str = "start, end, an offset, 10m (ago), or 2026-11-21T18:55:40Z";
         match self.purpose {
             Purpose::Throttle => &[("rate", "such as 50MiB/s from each node, or none")],
+            Purpose::SetQuota(_) => &[
+                (
+                    "produce",
+                    "such as 10MiB/s to each node; none removes the limit",
+                ),
+                (
+                    "fetch",
+                    "such as 20MiB/s from each node; empty changes nothing",
+                ),
+                ("requests", "in percent of one thread of each node"),
+            ],
             Purpose::CreateTopic => &[
                 ("name", "letters, digits, and . _ -"),
                 ("partitions", "empty for the cluster's default"),
@@ -107,6 +121,16 @@ impl Form {
             Purpose::Throttle => {
                 let rate = value(0).trim_start_matches('-').replace(' ', "");
                 (words(&format!("rebalance throttle {rate}")), None)
+            }
+            Purpose::SetQuota(entity) => {
+                let parts = [
+                    words("quota set"),
+                    entity.clone(),
+                    option("--producer-byte-rate", value(0)),
+                    option("--consumer-byte-rate", value(1)),
+                    option("--request-percentage", value(2)),
+                ];
+                (parts.concat(), None)
             }
             Purpose::CreateTopic => {
                 let mut all = [

@@ -11,7 +11,7 @@ use super::form::{self, Form, Purpose};
 use super::grid::ColumnKind;
 use super::keys::{KeyCommand, key_command};
 use super::prompt::{self, Target};
-use super::rows::{groups, partitions};
+use super::rows::{clients, groups, partitions, traffic};
 use super::screens::Screen;
 use super::state::{Click, Effect, Page, Scope, State};
 use super::verdict;
@@ -322,6 +322,8 @@ impl State {
             self.overlay = Some(Overlay::text("Members".to_owned(), lines));
         } else if self.page().screen == Screen::Overview {
             self.is_map_by_leader ^= true;
+        } else if self.page().screen == Screen::Clients && self.cluster().admin.is_some() {
+            self.cycle_client_grouping();
         }
     }
 
@@ -398,6 +400,9 @@ impl State {
             Screen::ConsumerGroup => serde_json::to_value(self.selected_group_offset()?),
             Screen::Config => {
                 serde_json::to_value(self.settings().iter().find(|setting| setting.name == id)?)
+            }
+            Screen::Clients if cluster.admin.is_some() => {
+                serde_json::to_value(traffic::find_selected(self)?)
             }
             Screen::Access => serde_json::to_value(self.detail()?),
             Screen::Events => {
@@ -514,6 +519,15 @@ impl State {
     }
 
     pub(super) fn open_actions(&mut self) -> Vec<Effect> {
+        if self.page().screen == Screen::Clients {
+            let entity = clients::selected_quota_flags(self);
+            if entity.is_empty() {
+                return self
+                    .decline("a quota needs one user or one client id, and this row has neither");
+            }
+            return self.choose(Choice::Fill(Form::new(Purpose::SetQuota(entity), &[])));
+        }
+
         self.open_menu(
             "Actions",
             action::available_actions(self),

@@ -20,6 +20,7 @@ use super::replay::ReplayControl;
 use super::rows;
 use super::screens::Screen;
 use crate::cluster::Cluster;
+use crate::cluster::clients::Grouping;
 use crate::diagnosis;
 use crate::output::Tone;
 use crate::records::LogPosition;
@@ -66,6 +67,7 @@ pub(crate) struct State {
     /// The scope that the browser was opened for, and the generation of its last query.
     browsed: (Option<Scope>, u64),
     pub(crate) is_map_by_leader: bool,
+    pub(crate) client_grouping: Grouping,
     /// The position in `CHART_SECONDS`.
     chart_span: usize,
     /// The time of the mark that the charts point to.
@@ -478,6 +480,8 @@ impl State {
     pub(crate) fn subject(&self) -> Option<Subject> {
         match (self.page().screen, self.page().scope.clone()) {
             (Screen::Access, _) => Some(Subject::Access),
+            // Chronik counts its clients, and they are part of the model.
+            (Screen::Clients | Screen::Topic, _) if self.cluster().admin.is_some() => None,
             (Screen::Clients, _) => Some(Subject::Producers(None)),
             (Screen::Topic, Some(Scope::Topic(topic))) => Some(Subject::Producers(Some(topic))),
             (Screen::Config, Some(Scope::Topic(topic))) => Some(Subject::Settings(topic)),
@@ -549,6 +553,15 @@ impl State {
         self.chart_span = (self.chart_span + 1) % CHART_SECONDS.len();
         let line = format!("charts show up to {} minutes", self.chart_seconds() / 60);
         self.status_line = Some((Tone::Plain, line));
+    }
+
+    pub(super) fn cycle_client_grouping(&mut self) {
+        self.client_grouping = self.client_grouping.next();
+        self.invalidate(|screen| screen == Screen::Clients);
+
+        let page = self.page_mut();
+        page.order = None;
+        page.selected = None;
     }
 
     pub(crate) fn selected_mark(&self) -> Option<&Mark> {

@@ -2,8 +2,10 @@
 
 pub(crate) mod access;
 pub(crate) mod brokers;
+pub(crate) mod clients;
 pub(crate) mod diagnosis;
 pub(crate) mod events;
+pub(crate) mod figures;
 pub(crate) mod groups;
 pub(crate) mod health;
 pub(crate) mod operations;

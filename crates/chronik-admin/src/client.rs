@@ -26,6 +26,7 @@ use tower_service::Service;
 use self::watched::Watched;
 use crate::error::{AdminError, Code};
 use crate::v1::backup_client::BackupClient;
+use crate::v1::clients_client::ClientsClient;
 use crate::v1::cluster_client::ClusterClient;
 use crate::v1::configs_client::ConfigsClient;
 use crate::v1::groups_client::GroupsClient;
@@ -99,6 +100,7 @@ services! {
     topics: TopicsClient,
     configs: ConfigsClient,
     groups: GroupsClient,
+    clients: ClientsClient,
     transactions: TransactionsClient,
     snapshots: SnapshotsClient,
     storage: StorageClient,

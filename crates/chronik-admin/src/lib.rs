@@ -83,5 +83,8 @@ pub const FEATURE_NAME: &str = "chronik.version";
 /// The Kafka client id of `chronikctl`. Only this client is told about unset configs that Kafka does not have.
 pub const CTL_CLIENT_ID: &str = "chronikctl";
 
+/// Ends a name in a [`v1::ClientRow`] that was too long to be kept whole.
+pub const CUT_MARK: char = '…';
+
 /// With more partitions than this, describing every replica is expensive, so servers and tools do it less often.
 pub const MANY_PARTITIONS: u64 = 20_000;

@@ -3,7 +3,8 @@
 //!
 //! With `CHRONIK_TEST_TARGET=kafka` the same tests run against three Apache Kafka brokers.
 //!
-//! `kafka_tools` is apart: it runs Kafka's command line tools, without faults and only against Chronik.
+//! `kafka_tools` is apart: it runs Kafka's command line tools, without faults and only against Chronik. So is `top`,
+//! which looks for the client libraries in `chronikctl top`.
 
 mod drivers;
 mod harness;
@@ -11,3 +12,4 @@ mod input;
 mod java;
 mod kafka_tools;
 mod program;
+mod top;

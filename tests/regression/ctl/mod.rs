@@ -32,6 +32,7 @@ mod rolling_restart;
 mod round_trip;
 mod safeguards;
 mod snapshots;
+mod top;
 mod transactions;
 mod zones;
 

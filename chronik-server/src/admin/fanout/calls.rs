@@ -62,6 +62,7 @@ peer_calls! {
     Group(GroupDescribeRequest) -> Group(Group);
     Seek(GroupSeekRequest) -> Group(Group);
     DeleteGroup(GroupDeleteRequest) -> GroupDeleted(GroupDeleted);
+    Clients(ClientListRequest) -> Clients(ClientList);
     Transactions(TransactionListRequest) -> Transactions(TransactionList);
     Transaction(TransactionDescribeRequest) -> Transaction(Transaction);
     AbortTransaction(TransactionAbortRequest) -> TransactionAborted(TransactionAborted);

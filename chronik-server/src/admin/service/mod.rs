@@ -6,6 +6,7 @@
 mod backup;
 mod bounds;
 mod bucket_snapshots;
+mod clients;
 mod cluster;
 mod configs;
 mod groups;
@@ -54,7 +55,9 @@ use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::peer::{CALL_BYTES, Peers};
 use crate::shard::ShardRouter;
 use crate::shard::scrubber::Scrubber;
+use crate::traffic::Traffic;
 use backup::BackupService;
+use clients::ClientService;
 use cluster::ClusterService;
 use configs::ConfigService;
 use groups::GroupService;
@@ -124,6 +127,7 @@ pub(crate) struct Components {
     pub(crate) snapshots: Snapshots,
     pub(crate) scrubber: Scrubber,
     pub(crate) bucket: Bucket,
+    pub(crate) traffic: Arc<Traffic>,
     pub(crate) metric_limits: MetricLimits,
     pub(crate) backup_schedule: Schedule,
 }
@@ -143,6 +147,7 @@ pub(crate) struct AdminServices {
     topics: TopicService,
     configs: ConfigService,
     groups: GroupService,
+    clients: ClientService,
     transactions: TransactionService,
     snapshots: SnapshotService,
     storage: StorageService,
@@ -174,6 +179,7 @@ impl AdminServices {
             snapshots,
             scrubber,
             bucket,
+            traffic,
             metric_limits,
             backup_schedule,
         } = components;
@@ -209,6 +215,7 @@ impl AdminServices {
                 coordinator,
                 metric_limits.max_lag_histories,
             ),
+            clients: ClientService::new(fanout.clone(), broker.clone(), traffic),
             transactions: TransactionService::new(fanout.clone(), broker.clone(), transactions),
             sampler: MetricSampler::new(metric_limits, broker.clone()),
             backup: BackupService::new(
@@ -247,6 +254,7 @@ impl AdminServices {
         topics: TopicService,
         configs: ConfigService,
         groups: GroupService,
+        clients: ClientService,
         transactions: TransactionService,
         snapshots: SnapshotService,
         storage: StorageService,
@@ -375,6 +383,7 @@ impl AdminServices {
             Request::DeleteGroup(request) => {
                 Response::GroupDeleted(groups.delete_local(&request).await?)
             }
+            Request::Clients(request) => Response::Clients(self.clients.list_local(&request)?),
             Request::Transactions(request) => {
                 Response::Transactions(transactions.list_local(&request).await?)
             }

@@ -1,6 +1,7 @@
 //! The admin API over gRPC: each method unwraps the request, calls the admin service, and wraps the response.
 
 use chronik_admin::v1::backup_server::{Backup, BackupServer};
+use chronik_admin::v1::clients_server::{Clients, ClientsServer};
 use chronik_admin::v1::cluster_server::{Cluster, ClusterServer};
 use chronik_admin::v1::configs_server::{Configs, ConfigsServer};
 use chronik_admin::v1::groups_server::{Groups, GroupsServer};
@@ -58,6 +59,7 @@ pub(super) async fn serve(
         "chronik.admin.v1.Topics" => serve!(TopicsServer, max_bytes),
         "chronik.admin.v1.Configs" => serve!(ConfigsServer, max_bytes),
         "chronik.admin.v1.Groups" => serve!(GroupsServer, max_bytes),
+        "chronik.admin.v1.Clients" => serve!(ClientsServer, max_bytes),
         "chronik.admin.v1.Transactions" => serve!(TransactionsServer, max_bytes),
         "chronik.admin.v1.Snapshots" => serve!(SnapshotsServer, max_bytes),
         "chronik.admin.v1.Storage" => serve!(StorageServer, max_bytes),

@@ -13,6 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::versions::{self, SupportedApi};
+use crate::traffic::Meter;
 
 /// From this version on, clients must send their software name and version.
 const NAMED_SOFTWARE_FROM: i16 = 3;
@@ -32,6 +33,7 @@ pub(in crate::kafka) fn handle(
     version: i16,
     request: Option<&ApiVersionsRequest>,
     catalog: &Catalog,
+    meter: &Meter,
 ) -> ApiVersionsResponse {
     let Some(request) = request else {
         let own = versions::APIS
@@ -48,6 +50,12 @@ pub(in crate::kafka) fn handle(
         && is_software_name(&request.client_software_version);
     if version >= NAMED_SOFTWARE_FROM && !named {
         return ApiVersionsResponse::default().with_error_code(ErrorCode::InvalidRequest.number());
+    }
+    if named {
+        meter.set_software(
+            &request.client_software_name,
+            &request.client_software_version,
+        );
     }
 
     let response = ApiVersionsResponse::default()

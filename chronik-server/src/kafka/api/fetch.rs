@@ -32,6 +32,7 @@ use crate::kafka::request_order::FetchPermit;
 use crate::limits::FETCH_RESPONSE_BYTES;
 use crate::telemetry::metrics::FetchPhase;
 use crate::telemetry::traces::ErrorName;
+use crate::traffic::Volume;
 pub(in crate::kafka) use request::FetchRequest;
 use request::{FetchPartition, FetchTopic, TopicKey};
 use response::{PartitionResponse, TopicResponse};
@@ -207,15 +208,30 @@ fn record_metrics(context: &RequestContext, topics: &[TopicResponse]) {
         .observe(context.arrived_at().elapsed());
 
     let view = LazyCell::new(|| context.broker().view());
-    for row in topics.iter().flat_map(|topic| &topic.partitions) {
-        context.count_error(row.error);
-        let bytes = row.record_bytes() as u64;
-        if bytes == 0 {
-            continue;
+    for topic in topics {
+        let mut volume = Volume::default();
+        let mut has_error = false;
+        for row in &topic.partitions {
+            context.count_error(row.error);
+            has_error |= row.error != ErrorCode::None;
+            let bytes = row.record_bytes() as u64;
+            if bytes == 0 {
+                continue;
+            }
+
+            let records = row.record_count();
+            volume.bytes_out += bytes;
+            volume.records_out += records;
+            metrics.bytes.add(bytes);
+            if let Some(status) = row.group.and_then(|group| view.groups.get(&group)) {
+                status.fetched().add(bytes, records);
+            }
         }
-        metrics.bytes.add(bytes);
-        if let Some(status) = row.group.and_then(|group| view.groups.get(&group)) {
-            status.fetched().add(bytes, row.record_count());
+
+        if (volume.bytes_out > 0 || has_error)
+            && let Ok(found) = find_topic(&view, &topic.topic)
+        {
+            context.meter().count_topic(&found.name, volume);
         }
     }
 }

@@ -25,6 +25,7 @@ pub(in crate::kafka) async fn handle(
     let access = Access::of(context);
     if context.version() < MANY_FROM {
         let found = find(context, &access, request.key_type, request.key).await;
+        context.meter().count_error(found.error_code);
         return FindCoordinatorResponse::default()
             .with_error_code(found.error_code)
             .with_error_message(found.error_message)
@@ -36,7 +37,9 @@ pub(in crate::kafka) async fn handle(
     let keys = deduplicate(request.coordinator_keys, Clone::clone);
     let mut coordinators = Vec::with_capacity(keys.len());
     for key in keys {
-        coordinators.push(find(context, &access, request.key_type, key).await);
+        let found = find(context, &access, request.key_type, key).await;
+        context.meter().count_error(found.error_code);
+        coordinators.push(found);
     }
     FindCoordinatorResponse::default().with_coordinators(coordinators)
 }

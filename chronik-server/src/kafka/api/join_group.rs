@@ -28,7 +28,7 @@ pub(in crate::kafka) async fn handle(
 ) -> JoinGroupResponse {
     let version = context.version();
     if let Err(denied) = Access::of(context).check(authorization::group(&request.group_id)) {
-        return rejected(version, denied.into(), "");
+        return rejected(context, denied.into(), "");
     }
 
     match context
@@ -37,11 +37,17 @@ pub(in crate::kafka) async fn handle(
         .await
     {
         Ok(joined) => accepted(version, joined),
-        Err(JoinError { error, member_id }) => rejected(version, error.into(), &member_id),
+        Err(JoinError { error, member_id }) => rejected(context, error.into(), &member_id),
     }
 }
 
-fn rejected(version: i16, error: ErrorCode, member_id: &str) -> JoinGroupResponse {
+fn rejected(context: &RequestContext, error: ErrorCode, member_id: &str) -> JoinGroupResponse {
+    // Every first join gets MEMBER_ID_REQUIRED.
+    if error != ErrorCode::MemberIdRequired {
+        context.meter().count_error(error.number());
+    }
+
+    let version = context.version();
     JoinGroupResponse::default()
         .with_error_code(error.number())
         .with_generation_id(NO_GENERATION)

@@ -88,6 +88,9 @@ pub(in crate::kafka) async fn handle(
     if view.is_cut_off {
         topics.iter_mut().for_each(withhold_partitions);
     }
+    for topic in &topics {
+        context.meter().count_error(topic.error_code);
+    }
 
     let cluster_operations = request.include_cluster_authorized_operations
         && CLUSTER_OPERATIONS_IN.contains(&context.version());

@@ -37,6 +37,7 @@ pub(in crate::kafka) async fn handle(
         context.coordinator().commit_offsets(commit).await
     };
     let partition = |(index, error): (i32, ErrorCode)| {
+        context.meter().count_error(error.number());
         OffsetCommitResponsePartition::default()
             .with_partition_index(index)
             .with_error_code(error.number())

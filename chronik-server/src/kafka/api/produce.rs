@@ -31,6 +31,7 @@ use crate::metadata::{GroupStatus, View};
 use crate::telemetry::metrics::Operation;
 use crate::telemetry::produce_times::ProduceTimes;
 use crate::telemetry::traces::Span;
+use crate::traffic::Volume;
 pub(in crate::kafka) use request::ProduceRequest;
 use request::{PartitionData, TOPIC_IDS_FROM, TopicData};
 use response::{PartitionResponse, TopicResponse};
@@ -435,10 +436,13 @@ async fn await_acks(
     let mut rows = progress.into_iter();
     for (name, id, count) in topics {
         let mut partitions = Vec::with_capacity(count);
+        let mut volume = Volume::default();
         for row in rows.by_ref().take(count) {
             let mut response = match row {
                 Progress::Rejected(response) => response,
-                Progress::Pending(pending) => pending.await_acks(context, deadline).await,
+                Progress::Pending(pending) => {
+                    pending.await_acks(context, deadline, &mut volume).await
+                }
             };
             if response.error == ErrorCode::TransactionAbortable
                 && context.version() < ABORTABLE_FROM
@@ -449,6 +453,7 @@ async fn await_acks(
             partitions.push(response);
         }
 
+        context.meter().count_topic(&name, volume);
         responses.push(TopicResponse {
             name,
             id,
@@ -460,7 +465,13 @@ async fn await_acks(
 }
 
 impl Pending {
-    async fn await_acks(self, context: &RequestContext, deadline: Instant) -> PartitionResponse {
+    /// Adds the batch to `volume` if it is accepted.
+    async fn await_acks(
+        self,
+        context: &RequestContext,
+        deadline: Instant,
+        volume: &mut Volume,
+    ) -> PartitionResponse {
         let appended = timeout_at(deadline, self.append.wait()).await;
         let metrics = context.kafka().metrics();
         match appended {
@@ -468,6 +479,9 @@ impl Pending {
                 metrics.produce.batches.increment();
                 metrics.produce.records.add(self.records);
                 metrics.produce.bytes.add(self.bytes);
+                volume.batches_in += 1;
+                volume.records_in += self.records;
+                volume.bytes_in += self.bytes;
                 if let Some(status) = &self.status {
                     status.produced().add(self.bytes, self.records);
                 }

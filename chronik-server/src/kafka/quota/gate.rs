@@ -13,6 +13,7 @@ use super::produce_head::ProduceHead;
 use super::{QuotaExceeded, Throttle, Usage};
 use crate::broker::View;
 use crate::kafka::codec::frame::{FrameError, FrameReader, RequestFrame};
+use crate::traffic::Meter;
 
 pub(in crate::kafka) struct Gate {
     throttle: Arc<Throttle>,
@@ -36,11 +37,15 @@ enum FirstProduce {
 }
 
 impl Gate {
-    pub(in crate::kafka) fn new(usage: &Arc<Usage>, principal: Principal) -> Gate {
+    pub(in crate::kafka) fn new(
+        usage: &Arc<Usage>,
+        principal: Principal,
+        meter: Arc<Meter>,
+    ) -> Gate {
         let mut views = usage.views.clone();
         let security = views.borrow_and_update().catalog.security.clone();
         let gate = Gate {
-            throttle: Arc::new(Throttle::new(usage.clone())),
+            throttle: Arc::new(Throttle::new(usage.clone(), meter)),
             views,
             quotas: security.quotas().clone(),
             version: security.version(),

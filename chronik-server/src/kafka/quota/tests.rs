@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::kafka::budget::RequestBudget;
 use crate::kafka::codec::frame::{FrameLimits, FrameReader};
+use crate::traffic::Traffic;
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
 const RUN: Duration = Duration::from_secs(30);
@@ -68,7 +69,11 @@ impl Node {
     }
 
     fn connect(&self) -> Gate {
-        let mut gate = Gate::new(&self.usage, Principal::anonymous());
+        let mut gate = Gate::new(
+            &self.usage,
+            Principal::anonymous(),
+            Traffic::default().new_meter(),
+        );
         gate.set_client_id("app");
         gate
     }

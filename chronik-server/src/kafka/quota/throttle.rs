@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::{Usage, lock};
 use crate::auth::Identity;
 use crate::telemetry::metrics::QuotaKind;
+use crate::traffic::Meter;
 
 /// The longest wait that a request cannot see coming, or that is made up for later. Default clients time out after 30 s.
 const SHORT_WAIT_MS: u64 = 5000;
@@ -26,6 +27,7 @@ const FETCH_SECONDS: f64 = 0.25;
 /// Shared by a connection and its requests. Without a quota, its methods read an atomic and nothing else.
 pub(in crate::kafka) struct Throttle {
     usage: Arc<Usage>,
+    meter: Arc<Meter>,
     has_quotas: AtomicBool,
     /// Whether there is a `request_percentage`.
     is_timed: AtomicBool,
@@ -74,9 +76,10 @@ impl Strictness {
 }
 
 impl Throttle {
-    pub(in crate::kafka) fn new(usage: Arc<Usage>) -> Throttle {
+    pub(in crate::kafka) fn new(usage: Arc<Usage>, meter: Arc<Meter>) -> Throttle {
         Throttle {
             usage,
+            meter,
             has_quotas: AtomicBool::new(false),
             is_timed: AtomicBool::new(false),
             muted_until_ms: AtomicU64::new(0),
@@ -253,6 +256,7 @@ impl Throttle {
         self.has_quotas
             .store(quotas != ClientQuotas::default(), Relaxed);
         self.muted_until_ms.store(0, Relaxed);
+        self.meter.set_mute(0);
         state.quotas = quotas;
         state.fetch_at_ms = None;
         state.busy_since = if is_timed { Some(Instant::now()) } else { None };
@@ -330,5 +334,6 @@ impl Throttle {
         let previous_ms = self.muted_until_ms.fetch_max(until_ms, Relaxed);
         let added_ms = until_ms.saturating_sub(previous_ms.max(now_ms));
         self.usage.count_throttle(kind, added_ms);
+        self.meter.set_mute(until_ms.max(previous_ms) - now_ms);
     }
 }

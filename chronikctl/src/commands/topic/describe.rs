@@ -1,4 +1,4 @@
-//! `chronikctl topic describe`: size, traffic, and partitions with leaders, replicas and offsets.
+//! `chronikctl topic describe`: size, traffic, partitions with leaders, replicas and offsets, and who uses the topic.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,14 +8,15 @@ use chronik_admin::Code;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::figures::{Figures, Sampling, report_gaps};
-use crate::cluster::{self, Cluster, NodeId, Part, Partition, Topic, Want};
+use super::users::Users;
+use crate::cluster::{self, Cluster, NodeId, Part, Partition, Topic, Want, clients};
 use crate::diagnosis::MAX_LAG_MS;
 use crate::exit::Failure;
 use crate::output::{
     Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms, plural, readable_value,
 };
 use crate::session::Session;
+use crate::views::figures::{Figures, Sampling, report_gaps};
 use crate::views::reading::{isr_cell, leader_cell, node_list, rounded, text};
 
 #[derive(Debug, clap::Args)]
@@ -49,6 +50,8 @@ pub(crate) struct TopicDescription {
     partitions: Vec<PartitionRow>,
     /// Settings overridden on the topic; all others have their default. Absent if they cannot be read.
     configs: Option<BTreeMap<String, String>>,
+    #[serde(flatten)]
+    users: Users,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -103,8 +106,19 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if printer.shows(LAG) || printer.shows(BEHIND) {
         want.parts.insert(Part::Raft);
     }
+    // With --columns, only the table of partitions is printed.
+    let shows_users = printer.columns.is_empty();
+    if shows_users {
+        want.parts.extend([Part::Groups, Part::Clients]);
+        want.clients = clients::request_for_topic(&args.topic);
+    }
 
-    let cluster = cluster::load(session, &want).await?;
+    let mut cluster = cluster::load(session, &want).await?;
+    let users = if shows_users {
+        Users::find(session, &mut cluster, &args.topic).await
+    } else {
+        Users::default()
+    };
     let Some(topic) = cluster.topic(&args.topic) else {
         return Err(
             Failure::new(Code::NotFound, format!("there is no topic {}", args.topic))
@@ -137,12 +151,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         figures: Figures::of(topic),
         partitions: rows,
         configs: topic.config.known().map(|config| config.overrides.clone()),
+        users,
     };
     let mut report = Report::of("Topic", &cluster.id, &described);
     report.rows = Rows::Field("partitions");
     report.headlines = headlines(topic, args.sampling.sample);
     report.tables.push(table);
     report.footers = described.partitions.iter().filter_map(lag_footer).collect();
+    described.users.render(&mut report, &cluster, &args.topic);
     report_gaps(&mut report, &cluster);
     Ok(report)
 }

@@ -5,11 +5,11 @@ use std::cmp::Reverse;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::figures::{Figures, Sampling, report_gaps};
 use crate::cluster::{self, Cluster, Part, Topic, Want};
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Printer, Report, Rows, Table, Tone, bytes, note};
 use crate::session::Session;
+use crate::views::figures::{Figures, Sampling, report_gaps, require_bytes_out};
 use crate::views::reading::{cell, rounded};
 
 #[derive(Debug, clap::Args)]
@@ -99,12 +99,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         ]);
         summaries.push(summary);
     }
+    if args.sort == Order::Out {
+        require_bytes_out(&cluster)?;
+    }
     if cluster.admin.is_none() {
-        if args.sort == Order::Out {
-            return Err(Failure::not_offered(
-                "--sort out needs Chronik's admin API: the Kafka protocol does not tell bytes out",
-            ));
-        }
         table.hide(&[RATES[2], LAGGING]);
     }
 

@@ -5,10 +5,10 @@ mod alter;
 mod create;
 mod delete;
 mod describe;
-mod figures;
 mod list;
 mod set_replication_factor;
 mod trim;
+mod users;
 
 use clap::Subcommand;
 
@@ -29,7 +29,7 @@ pub(crate) enum Topic {
         after_help = "Examples:\n  chronikctl topic list\n  chronikctl topic list --sort size    # the largest topic first\n  chronikctl topic list --sort rate    # the busiest topic first\n  chronikctl topic list -o tsv --columns topic --no-headers"
     )]
     List(list::Args),
-    /// Shows a topic's size, traffic, partitions, offsets and settings
+    /// Shows a topic's size, traffic, partitions, offsets and settings, and its producers and consumer groups
     #[command(
         after_help = "Examples:\n  chronikctl topic describe orders\n  chronikctl topic describe orders --sort size\n  chronikctl topic describe orders -o wide    # also leader epochs, record counts and replica lag"
     )]

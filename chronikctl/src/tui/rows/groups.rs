@@ -8,6 +8,7 @@ use chronik_admin::v1::{GroupLag, GroupOffset};
 
 use super::partitions::share_cells;
 use crate::cluster::Cluster;
+use crate::cluster::clients::list_assignments;
 use crate::output::Tone;
 use crate::tui::grid::{Cell, Grid, Row};
 use crate::tui::observed::Observed;
@@ -172,7 +173,7 @@ pub(super) fn list_positions(cluster: &Cluster, name: &str) -> Grid {
 pub(crate) fn describe_members(cluster: &Cluster, name: &str) -> Vec<(Tone, String)> {
     let mut lines = Vec::new();
     if let Some(group) = cluster.groups.details.get(name) {
-        for (member, assigned) in super::clients::list_assignments(group) {
+        for (member, assigned) in list_assignments(group) {
             let assigned: Vec<String> = assigned.into_iter().map(name_partition).collect();
             lines.push((Tone::Strong, member.member_id.clone()));
             lines.push((

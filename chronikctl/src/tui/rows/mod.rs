@@ -9,6 +9,7 @@ pub(super) mod nodes;
 pub(super) mod partitions;
 mod raft;
 pub(super) mod topics;
+pub(super) mod traffic;
 
 use super::browser::Browser;
 use super::grid::Grid;

@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use chronik_admin::v1::{
-    Acl, AclList, ClusterEvent, ClusterView, Disk, Group, GroupLag, GroupMember, GroupOffset,
-    GroupTopicLag, Health, HostPressure, LagVerdict, LatencyBucket, Leader, NodeRow, NodeSample,
-    NodeSamples, NodeStatus, Operation, OperationList, PartitionCounts, PhaseTime, Progress, Quota,
-    QuotaEntityPart, QuotaList, RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
-    ReassignmentProgress, Sender, Setting, Transaction, TransactionList, User, UserList,
+    Acl, AclList, ClientList, ClientRates, ClientRow, ClientTopic, ClusterEvent, ClusterView, Disk,
+    Group, GroupLag, GroupMember, GroupOffset, GroupTopicLag, Health, HostPressure, LagVerdict,
+    LatencyBucket, Leader, NodeRow, NodeSample, NodeSamples, NodeStatus, Operation, OperationList,
+    PartitionCounts, PhaseTime, Progress, Quota, QuotaEntityPart, QuotaList, RaftGroup, RaftNode,
+    RaftStatus, RaftView, Reason, ReassignmentProgress, Sender, Setting, Transaction,
+    TransactionList, User, UserList,
 };
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::Rect;
 
 use crate::cluster::Reading::{Estimated, Measured, Unknown};
+use crate::cluster::clients::Counted;
 use crate::cluster::groups::Groups;
 use crate::cluster::transactions::Producer;
 use crate::cluster::{
@@ -24,6 +26,7 @@ use crate::diagnosis::HEALTH_PARTS;
 use crate::tui::browser::MessagePage;
 use crate::tui::data::{Access, Detail, Past, Subject, Update};
 use crate::tui::message::Message;
+use crate::tui::rows::traffic;
 use crate::tui::screens::Screen;
 use crate::tui::snapshot;
 use crate::tui::state::{Effect, Event, Options, State};
@@ -660,6 +663,17 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
     };
     press(&mut state, keys);
 
+    if let Some(request) = traffic::create_request(&state)
+        && state.cluster().admin.is_some()
+    {
+        let mut cluster = scenario.poll(POLLS);
+        cluster.clients = Measured(Box::new(Counted {
+            request,
+            list: clients(),
+        }));
+        cluster.loaded_at_ms.insert(Part::Clients, cluster.at_ms);
+        state.update(Event::Update(Update::Polled(Box::new(cluster))));
+    }
     if let Some(subject) = state.subject() {
         let outcome = match scenario {
             Scenario::Denied => Err("authorization failed".to_owned()),
@@ -675,6 +689,46 @@ pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
             .collect(),
     );
     state
+}
+
+/// A producer that is throttled, and a consumer.
+fn clients() -> ClientList {
+    let produced = ClientRates {
+        bytes_in: 240_000.0,
+        records_in: 2_400.0,
+        batches_in: 60.0,
+        ..ClientRates::default()
+    };
+    let mut producer = client("checkout", produced);
+    producer.throttled_share = 0.25;
+    producer.topics[0].last_write_ago_ms = Some(12);
+
+    let fetched = ClientRates {
+        bytes_out: 120_000.0,
+        ..ClientRates::default()
+    };
+    ClientList {
+        clients: vec![producer, client("billing-1", fetched)],
+        ..ClientList::default()
+    }
+}
+
+fn client(client_id: &str, rates: ClientRates) -> ClientRow {
+    ClientRow {
+        principal: Some("User:alice".to_owned()),
+        client_id: Some(client_id.to_owned()),
+        host: Some("10.0.0.7".to_owned()),
+        software: vec!["librdkafka 2.6.1".to_owned()],
+        connections: 3,
+        per_second: Some(rates),
+        requests_per_second: 60.0,
+        topics: vec![ClientTopic {
+            topic: "orders".to_owned(),
+            per_second: Some(rates),
+            last_write_ago_ms: None,
+        }],
+        ..ClientRow::default()
+    }
 }
 
 /// One consumer group that keeps up, and one that catches up or stalls.

@@ -411,6 +411,29 @@ fn planned(state: &mut State, (action, plan): (Action, Result<Vec<(Tone, String)
 }
 
 #[test]
+fn the_selected_client_gets_a_quota() {
+    for (scenario, entity) in [
+        (Scenario::Healthy, "--user=User:alice --client-id=checkout"),
+        (Scenario::Kafka, "--client-id=audit-1"),
+    ] {
+        let mut state = page(scenario, Screen::Clients);
+        assert_eq!(
+            requested(&press(&mut state, "a1MiB/s\n")),
+            format!("chronikctl quota set {entity} --producer-byte-rate 1MiB/s")
+        );
+    }
+}
+
+#[test]
+fn clients_that_were_polled_for_another_view_are_not_shown() {
+    let mut state = page(Scenario::Healthy, Screen::Clients);
+    assert!(text(&state).contains("checkout"));
+
+    press(&mut state, "v");
+    assert!(text(&state).contains("Loading"), "{}", text(&state));
+}
+
+#[test]
 fn an_action_is_planned_then_confirmed_then_done() {
     let mut state = with(data(4, true), Screen::Partitions);
     assert_eq!(press(&mut state, "A"), []);

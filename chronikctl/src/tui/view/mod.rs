@@ -294,6 +294,10 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         Screen::Nodes | Screen::Node => {
             "enter open|e properties|[] marks|a actions|w span|/ filter|S sort"
         }
+        Screen::Clients if has_admin => {
+            "a quota|v group by|enter topic|/ filter|z problems|S sort|y JSON|f freeze"
+        }
+        Screen::Clients => "a quota|enter open|/ filter|S sort|: go to|f freeze",
         Screen::Metrics => "[] marks|w span|/ filter|enter open|f freeze",
         Screen::Access | Screen::Properties => "/ filter|S sort|y JSON|: go to",
         Screen::Events if state.operations().is_empty() => {

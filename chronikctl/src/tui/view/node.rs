@@ -6,10 +6,11 @@ use ratatui::layout::{Layout, Rect};
 use super::canvas::Canvas;
 use super::chart;
 use super::panels::{self, SideList, fit_height};
+use crate::cluster::clients::Grouping;
 use crate::cluster::{Node, NodeId, NodeState, Part};
 use crate::output::{duration_ms, plural};
 use crate::tui::data::Status;
-use crate::tui::rows::{clients, nodes};
+use crate::tui::rows::{clients, nodes, traffic};
 use crate::tui::series::Metric;
 use crate::tui::state::State;
 use crate::tui::verdict;
@@ -59,20 +60,39 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, node: &No
         panels::draw_side_list(canvas, *area, state, list);
     }
 
-    let [partitions, readers] = Layout::horizontal([Percentage(60), Fill(1)]).areas(lists);
+    let [partitions, side] = Layout::horizontal([Percentage(60), Fill(1)]).areas(lists);
     panels::draw_rows(canvas, partitions, state, "Busiest partitions");
-    let columns: &[&str] = if readers.width < 56 {
+    panels::draw_side_list(
+        canvas,
+        side,
+        state,
+        &list_clients(state, node.id, side.width),
+    );
+}
+
+/// The Kafka protocol tells only about consumers.
+fn list_clients(state: &State, id: NodeId, width: u16) -> SideList<'_> {
+    if state.cluster().admin.is_some() {
+        return SideList {
+            title: "Busiest clients",
+            grid: traffic::list_clients(state, Grouping::Client)
+                .narrowed(&["client", "in", "out", "requests"]),
+            status: traffic::status(state),
+            empty: "No client is connected",
+        };
+    }
+
+    let columns: &[&str] = if width < 56 {
         &["group", "in"]
     } else {
         &["client", "group", "parts", "in", "lag"]
     };
-    let consumers = SideList {
+    SideList {
         title: "Busiest consumers",
-        grid: clients::list_members(state.cluster(), Some(node.id)).narrowed(columns),
+        grid: clients::list_members(state.cluster(), Some(id)).narrowed(columns),
         status: state.observed().status(Part::Groups),
         empty: "No group reads from it",
-    };
-    panels::draw_side_list(canvas, readers, state, &consumers);
+    }
 }
 
 /// Draws a row of charts for the selected node, and for as many of its neighbours as fit.

@@ -10,9 +10,10 @@ use super::{chart, group, node, topic};
 use crate::output::Tone;
 use crate::tui::data::Status;
 use crate::tui::focus::MAX_CLIENT_GROUPS;
-use crate::tui::rows::{access, events, metrics};
+use crate::tui::rows::{access, events, metrics, traffic};
 use crate::tui::screens::Screen;
 use crate::tui::state::{Scope, State};
+use crate::views::clients::{KAFKA_NOTE, describe_sum, describe_total};
 
 /// Wider screens show the second panel beside the rows.
 const WIDE: u16 = 130;
@@ -154,9 +155,21 @@ fn draw_reassignments(canvas: &mut Canvas<'_>, area: Rect, state: &State) -> Rec
 }
 
 fn describe_clients(state: &State) -> Vec<Piece> {
-    let known = "Brokers name only group members, and idempotent producers by their id.";
-    let mut notes = vec![(Tone::Dim, known.to_owned())];
+    if state.cluster().admin.is_some() {
+        let Some(list) = traffic::find_list(state) else {
+            return Vec::new();
+        };
+        let mut notes = vec![(Tone::Dim, describe_total(list))];
+        if list.remainder.is_some() {
+            notes.push((
+                Tone::Warn,
+                format!("Not listed: {}", describe_sum(list.remainder.iter())),
+            ));
+        }
+        return notes;
+    }
 
+    let mut notes = vec![(Tone::Dim, KAFKA_NOTE.to_owned())];
     let active = state
         .cluster()
         .groups

@@ -12,6 +12,7 @@ use crate::tui::data::Status;
 use crate::tui::grid::Grid;
 use crate::tui::keys::KeyCommand;
 use crate::tui::observed::event_tone;
+use crate::tui::rows::traffic;
 use crate::tui::screens::Screen;
 use crate::tui::state::{Click, Scope, State};
 use crate::tui::verdict::Verdict;
@@ -98,6 +99,9 @@ pub(super) fn draw_rows(canvas: &mut Canvas<'_>, area: Rect, state: &State, titl
     match (page.screen, &state.browser) {
         (Screen::Raft, _) => draw_footnotes(canvas, area, &[(Tone::Dim, RAFT_LEGEND.to_owned())]),
         (_, Some(browser)) => draw_footnotes(canvas, area, &browser.describe_progress()),
+        (Screen::Clients, _) if state.cluster().admin.is_some() => {
+            draw_age(canvas, area, state, &[Part::Clients])
+        }
         _ => draw_age(canvas, area, state, page.screen.parts()),
     }
 
@@ -239,6 +243,7 @@ fn page_status(state: &State) -> Status<'_> {
     let page = state.page();
     let groups = &state.cluster().groups;
     match (page.screen, &page.scope) {
+        (Screen::Clients, _) if state.cluster().admin.is_some() => traffic::status(state),
         (Screen::Config | Screen::Access, _) => state.detail_status(),
         (Screen::Messages, _) => state
             .browser
@@ -264,6 +269,7 @@ fn describe_empty(state: &State) -> &'static str {
     match state.page().screen {
         Screen::Topics | Screen::Partitions => NO_TOPICS,
         Screen::Groups => NO_GROUPS,
+        Screen::Clients if state.cluster().admin.is_some() => "No client is connected",
         Screen::Clients => "No group members or idempotent producers",
         Screen::Access => "No users, ACLs or quotas to show",
         Screen::Node => "No replicas",

@@ -10,7 +10,7 @@ use crate::cluster::{Part, Topic};
 use crate::output::{Tone, plural};
 use crate::tui::data::Status;
 use crate::tui::keys::KeyCommand;
-use crate::tui::rows::{clients, groups, topics};
+use crate::tui::rows::{clients, groups, topics, traffic};
 use crate::tui::series::{Metric, Unit};
 use crate::tui::state::{Click, State};
 
@@ -24,12 +24,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, topic: &T
         status: state.observed().status(Part::Groups),
         empty: "No group reads it",
     };
-    let writers = SideList {
-        title: "Idempotent producers",
-        grid: clients::list_producers(state).narrowed(&["client", "parts", "last write"]),
-        status: state.detail_status(),
-        empty: "None is writing",
-    };
+    let writers = list_writers(state);
 
     let [heading, body] = Layout::vertical([Length(1), Fill(1)]).areas(area);
     canvas.heading(heading, &state.page().title(), &describe_topic(topic));
@@ -55,6 +50,29 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State, topic: &T
     panels::draw_rows(canvas, partitions, state, "Partitions");
     panels::draw_side_list(canvas, groups, state, &readers);
     panels::draw_side_list(canvas, producers, state, &writers);
+}
+
+fn list_writers(state: &State) -> SideList<'_> {
+    if state.cluster().admin.is_some() {
+        let is_incomplete = traffic::find_list(state).is_some_and(|list| list.may_lack_traffic);
+        return SideList {
+            title: if is_incomplete {
+                "Producers (may be incomplete)"
+            } else {
+                "Producers"
+            },
+            grid: traffic::list_producers(state).narrowed(&["client", "in", "batch", "last write"]),
+            status: traffic::status(state),
+            empty: "None is writing",
+        };
+    }
+
+    SideList {
+        title: "Idempotent producers",
+        grid: clients::list_producers(state).narrowed(&["client", "parts", "last write"]),
+        status: state.detail_status(),
+        empty: "None is writing",
+    }
 }
 
 /// Draws a topic's traffic beside the settings that it overrides.

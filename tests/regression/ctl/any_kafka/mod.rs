@@ -66,6 +66,7 @@ fn a_bootstrap_address_is_enough_for_one_kafka_node() {
         "topic describe orders",
         "quota set --user alice --producer-byte-rate 1MiB/s --yes",
         "group lag",
+        "top",
         "txn list",
     ] {
         let ended = ctl(line);

@@ -14,6 +14,7 @@ pub(super) fn run(console: &mut Console<'_>) {
     check_health(console);
     check_topics(console);
     check_groups(console);
+    check_top(console);
     check_access(console);
     check_transactions(console);
     check_further_rights(console);
@@ -116,6 +117,28 @@ fn check_groups(console: &mut Console<'_>) {
     let listed = console.succeed("group list");
     console.check(listed.stdout.contains("billing"), &listed);
     console.expect("explain group billing --for 2s", &[0, NO]);
+}
+
+fn check_top(console: &mut Console<'_>) {
+    for (line, expected) in [
+        ("top topics", "orders"),
+        ("top partitions --topic orders", "orders/0"),
+        ("top groups --topic orders --sample 1s", "billing"),
+        ("topic describe orders", "billing"),
+    ] {
+        let ended = console.succeed(line);
+        console.check(ended.stdout.contains(expected), &ended);
+    }
+
+    // The producer of the open transaction is known to the leader, but only for a user who may read.
+    let clients = console.data("top clients --topic payments");
+    if console.broker == Broker::Kafka {
+        let is_denied = console.situation == Situation::DescribeOnly;
+        console.check(
+            rows(&clients["producers"]).is_empty() == is_denied,
+            &clients,
+        );
+    }
 }
 
 fn check_access(console: &mut Console<'_>) {

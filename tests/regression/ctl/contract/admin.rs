@@ -110,6 +110,7 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Topics.Partitions" => respond(partition_states(cluster, &request.read())),
         "Configs.Diff" => respond(config_diff(cluster, request.read())),
         "Groups.Describe" => describe_group(&request.read()),
+        "Clients.List" => respond(client_list()),
         "Transactions.List" => respond(TransactionList::default()),
         "Groups.Lag" => respond(group_lags()),
         other => match method.service {
@@ -121,6 +122,36 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
             "Storage" => storage::handle(cluster, other, request),
             _ => Err(unknown(other)),
         },
+    }
+}
+
+fn client_list() -> ClientList {
+    let per_second = Some(ClientRates {
+        bytes_in: 204_800.0,
+        records_in: 2_000.0,
+        batches_in: 50.0,
+        ..ClientRates::default()
+    });
+    let checkout = ClientRow {
+        principal: Some("User:alice".to_owned()),
+        client_id: Some("checkout".to_owned()),
+        host: Some("10.0.0.7".to_owned()),
+        software: vec!["librdkafka 2.6.1".to_owned()],
+        nodes: vec![1, 2],
+        connections: 2,
+        per_second,
+        requests_per_second: 50.0,
+        topics: vec![ClientTopic {
+            topic: "orders".to_owned(),
+            per_second,
+            last_write_ago_ms: Some(20),
+        }],
+        ..ClientRow::default()
+    };
+    ClientList {
+        cluster_id: CLUSTER.to_owned(),
+        clients: vec![checkout],
+        ..ClientList::default()
     }
 }
 

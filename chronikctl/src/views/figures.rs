@@ -1,4 +1,4 @@
-//! The size and traffic of a topic, as `topic list` and `topic describe` print them.
+//! The size and traffic of a topic, as `topic list`, `topic describe` and `top` print them.
 
 use std::time::Duration;
 
@@ -7,19 +7,20 @@ use serde::Serialize;
 
 use crate::args::interval;
 use crate::cluster::{Cluster, Part, Topic};
+use crate::exit::Failure;
 use crate::output::Report;
 use crate::views::reading::{report_not_offered, report_unavailable, rounded};
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Sampling {
+pub(crate) struct Sampling {
     /// Measure the rates over this time
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval)]
-    pub(super) sample: Duration,
+    pub(crate) sample: Duration,
 }
 
 /// The size and traffic of one topic.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Figures {
+pub(crate) struct Figures {
     /// The size of all replicas on the reachable nodes.
     size_bytes: Option<u64>,
     /// The size of the topic's objects in the bucket. Absent without an admin API.
@@ -33,7 +34,7 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    pub(super) fn of(topic: &Topic) -> Figures {
+    pub(crate) fn of(topic: &Topic) -> Figures {
         Figures {
             size_bytes: topic.size_bytes.get(),
             remote_bytes: topic.remote_bytes.get(),
@@ -44,7 +45,16 @@ impl Figures {
     }
 }
 
-pub(super) fn report_gaps(report: &mut Report, cluster: &Cluster) {
+pub(crate) fn require_bytes_out(cluster: &Cluster) -> Result<(), Failure> {
+    if cluster.admin.is_none() {
+        return Err(Failure::not_offered(
+            "--sort out needs Chronik's admin API: the Kafka protocol does not tell bytes out",
+        ));
+    }
+    Ok(())
+}
+
+pub(crate) fn report_gaps(report: &mut Report, cluster: &Cluster) {
     report_unavailable(report, cluster);
     if cluster.admin.is_none() {
         report_not_offered(report, Part::Sizes, "the size in the bucket");
