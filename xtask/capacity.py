@@ -153,7 +153,7 @@ def measure_shared_segments():
             run("kcat", "-P", "-b", f"{HOSTS[0]}:9092", "-t", topic, input=(b"x" * 1023 + b"\n") * 1024)
         print(f"three interleaved topics of 80 MiB: data directory {disk(data) / MIB:.0f} MiB")
         for topic in "ab":
-            ctl("topic", "delete", topic, "--yes")
+            ctl("topic", "delete", topic, "--checks=warn", "--yes")
             sizes = [disk(data)]
             while len(sizes) < 3 or sizes[-1] != sizes[-3]:
                 time.sleep(IDLE_SECONDS)

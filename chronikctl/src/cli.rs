@@ -11,9 +11,9 @@ use crate::args::Global;
 use crate::commands::security::{self, acl, can_i, quota, role, token, user, whoami};
 use crate::commands::{
     CommandOutput, api, backup, bundle, cert, check, cluster, completions, config, consume,
-    context, doctor, events, explain, group, health, help_json, journal, leaders, man, migrate,
-    node, output_schema, partition, produce, raft, rebalance, snapshot, storage, top, topic, txn,
-    upgrade, version, wait,
+    context, doctor, events, explain, files, group, health, help_json, journal, leaders, man,
+    migrate, node, output_schema, partition, produce, raft, rebalance, snapshot, storage, top,
+    topic, txn, upgrade, version, wait,
 };
 use crate::exit::{Failure, Verdict};
 use crate::help;
@@ -174,6 +174,19 @@ pub(crate) enum Command {
     /// Shows and changes the configuration of topics and nodes
     #[command(subcommand, alias = "configs")]
     Config(config::Config),
+    /// Prints topics with their settings, ACLs and quotas as a TOML file
+    #[command(
+        after_help = "Examples:\n  chronikctl export > kafka.toml\n  chronikctl export --match 'shop.*' --only topics,acls > shop.toml"
+    )]
+    Export(files::export::Args),
+    /// Shows how the cluster has drifted from an exported file; exits 10 if it has
+    #[command(
+        after_help = "Examples:\n  chronikctl diff -f kafka.toml\n  chronikctl diff -f shop.toml --prune -o json"
+    )]
+    Diff(files::diff::Args),
+    /// Creates and changes topics, ACLs and quotas as a file says
+    #[command(long_about = files::apply::LONG_ABOUT, after_help = "Examples:\n  chronikctl apply -f kafka.toml\n  chronikctl apply -f shop.toml --prune --dry-run")]
+    Apply(files::apply::Args),
     /// Manages consumer groups, and shows their lag
     #[command(subcommand, alias = "groups")]
     Group(group::GroupCommand),
@@ -262,9 +275,9 @@ pub(crate) enum Command {
         after_help = "Examples:\n  chronikctl doctor\n  chronikctl doctor --since 1h -o json | jq '.data.findings[].code'\n  chronikctl doctor -o json | jq -r '.data.findings[].next'"
     )]
     Doctor(doctor::Args),
-    /// Lists the cluster changes made with chronikctl from this machine
+    /// Lists the changes made from this machine, and can undo them
     #[command(
-        after_help = "Examples:\n  chronikctl journal --since 1d\n  chronikctl journal -n 100 -o jsonl"
+        after_help = "Examples:\n  chronikctl journal --since 1d\n  chronikctl journal -n 100 -o jsonl\n  chronikctl journal undo"
     )]
     Journal(journal::Args),
     /// Writes the man pages
@@ -369,7 +382,16 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::Completions(args) => Ok(completions::run(args)),
         Command::Doctor(args) => doctor::run(session, args).await.map(CommandOutput::from),
         Command::Bundle(bundle) => bundle::run(session, bundle).await.map(CommandOutput::from),
-        Command::Journal(args) => Ok(journal::run(session, args).into()),
+        Command::Journal(args) => journal::run(session, args).await.map(CommandOutput::from),
+        Command::Export(args) => files::export::run(session, args)
+            .await
+            .map(CommandOutput::from),
+        Command::Diff(args) => files::diff::run(session, args)
+            .await
+            .map(CommandOutput::from),
+        Command::Apply(args) => Box::pin(files::apply::run(session, args))
+            .await
+            .map(CommandOutput::from),
         Command::Man(args) => man::run(args, Cli::command()).map(CommandOutput::Printed),
         Command::Reference => {
             // A reader that closes the pipe early is not an error.
@@ -385,6 +407,7 @@ pub(crate) fn is_read(command: &Command) -> bool {
     match command {
         Command::Status(_) | Command::Top(_) | Command::Health(_) | Command::Check(_) => true,
         Command::Explain(_) | Command::Doctor(_) | Command::Migrate(_) => true,
+        Command::Diff(_) => true,
         Command::Config(config) => !matches!(config, config::Config::Set(_)),
         Command::Raft(raft) => matches!(raft, raft::Raft::Status(_) | raft::Raft::History(_)),
         Command::Node(node) => matches!(

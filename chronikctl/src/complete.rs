@@ -99,7 +99,9 @@ fn noun(command: &str, arg: &str) -> Option<ArgKind> {
             Some(ArgKind::Context)
         }
         (_, "topic" | "topics") => Some(ArgKind::Topic),
-        ("group" | "explain" | "consume" | "acl", "group" | "groups") => Some(ArgKind::Group),
+        ("group" | "explain" | "consume" | "acl", "group" | "groups" | "to_group") => {
+            Some(ArgKind::Group)
+        }
         ("raft" | "wait", "group") | ("partition" | "explain" | "storage", "partition") => {
             Some(ArgKind::Partition)
         }

@@ -16,7 +16,9 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Access", &["context", "acl", "user", "quota"]),
     (
         "Operate",
-        &["node", "leaders", "config", "migrate", "journal"],
+        &[
+            "node", "leaders", "config", "export", "diff", "apply", "migrate", "journal",
+        ],
     ),
     (
         "Chronik only",

@@ -97,6 +97,18 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
             "`top clients` shows who is connected, and what each client produces and consumes",
             "chronikctl top clients",
         ),
+        (_, "undo" | "revert") => (
+            "the journal undoes changes",
+            "chronikctl journal undo --dry-run",
+        ),
+        ("topic" | "acl" | "quota" | "config", "export" | "import" | "apply") | ("", "import") => (
+            "`export` and `apply` keep topics, ACLs and quotas in one file",
+            "chronikctl apply --help",
+        ),
+        ("group", "skip" | "reset" | "reset-offsets" | "import") => (
+            "`group seek` moves committed offsets",
+            "chronikctl group seek --help",
+        ),
         ("cluster", "quotas") => ("quota is a top-level command", "chronikctl quota --help"),
         ("topic", "analyze") => (
             "`top clients` shows the rates and batch sizes of a topic's producers",

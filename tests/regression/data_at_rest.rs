@@ -87,7 +87,11 @@ fn serves_all_but_the_victim(damage: impl Fn(&Node)) {
     produce(&node, TOPIC, batch(b"the only replica keeps leading"));
     assert_damage_is_reported(&node, &dir, TOPIC);
 
-    let deleted = chronikctl(&node, &dir, &["topic", "delete", TOPIC, "--yes"]);
+    let deleted = chronikctl(
+        &node,
+        &dir,
+        &["topic", "delete", TOPIC, "--checks=warn", "--yes"],
+    );
     assert_eq!(deleted.code, 0, "{deleted:?}");
     let health = chronikctl(&node, &dir, &["health", "--wait=1m"]);
     assert_eq!(health.code, 0, "{health:?}");

@@ -27,7 +27,7 @@ fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
     nodes.produce("filler", 12 * MIB);
     nodes.produce("kept", 10);
     nodes.restart(&[3]);
-    nodes.ctl(&["topic", "delete", "filler", "--yes"]);
+    nodes.ctl(&["topic", "delete", "filler", "--checks=warn", "--yes"]);
     nodes.await_recovery();
     assert_eq!(nodes.count("kept"), 10);
     nodes.finish();
@@ -43,7 +43,7 @@ fn a_follower_that_catches_up_in_one_burst_keeps_its_reserve() {
     nodes.cluster.spawn(&[3]).unwrap();
     nodes.cluster.await_listening(&[3]).unwrap();
     nodes.fill(1, &[]);
-    nodes.ctl(&["topic", "delete", "filler", "--yes"]);
+    nodes.ctl(&["topic", "delete", "filler", "--checks=warn", "--yes"]);
     nodes.await_recovery();
     nodes.finish();
 }
@@ -67,7 +67,7 @@ fn a_full_follower_applies_shorter_retention() {
 fn deleting_a_topic_frees_full_disks_whose_segments_it_shares() {
     let nodes = Nodes::with_small_disks(&ALL);
     let acknowledged = nodes.fill(2, &[("kept", MIB), ("filler", MIB * 3 / 4)]);
-    nodes.ctl(&["topic", "delete", "filler", "--yes"]);
+    nodes.ctl(&["topic", "delete", "filler", "--checks=warn", "--yes"]);
     nodes.await_recovery();
     assert!(nodes.count("kept") >= acknowledged[0]);
     nodes.finish();

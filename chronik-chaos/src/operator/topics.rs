@@ -100,7 +100,7 @@ fn create(
 }
 
 pub(super) fn delete(operator: &mut Operator, world: &mut World, topic: &str) -> Reply {
-    let reply = operator.run(world, &format!("topic delete {topic} --yes"));
+    let reply = operator.run(world, &format!("topic delete {topic} --checks=warn --yes"));
     if !reply.is_refused() {
         operator.topics.forget_topic(topic);
         operator.backups.forget_restore(topic);

@@ -55,6 +55,7 @@ pub(crate) async fn change(
         _ => format!("change settings of {resource}"),
     };
     let mut plan = Plan::new(session, &kafka.cluster_id, action);
+    plan.topics = planned.clone();
     plan.status_command = format!("chronikctl config get --{resource}");
 
     for (name, value) in changes.set {
@@ -64,7 +65,7 @@ pub(crate) async fn change(
         plan_setting(&mut plan, resource, &before, name, None);
     }
     alter(&mut kafka, changes, true).await?;
-    for line in retention::describe_loss(&mut kafka, &before, changes).await? {
+    for line in retention::describe_loss(&mut kafka, &before, changes, &mut None).await? {
         plan.change(line);
     }
 
@@ -101,7 +102,10 @@ fn plan_setting(
     value: Option<&str>,
 ) {
     let present = settings.iter().find(|setting| setting.name == name);
+    let is_sensitive = is_secret(name) || present.is_some_and(|setting| setting.value == SECRET);
     let before = match present {
+        Some(setting) if is_sensitive && setting.source == resource.source() => Value::from(SECRET),
+        _ if is_sensitive => Value::Absent,
         Some(setting) if setting.source == resource.source() => Value::Text(setting.value.clone()),
         Some(setting) if !setting.value.is_empty() => Value::Inherited {
             default: setting.value.clone(),
@@ -109,7 +113,6 @@ fn plan_setting(
         _ => Value::Absent,
     };
 
-    let is_sensitive = is_secret(name) || present.is_some_and(|setting| setting.value == SECRET);
     let after = match value {
         Some(_) if is_sensitive => Some(SECRET),
         _ => value,
@@ -119,9 +122,18 @@ fn plan_setting(
         name: name.to_owned(),
     };
     plan.write(target, before, after);
+    if is_sensitive {
+        plan.change(format!(
+            "the change of {name} cannot be undone, because the journal keeps no secret"
+        ));
+    }
 }
 
-async fn alter(kafka: &mut Kafka, changes: &Changes<'_>, is_dry_run: bool) -> Result<(), Failure> {
+pub(super) async fn alter(
+    kafka: &mut Kafka,
+    changes: &Changes<'_>,
+    is_dry_run: bool,
+) -> Result<(), Failure> {
     let set = changes.set.iter().map(|(name, value)| {
         AlterableConfig::default()
             .with_name(text(name))

@@ -14,11 +14,11 @@ pub(crate) struct ItemList {
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct Item {
-    name: String,
+    pub(super) name: String,
     /// Whether every reachable node confirms the change.
     done: bool,
     /// The reason, if not done.
-    error: Option<String>,
+    pub(super) error: Option<String>,
     #[serde(skip)]
     pub(crate) verdict: Verdict,
 }

@@ -1,11 +1,15 @@
-//! The single path for every change: checks, plan, confirmation, execution, wait, verification, journal.
+//! The single path for every change: checks, plan, confirmation, journal, execution, wait, verification.
 
 pub(crate) mod access;
+pub(crate) mod batch;
 pub(crate) mod configs;
+pub(crate) mod deletion;
+pub(crate) mod document;
 pub(crate) mod items;
 pub(crate) mod journal;
 pub(crate) mod log_level;
 mod observe;
+pub(crate) mod offsets;
 pub(crate) mod operation;
 pub(crate) mod partitions;
 pub(crate) mod propagation;
@@ -14,7 +18,7 @@ pub(crate) mod retention;
 pub(crate) mod snapshot;
 pub(crate) mod topics;
 pub(crate) mod transactions;
-mod units;
+pub(crate) mod units;
 pub(crate) mod verify;
 mod write;
 
@@ -51,6 +55,13 @@ pub(crate) struct Plan {
     pub(crate) status_command: String,
     /// The ID by which a retried request is recognized.
     pub(crate) request_id: String,
+    /// The ids of the topics that the writes concern. The journal keeps them, so that an undo leaves a new topic with the
+    /// same name alone.
+    #[serde(skip)]
+    pub(crate) topics: topics::PlannedTopics,
+    /// The request that this plan undoes.
+    #[serde(skip)]
+    pub(crate) undoes: Option<String>,
 }
 
 /// A precondition and its result.
@@ -74,6 +85,8 @@ impl Plan {
             writes: Vec::new(),
             status_command: "chronikctl status".to_owned(),
             request_id: uuid::Uuid::new_v4().to_string(),
+            topics: topics::PlannedTopics::default(),
+            undoes: None,
         }
     }
 
@@ -158,6 +171,7 @@ pub(crate) async fn execute(
         None => confirm(session, consent, &plan)?,
     }
 
+    let entry = journal::begin(session, &plan);
     let outcome = tokio::select! {
         biased;
         // Polled first: the action knows best how to resume after an interruption.
@@ -170,7 +184,7 @@ pub(crate) async fn execute(
         Ok(report) => format!("exit {}", report.verdict.code()),
         Err(failure) => format!("exit {}: {}", failure.code(), failure.error.message),
     };
-    journal::write(session, &plan, &summary);
+    journal::finish(session, entry, summary);
     outcome
 }
 

@@ -1,10 +1,13 @@
-//! Estimates how many records a lower retention or a trim deletes.
+//! Estimates how many records a lower retention or a trim deletes, and which consumer groups have not read them.
+
+use std::collections::BTreeMap;
 
 use chronik_admin::v1::Setting;
 
 use super::configs::Changes;
 use crate::clock;
 use crate::cluster::configs::Resource;
+use crate::cluster::groups::readers::Readers;
 use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds, offsets, sizes};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
@@ -39,18 +42,23 @@ impl Retention {
 }
 
 /// Returns the lines of the plan that say what the changes delete; none if they keep every record.
+///
+/// `readers` is loaded when it is first needed, and serves all topics of one plan.
 pub(super) async fn describe_loss(
     kafka: &mut Kafka,
     settings: &[Setting],
     changes: &Changes<'_>,
+    readers: &mut Option<Readers>,
 ) -> Result<Vec<String>, Failure> {
     let (before, after) = before_and_after(settings, changes);
     let mut lines = Vec::new();
     if after.ms < before.ms || after.bytes < before.bytes {
-        lines.push(match &changes.resource {
-            Resource::Topic(topic) => describe_expired(kafka, topic, after).await?,
-            _ => "every topic that does not set its own retention will permanently delete the records beyond the new one".to_owned(),
-        });
+        if let Resource::Topic(topic) = &changes.resource {
+            lines = describe_expired(kafka, topic, after, readers).await?;
+        } else {
+            let line = "every topic that does not set its own retention will permanently delete the records beyond the new one";
+            lines.push(line.to_owned());
+        }
     }
 
     let resets_to_unknown = settings.iter().any(|setting| {
@@ -68,6 +76,12 @@ pub(super) async fn describe_loss(
     if after.is_compacted && !before.is_compacted {
         let line = "compaction will permanently delete all but the newest record of each key";
         lines.push(line.to_owned());
+    }
+    if !lines.is_empty() {
+        lines.push(
+            "the deletion of records cannot be undone; journal undo restores only the setting"
+                .to_owned(),
+        );
     }
     Ok(lines)
 }
@@ -99,7 +113,8 @@ async fn describe_expired(
     kafka: &mut Kafka,
     name: &str,
     retention: Retention,
-) -> Result<String, Failure> {
+    readers: &mut Option<Readers>,
+) -> Result<Vec<String>, Failure> {
     let topic = find(kafka, name).await?;
     let (starts, ends) = offset_bounds(kafka, name).await;
     let first_kept: Offsets = match clock::wall_ms().checked_sub(retention.ms) {
@@ -107,7 +122,7 @@ async fn describe_expired(
         None => starts.clone(),
     };
     let sizes = sizes(kafka, name).await;
-    let mut counted = 0;
+    let mut deleted = BTreeMap::new();
     let mut all: i64 = 0;
     let mut records: i64 = 0;
     let mut bytes = Some(0_u64);
@@ -119,7 +134,7 @@ async fn describe_expired(
         let size = sizes.get(&partition);
         let by_time = ResolvedOffset { start, end, at };
         let found = apply_size_limit(by_time, size.copied(), retention.bytes);
-        counted += 1;
+        deleted.insert(partition, found);
         all = all.saturating_add(end - start);
         records = records.saturating_add(found.at - start);
         bytes = match (bytes, estimate_bytes(&found, size)) {
@@ -128,14 +143,61 @@ async fn describe_expired(
         };
     }
 
-    let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(counted));
-    Ok(match records {
-        0 => format!("the new retention deletes none of the {all} records now{unknown}"),
-        _ => format!(
-            "the new retention will permanently delete up to {}, of {all} in the topic{unknown}",
-            describe_deleted(records, bytes)
-        ),
-    })
+    let unknown = unreachable_suffix(topic.partitions.len().saturating_sub(deleted.len()));
+    if records == 0 {
+        return Ok(vec![format!(
+            "the new retention deletes none of the {all} records now{unknown}"
+        )]);
+    }
+
+    let readers = match readers {
+        Some(readers) => readers,
+        None => readers.insert(Box::pin(Readers::load(kafka)).await),
+    };
+    let mut lines = vec![format!(
+        "the new retention will permanently delete up to {}, of {all} in the topic{unknown}",
+        describe_deleted(records, bytes)
+    )];
+    lines.extend(describe_unread(readers, name, &deleted));
+    Ok(lines)
+}
+
+/// Names the groups that lose unread records if each partition is deleted up to its offset `at`.
+pub(crate) fn describe_unread(
+    readers: &Readers,
+    topic: &str,
+    deleted: &BTreeMap<i32, ResolvedOffset>,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    if deleted.values().all(|range| range.at <= range.start) {
+        return lines;
+    }
+
+    for group in &readers.groups {
+        let mut unread: u64 = 0;
+        for offset in group.offsets.iter().filter(|offset| offset.topic == topic) {
+            if let Some(range) = deleted.get(&offset.partition.cast_signed()) {
+                let next = offset.committed.max(range.start);
+                unread = unread.saturating_add(range.at.max(next).abs_diff(next));
+            }
+        }
+        if unread > 0 {
+            lines.push(format!(
+                "group {} loses {} that it has not read",
+                group.group,
+                plural(unread, "record")
+            ));
+        }
+    }
+
+    if let Some(outage) = &readers.outage {
+        lines.push(format!(
+            "groups that could not be asked may lose unread records: {outage}"
+        ));
+    } else if readers.are_some_hidden {
+        lines.push("groups that ACLs hide from you may lose unread records".to_owned());
+    }
+    lines
 }
 
 /// Returns the first offset that both limits keep, assuming that all records have the same size. A negative offset in

@@ -5,7 +5,7 @@ use crate::output::{UNLIMITED, unlimited_value};
 
 /// Converts a value as typed to the number that the cluster takes. Kafka's names end in their unit; the values of other
 /// settings are left to the cluster to validate.
-pub(super) fn plain_value(name: &str, value: &str) -> Result<String, String> {
+pub(crate) fn plain_value(name: &str, value: &str) -> Result<String, String> {
     if value.starts_with('+') {
         return Err(format!(
             "{name}: {value:?} is relative; give the new value itself"

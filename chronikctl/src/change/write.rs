@@ -7,10 +7,11 @@ use chronik_admin::v1::{self, QuotaEntityPart, UserCredential};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::configs::Resource;
-use crate::output::{listed, readable_value};
+use super::offsets::describe_offset;
+use crate::cluster::configs::{Resource, is_same_value};
+use crate::output::{listed, plural, readable_value};
 use crate::views;
-use crate::views::access::{describe_acl, describe_quota_change};
+use crate::views::access::{describe_acl, describe_entity, describe_quota_change};
 
 /// One value that a command changes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -129,6 +130,57 @@ impl Change {
             after: after.into(),
         }
     }
+
+    /// The line for a list of mixed writes, in which each has to name its topic, group or entity.
+    pub(crate) fn describe_in_full(&self) -> String {
+        let target = &self.target;
+        match (target, &self.after) {
+            (Target::Topic { topic }, Value::Absent) => format!("delete topic {topic}"),
+            (Target::Topic { topic }, Value::Number(count)) if self.before == Value::Absent => {
+                format!(
+                    "create topic {topic} with {}",
+                    plural(count.unsigned_abs(), "partition")
+                )
+            }
+            (Target::Config { resource, name }, Value::Text(value))
+                if self.before == Value::Absent =>
+            {
+                format!(
+                    "{resource}: {name}: its default -> {}",
+                    readable_value(name, value)
+                )
+            }
+            (Target::Config { resource, .. }, _) => format!("{resource}: {self}"),
+            (Target::Offset { group, partition }, after) => {
+                format!(
+                    "group {group}: {partition}: {} -> {}",
+                    describe_offset(self.before.number()),
+                    describe_offset(after.number())
+                )
+            }
+            (Target::Acl { .. }, Value::Flag(true)) => format!("create ACL: {target}"),
+            (Target::Acl { .. }, _) => format!("delete ACL: {target}"),
+            (Target::Quota { entity, .. }, _) => {
+                format!("quota of {}: {self}", describe_entity(entity))
+            }
+            _ => self.to_string(),
+        }
+    }
+}
+
+impl Target {
+    /// The topic whose partitions, setting or committed offset this is.
+    pub(crate) fn topic(&self) -> Option<&str> {
+        match self {
+            Target::Topic { topic }
+            | Target::Config {
+                resource: Resource::Topic(topic),
+                ..
+            } => Some(topic.as_str()),
+            Target::Offset { partition, .. } => partition.rsplit_once('/').map(|(topic, _)| topic),
+            _ => None,
+        }
+    }
 }
 
 /// The line of a plan.
@@ -197,6 +249,24 @@ impl fmt::Display for Target {
 }
 
 impl Value {
+    /// Ignores the spelling of a setting, and the default of one that is not set.
+    pub(crate) fn is_same(&self, other: &Value) -> bool {
+        match (self, other) {
+            (Value::Text(text), Value::Text(other)) => is_same_value(text, other),
+            (Value::Absent | Value::Inherited { .. }, Value::Absent | Value::Inherited { .. }) => {
+                true
+            }
+            _ => self == other,
+        }
+    }
+
+    pub(super) fn number(&self) -> Option<i64> {
+        match self {
+            Value::Number(number) => Some(*number),
+            _ => None,
+        }
+    }
+
     fn limit(&self) -> Option<f64> {
         match self {
             Value::Limit(limit) => Some(*limit),

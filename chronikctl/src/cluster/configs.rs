@@ -143,6 +143,23 @@ async fn cluster_defaults(kafka: &mut Kafka) -> Result<Vec<Setting>, Failure> {
     }
 
     let mut settings = settings?;
+    // A broker's own setting hides the cluster's, which the broker without a name has.
+    if settings
+        .iter()
+        .any(|setting| setting.source == BROKER_OVERRIDE)
+    {
+        let response = kafka.send_any(&request(NODE, "")).await?;
+        for hidden in read(response.results, "cluster", "defaults")? {
+            if let Some(setting) = settings
+                .iter_mut()
+                .find(|setting| setting.name == hidden.name)
+            {
+                setting.value = hidden.value;
+                setting.source = hidden.source;
+            }
+        }
+    }
+
     // Chronik's throttle is shown by `rebalance status`.
     if kafka.is_chronik() {
         settings.retain(|setting| !setting.name.ends_with("throttled.rate"));

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod clients;
 pub(crate) mod configs;
+pub(crate) mod definitions;
 pub(crate) mod drift;
 mod events;
 pub(crate) mod groups;
@@ -20,7 +21,7 @@ pub(crate) mod snapshots;
 mod sources;
 mod totals;
 pub(crate) mod transactions;
-mod visibility;
+pub(crate) mod visibility;
 mod want;
 
 pub(crate) use history::History;

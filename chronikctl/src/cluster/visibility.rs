@@ -18,7 +18,14 @@ use crate::kafka::{Kafka, check, text};
 const MADE_UP_NAME: &str = "chronikctl-visibility-probe";
 
 pub(super) async fn require_all_topics(kafka: &mut Kafka) -> Result<(), Failure> {
-    let names = list_probes(kafka, "topic").await?;
+    require_topics_with_prefix(kafka, "").await
+}
+
+pub(crate) async fn require_topics_with_prefix(
+    kafka: &mut Kafka,
+    prefix: &str,
+) -> Result<(), Failure> {
+    let names = list_probes(kafka, "topic", prefix).await?;
     for topic in kafka.metadata(Some(&names)).await?.topics {
         if topic.error_code == ResponseError::TopicAuthorizationFailed.code() {
             return check(topic.error_code, "topics", None);
@@ -28,7 +35,7 @@ pub(super) async fn require_all_topics(kafka: &mut Kafka) -> Result<(), Failure>
 }
 
 pub(super) async fn require_all_groups(kafka: &mut Kafka) -> Result<(), Failure> {
-    let names = list_probes(kafka, "group").await?;
+    let names = list_probes(kafka, "group", "").await?;
     let ids = names.iter().map(|name| GroupId(text(name)));
     let request = DescribeGroupsRequest::default().with_groups(ids.collect());
     for group in kafka.send_any(&request).await?.groups {
@@ -40,7 +47,7 @@ pub(super) async fn require_all_groups(kafka: &mut Kafka) -> Result<(), Failure>
 }
 
 pub(super) async fn require_all_transactional_ids(kafka: &mut Kafka) -> Result<(), Failure> {
-    let names = list_probes(kafka, "transactional-id").await?;
+    let names = list_probes(kafka, "transactional-id", "").await?;
     let ids = names.iter().map(|name| TransactionalId(text(name)));
     let request = DescribeTransactionsRequest::default().with_transactional_ids(ids.collect());
     for state in kafka.send_any(&request).await?.transaction_states {
@@ -52,9 +59,13 @@ pub(super) async fn require_all_transactional_ids(kafka: &mut Kafka) -> Result<(
     Ok(())
 }
 
-/// Returns the names to ask for: the made-up one, and each that an ACL denies to any principal. The protocol does not
-/// tell callers their own principal.
-async fn list_probes(kafka: &mut Kafka, resource_type: &str) -> Result<Vec<String>, Failure> {
+/// Returns the names with this prefix to ask for: a made-up one, and each that an ACL denies to any principal. The
+/// protocol does not tell callers their own principal.
+async fn list_probes(
+    kafka: &mut Kafka,
+    resource_type: &str,
+    prefix: &str,
+) -> Result<Vec<String>, Failure> {
     let filter = AclFilter {
         resource_type: Some(resource_type.to_owned()),
         permission: Some("deny".to_owned()),
@@ -67,9 +78,12 @@ async fn list_probes(kafka: &mut Kafka, resource_type: &str) -> Result<Vec<Strin
         Err(_) => Vec::new(),
     };
 
-    let mut names = BTreeSet::from([MADE_UP_NAME.to_owned()]);
+    let mut names = BTreeSet::from([format!("{prefix}{MADE_UP_NAME}")]);
     for acl in denials {
-        if matches!(acl.operation.as_str(), "describe" | "all") && acl.resource_name != "*" {
+        if matches!(acl.operation.as_str(), "describe" | "all")
+            && acl.resource_name != "*"
+            && acl.resource_name.starts_with(prefix)
+        {
             names.insert(acl.resource_name);
         }
     }

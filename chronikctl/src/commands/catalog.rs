@@ -4,8 +4,8 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 
 use super::{
-    bundle, cert, check, cluster, consume, context, explain, group, journal, leaders, migrate,
-    node, partition, raft, rebalance, snapshot, storage, top, topic, version,
+    bundle, cert, check, cluster, consume, context, explain, files, group, journal, leaders,
+    migrate, node, partition, raft, rebalance, snapshot, storage, top, topic, version,
 };
 use crate::change::{self, Plan};
 use crate::exit::ErrorBody;
@@ -131,10 +131,14 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("config get", "Settings", Needs::Kafka),
     write("config set", "Settings", Needs::Kafka),
     read("config diff", "ConfigDiff", Needs::Kafka),
+    read("export", "ClusterFile", Needs::Kafka),
+    read("diff", "Drift", Needs::Kafka),
+    destructive("apply", "ItemList", Needs::Kafka),
     read("group list", "GroupList", Needs::Kafka),
     read("group describe", "Group", Needs::Kafka),
     read("group lag", "GroupLagList", Needs::Kafka),
     write("group seek", "OffsetReset", Needs::Kafka),
+    read("group export", "GroupOffsets", Needs::Kafka),
     destructive("group delete", "ItemList", Needs::Kafka),
     read("txn list", "TransactionList", Needs::Kafka),
     read("txn describe", "Transaction", Needs::Kafka),
@@ -196,6 +200,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("bundle analyze", "Diagnosis", Needs::Nothing),
     read("doctor", "Diagnosis", Needs::Kafka),
     read("journal", "Journal", Needs::Nothing),
+    write("journal undo", "ItemList", Needs::Kafka),
     bare("man", Needs::Nothing),
     read("version", "Version", Needs::Nothing),
 ];
@@ -228,6 +233,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
         schema::<chronik_admin::v1::CertificatesReloaded>,
     ),
     ("Check", schema::<check::Check>),
+    ("ClusterFile", schema::<files::ClusterFile>),
     ("ClusterStatus", schema::<status::ClusterStatus<'static>>),
     ("ConfigDiff", schema::<chronik_admin::v1::ConfigDiff>),
     ("Context", schema::<context::NamedContext>),
@@ -238,11 +244,13 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
         schema::<chronik_admin::v1::DeletionsAllowed>,
     ),
     ("Diagnosis", schema::<crate::views::diagnosis::Diagnosis>),
+    ("Drift", schema::<files::diff::Drift>),
     ("Error", schema::<ErrorBody<'static>>),
     ("Explanation", schema::<explain::Explanation>),
     ("Group", schema::<group::GroupDescription>),
     ("GroupLagList", schema::<group::GroupLagList>),
     ("GroupList", schema::<group::GroupList>),
+    ("GroupOffsets", schema::<group::GroupOffsets>),
     ("Health", schema::<chronik_admin::v1::Health>),
     ("Identity", schema::<chronik_admin::v1::Identity>),
     ("ItemList", schema::<change::items::ItemList>),

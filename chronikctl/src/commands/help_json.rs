@@ -38,19 +38,19 @@ pub(crate) fn document(root: &clap::Command) -> Value {
     })
 }
 
-/// Collects the leaf commands, recursing through those that only hold subcommands.
+/// Collects all commands, except those that only hold subcommands.
 fn collect(command: &clap::Command, above: &str, out: &mut Vec<Value>) {
     for sub in command
         .get_subcommands()
         .filter(|sub| sub.get_name() != "help" && !sub.is_hide_set())
     {
         let path = format!("{above} {}", sub.get_name()).trim().to_owned();
-        if sub.has_subcommands() {
-            collect(sub, &path, out);
+        collect(sub, &path, out);
+        let entry = COMMANDS.iter().find(|entry| entry.path == path);
+        if sub.has_subcommands() && entry.is_none() {
             continue;
         }
 
-        let entry = COMMANDS.iter().find(|entry| entry.path == path);
         let examples = sub
             .get_after_help()
             .map(ToString::to_string)

@@ -14,6 +14,7 @@ pub(crate) mod context;
 pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod explain;
+pub(crate) mod files;
 pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod help_json;

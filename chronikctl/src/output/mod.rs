@@ -66,6 +66,8 @@ pub(crate) struct Report {
     pub(crate) tables: Vec<Table>,
     /// Human-readable lines below the tables.
     pub(crate) footers: Vec<(Tone, String)>,
+    /// The contents of a file, which are printed unchanged in place of lines and tables.
+    pub(crate) document: Option<String>,
     pub(crate) warnings: Vec<Warning>,
     /// Why values in the data are null.
     pub(crate) unavailable: Vec<Value>,
@@ -130,6 +132,18 @@ impl Report {
         }
     }
 
+    /// A report whose human-readable form is `data` as TOML, for a command that reads it back.
+    pub(crate) fn of_document(
+        kind: &'static str,
+        cluster_id: &str,
+        data: &impl Serialize,
+    ) -> Report {
+        Report {
+            document: Some(toml::to_string(data).expect("documents serialize to TOML")),
+            ..Report::of(kind, cluster_id, data)
+        }
+    }
+
     pub(crate) fn envelope(&self) -> Envelope<'_> {
         Envelope {
             cluster_id: &self.cluster_id,
@@ -179,6 +193,12 @@ impl Printer {
 
     /// The text of a report.
     pub(crate) fn render(&self, report: &Report) -> Result<String, Failure> {
+        if let Some(document) = &report.document
+            && !self.has_envelope(report)
+        {
+            return Ok(document.clone());
+        }
+
         Ok(match self.format {
             Format::Json => report.json(),
             Format::Yaml => yaml::document(&json!(report.envelope())),

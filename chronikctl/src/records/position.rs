@@ -33,7 +33,7 @@ impl LogPosition {
     pub(crate) fn parse(text: &str) -> Result<LogPosition, String> {
         let expected = || {
             format!(
-                "{text:?} is not a position; use start, end, an offset, an age such as 10m, a time such as 2026-11-21T18:55:40Z, or @EPOCH_MS"
+                "{text:?} is not a position; use start, end, an offset, an age such as 10m, a time such as 2026-11-21T18:55:40Z or 2026-11-21T19:55:40+01:00, or @EPOCH_MS"
             )
         };
         if let Some(ms) = text.strip_prefix('@') {

@@ -74,7 +74,7 @@ pub(crate) struct State {
     marked_ms: Option<u64>,
     /// The outcome of the last action.
     pub(crate) status_line: Option<(Tone, String)>,
-    /// Whether an action is running; it is journaled only when it ends.
+    /// Whether an action is running; the journal gets its outcome when it ends.
     pub(super) is_acting: bool,
     pub(super) finished_actions: u64,
     is_quit_warned: bool,
@@ -734,7 +734,7 @@ impl State {
             return vec![Effect::Quit];
         }
         self.is_quit_warned = true;
-        let line = "an action is running: press q again to quit without journaling it";
+        let line = "an action is running: press q again to quit without its outcome";
         self.status_line = Some((Tone::Warn, line.to_owned()));
         Vec::new()
     }

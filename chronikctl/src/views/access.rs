@@ -3,7 +3,7 @@
 use chronik_admin::v1::{self, QuotaEntityPart, UserCredential};
 
 use crate::cluster::access::acl_fields;
-use crate::output::{bytes, listed};
+use crate::output::{Warning, bytes, listed};
 
 /// `allow User:alice read on topic shop. (prefixed) from any host`.
 pub(crate) fn describe_acl(acl: &v1::Acl) -> String {
@@ -61,4 +61,24 @@ pub(crate) fn describe_quota_change(key: &str, before: Option<f64>, after: Optio
             format_quota(key, after)
         )
     }
+}
+
+pub(crate) fn warn_unless_enforced(mode: &str) -> Option<Warning> {
+    if mode == "enforce" {
+        return None;
+    }
+
+    if mode == "unknown" {
+        return Some(Warning {
+            code: "ACL_MODE_UNKNOWN".to_owned(),
+            message: "only Chronik's admin API shows whether the ACLs are enforced".to_owned(),
+        });
+    }
+
+    Some(Warning {
+        code: "ACLS_NOT_ENFORCED".to_owned(),
+        message: format!(
+            "the authorization mode is {mode}, so every Kafka request is allowed; see chronikctl security mode enforce --dry-run"
+        ),
+    })
 }

@@ -98,7 +98,6 @@ versioned! {
     DeleteAclsRequest: 1..=3,
     DeleteGroupsRequest: 1..=2,
     DeleteRecordsRequest: 1..=2,
-    DeleteTopicsRequest: 4..=4,
     DescribeAclsRequest: 1..=3,
     DescribeClientQuotasRequest: 0..=1,
     DescribeClusterRequest: 0..=2,
@@ -124,6 +123,17 @@ versioned! {
     OffsetDeleteRequest: 0..=0,
     ProduceRequest: 7..=8,
     SyncGroupRequest: 3..=4,
+}
+
+impl Versioned for messages::DeleteTopicsRequest {
+    /// Version 6 replaced the list of names with one that can have ids.
+    fn versions(&self) -> RangeInclusive<i16> {
+        if self.topics.is_empty() { 4..=4 } else { 6..=6 }
+    }
+
+    fn throttle_time_ms(response: &Self::Response) -> i32 {
+        response.throttle_time_ms
+    }
 }
 
 impl Versioned for messages::FindCoordinatorRequest {

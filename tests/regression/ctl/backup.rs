@@ -83,7 +83,7 @@ fn a_deleted_topic_is_restored_beside_the_living_ones() {
     run_ctl(&broker, &[&restore[..], &["--as", "older"]].concat());
     assert_eq!(kcat_consume(&bootstrap, "older"), "a:1\nb:2\nc:3\n");
 
-    run_ctl(&broker, &words("topic delete orders --yes"));
+    run_ctl(&broker, &words("topic delete orders --checks=warn --yes"));
     // The newest backup lacks the topic.
     back_up(&broker);
     run_ctl(&broker, &restore);
@@ -299,7 +299,7 @@ fn a_backup_cannot_be_deleted_while_a_topic_is_restored_from_it() {
     let refused = run_json(&broker, &words(&delete));
     assert!(refused.stdout.contains("BACKUP_IN_USE"), "{refused:?}");
 
-    run_ctl(&broker, &words("topic delete copy --yes"));
+    run_ctl(&broker, &words("topic delete copy --checks=warn --yes"));
     run_ctl(&broker, &words(&delete));
     broker.finish();
 }

@@ -479,7 +479,7 @@ impl Site {
         await_that("the deletion of trimmed objects", has_no_own_object);
 
         self.upload_record();
-        self.change(&format!("topic delete {TOPIC}"));
+        self.change(&format!("topic delete {TOPIC} --checks=warn"));
         await_that("the deletion of the topic's objects", has_no_own_object);
 
         let older = self.store_snapshot();

@@ -58,7 +58,7 @@ fn assert_commands_name_the_lost_quorum(three: &Three) {
         (admin, "group describe billing"),
         (admin, "consume orders"),
         (server, "produce orders --file record"),
-        (server, "topic delete orders --yes"),
+        (server, "topic delete orders --checks=warn --yes"),
     ];
 
     // Most of these wait for their timeout, so they run at the same time.

@@ -11,6 +11,7 @@ mod dashboard;
 mod disk;
 mod doctor;
 mod explain;
+mod files;
 mod group_lag;
 mod growth;
 mod histories;

@@ -234,8 +234,8 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
     };
     for (distance, from, to, warning) in [
         ("+1", 1, 2, None),
-        ("+9", 2, 3, Some("OFFSET_CLAMPED")),
-        ("-2", 3, 1, None),
+        ("-9", 2, 0, Some("OFFSET_CLAMPED")),
+        ("1", 0, 1, None),
     ] {
         let moved = seek_by(distance);
         let item = &moved.data()["items"][0];
@@ -243,6 +243,7 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
         assert_eq!(item["to"], to, "{moved:?}");
         assert_eq!(moved.json()["warnings"][0]["code"].as_str(), warning);
     }
+    assert_eq!(seek_by("+9").code, 2, "beyond the end");
     let no_commit = three.run(&[
         "group", "seek", "new", "--topic", "orders", "--to", "+1", "--yes",
     ]);
@@ -418,7 +419,7 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
     done(&["partition", "reassignments"]);
     done(&["leaders", "show"]);
     done(&["leaders", "balance", "--yes"]);
-    done(&["topic", "delete", "orders", "--yes"]);
+    done(&["topic", "delete", "orders", "--checks=warn", "--yes"]);
     assert_eq!(ctl(&["raft", "status"]).code, 2);
     kafka.stop().expect("a graceful shutdown");
 }

@@ -313,7 +313,7 @@ fn a_backup_keeps_its_objects_until_it_is_deleted() {
     let second = back_up(&broker);
     ctl(&broker, &format!("backup delete {second} --yes"));
     ctl(&broker, "topic trim orders --before end --yes");
-    ctl(&broker, "topic delete doomed --yes");
+    ctl(&broker, "topic delete doomed --checks=warn --yes");
     await_that("the other objects are deleted", || {
         record_objects(&directory).is_subset(&pinned)
     });
@@ -460,7 +460,7 @@ fn change_everything(node: &Node, round: u64) {
         &format!("acl create --allow user-{round} --producer --topic orders --yes"),
     );
     if round == 2 {
-        ctl(node, "topic delete doomed --yes");
+        ctl(node, "topic delete doomed --checks=warn --yes");
     }
 }
 

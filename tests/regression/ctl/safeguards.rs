@@ -1,13 +1,11 @@
 //! `chronikctl` changes only what its plan has shown, and does not vouch for what ACLs hide from it.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
 
 use chronik_local::wait;
 
 use crate::support::ctl::CHANGE_BOUND;
-use crate::support::home::{Home, open_terminal};
+use crate::support::home::Home;
 use crate::support::security::secured_broker;
 use crate::support::tolerant_options;
 
@@ -30,7 +28,7 @@ fn no_address_leads_a_change_to_another_cluster() {
     ));
 
     home.fail(
-        &format!("topic delete greetings --yes -c local -b {kafka}"),
+        &format!("topic delete greetings --checks=warn --yes -c local -b {kafka}"),
         11,
         "belongs to cluster remote",
     );
@@ -53,7 +51,7 @@ fn no_address_leads_a_change_to_another_cluster() {
     })
     .unwrap();
     home.fail(
-        &format!("topic delete greetings --yes -b {kafka}"),
+        &format!("topic delete greetings --checks=warn --yes -b {kafka}"),
         3,
         "not to cluster remote",
     );
@@ -92,25 +90,14 @@ fn records_that_the_operator_did_not_mean_are_kept() {
     );
 
     for line in [
-        "topic delete greetings",
+        "topic delete greetings --checks=warn",
         "topic trim greetings --before end",
         "topic alter greetings --set retention.ms=1h",
     ] {
-        let (master, terminal) = open_terminal();
-        let child = home
-            .command(&format!("{line} -o json"))
-            .stdin(terminal.try_clone().unwrap())
-            .stderr(terminal)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        BufReader::new(&master).skip_until(b'?').expect("a prompt");
-
-        home.succeed("topic delete greetings --yes");
-        home.check_round_trip();
-        writeln!(&master, "y").unwrap();
-
-        let output = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+        let output = home.confirm_after(line, || {
+            home.succeed("topic delete greetings --checks=warn --yes");
+            home.check_round_trip();
+        });
         assert!(output.contains("has been recreated"), "{line}: {output}");
         assert_eq!(home.succeed("consume greetings"), "hello\n");
     }

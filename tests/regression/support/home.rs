@@ -1,10 +1,10 @@
 //! A home directory for `chronikctl` that holds contexts and credentials.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use rustix::fs::OFlags;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -68,6 +68,23 @@ impl Home {
         let ended = self.finish(&mut self.command(line));
         let says_it = ended.stdout.contains(message) || ended.stderr.contains(message);
         assert!(ended.code == code && says_it, "{line}: {ended:?}");
+    }
+
+    /// Runs a command up to its prompt, calls `interfere`, and then confirms. Returns what the command printed as JSON.
+    pub(crate) fn confirm_after(&self, line: &str, interfere: impl FnOnce()) -> String {
+        let (master, terminal) = open_terminal();
+        let child = self
+            .command(&format!("{line} -o json"))
+            .stdin(terminal.try_clone().unwrap())
+            .stderr(terminal)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        BufReader::new(&master).skip_until(b'?').expect("a prompt");
+
+        interfere();
+        writeln!(&master, "y").unwrap();
+        String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap()
     }
 
     pub(crate) fn check_round_trip(&self) {

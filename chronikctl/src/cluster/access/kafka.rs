@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     DescribeAclsRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
 };
 
-use super::sort_acls;
+use super::{entity_key, sort_acls};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, Versioned, check, outcome, text};
 
@@ -74,6 +74,17 @@ impl Names {
         numbered
             .find(|(_, known)| **known == name)
             .map_or(UNKNOWN, |(code, _)| code)
+    }
+
+    /// Fails unless a name is one of these. `field` says what it names.
+    pub(crate) fn require(&self, field: &str, name: &str) -> Result<(), String> {
+        if self.code(name) == UNKNOWN {
+            return Err(format!(
+                "unknown {field} {name:?}; try {}",
+                self.names.join(", ")
+            ));
+        }
+        Ok(())
     }
 
     fn name(&self, code: i8) -> String {
@@ -229,14 +240,7 @@ pub(crate) async fn quotas(kafka: &mut Kafka, broker: Option<i32>) -> Result<Vec
         });
     }
 
-    quotas.sort_by_cached_key(|quota| {
-        Vec::from_iter(
-            quota
-                .entity
-                .iter()
-                .map(|part| (part.entity_type.clone(), part.name.clone())),
-        )
-    });
+    quotas.sort_by_cached_key(entity_key);
     Ok(quotas)
 }
 

@@ -13,6 +13,17 @@ use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::session::Session;
 
+/// In the order of the flags of `quota set`.
+pub(crate) const QUOTA_KEYS: [&str; 7] = [
+    "producer_byte_rate",
+    "consumer_byte_rate",
+    "request_percentage",
+    "controller_mutation_rate",
+    "connection_creation_rate",
+    "max_connections",
+    "max_partitions",
+];
+
 pub(crate) async fn status(session: &Session) -> Result<(Client, SecurityStatus), Failure> {
     let query = |client: Client| async move {
         client
@@ -100,7 +111,7 @@ async fn read<T>(
 }
 
 /// Also removes duplicates, since several filters can match the same ACL.
-fn sort_acls(acls: &mut Vec<v1::Acl>) {
+pub(crate) fn sort_acls(acls: &mut Vec<v1::Acl>) {
     acls.sort_by_cached_key(acl_fields);
     acls.dedup();
 }
@@ -117,6 +128,15 @@ pub(crate) fn acl_fields(acl: &v1::Acl) -> [String; 7] {
         &acl.permission,
     ]
     .map(String::clone)
+}
+
+/// The type and the name of each part of a quota's entity, by which quotas are sorted.
+pub(crate) fn entity_key(quota: &v1::Quota) -> Vec<(String, Option<String>)> {
+    quota
+        .entity
+        .iter()
+        .map(|part| (part.entity_type.clone(), part.name.clone()))
+        .collect()
 }
 
 /// Returns the response of the first node that has one, and the cluster's id, which the service's lists lack.

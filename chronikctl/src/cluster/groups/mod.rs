@@ -6,6 +6,7 @@
 mod describe;
 mod loader;
 mod probes;
+pub(crate) mod readers;
 pub(crate) mod requests;
 
 use std::collections::BTreeMap;

@@ -12,9 +12,9 @@ use crate::exit::Failure;
 use crate::kafka::{check, text};
 
 /// The response has about 40 settings for each topic.
-const TOPICS_PER_REQUEST: usize = 500;
+pub(crate) const TOPICS_PER_REQUEST: usize = 500;
 /// Kafka's config sources for a topic's own value, and for the dynamic values of one broker and of all brokers.
-const TOPIC_SOURCES: &[i8] = &[1];
+pub(crate) const TOPIC_SOURCES: &[i8] = &[1];
 const BROKER_SOURCES: &[i8] = &[2, 3];
 
 pub(crate) async fn load_all_topics(
@@ -115,7 +115,7 @@ pub(crate) async fn load_nodes(
     Ok(())
 }
 
-fn request(resource_type: i8, names: &[String]) -> DescribeConfigsRequest {
+pub(crate) fn request(resource_type: i8, names: &[String]) -> DescribeConfigsRequest {
     let resources = names.iter().map(|name| {
         DescribeConfigsResource::default()
             .with_resource_type(resource_type)
@@ -147,7 +147,10 @@ fn value_of<'a>(result: &'a DescribeConfigsResult, name: &str) -> &'a str {
         .trim()
 }
 
-fn read_overrides(result: &DescribeConfigsResult, sources: &[i8]) -> BTreeMap<String, String> {
+pub(crate) fn read_overrides(
+    result: &DescribeConfigsResult,
+    sources: &[i8],
+) -> BTreeMap<String, String> {
     let mut overrides = BTreeMap::new();
     for config in &result.configs {
         if sources.contains(&config.config_source) {

@@ -1,6 +1,6 @@
 //! The Kafka protocol as a source of the model.
 
-pub(super) mod configs;
+pub(crate) mod configs;
 pub(crate) mod lookup;
 pub(super) mod metadata;
 pub(super) mod offsets;

@@ -1,7 +1,11 @@
 //! `chronikctl group delete`: deletes an empty consumer group and all its committed offsets.
 
+use chronik_admin::Code;
+
 use crate::args::Consent;
 use crate::change::items::{Item, items};
+use crate::change::offsets::check_no_members;
+use crate::change::topics::PlannedTopics;
 use crate::change::verify::{self, VERIFY_TIMEOUT};
 use crate::change::{self, Plan, Target, Value};
 use crate::cluster::groups::requests::{self, committed, find_and_describe};
@@ -30,12 +34,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let count: usize = positions.values().map(|offsets| offsets.len()).sum();
     let mut plan = Plan::new(session, &cluster_id, format!("delete group {group}"));
-    let members = described.members.len();
-    plan.check(
-        "GROUP_NOT_EMPTY",
-        members == 0,
-        super::describe_members(group, members),
-    );
+    let topics: Vec<String> = positions.keys().cloned().collect();
+    plan.topics = PlannedTopics::read(&mut kafka, &topics).await?;
+    check_no_members(&mut plan, &described);
     plan.change(format!(
         "delete group {group} and its {}",
         plural(count as u64, "committed offset")
@@ -52,6 +53,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     }
 
     let act = async {
+        // An undo would otherwise restore older offsets than those that were deleted.
+        if committed(&mut kafka, coordinator, group).await? != positions {
+            let message =
+                format!("nothing was deleted: group {group} has committed since the plan was made");
+            return Err(Failure::new(Code::Stale, message)
+                .hint("stop the group's consumers, and run the command again"));
+        }
         requests::delete(&mut kafka, coordinator, group).await?;
 
         let late = verify::poll_brokers(

@@ -2,6 +2,7 @@
 
 mod delete;
 mod describe;
+mod export;
 mod lag;
 mod list;
 mod seek;
@@ -18,6 +19,7 @@ use crate::session::Session;
 use crate::views::reading::report_unavailable;
 
 pub(crate) use describe::GroupDescription;
+pub(crate) use export::GroupOffsets;
 pub(crate) use lag::GroupLagList;
 pub(crate) use list::GroupList;
 pub(crate) use seek::OffsetReset;
@@ -39,11 +41,14 @@ pub(crate) enum GroupCommand {
         after_help = "Examples:\n  chronikctl group lag --sort lag\n  chronikctl group lag billing -w=5s\n  chronikctl group lag -o tsv --columns group,lag --no-headers"
     )]
     Lag(lag::Args),
-    /// Resets the committed offsets of a group without members
+    /// Resets the committed offsets of a group without members, or copies them; `journal undo` takes that back
     #[command(
-        after_help = "Examples:\n  chronikctl group seek billing --to start --dry-run\n  chronikctl group seek billing --topic orders --partition 0 --to 1200 --yes\n  chronikctl group seek billing --topic orders --partition 0 --to +1    # skip one record\n  chronikctl group seek billing --to @1700000000000"
+        after_help = "Examples:\n  chronikctl group seek billing --to start --dry-run\n  chronikctl group seek billing --topic orders --partition 0 --to 1200 --yes\n  chronikctl group seek billing --topic orders --partition 0 --to +1    # skip one record\n  chronikctl group seek billing --to 2026-11-21T19:00:00+01:00\n  chronikctl group seek billing-v2 --to-group billing\n  chronikctl group seek billing --to-file billing.toml"
     )]
     Seek(seek::Args),
+    /// Prints the committed offsets of a group, for `group seek --to-file`
+    #[command(after_help = "Examples:\n  chronikctl group export billing > billing.toml")]
+    Export(export::Args),
     /// Deletes a group without members, and its committed offsets
     #[command(after_help = "Examples:\n  chronikctl group delete billing --yes")]
     Delete(delete::Args),
@@ -95,23 +100,13 @@ fn report_gaps(report: &mut Report, cluster: &Cluster) {
     }
 }
 
-/// The message of the check that a group has no members.
-fn describe_members(group: &str, members: usize) -> String {
-    match members as u64 {
-        0 => format!("group {group} has no active members"),
-        count => format!(
-            "group {group} is active: stop its {} first",
-            crate::output::plural(count, "consumer")
-        ),
-    }
-}
-
 pub(crate) async fn run(session: &Session, group: &GroupCommand) -> Result<Report, Failure> {
     match group {
         GroupCommand::List(args) => list::run(session, args).await,
         GroupCommand::Describe(args) => describe::run(session, args).await,
         GroupCommand::Lag(args) => lag::run(session, args).await,
-        GroupCommand::Seek(args) => seek::run(session, args).await,
+        GroupCommand::Seek(args) => Box::pin(seek::run(session, args)).await,
+        GroupCommand::Export(args) => export::run(session, args).await,
         GroupCommand::Delete(args) => delete::run(session, args).await,
     }
 }

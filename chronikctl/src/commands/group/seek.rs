@@ -1,13 +1,19 @@
 //! `chronikctl group seek`: resets the committed offsets of a consumer group without members.
 
+use std::path::PathBuf;
+
 use chronik_admin::Code;
+use clap::ArgGroup;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::export;
 use crate::args::{Consent, integer};
 use crate::change::items::{Item, worst};
+use crate::change::offsets::{self, Move, describe_offset, find_offset};
+use crate::change::topics::PlannedTopics;
 use crate::change::{self, Plan};
-use crate::cluster::groups::requests::{TopicOffsets, commit, committed, find_and_describe};
+use crate::cluster::groups::requests::{TopicOffsets, committed, find_and_describe};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::{Cell, Column, Report, Rows, Table, Warning};
@@ -15,18 +21,25 @@ use crate::records::{LogPosition, ResolvedOffset};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("destination").args(["to", "to_group", "to_file"]).required(true))]
 pub(crate) struct Args {
     /// The consumer group
     group: String,
     /// Only this topic; defaults to all topics in which the group has committed offsets
-    #[arg(long, value_name = "TOPIC")]
+    #[arg(long, alias = "topics", value_name = "TOPIC")]
     topic: Option<String>,
     /// Only this partition of the topic
     #[arg(long, value_name = "NUMBER", requires = "topic")]
     partition: Option<i32>,
-    /// Target: start, end, an offset, +N or -N from the committed offset, an age such as 10m, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
+    /// Target: start, end, an offset, +N or -N from the committed offset, an age such as 10m, or a time such as 2026-11-21T19:55:40+01:00 or @EPOCH_MS
     #[arg(long, value_name = "POSITION", allow_negative_numbers = true, value_parser = Target::parse)]
-    to: Target,
+    to: Option<Target>,
+    /// Copy the committed offsets of this group
+    #[arg(long, value_name = "GROUP")]
+    to_group: Option<String>,
+    /// Take the offsets from a file that `group export` wrote on this cluster
+    #[arg(long, value_name = "FILE")]
+    to_file: Option<PathBuf>,
     #[command(flatten)]
     consent: Consent,
 }
@@ -51,16 +64,7 @@ struct PartitionReset {
     outcome: Item,
     /// The committed offset before the change; none if the group had not committed in this partition.
     from: Option<i64>,
-    to: i64,
-}
-
-/// The planned change of one committed offset.
-#[derive(Debug, PartialEq, Eq)]
-struct Move {
-    topic: String,
-    partition: i32,
-    from: Option<i64>,
-    to: i64,
+    to: Option<i64>,
 }
 
 /// The planned changes, and a warning for each partition that does not end up where it was asked to.
@@ -68,6 +72,9 @@ struct Move {
 struct Seek {
     moves: Vec<Move>,
     warnings: Vec<Warning>,
+    /// The partitions in which a relative seek has no committed offset to move from.
+    uncommitted: Vec<String>,
+    topics: PlannedTopics,
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
@@ -82,25 +89,28 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         &cluster_id,
         format!("reset the offsets of group {}", args.group),
     );
-    let members = described.members.len();
-    plan.check(
-        "GROUP_NOT_EMPTY",
-        members == 0,
-        super::describe_members(&args.group, members),
-    );
+    plan.topics = seek.topics.clone();
+    offsets::check_no_members(&mut plan, &described);
+    if !seek.uncommitted.is_empty() {
+        let message = format!(
+            "there is no committed offset to move from in {}; name one partition with --topic and --partition",
+            seek.uncommitted.join(", ")
+        );
+        plan.check("NO_COMMITTED_OFFSET", false, message);
+    }
 
-    let mut wanted = TopicOffsets::new();
     for step in &seek.moves {
-        let from = describe_offset(step.from);
-        plan.change(format!("{}: {from} -> {}", step.name(), step.to));
+        plan.change(format!(
+            "{}: {} -> {}",
+            step.name(),
+            describe_offset(step.from),
+            describe_offset(step.to)
+        ));
         let target = change::Target::Offset {
             group: args.group.clone(),
             partition: step.name(),
         };
         plan.record(target, step.from, step.to);
-
-        let offsets = wanted.entry(step.topic.clone()).or_default();
-        offsets.insert(step.partition, step.to);
     }
     for warning in &seek.warnings {
         plan.change(warning.message.clone());
@@ -110,10 +120,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         // A consumer may have run and committed while the operator was reading the plan.
         let current = committed(&mut kafka, coordinator, &args.group).await?;
         seek.check_unchanged(&current)?;
+        seek.topics.check_not_recreated(&mut kafka).await?;
 
-        commit(&mut kafka, coordinator, &args.group, &wanted).await?;
-        let after = committed(&mut kafka, coordinator, &args.group).await?;
-        Ok(report(&cluster_id, seek, &after))
+        let outcomes = offsets::execute(&mut kafka, coordinator, &args.group, &seek.moves).await?;
+        Ok(report(&cluster_id, seek, outcomes))
     };
     change::execute(session, &args.consent, plan, act).await
 }
@@ -131,12 +141,6 @@ impl Target {
                 "{text:?} is not a number of offsets, such as +1 or -100"
             )),
         }
-    }
-}
-
-impl Move {
-    fn name(&self) -> String {
-        format!("{}/{}", self.topic, self.partition)
     }
 }
 
@@ -167,29 +171,32 @@ impl Seek {
         partition: i32,
         from: Option<i64>,
         log: ResolvedOffset,
-    ) {
+    ) -> Result<(), Failure> {
         let requested = match (target, from) {
             (Target::Relative(distance), Some(from)) => from.saturating_add(distance),
             (Target::Relative(_), None) => {
-                self.warnings.push(Warning {
-                    code: "NO_COMMITTED_OFFSET".to_owned(),
-                    message: format!(
-                        "{topic}/{partition} is left alone: it has no committed offset to move from"
-                    ),
-                });
-                return;
+                self.uncommitted.push(format!("{topic}/{partition}"));
+                return Ok(());
             }
             (Target::Absolute(LogPosition::Offset(offset)), _) => offset,
-            (Target::Absolute(_), _) => log.at,
+            // A search by time may find a record that was written after the end was read.
+            (Target::Absolute(_), _) => log.at.min(log.end),
         };
 
-        let to = requested.min(log.end).max(log.start);
+        if requested > log.end {
+            let message = format!(
+                "offset {requested} is beyond the end of {topic}/{partition}, which is {}; nothing was reset",
+                log.end
+            );
+            return Err(Failure::usage(message).hint("name one partition with --topic and --partition, write a time as @EPOCH_MS, or use --to end"));
+        }
+
+        let to = requested.max(log.start);
         if to != requested {
-            let bound = if requested < to { "start" } else { "end" };
             self.warnings.push(Warning {
                 code: "OFFSET_CLAMPED".to_owned(),
                 message: format!(
-                    "{topic}/{partition} stops at the {bound} of its log, {to}: offset {requested} is outside the log"
+                    "{topic}/{partition} stops at the start of its log, {to}: offset {requested} is outside the log"
                 ),
             });
         }
@@ -198,13 +205,83 @@ impl Seek {
             topic: topic.to_owned(),
             partition,
             from,
-            to,
+            to: Some(to),
         });
+        Ok(())
     }
 }
 
-/// Resolves the target in every selected partition.
 async fn plan_seek(kafka: &mut Kafka, args: &Args, before: &TopicOffsets) -> Result<Seek, Failure> {
+    if let Some(other) = &args.to_group {
+        let source = export::read_group(kafka, other).await?;
+        return plan_copy(kafka, args, before, source).await;
+    }
+    if let Some(path) = &args.to_file {
+        let source = export::read_file(kafka, path, args.topic.as_deref()).await?;
+        return plan_copy(kafka, args, before, source).await;
+    }
+
+    let target = args.to.expect("clap requires one of the three flags");
+    plan_position(kafka, args, before, target).await
+}
+
+/// Plans to take over the offsets of the selected partitions. Those that the source lacks are left alone.
+async fn plan_copy(
+    kafka: &mut Kafka,
+    args: &Args,
+    before: &TopicOffsets,
+    mut source: TopicOffsets,
+) -> Result<Seek, Failure> {
+    source.retain(|topic, _| args.topic.as_ref().is_none_or(|only| only == topic));
+    let topics: Vec<String> = source.keys().cloned().collect();
+    let mut seek = Seek {
+        topics: PlannedTopics::read(kafka, &topics).await?,
+        ..Seek::default()
+    };
+
+    for (topic, offsets) in source {
+        let logs = LogPosition::Start
+            .find(kafka, &topic, args.partition)
+            .await?;
+        for (partition, offset) in offsets {
+            if args.partition.is_some_and(|only| only != partition) {
+                continue;
+            }
+            let Some(log) = logs.get(&partition) else {
+                return Err(Failure::new(
+                    Code::NotFound,
+                    format!("{topic} has no partition {partition}"),
+                )
+                .hint(format!("chronikctl topic describe {topic}")));
+            };
+            let from = find_offset(before, &topic, partition);
+            seek.add(
+                Target::Absolute(LogPosition::Offset(offset)),
+                &topic,
+                partition,
+                from,
+                *log,
+            )?;
+        }
+    }
+
+    if seek.moves.is_empty() {
+        return Err(Failure::new(
+            Code::NotFound,
+            "there is no offset to copy in these partitions",
+        )
+        .hint("check --topic and --partition"));
+    }
+    Ok(seek)
+}
+
+/// Resolves the target in every selected partition.
+async fn plan_position(
+    kafka: &mut Kafka,
+    args: &Args,
+    before: &TopicOffsets,
+    target: Target,
+) -> Result<Seek, Failure> {
     let topics: Vec<String> = match &args.topic {
         Some(topic) => vec![topic.clone()],
         None => before.keys().cloned().collect(),
@@ -214,16 +291,19 @@ async fn plan_seek(kafka: &mut Kafka, args: &Args, before: &TopicOffsets) -> Res
         return Err(Failure::usage(message).hint("name a topic with --topic"));
     }
 
-    let position = match args.to {
+    let position = match target {
         Target::Absolute(position) => position,
         // Only the bounds of the log are needed, and every position resolves those.
         Target::Relative(_) => LogPosition::Start,
     };
-    let mut seek = Seek::default();
+    let mut seek = Seek {
+        topics: PlannedTopics::read(kafka, &topics).await?,
+        ..Seek::default()
+    };
     for topic in topics {
         for (partition, log) in position.find(kafka, &topic, args.partition).await? {
             let from = find_offset(before, &topic, partition);
-            seek.add(args.to, &topic, partition, from, log);
+            seek.add(target, &topic, partition, from, log)?;
         }
     }
 
@@ -238,16 +318,7 @@ async fn plan_seek(kafka: &mut Kafka, args: &Args, before: &TopicOffsets) -> Res
     Ok(seek)
 }
 
-fn find_offset(offsets: &TopicOffsets, topic: &str, partition: i32) -> Option<i64> {
-    offsets.get(topic)?.get(&partition).copied()
-}
-
-fn describe_offset(offset: Option<i64>) -> String {
-    offset.map_or("none".to_owned(), |offset| offset.to_string())
-}
-
-/// Compares the plan with the offsets that the coordinator reports after the commit.
-fn report(cluster_id: &str, seek: Seek, after: &TopicOffsets) -> Report {
+fn report(cluster_id: &str, seek: Seek, outcomes: Vec<Item>) -> Report {
     let mut table = Table::new(&[
         Column::text("partition"),
         Column::number("from"),
@@ -255,20 +326,11 @@ fn report(cluster_id: &str, seek: Seek, after: &TopicOffsets) -> Report {
         Column::text("outcome"),
     ]);
     let mut items = Vec::new();
-    for step in seek.moves {
-        let now = find_offset(after, &step.topic, step.partition);
-        let mismatch = if now == Some(step.to) {
-            None
-        } else {
-            let now = describe_offset(now);
-            Some(format!("committed offset is {now}, expected {}", step.to))
-        };
-        let outcome = Item::accepted(&step.name(), mismatch);
-
+    for (step, outcome) in seek.moves.iter().zip(outcomes) {
         table.row(vec![
             step.name().into(),
             Cell::maybe(step.from),
-            step.to.into(),
+            Cell::maybe(step.to),
             outcome.cell("reset"),
         ]);
         items.push(PartitionReset {
@@ -300,9 +362,14 @@ mod tests {
             at: 40,
         };
         let mut seek = Seek::default();
-        seek.add(Target::parse(to).unwrap(), "orders", 0, from, log);
+        if seek
+            .add(Target::parse(to).unwrap(), "orders", 0, from, log)
+            .is_err()
+        {
+            return (None, None);
+        }
 
-        let to = seek.moves.pop().map(|step| step.to);
+        let to = seek.moves.pop().and_then(|step| step.to);
         (to, seek.warnings.pop().map(|warning| warning.code))
     }
 
@@ -318,14 +385,10 @@ mod tests {
     }
 
     #[test]
-    fn a_target_outside_the_log_stops_at_its_bound_with_a_warning() {
+    fn a_target_below_the_log_stops_at_its_start_with_a_warning() {
         let clamped = Some("OFFSET_CLAMPED".to_owned());
         assert_eq!(seek("-499", Some(500)), (Some(40), clamped.clone()));
-        assert_eq!(seek("7", None), (Some(40), clamped.clone()));
-        assert_eq!(
-            seek("+9223372036854775807", Some(500)),
-            (Some(1000), clamped)
-        );
+        assert_eq!(seek("7", None), (Some(40), clamped));
     }
 
     #[test]
@@ -336,7 +399,8 @@ mod tests {
             at: 0,
         };
         let mut seek = Seek::default();
-        seek.add(Target::Relative(1), "orders", 0, Some(500), log);
+        seek.add(Target::Relative(1), "orders", 0, Some(500), log)
+            .unwrap();
 
         let committed =
             |offset| TopicOffsets::from([("orders".to_owned(), Offsets::from([(0, offset)]))]);
@@ -346,8 +410,9 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_seek_leaves_a_partition_without_a_commit_alone() {
-        let warning = Some("NO_COMMITTED_OFFSET".to_owned());
-        assert_eq!(seek("+1", None), (None, warning));
+    fn a_target_beyond_the_end_is_refused() {
+        assert_eq!(seek("1000", None), (Some(1000), None));
+        assert_eq!(seek("1001", None), (None, None));
+        assert_eq!(seek("+9223372036854775807", Some(500)), (None, None));
     }
 }

@@ -7,11 +7,12 @@ use chronik_admin::v1::CanIRequest;
 use clap::ValueEnum;
 
 use super::acl::{Operation, ResourceType};
-use super::{acl_principal, name_of, warn_unless_enforced, whoami};
+use super::{acl_principal, name_of, whoami};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone, quoted};
 use crate::session::Session;
 use crate::views::access::describe_acl;
+use crate::views::access::warn_unless_enforced;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

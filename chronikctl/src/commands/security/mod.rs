@@ -13,7 +13,7 @@ pub(crate) mod whoami;
 use clap::Subcommand;
 
 use crate::exit::Failure;
-use crate::output::{Report, Rows, Table, Tone, Warning};
+use crate::output::{Report, Rows, Table, Tone};
 use crate::session::Session;
 
 const USER_PREFIX: &str = "User:";
@@ -48,26 +48,6 @@ fn with_table(mut report: Report, field: &'static str, table: Table, if_empty: &
     report.rows = Rows::Field(field);
     report.tables.push(table);
     report
-}
-
-fn warn_unless_enforced(mode: &str) -> Option<Warning> {
-    if mode == "enforce" {
-        return None;
-    }
-
-    if mode == "unknown" {
-        return Some(Warning {
-            code: "ACL_MODE_UNKNOWN".to_owned(),
-            message: "only Chronik's admin API shows whether the ACLs are enforced".to_owned(),
-        });
-    }
-
-    Some(Warning {
-        code: "ACLS_NOT_ENFORCED".to_owned(),
-        message: format!(
-            "the authorization mode is {mode}, so every Kafka request is allowed; see chronikctl security mode enforce --dry-run"
-        ),
-    })
 }
 
 /// The type may be in any case: a denial for `User:user:alice` would deny nothing.

@@ -10,23 +10,13 @@ use super::{user_name, with_table};
 use crate::args::{Consent, rate};
 use crate::change::access::AccessChange;
 use crate::change::{Change, Target};
-use crate::cluster::access;
+use crate::cluster::access::{self, QUOTA_KEYS};
 use crate::exit::Failure;
 use crate::output::{Column, Report, Table, Tone};
 use crate::session::Session;
 use crate::views::access::{describe_entity, format_quota};
 
 const LIST: &str = "chronikctl quota list";
-/// In the order of the flags of `quota set`.
-const KEYS: [&str; 7] = [
-    "producer_byte_rate",
-    "consumer_byte_rate",
-    "request_percentage",
-    "controller_mutation_rate",
-    "connection_creation_rate",
-    "max_connections",
-    "max_partitions",
-];
 const COLUMNS: [Column; 3] = [
     Column::text("entity"),
     Column::text("quota"),
@@ -76,7 +66,7 @@ pub(crate) struct Entity {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(group = ArgGroup::new("limits").args(KEYS).required(true).multiple(true))]
+#[command(group = ArgGroup::new("limits").args(QUOTA_KEYS).required(true).multiple(true))]
 pub(crate) struct SetArgs {
     #[command(flatten)]
     entity: Entity,
@@ -159,7 +149,7 @@ pub(crate) async fn run(session: &Session, quota: &Quota) -> Result<Report, Fail
         Quota::List(entity) => list(session, entity).await,
         Quota::Delete(args) => {
             let request = AlterQuotaRequest {
-                remove: KEYS.map(str::to_owned).into(),
+                remove: QUOTA_KEYS.map(str::to_owned).into(),
                 ..args.entity.request()?
             };
             alter(session, &args.consent, "delete", &request).await
@@ -204,7 +194,7 @@ async fn set(session: &Session, args: &SetArgs) -> Result<Report, Failure> {
         args.max_partitions,
     ];
 
-    for (key, limit) in KEYS.into_iter().zip(limits) {
+    for (key, limit) in QUOTA_KEYS.into_iter().zip(limits) {
         match limit {
             Some(Limit(Some(value))) => _ = request.set.insert(key.to_owned(), value),
             Some(Limit(None)) => request.remove.push(key.to_owned()),
@@ -249,7 +239,7 @@ async fn alter(
 /// Includes the quotas of the entity that stay as they are.
 fn list_changes(changed: &QuotaChanged) -> Vec<Change> {
     let mut changes = Vec::new();
-    for key in KEYS {
+    for key in QUOTA_KEYS {
         let before = changed.previous_values.get(key).copied();
         let after = changed.values.get(key).copied();
         if before.is_some() || after.is_some() {

@@ -13,9 +13,9 @@ use super::{USER_PREFIX, user_name, with_table};
 use crate::args::Consent;
 use crate::change::access::AccessChange;
 use crate::change::{Target, Value};
-use crate::cluster::access;
+use crate::cluster::{access, clients};
 use crate::exit::Failure;
-use crate::output::{Cell, Column, Report, Table, Tone, operand};
+use crate::output::{Cell, Column, Report, Table, Tone, operand, plural};
 use crate::session::Session;
 use crate::views::access::describe_credentials;
 
@@ -138,7 +138,9 @@ async fn set(session: &Session, args: &SetArgs, is_new: bool) -> Result<Report, 
         .write(Target::User { name: name.clone() }, before, &after);
 
     match (is_new, &after.role) {
-        (false, _) => change.plan.change("its previous password stops working"),
+        (false, _) => change
+            .plan
+            .change("its previous password stops working, which cannot be undone"),
         (true, Some(role)) => change
             .plan
             .change(format!("it has the role {role}, from an existing binding")),
@@ -225,6 +227,12 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
     change
         .plan
         .change(format!("{name} can no longer log in, {connections}"));
+    if session.has_admin().await {
+        change
+            .plan
+            .changes
+            .extend(describe_connections(session, &principal).await);
+    }
     for token in &planned.deleted_tokens {
         change
             .plan
@@ -238,6 +246,9 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
     };
     change.plan.change(kept);
     change
+        .plan
+        .change("this cannot be undone, because the journal keeps no password");
+    change
         .execute(&args.consent, &request, |_, report| {
             report
                 .headlines
@@ -245,6 +256,35 @@ async fn delete(session: &Session, args: &DeleteArgs) -> Result<Report, Failure>
             report.headlines.push((Tone::Plain, kept.to_owned()));
         })
         .await
+}
+
+/// Returns a line for each of the clients with the most open connections of a user.
+async fn describe_connections(session: &Session, principal: &str) -> Vec<String> {
+    const MAX_CLIENTS: usize = 10;
+    let rows = match clients::open_connections(session, principal).await {
+        Ok(rows) if rows.is_empty() => return vec!["it has no open connection".to_owned()],
+        Ok(rows) => rows,
+        Err(failure) => {
+            return vec![format!(
+                "its open connections are unknown: {}",
+                failure.error.message
+            )];
+        }
+    };
+
+    let mut lines = Vec::new();
+    for row in rows.iter().take(MAX_CLIENTS) {
+        lines.push(format!(
+            "it has {} from {} with the client id {:?}",
+            plural(row.connections, "open connection"),
+            row.host.as_deref().unwrap_or("other hosts"),
+            row.client_id.as_deref().unwrap_or_default()
+        ));
+    }
+    if rows.len() > MAX_CLIENTS {
+        lines.push("it has further connections, which chronikctl top clients shows".to_owned());
+    }
+    lines
 }
 
 fn mechanism(text: &str) -> Result<Hash, String> {

@@ -34,7 +34,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         topic: name.clone(),
     };
     plan.write(target, topic.partitions.len() as u64, i64::from(total));
-    plan.change("records with the same key may go to another partition from then on");
+    plan.change(topics::KEYS_WILL_MOVE);
 
     let writes = plan.writes.clone();
     let act = async {

@@ -4,11 +4,11 @@ use super::begin;
 use crate::args::Consent;
 use crate::change::configs::setting;
 use crate::change::items::items;
-use crate::change::topics::{self, Created, NewTopic};
+use crate::change::topics::{self, NewTopic, list_notices};
 use crate::change::verify::{self, VERIFY_TIMEOUT};
 use crate::change::{self, Change, Target, Value};
 use crate::exit::Failure;
-use crate::output::{Report, Tone, plural, readable_value};
+use crate::output::{Report, Tone};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -56,7 +56,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let write = Change::new(target, Value::Absent, partitions.clone());
         match &topic.outcome {
             Ok(()) => {
-                plan.change(format!("topic {}: {}", topic.name, layout(args)));
+                plan.change(format!(
+                    "topic {}: {}",
+                    topic.name,
+                    wanted[0].describe_layout()
+                ));
                 plan.writes.push(write.clone());
             }
             Err(rejected) => plan.change(format!("skipped: {}", rejected.error.message)),
@@ -68,10 +72,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let act = async {
         let results = topics::create(&mut kafka, &wanted, false).await?;
         let notices = list_notices(&results);
-        let rejections = results
-            .into_iter()
-            .filter_map(|topic| Some((topic.name, topic.outcome.err()?)))
-            .collect();
+        let rejections = topics::list_rejections(results);
         let created =
             verify::await_items(&mut kafka, &requested, rejections, VERIFY_TIMEOUT).await?;
 
@@ -82,26 +83,4 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         Ok(report)
     };
     change::execute(session, &args.consent, plan, act).await
-}
-
-/// Returns a line for each topic that differs from the request, for example in its replication factor.
-fn list_notices(created: &[Created]) -> Vec<String> {
-    created
-        .iter()
-        .filter(|topic| topic.outcome.is_ok() && !topic.message.is_empty())
-        .map(|topic| format!("topic {}: {}", topic.name, topic.message))
-        .collect()
-}
-
-fn layout(args: &Args) -> String {
-    let count = |count: Option<i32>, noun: &str| match count {
-        Some(count) => plural(count.unsigned_abs().into(), noun),
-        None => format!("the default number of {noun}s"),
-    };
-    let partitions = count(args.partitions, "partition");
-    let replicas = count(args.replicas.map(i32::from), "replica");
-    let settings = args.config.iter();
-    let settings =
-        settings.map(|(name, value)| format!(", {name}={}", readable_value(name, value)));
-    format!("{partitions}, {replicas}{}", settings.collect::<String>())
 }

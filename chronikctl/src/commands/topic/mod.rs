@@ -39,9 +39,9 @@ pub(crate) enum Topic {
         after_help = "Examples:\n  chronikctl topic create orders --partitions 12 --replicas 3 --yes\n  chronikctl topic create clicks --config retention.ms=1d --config retention.bytes=10GiB\n  chronikctl topic create audit --config retention.ms=unlimited --dry-run"
     )]
     Create(create::Args),
-    /// Deletes topics and all their records
+    /// Deletes topics and all their records; refuses one that has a consumer, or a record from the last ten minutes
     #[command(
-        after_help = "Examples:\n  chronikctl topic delete orders --dry-run\n  chronikctl topic delete orders old-orders --yes\n  chronikctl topic delete --regex '^test-' --dry-run"
+        after_help = "Examples:\n  chronikctl topic delete orders --dry-run\n  chronikctl topic delete orders old-orders --yes\n  chronikctl topic delete scratch --checks warn    # although it is in use\n  chronikctl topic delete --regex '^test-' --dry-run"
     )]
     Delete(delete::Args),
     /// Adds partitions to a topic

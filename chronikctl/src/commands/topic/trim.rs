@@ -8,9 +8,10 @@ use serde::Serialize;
 use super::begin;
 use crate::args::Consent;
 use crate::change::items::{outcome_cell, worst};
-use crate::change::retention::{describe_deleted, estimate_bytes};
+use crate::change::retention::{describe_deleted, describe_unread, estimate_bytes};
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
 use crate::change::{self, Target, topics};
+use crate::cluster::groups::readers::Readers;
 use crate::cluster::kafka::lookup::{Offsets, offset_bounds, sizes};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, bytes};
@@ -21,7 +22,7 @@ use crate::session::Session;
 pub(crate) struct Args {
     /// The topic
     topic: String,
-    /// Delete records before this position: end for all, an offset, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
+    /// Delete records before this position: end for all, an offset, or a time such as 2026-11-21T19:55:40+01:00 or @EPOCH_MS
     #[arg(long, value_name = "POSITION", value_parser = LogPosition::parse)]
     before: LogPosition,
     /// Only this partition
@@ -98,6 +99,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let total = describe_deleted(all_records, all_bytes);
         plan.change(format!("in total: permanently delete {total}"));
     }
+
+    let readers = Box::pin(Readers::load(&mut kafka)).await;
+    plan.changes
+        .extend(describe_unread(&readers, &args.topic, &positions));
+    plan.change("the deletion of records cannot be undone");
 
     let act = async {
         planned.check_not_recreated(&mut kafka).await?;

@@ -12,6 +12,11 @@ use crate::support::ctl::{Ended, command, run};
 
 pub(super) const USERS_LISTENER: &str = "users";
 pub(super) const DESCRIBER: &str = "watcher";
+const CLUSTER_FILE: &str = r#"
+topics = [{ name = "payments", partitions = 3, replicas = 3, config = { min.insync.replicas = 2, retention.ms = "40d" } }]
+acls = [{ principal = "User:carol", permission = "allow", operations = ["write"], resource = "topic", name = "payments" }]
+quotas = [{ user = "carol", limits = { producer_byte_rate = "9KiB/s" } }]
+"#;
 const PASSWORD: &str = "only-for-this-test";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +57,7 @@ impl<'a> Console<'a> {
             cluster.node(1).listener(USERS_LISTENER)
         );
         fs::write(dir.path().join("client.properties"), properties).unwrap();
+        fs::write(dir.path().join("kafka.toml"), CLUSTER_FILE).unwrap();
         fs::write(dir.path().join("password"), PASSWORD).unwrap();
         fs::write(dir.path().join("records"), "record\n".repeat(10)).unwrap();
 

@@ -166,6 +166,7 @@ fn check_further_rights(console: &mut Console<'_>) {
     for (line, expected) in [
         ("config get --topic orders --changed", "min.insync.replicas"),
         ("quota list", "bulk"),
+        ("export", "min.insync.replicas"),
         ("consume orders --partitions 0 --count 10", "record"),
     ] {
         if console.situation == Situation::DescribeOnly {
@@ -182,6 +183,9 @@ fn check_further_rights(console: &mut Console<'_>) {
         // The comparison lacks a node, which is not a success.
         Situation::BrokerDown => _ = console.expect("config diff", &[1]),
     }
+
+    let exported = console.succeed("group export billing");
+    console.check(exported.stdout.contains("\"orders/0\" = 4"), &exported);
 
     // A migration has tests of its own. Here the source is the same cluster, so its records must match.
     let verify = "migrate verify --from source --regex ^orders$";

@@ -13,6 +13,7 @@ pub(super) fn run(console: &mut Console<'_>) {
 
     change_topic(console);
     change_access(console);
+    apply_and_undo(console);
 
     if console.broker == Broker::OldestKafka {
         console.expect("txn abort payer --yes", &[2]);
@@ -49,7 +50,7 @@ fn change_topic(console: &mut Console<'_>) {
     console.succeed("group delete audit --yes");
     console.check_equal(console.referee.group_offsets("audit"), Value::Null);
 
-    console.succeed("topic delete scratch --yes");
+    console.succeed("topic delete scratch --checks=warn --yes");
     console.check_equal(
         partitions_of(&console.referee.topics(), "scratch"),
         Vec::new(),
@@ -75,6 +76,25 @@ fn change_access(console: &mut Console<'_>) {
     console.check(!left.contains("alice"), &left);
 }
 
+fn apply_and_undo(console: &mut Console<'_>) {
+    console.expect("diff -f kafka.toml", &[10]);
+
+    for (line, is_applied) in [
+        ("apply -f kafka.toml --yes", true),
+        ("journal undo --yes", false),
+    ] {
+        console.succeed(line);
+        let state = console.referee.topics() + &console.referee.acls() + &console.referee.users();
+        for value in [
+            "retention.ms=3456000000",
+            "User:carol, host=*, operation=WRITE",
+            "producer_byte_rate=9216",
+        ] {
+            console.check(state.contains(value) == is_applied, &state);
+        }
+    }
+}
+
 fn check_denials(console: &mut Console<'_>) {
     for line in [
         "topic create scratch -p 1 -r 1 --yes",
@@ -86,7 +106,7 @@ fn check_denials(console: &mut Console<'_>) {
         "topic trim orders --partition 0 --before 3 --yes",
         "group seek billing --topic orders --partition 0 --to 7 --yes",
         "group delete billing --yes",
-        "topic delete orders --yes",
+        "topic delete orders --checks=warn --yes",
         "user create alice --password-file password --yes",
         "user set-password watcher --password-file password --yes",
         "user delete watcher --checks warn --yes",
@@ -94,9 +114,14 @@ fn check_denials(console: &mut Console<'_>) {
         "quota delete --user bulk --yes",
         "acl create --allow alice --operation read --topic orders --yes",
         "acl delete --principal watcher --yes",
+        "diff -f kafka.toml",
+        "apply -f kafka.toml --yes",
     ] {
         console.deny(line);
     }
+
+    // The last change was denied, so its earlier values are still in effect.
+    console.succeed("journal undo --yes");
 
     // It needs a right only if a leader is not the preferred one.
     console.expect("leaders balance --yes", &[0, 1]);

@@ -194,6 +194,10 @@ impl TestEnv {
 
         fs::write(path(".config/chronik/config.toml"), text).expect("contexts");
         fs::write(path("input.txt"), INPUT).expect("input");
+        let topics =
+            r#"topics = [{ name = "fresh", partitions = 3, config = { retention.ms = "1d" } }]"#;
+        fs::write(path("kafka.toml"), topics).expect("a file");
+        fs::write(path("empty.toml"), "topics = []").expect("a file");
         fs::write(path("password.txt"), "a password\n").expect("a password");
 
         // One plan is for another layout; the other is already fully applied.
@@ -215,7 +219,11 @@ impl TestEnv {
         let entry = serde_json::json!({
             "ts": "2025-11-28T12:00:00.000Z", "who": "alice", "context": "test",
             "cluster_id": CLUSTER, "request_id": "fake-request",
-            "command": ["chronikctl", "raft", "step-down", "--group", "meta", "--yes"],
+            "command": ["chronikctl", "group", "seek", "billing", "--to", "+10", "--yes"],
+            "writes": [{
+                "target": { "kind": "offset", "group": "billing", "partition": "orders/0" },
+                "before": 40, "after": 50,
+            }],
             "outcome": "exit 0",
         });
 

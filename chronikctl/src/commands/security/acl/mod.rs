@@ -6,7 +6,7 @@ use chronik_admin::Code;
 use chronik_admin::v1::{self, AclsChanged, CreateAclsRequest, DeleteAclsRequest};
 use clap::Subcommand;
 
-use super::{warn_unless_enforced, with_table};
+use super::with_table;
 use crate::args::Consent;
 use crate::change::access::AccessChange;
 use crate::change::{self, Target};
@@ -14,6 +14,7 @@ use crate::cluster::access;
 use crate::exit::Failure;
 use crate::output::{Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
+use crate::views::access::warn_unless_enforced;
 use selection::{Filter, Selection};
 
 pub(super) use selection::{Operation, ResourceType};

@@ -1,14 +1,16 @@
 //! `chronikctl journal`: lists the changes made from this machine, newest last.
 
-use std::fs;
+mod undo;
+
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::args::duration;
-use crate::change::journal::Entry;
+use crate::change::journal::{self, Entry};
 use crate::clock;
+use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
 
@@ -20,6 +22,17 @@ pub(crate) struct Args {
     /// Only entries newer than this duration
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
+    #[command(subcommand)]
+    verb: Option<Verb>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Undoes a change of offsets, settings, ACLs or quotas; exits 12 if a value has changed again since
+    #[command(
+        after_help = "Examples:\n  chronikctl journal undo    # the last change to this cluster\n  chronikctl journal undo 3f9c21ab --dry-run"
+    )]
+    Undo(undo::Args),
 }
 
 /// Changes, oldest first.
@@ -28,7 +41,8 @@ pub(crate) struct Journal {
     entries: Vec<Entry>,
 }
 
-const COLUMNS: [Column; 6] = [
+const COLUMNS: [Column; 7] = [
+    Column::text("id"),
     Column::text("time"),
     Column::text("user"),
     Column::text("context"),
@@ -37,20 +51,23 @@ const COLUMNS: [Column; 6] = [
     Column::text("request").wide(),
 ];
 
-pub(crate) fn run(session: &Session, args: &Args) -> Report {
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    match &args.verb {
+        Some(Verb::Undo(args)) => Box::pin(undo::run(session, args)).await,
+        None => list(session, args),
+    }
+}
+
+fn list(session: &Session, args: &Args) -> Result<Report, Failure> {
     let file = &session.settings.paths.journal;
-    // A missing journal counts as empty.
-    let text = fs::read_to_string(file).unwrap_or_default();
+    let mut entries = journal::read(file)?;
     let since = args.since.map_or_else(String::new, |since| {
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         clock::rfc3339(clock::wall_ms().saturating_sub(since))
     });
-    let entries = text
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok());
 
     // RFC 3339 timestamps sort lexicographically.
-    let mut entries: Vec<Entry> = entries.filter(|entry: &Entry| entry.ts >= since).collect();
+    entries.retain(|entry| entry.ts >= since);
     entries.drain(..entries.len().saturating_sub(args.count));
     if entries.is_empty() {
         note(&format!(
@@ -67,6 +84,7 @@ pub(crate) fn run(session: &Session, args: &Args) -> Report {
             Tone::Bad
         };
         table.row(vec![
+            entry.id().into(),
             entry.ts.as_str().into(),
             entry.who.as_str().into(),
             entry.context.as_str().into(),
@@ -79,7 +97,7 @@ pub(crate) fn run(session: &Session, args: &Args) -> Report {
     let mut report = Report::of("Journal", "", &Journal { entries });
     report.rows = Rows::Field("entries");
     report.tables.push(table);
-    report
+    Ok(report)
 }
 
 /// The command as it would be typed.

@@ -1,0 +1,267 @@
+//! Deletes topics, after showing what will be lost and checking that no client uses them.
+
+use std::collections::BTreeMap;
+
+use chronik_admin::Code;
+
+use super::items::Item;
+use super::retention::{describe_unread, unreachable_suffix};
+use super::topics::PlannedTopics;
+use super::verify::{self, VERIFY_TIMEOUT};
+use super::{Change, Plan, Target, Value};
+use crate::args::{Checks, Consent};
+use crate::clock;
+use crate::cluster::groups::readers::Readers;
+use crate::cluster::kafka::lookup::{self, EARLIEST, LATEST, Offsets};
+use crate::exit::Failure;
+use crate::kafka::Kafka;
+use crate::output::plural;
+use crate::records::ResolvedOffset;
+
+/// A topic with a record that is younger than this is in use.
+const IDLE_MINUTES: u64 = 10;
+
+/// The planned deletion of some topics.
+#[derive(Default)]
+pub(crate) struct Deletion {
+    ids: PlannedTopics,
+    /// The end offsets of each topic when the plan was made.
+    ends: BTreeMap<String, Offsets>,
+    pub(crate) writes: Vec<Change>,
+}
+
+/// What the leaders report about one topic.
+struct Activity {
+    partitions: usize,
+    is_internal: bool,
+    starts: Offsets,
+    ends: Offsets,
+    /// The first offset with a recent timestamp, or -1.
+    first_recent: Offsets,
+}
+
+impl Deletion {
+    /// Adds the checks and the lines to a plan, which has the ids of these topics. Fails if one does not exist.
+    pub(crate) async fn plan(
+        plan: &mut Plan,
+        kafka: &mut Kafka,
+        names: &[String],
+    ) -> Result<Deletion, Failure> {
+        let mut deletion = Deletion {
+            ids: plan.topics.clone(),
+            ..Deletion::default()
+        };
+        let readers = Readers::load(kafka).await;
+        let mut uses = Vec::new();
+
+        for name in names {
+            let activity = Activity::read(kafka, name).await?;
+            if activity.is_internal {
+                let message = format!(
+                    "the brokers keep their own state in {name}, such as the offsets of all consumer groups"
+                );
+                plan.check("INTERNAL_TOPIC", false, message);
+            }
+            uses.extend(activity.find_use(name, &readers));
+            plan.changes.extend(activity.describe_loss(name, &readers));
+
+            let target = Target::Topic {
+                topic: name.clone(),
+            };
+            deletion.writes.push(Change::new(
+                target,
+                activity.partitions as u64,
+                Value::Absent,
+            ));
+            deletion.ends.insert(name.clone(), activity.ends);
+        }
+
+        if uses.is_empty() {
+            let groups = if readers.are_some_hidden {
+                "no group that you may describe"
+            } else {
+                "no group"
+            };
+            plan.check(
+                "IN_USE",
+                true,
+                format!(
+                    "{groups} is consuming, and no record is from the last {IDLE_MINUTES} minutes"
+                ),
+            );
+        }
+        for message in uses {
+            plan.check("IN_USE", false, message);
+        }
+        plan.change("the deletion of a topic cannot be undone");
+        Ok(deletion)
+    }
+
+    /// Deletes the topics, and returns an item for each write.
+    pub(crate) async fn execute(
+        &self,
+        kafka: &mut Kafka,
+        consent: &Consent,
+    ) -> Result<Vec<Item>, Failure> {
+        if consent.checks == Checks::Strict {
+            self.check_still_unused(kafka).await?;
+        }
+
+        let names: Vec<String> = self.ends.keys().cloned().collect();
+        let rejections = self.ids.delete(kafka, &names).await?;
+        verify::await_items(kafka, &self.writes, rejections, VERIFY_TIMEOUT).await
+    }
+
+    /// A client may have started while the operator was reading the plan. The end offsets also reveal a producer that
+    /// sets old timestamps, as a mirror does.
+    async fn check_still_unused(&self, kafka: &mut Kafka) -> Result<(), Failure> {
+        let readers = Readers::load(kafka).await;
+        for (name, planned_ends) in &self.ends {
+            let activity = Activity::read(kafka, name).await?;
+            let cause = match activity.find_use(name, &readers) {
+                Some(cause) => cause,
+                None if activity.ends != *planned_ends => {
+                    format!("topic {name} has been written since the plan was made")
+                }
+                None => continue,
+            };
+            return Err(Failure::new(
+                Code::Blocked,
+                format!("IN_USE: {cause}; no topic was deleted"),
+            )
+            .hint("stop its clients first; --checks warn deletes it anyway"));
+        }
+        Ok(())
+    }
+}
+
+impl Activity {
+    async fn read(kafka: &mut Kafka, name: &str) -> Result<Activity, Failure> {
+        let topic = lookup::find(kafka, name).await?;
+        let leaders = lookup::leaders(&topic);
+        let since_ms = clock::wall_ms().saturating_sub(IDLE_MINUTES * 60_000);
+        Ok(Activity {
+            partitions: topic.partitions.len(),
+            is_internal: topic.is_internal,
+            first_recent: lookup::offsets(kafka, name, &leaders, since_ms.cast_signed()).await,
+            starts: lookup::offsets(kafka, name, &leaders, EARLIEST).await,
+            ends: lookup::offsets(kafka, name, &leaders, LATEST).await,
+        })
+    }
+
+    /// Says who uses the topic, or why that is unknown.
+    fn find_use(&self, name: &str, readers: &Readers) -> Option<String> {
+        let consuming = readers.find_consuming(name);
+        if !consuming.is_empty() {
+            return Some(format!(
+                "topic {name} is being consumed by group {}",
+                consuming.join(", ")
+            ));
+        }
+
+        let has_recent_record = self.first_recent.iter().any(|(partition, offset)| {
+            *offset >= 0 && self.ends.get(partition).is_none_or(|end| offset < end)
+        });
+        if has_recent_record {
+            return Some(format!(
+                "topic {name} was written in the last {IDLE_MINUTES} minutes"
+            ));
+        }
+
+        if self.first_recent.len() < self.partitions {
+            return Some(format!(
+                "topic {name} may have producers: the leader of a partition did not answer"
+            ));
+        }
+        let outage = readers.outage.as_ref()?;
+        Some(format!("topic {name} may have consumers: {outage}"))
+    }
+
+    fn describe_loss(&self, name: &str, readers: &Readers) -> Vec<String> {
+        let mut deleted = BTreeMap::new();
+        let mut records: i64 = 0;
+        for (&partition, &end) in &self.ends {
+            let start = self.starts.get(&partition).copied().unwrap_or(0);
+            records = records.saturating_add(end - start);
+            deleted.insert(
+                partition,
+                ResolvedOffset {
+                    start,
+                    end,
+                    at: end,
+                },
+            );
+        }
+
+        let mut lines = vec![format!(
+            "permanently delete topic {name}: {} with {}{}",
+            plural(self.partitions as u64, "partition"),
+            plural(records.unsigned_abs(), "record"),
+            unreachable_suffix(self.partitions.saturating_sub(self.ends.len()))
+        )];
+        lines.extend(describe_unread(readers, name, &deleted));
+        lines
+    }
+}
+
+/// What a pattern matches can change. The hash ensures that only what a dry run has listed is deleted.
+pub(crate) fn check_hash(
+    plan: &mut Plan,
+    consent: &Consent,
+    given: Option<&str>,
+    deletions: &[Change],
+    noun: &str,
+) -> Result<(), Failure> {
+    let mut identities = Vec::new();
+    for write in deletions {
+        match &write.target {
+            Target::Topic { topic } => {
+                identities.push(topic.clone());
+                identities.extend(plan.topics.id(topic).map(str::to_owned));
+            }
+            _ => identities.push(write.describe_in_full()),
+        }
+    }
+
+    let hash = hash(&identities);
+    let count = plural(deletions.len() as u64, noun);
+    plan.change(format!("add --hash {hash} to delete exactly these {count}"));
+    match given {
+        _ if consent.dry_run => Ok(()),
+        Some(given) if given == hash => Ok(()),
+        Some(given) => {
+            let message = format!(
+                "the matching {noun}s have changed: --hash is {given}, but their hash is {hash}"
+            );
+            Err(Failure::new(Code::Stale, message).hint("repeat with --dry-run to list them"))
+        }
+        None => {
+            let message = format!("HASH_REQUIRED: the pattern would delete {count}");
+            Err(Failure::new(Code::Blocked, message).hint("--dry-run lists them and prints --hash"))
+        }
+    }
+}
+
+/// FNV-1a of all names: enough to tell lists apart, but not resistant to forgery.
+fn hash(names: &[String]) -> String {
+    let bytes = names.iter().flat_map(|name| name.bytes().chain([0]));
+    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    format!("{hash:016x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_lists_have_different_hashes() {
+        let list = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let known = hash(&list(&["a", "bc"]));
+        assert_eq!(known, hash(&list(&["a", "bc"])));
+        for other in [&["ab", "c"][..], &["a"], &["a", "bc", "d"], &[]] {
+            assert_ne!(known, hash(&list(other)), "{other:?}");
+        }
+    }
+}
