@@ -1,5 +1,6 @@
 //! Changes the settings of a topic, a broker or the cluster; the cluster validates them first.
 
+use chronik_admin::Code;
 use chronik_admin::v1::Setting;
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{
@@ -11,7 +12,7 @@ use super::topics::PlannedTopics;
 use super::units::plain_value;
 use crate::args::Consent;
 use crate::change::verify::{self, VERIFY_TIMEOUT};
-use crate::change::{Plan, Target, Value};
+use crate::change::{Change, Plan, Target, Value};
 use crate::cluster::configs::{NODE, Resource, SECRET, TOPIC, is_secret};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, text};
@@ -72,6 +73,7 @@ pub(crate) async fn change(
     let writes = plan.writes.clone();
     let act = async {
         planned.check_not_recreated(&mut kafka).await?;
+        check_unchanged(&writes, &before, &resource.read(&mut kafka).await?)?;
         alter(&mut kafka, changes, false).await?;
         let verified = verify::await_writes(&mut kafka, &writes, VERIFY_TIMEOUT).await?;
         let mut after = resource.read(&mut kafka).await?;
@@ -91,6 +93,25 @@ pub(crate) async fn change(
         Ok(report)
     };
     super::execute(session, consent, plan, act).await
+}
+
+/// The journal must have the values that are really overwritten, or an undo would restore older ones.
+fn check_unchanged(
+    writes: &[Change],
+    planned: &[Setting],
+    present: &[Setting],
+) -> Result<(), Failure> {
+    for write in writes {
+        let name = write.target.to_string();
+        let before = planned.iter().find(|setting| setting.name == name);
+        let now = present.iter().find(|setting| setting.name == name);
+        if before != now {
+            let message =
+                format!("nothing was changed: {name} has been changed since the plan was made");
+            return Err(Failure::new(Code::Stale, message).hint("repeat with --dry-run"));
+        }
+    }
+    Ok(())
 }
 
 /// Plans to set a setting, or to reset it if there is no value.

@@ -217,12 +217,27 @@ fn check_drift(home: &Home) {
         fs::write(home.path("wrong.toml"), FILE.replace(old, new)).unwrap();
         home.fail("apply -f wrong.toml --yes", code, message);
     }
-    let output = home.confirm_after("apply -f kafka.toml", || {
-        home.succeed("topic alter shop.orders --set segment.ms=2h --yes");
-    });
-    assert!(output.contains("STALE"), "{output}");
+    for (line, other) in [
+        (
+            "apply -f kafka.toml",
+            "topic alter shop.orders --set segment.ms=2h",
+        ),
+        (
+            "topic alter shop.orders --reset segment.ms",
+            "topic alter shop.orders --set segment.ms=3h",
+        ),
+        (
+            "quota delete --user billing",
+            "quota set --user billing --request-percentage 30",
+        ),
+    ] {
+        let output = home.confirm_after(line, || {
+            home.succeed(&format!("{other} --yes"));
+        });
+        assert!(output.contains("STALE"), "{line}: {output}");
+    }
 
-    home.fail("diff -f kafka.toml", 10, "needs 4 changes");
+    home.fail("diff -f kafka.toml", 10, "needs 5 changes");
     apply_file(home, FILE);
     assert_eq!(home.succeed("export"), original);
 }

@@ -9,7 +9,7 @@ use clap::{ArgGroup, Subcommand};
 use super::{user_name, with_table};
 use crate::args::{Consent, rate};
 use crate::change::access::AccessChange;
-use crate::change::{Change, Target};
+use crate::change::{self, Change, Target};
 use crate::cluster::access::{self, QUOTA_KEYS};
 use crate::exit::Failure;
 use crate::output::{Column, Report, Table, Tone};
@@ -222,18 +222,30 @@ async fn alter(
     for write in list_changes(&planned) {
         change.plan.write(write.target, write.before, write.after);
     }
-    change
-        .execute(consent, request, |changed, report| {
-            report
-                .headlines
-                .push((Tone::Strong, format!("quotas of {entity}, on each node:")));
-            report.headlines.extend(
-                list_changes(changed)
-                    .iter()
-                    .map(|line| (Tone::Plain, format!("  {line}"))),
+
+    let plan = change.plan.clone();
+    let act = Box::pin(async {
+        // The journal must have the values that are really overwritten.
+        if change.preview(request).await?.previous_values != planned.previous_values {
+            let message = format!(
+                "nothing was changed: the quotas of {entity} have been changed since the plan was made"
             );
-        })
-        .await
+            return Err(Failure::new(Code::Stale, message).hint(LIST));
+        }
+        change
+            .apply(request, |changed, report| {
+                report
+                    .headlines
+                    .push((Tone::Strong, format!("quotas of {entity}, on each node:")));
+                report.headlines.extend(
+                    list_changes(changed)
+                        .iter()
+                        .map(|line| (Tone::Plain, format!("  {line}"))),
+                );
+            })
+            .await
+    });
+    change::execute(session, consent, plan, act).await
 }
 
 /// Includes the quotas of the entity that stay as they are.
