@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use chronik_admin::client::Timeouts;
 use chronik_context::{
-    Access, Context, ContextFile, Login, NO_ADMIN, Properties, contexts_path, flag_name,
+    Access, Context, ContextFile, Login, NO_ADMIN, Properties, RegistryAccess, contexts_path,
+    flag_name,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -400,6 +401,11 @@ fn context(
             context.skipped_context = Some(context.name.clone());
         }
         context.access = Access::default();
+
+        // In another cluster, the same schema ids and topic names mean something else.
+        context.registry = RegistryAccess::default();
+        context.key_as.clear();
+        context.value_as.clear();
 
         // Nor should a prompt or the journal call it by that name. A protection stays, in case it is the same cluster.
         if !context.protect && !context.read_only {

@@ -36,6 +36,7 @@ use output::Printer;
 use session::Session;
 
 fn main() -> ExitCode {
+    records::run_filter_if_requested();
     complete::complete_if_requested();
     let environment = Environment::from_process();
     let cli = match Cli::parse_words(std::env::args_os()) {

@@ -3,6 +3,7 @@
 mod reader;
 mod render;
 mod resend;
+mod selection;
 mod stale;
 
 use chronik_admin::Code;
@@ -13,6 +14,7 @@ use tokio::time::timeout;
 
 use self::reader::{Reader, Sink};
 use self::render::{Renderer, Template};
+use self::selection::Selection;
 use super::CommandOutput;
 use crate::args::Consent;
 use crate::change;
@@ -20,7 +22,9 @@ use crate::cluster::kafka::lookup::{Offsets, partitions_on};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::note;
-use crate::records::{self, Isolation, LogPosition, Member, OffsetSet, find_or_suggest};
+use crate::records::{
+    self, FormatArgs, Isolation, LogPosition, Member, OffsetSet, find_or_suggest,
+};
 use crate::session::Session;
 
 pub(crate) use self::render::Record;
@@ -36,6 +40,10 @@ pub(crate) struct Args {
     /// Only records whose key, value or a header (as NAME=VALUE) matches; exits 10 if there is none
     #[arg(long, value_name = "REGEX", value_parser = Regex::new)]
     grep: Option<Regex>,
+    /// Only records for which this jq expression is true, such as '.value.total > 100'; exits 10 if there is none. It sees
+    /// the decoded .key and .value, .headers.NAME, .partition, .offset, .timestamp, .timestamp_ms, and .error if decoding failed
+    #[arg(long = "where", value_name = "JQ", aliases = ["filter", "jq"], conflicts_with = "group")]
+    condition: Option<String>,
     /// Only these partitions
     #[arg(short, long, value_name = "NUMBER,..", value_delimiter = ',')]
     partitions: Vec<i32>,
@@ -65,7 +73,8 @@ pub(crate) struct Args {
     #[arg(short, long, conflicts_with_all = ["partitions", "last", "key", "grep"])]
     group: Option<String>,
     /// Print each record as this template: %t topic, %p partition, %o offset, %k key, %v value, %h headers as
-    /// NAME=VALUE pairs, %d time, %T epoch ms, %K and %V sizes, %%, \n, \t, \{. A pipe or file gets the exact bytes
+    /// NAME=VALUE pairs, %d time, %T epoch ms, %K and %V sizes, %%, \n, \t, \{. A pipe or file gets the exact bytes,
+    /// unless they were decoded
     #[arg(long, value_name = "TEMPLATE", value_parser = Template::parse)]
     format: Option<Template>,
     /// Read this node's replicas instead of the leaders, which works without a quorum; needs --stale
@@ -82,7 +91,15 @@ pub(crate) struct Args {
     #[arg(long, requires = "resend_to")]
     keep_partition: bool,
     #[command(flatten)]
+    formats: FormatArgs,
+    #[command(flatten)]
     consent: Consent,
+}
+
+impl Args {
+    fn has_filter(&self) -> bool {
+        self.key.is_some() || self.grep.is_some() || self.condition.is_some()
+    }
 }
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput, Failure> {
@@ -95,6 +112,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
     }
 
     let renderer = Renderer::new(session.settings.printer.format, args.format.clone())?;
+    let selection = Selection::new(session, args)?;
     if let Some(group) = &args.group {
         let action = format!("commit offsets of group {group}");
         change::confirm_stream(session, args.consent.confirm.as_deref(), &action)?;
@@ -103,7 +121,12 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
     let mut kafka = session.verified_kafka().await?;
     let topic = find_or_suggest(&mut kafka, &args.topic, "chronikctl topic list").await?;
     let mut wanted = select_partitions(args, topic.partitions.len())?;
-    let mut reader = Reader::new(args, Sink::Print(renderer), topic.partitions.len());
+    let mut reader = Reader::new(
+        args,
+        selection,
+        Sink::Print(renderer),
+        topic.partitions.len(),
+    );
     if let Some(node) = args.from_node {
         let hosted = partitions_on(&topic, node);
         let readable = stale::select_replicas(&kafka, &args.topic, node, &wanted, &hosted)?;

@@ -4,14 +4,15 @@ mod input;
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal, Seek, SeekFrom};
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_records::{BatchBuilder, Compression, Header};
 
-use self::input::{Input, InputRecord, Uncommitted};
+use self::input::{Encoders, Input, InputRecord, Uncommitted};
 use super::CommandOutput;
 use crate::change;
 use crate::clock;
@@ -20,7 +21,7 @@ use crate::kafka;
 use crate::output::{
     Cell, Column, PROGRESS_DELAY, Progress, Report, Rows, Table, Tone, note, plural,
 };
-use crate::records::{Produced, Producer, Unsent, find_or_suggest};
+use crate::records::{FormatArgs, Produced, Producer, Unsent, find_or_suggest};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -63,6 +64,8 @@ pub(crate) struct Args {
     /// Print a row for each batch
     #[arg(short, long)]
     verbose: bool,
+    #[command(flatten)]
+    formats: FormatArgs,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -105,13 +108,8 @@ const COLUMNS: [Column; 3] = [
 ];
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput, Failure> {
-    let source: Box<dyn Read> =
-        match &args.file {
-            None => Box::new(io::stdin()),
-            Some(file) => Box::new(File::open(file).map_err(|error| {
-                Failure::usage(format!("cannot read {}: {error}", file.display()))
-            })?),
-        };
+    let encoders = Encoders::new(&session.settings, args)?;
+    let source = open_input(args, &encoders)?;
 
     let action = format!("produce to {}", args.topic);
     change::confirm_stream(session, args.confirm.as_deref(), &action)?;
@@ -131,7 +129,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
     let mut progress = Progress::new();
     let mut produced = Produced::new(&args.topic);
     let mut producer = Producer::start(&mut kafka).await;
-    let mut input = Input::new(args, source);
+    let mut input = Input::new(args, &encoders, source);
     for round_robin in (0..partitions.max(1)).cycle() {
         let chunk = input.read_chunk()?;
         if chunk.is_empty() {
@@ -165,6 +163,26 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
         note(&summary);
     }
     Ok(report(&kafka.cluster_id, &produced, args.verbose).into())
+}
+
+/// A regular file is first checked against the schema as a whole, so that a typo in it produces nothing.
+fn open_input(args: &Args, encoders: &Encoders) -> Result<File, Failure> {
+    let unreadable = |error: io::Error| match &args.file {
+        Some(file) => Failure::usage(format!("cannot read {}: {error}", file.display())),
+        None => Failure::usage(format!("cannot read the input: {error}")),
+    };
+    let opened = match &args.file {
+        Some(file) => File::open(file),
+        None => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+    };
+    let mut source = opened.map_err(unreadable)?;
+
+    if encoders.has_format() && source.metadata().map_err(unreadable)?.is_file() {
+        let start = source.stream_position().map_err(unreadable)?;
+        Input::new(args, encoders, &source).check_all()?;
+        source.seek(SeekFrom::Start(start)).map_err(unreadable)?;
+    }
+    Ok(source)
 }
 
 /// Builds one batch for each partition that gets records.

@@ -33,6 +33,8 @@ pub(crate) struct MessagePage {
     pub(crate) messages: Vec<Message>,
     pub(crate) scanned: u64,
     pub(crate) skipped: u64,
+    /// Records that the filter could not judge.
+    pub(crate) unreadable: u64,
     /// Offsets between the reader and the end of the partitions.
     pub(crate) remaining: u64,
     /// Why some partitions are not being read.
@@ -206,13 +208,14 @@ impl Browser {
         let before = self.progress.take().unwrap_or_default();
         page.scanned += before.scanned;
         page.skipped += before.skipped;
+        page.unreadable += before.unreadable;
         self.progress = Some(page);
         has_messages
     }
 
     pub(super) fn grid(&self) -> Grid {
         let mut grid = Grid::new(&["time", "partition#", "offset#", "size#", "key", "value"]);
-        let preview = |field: &Option<Excerpt>, limit| match field {
+        let preview = |field: Option<&Excerpt>, limit| match field {
             Some(field) => Cell::text(field.preview(limit)),
             None => Cell::text("(null)").toned(Tone::Dim),
         };
@@ -233,8 +236,8 @@ impl Browser {
                 Cell::text(message.partition),
                 offset,
                 Cell::text(bytes(size as u64)).toned(Tone::Dim),
-                preview(&message.key, KEY_PREVIEW_BYTES),
-                preview(&message.value, PREVIEW_BYTES),
+                preview(message.key.as_ref(), KEY_PREVIEW_BYTES),
+                preview(message.shown_value(), PREVIEW_BYTES),
             ];
             Row::new(message.id(), cells)
         }));
@@ -301,6 +304,9 @@ impl Browser {
             ));
         }
 
+        if progress.unreadable > 0 {
+            notes.push((Tone::Warn, format!("{} unreadable", progress.unreadable)));
+        }
         if progress.skipped > 0 {
             notes.push((
                 Tone::Warn,

@@ -25,7 +25,10 @@ pub(crate) enum Purpose {
     AlterTopic(String),
     AddPartitions(String),
     Seek(String),
-    Resend { topic: String, records: OffsetSet },
+    Resend {
+        topic: String,
+        records: OffsetSet,
+    },
     Jump,
     Search,
 }

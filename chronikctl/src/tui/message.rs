@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 use crate::clock;
 use crate::kafka::RecordRef;
 use crate::output::{Tone, bytes, escape};
-use crate::records::encode_hex;
+use crate::records::{Content, Decoded, encode_hex};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Message {
@@ -19,6 +19,15 @@ pub(crate) struct Message {
     pub(crate) value: Option<Excerpt>,
     headers: Vec<(Excerpt, Option<Excerpt>)>,
     header_count: usize,
+    decoded: Option<DecodedValue>,
+    /// Why the key or the value could not be decoded.
+    problem: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct DecodedValue {
+    format: String,
+    text: Excerpt,
 }
 
 /// The beginning of a key, value or header.
@@ -32,7 +41,7 @@ pub(crate) struct Excerpt {
 /// How a value is shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ValueFormat {
-    /// JSON if it is JSON, else text if it is UTF-8, else hex.
+    /// Decoded if it has a format, else JSON if it is JSON, else text if it is UTF-8, else hex.
     #[default]
     Detected,
     Text,
@@ -46,14 +55,25 @@ const MAX_HEADERS: usize = 32;
 const MAX_INDENT: usize = 16;
 
 impl Message {
-    pub(super) fn new(partition: i32, record: &RecordRef<'_>) -> Message {
+    pub(super) fn new(partition: i32, record: &RecordRef<'_>, decoded: &Decoded<'_>) -> Message {
         let field = |data: &[u8]| Excerpt::new(data, MAX_FIELD_BYTES);
         let headers = record.fields.headers().take(MAX_HEADERS);
+        let decoded_value = decoded.value.as_ref().and_then(|value| {
+            let format = match value.content {
+                Content::Hex => "hex",
+                _ => value.format()?,
+            };
+            Some(DecodedValue {
+                format: format.to_owned(),
+                text: Excerpt::new(value.text().as_bytes(), MAX_VALUE_BYTES),
+            })
+        });
+
         Message {
             partition,
             offset: record.offset,
             timestamp_ms: record.timestamp_ms,
-            key: record.fields.key.map(field),
+            key: decoded.key.as_ref().map(|key| field(&key.searchable())),
             value: record
                 .fields
                 .value
@@ -62,6 +82,15 @@ impl Message {
                 .map(|(name, value)| (field(name), value.map(field)))
                 .collect(),
             header_count: record.fields.headers().count(),
+            decoded: decoded_value,
+            problem: decoded.problem(),
+        }
+    }
+
+    pub(super) fn shown_value(&self) -> Option<&Excerpt> {
+        match &self.decoded {
+            Some(decoded) => Some(&decoded.text),
+            None => self.value.as_ref(),
         }
     }
 
@@ -73,6 +102,7 @@ impl Message {
             .flat_map(|(name, value)| [Some(name), value.as_ref()]);
         let excerpts = headers
             .chain([self.key.as_ref(), self.value.as_ref()])
+            .chain([self.decoded.as_ref().map(|decoded| &decoded.text)])
             .flatten();
         excerpts
             .map(|excerpt| size_of::<Excerpt>() + excerpt.kept.len())
@@ -128,20 +158,30 @@ impl Message {
             ));
         }
 
+        if let Some(problem) = &self.problem {
+            lines.push((Tone::Bad, format!("error   {}", escape(problem, &[]))));
+        }
+
         match &self.value {
             None => lines.push((Tone::Warn, "value   (null): a tombstone".to_owned())),
             Some(value) => {
-                let (name, body) = value.format(
+                let decoded = match format {
+                    ValueFormat::Detected => self.decoded.as_ref(),
+                    ValueFormat::Text | ValueFormat::Hex => None,
+                };
+                let shown = decoded.map_or(value, |decoded| &decoded.text);
+                let (name, body) = shown.format(
                     format,
                     width,
                     width.saturating_mul(height).saturating_mul(4),
                 );
+                let name = decoded.map_or(name, |decoded| decoded.format.as_str());
                 let mut title = format!("value   {name}, {}", bytes(value.length as u64));
-                if value.is_cut() {
+                if shown.is_cut() {
                     _ = write!(
                         title,
                         "; the first {} are shown",
-                        bytes(value.kept.len() as u64)
+                        bytes(shown.kept.len() as u64)
                     );
                 }
                 lines.push((Tone::Accent, title));

@@ -23,6 +23,7 @@ mod rows;
 mod runner;
 mod screen;
 mod screens;
+mod search;
 mod series;
 mod snapshot;
 mod state;
@@ -49,6 +50,7 @@ use crate::args::duration;
 use crate::clock;
 use crate::config::Settings;
 use crate::exit::{Failure, Verdict};
+use crate::records::FormatArgs;
 use crate::session::Session;
 use browser::PageRequest;
 use focus::Focus;
@@ -103,6 +105,8 @@ pub(crate) struct Args {
         requires = "replay"
     )]
     speed: f64,
+    #[command(flatten)]
+    formats: FormatArgs,
 }
 
 /// The header shows this much of an address.
@@ -119,6 +123,8 @@ const TICK: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
     let mut settings = session.settings.clone();
+    settings.context = args.formats.apply_to(&settings.context);
+    settings.context.registry.check()?;
     if args.snapshot {
         return snapshot::print(session, args, &mut create_state(&settings, args)).await;
     }

@@ -12,12 +12,13 @@ use tokio::time::{sleep, timeout};
 
 use super::browser::{MessagePage, PageRequest, Query};
 use super::message::Message;
+use super::search::{Scan, Search};
 use super::state::Event;
 use crate::cluster::kafka::lookup::{Offsets, find, leaders, offset_bounds};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, RecordRef, check, visit_records};
+use crate::kafka::{Kafka, check};
 use crate::output::plural;
-use crate::records::{Fetch, Fetched, Isolation, LogPosition, encode_hex};
+use crate::records::{Fetch, Fetched, Isolation, LogPosition};
 use crate::session::Session;
 
 /// Bounds of a page. A broker returns at least one batch, whatever its size.
@@ -46,17 +47,8 @@ struct Cursor {
     haste: u32,
     /// The last correction of a position.
     notice: Option<String>,
-}
-
-/// Terms that must all hold, on the whole record rather than on what is kept of it.
-#[derive(Clone)]
-struct Filter(Vec<(bool, Term)>);
-
-#[derive(Clone)]
-enum Term {
-    Key(String),
-    /// In lowercase ASCII.
-    Text(String),
+    /// None before the first page and after an error.
+    search: Option<Search>,
 }
 
 /// Responds to each request with one page.
@@ -77,6 +69,7 @@ pub(super) async fn serve(
             (cursor, generation) = (Cursor::default(), request.query.generation);
         }
         let read = async {
+            cursor.start_search(&session, &request.query).await?;
             let mut kafka = match connection.take() {
                 Some(kafka) => kafka,
                 None => session.verified_kafka().await?,
@@ -113,6 +106,21 @@ pub(super) async fn serve(
 }
 
 impl Cursor {
+    async fn start_search(&mut self, session: &Session, query: &Query) -> Result<(), Failure> {
+        if self.search.is_some() {
+            return Ok(());
+        }
+
+        let context = session.settings.context.clone();
+        let call_timeout = session.settings.timeouts.call;
+        let query = query.clone();
+        let started = spawn_blocking(move || Search::start(&context, call_timeout, &query))
+            .await
+            .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+        self.search = Some(started?);
+        Ok(())
+    }
+
     async fn read_page(
         &mut self,
         kafka: &mut Kafka,
@@ -173,7 +181,8 @@ impl Cursor {
             0 => self.haste.saturating_sub(1),
             _ => (self.haste + 3).min(MAX_HASTE),
         };
-        page.notice.clone_from(&self.notice);
+        let advice = self.search.as_ref().and_then(Search::advice);
+        page.notice = self.notice.clone().or(advice.map(str::to_owned));
         if end.len() < count {
             page.warning = Some(format!(
                 "no leader for {}",
@@ -195,7 +204,6 @@ impl Cursor {
         share: usize,
         page: &mut MessagePage,
     ) {
-        let filter = Filter::parse(&query.filter);
         let width = if std::mem::take(&mut self.is_cautious) {
             1
         } else {
@@ -228,7 +236,7 @@ impl Cursor {
                     // A batch that exceeds the limit is returned only for the first partition of a fetch.
                     let size = data.batches.len();
                     self.is_cautious |= size == 0 || size > FETCH_BYTES as usize;
-                    self.scan(data, &filter, share, page).await;
+                    self.scan(data, share, page).await;
                 }
             }
         }
@@ -307,7 +315,7 @@ impl Cursor {
     }
 
     /// Adds up to `share` of a partition's matching records to the page.
-    async fn scan(&mut self, data: Fetched, filter: &Filter, share: usize, page: &mut MessagePage) {
+    async fn scan(&mut self, data: Fetched, share: usize, page: &mut MessagePage) {
         let partition = data.partition;
         if let Err(failure) = check(data.error_code, &format!("partition {partition}"), None) {
             // The next page corrects the position.
@@ -317,42 +325,43 @@ impl Cursor {
             return;
         }
 
-        let Some(mut next) = self.next.get(&partition).copied() else {
+        let Some(next) = self.next.get(&partition).copied() else {
+            return;
+        };
+        let Some(mut search) = self.search.take() else {
             return;
         };
 
-        let (messages, mut space) = free_space(page).unwrap_or_default();
-        let share = share.min(messages);
-        let filter = filter.clone();
-        // Decompressing and searching a large batch must not delay key presses.
+        let (free_messages, free_bytes) = free_space(page).unwrap_or_default();
+        let mut scan = Scan {
+            partition,
+            next,
+            max_messages: share.min(free_messages),
+            free_bytes,
+            ..Scan::default()
+        };
+        // Decompressing and searching a large batch, or waiting for a schema, must not delay key presses.
         let scanned = spawn_blocking(move || {
-            let mut messages = Vec::new();
-            let mut scanned = 0;
-            let outcome = visit_records(&data.batches, &mut next, |record| {
-                let has_space = messages.len() < share && space > 0;
-                scanned += u64::from(has_space);
-                if has_space && filter.matches(record) {
-                    let message = Message::new(partition, record);
-                    space = space.saturating_sub(message.footprint());
-                    messages.push(message);
-                }
-                has_space
-            });
-            (messages, scanned, next, outcome)
+            let outcome = search.scan(&data.batches, &mut scan);
+            (scan, outcome.map(|()| search))
         });
-
-        let Ok((messages, scanned, next, outcome)) = scanned.await else {
+        let Ok((scan, outcome)) = scanned.await else {
             return;
         };
 
-        page.messages.extend(messages);
-        page.scanned += scanned;
-        self.next.insert(partition, next);
-        if let Err(error) = outcome {
-            self.stopped.insert(
-                partition,
-                format!("partition {partition}, offset {next}: {error}; o jumps past it"),
-            );
+        page.messages.extend(scan.messages);
+        page.scanned += scan.scanned;
+        page.unreadable += scan.unreadable;
+        self.next.insert(partition, scan.next);
+        match outcome {
+            Ok(search) => self.search = Some(search),
+            Err(error) => {
+                let reason = format!(
+                    "partition {partition}, offset {}: {error}; o jumps past it",
+                    scan.next
+                );
+                self.stopped.insert(partition, reason);
+            }
         }
     }
 }
@@ -365,92 +374,5 @@ fn free_space(page: &MessagePage) -> Option<(usize, usize)> {
         Some((messages, bytes))
     } else {
         None
-    }
-}
-
-impl Filter {
-    fn parse(text: &str) -> Filter {
-        // A key may contain spaces.
-        if let Some(key) = text.strip_prefix("key=") {
-            return Filter(vec![(true, Term::Key(key.to_owned()))]);
-        }
-
-        let terms = text.split_whitespace().map(|word| {
-            let rest = word.strip_prefix('!').filter(|rest| !rest.is_empty());
-            let is_wanted = rest.is_none();
-            let word = rest.unwrap_or(word);
-            match word.strip_prefix("key=") {
-                Some(key) => (is_wanted, Term::Key(key.to_owned())),
-                None => (is_wanted, Term::Text(word.to_ascii_lowercase())),
-            }
-        });
-        Filter(terms.collect())
-    }
-
-    fn matches(&self, record: &RecordRef<'_>) -> bool {
-        let fields = &record.fields;
-        self.0.iter().all(|(is_wanted, term)| {
-            *is_wanted
-                == match term {
-                    Term::Key(wanted) => fields.key.is_some_and(|key| {
-                        let hex = wanted
-                            .strip_prefix("0x")
-                            .filter(|hex| hex.len() == 2 * key.len());
-                        key == wanted.as_bytes() || hex.is_some_and(|hex| encode_hex(key) == hex)
-                    }),
-                    Term::Text(text) => {
-                        let headers = fields
-                            .headers()
-                            .flat_map(|(name, value)| [Some(name), value]);
-                        let mut all = [fields.key, fields.value]
-                            .into_iter()
-                            .chain(headers)
-                            .flatten();
-                        all.any(|data| {
-                            data.windows(text.len())
-                                .any(|window| window.eq_ignore_ascii_case(text.as_bytes()))
-                        })
-                    }
-                }
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use chronik_records::BatchBuilder;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn matching_offsets(filter: &str) -> Vec<i64> {
-        let mut batch = BatchBuilder::default();
-        batch.push(0, Some(b"user-1"), Some(b"Paid \xff"), &[]);
-        batch.push(0, Some(b"user-12"), None, &[]);
-        let filter = Filter::parse(filter);
-        let mut offsets = Vec::new();
-        visit_records(&batch.build(), &mut 0, |record| {
-            if filter.matches(record) {
-                offsets.push(record.offset);
-            }
-            true
-        })
-        .unwrap();
-        offsets
-    }
-
-    #[test]
-    fn a_filter_matches_text_or_an_exact_key() {
-        assert_eq!(matching_offsets("USER-1"), [0, 1]);
-        assert_eq!(matching_offsets("key=user-1"), [0]);
-        assert_eq!(matching_offsets("key=0x757365722d31"), [0]);
-        assert_eq!(matching_offsets("user !paid"), [1]);
-    }
-
-    proptest! {
-        #[test]
-        fn no_filter_panics(filter in "[!key= aé]{0,12}") {
-            matching_offsets(&filter);
-        }
     }
 }

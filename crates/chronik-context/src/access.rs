@@ -162,10 +162,7 @@ impl Access {
                 "password_from" | "token_from" => "file:",
                 _ => continue,
             };
-            let file = value.as_deref().and_then(|text| text.strip_prefix(prefix));
-            if let Some(Ok(file)) = file.map(path::absolute) {
-                *value = Some(format!("{prefix}{}", file.display()));
-            }
+            make_absolute(value, prefix);
         }
 
         for flag in &mut self.property_flags {
@@ -251,6 +248,14 @@ impl Access {
 /// `tls_ca` as `--tls-ca`.
 pub fn flag_name(key: &str) -> String {
     format!("--{}", key.replace('_', "-"))
+}
+
+/// Makes the path that follows `prefix` absolute.
+pub(crate) fn make_absolute(value: &mut Option<String>, prefix: &str) {
+    let file = value.as_deref().and_then(|text| text.strip_prefix(prefix));
+    if let Some(Ok(file)) = file.map(path::absolute) {
+        *value = Some(format!("{prefix}{}", file.display()));
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use chronik_security::certificate::write_private;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Access, Error, ErrorKind};
+use crate::{Access, Error, ErrorKind, RegistryAccess};
 
 /// In place of the admin addresses: use only the Kafka port.
 pub const NO_ADMIN: &str = "none";
@@ -46,6 +46,14 @@ pub struct Context {
     pub read_only: bool,
     #[serde(flatten)]
     pub access: Access,
+    #[serde(flatten)]
+    pub registry: RegistryAccess,
+    /// The format of keys, by a pattern of topics in which `*` stands for any text.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub key_as: BTreeMap<String, String>,
+    /// The format of values, in the same way.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub value_as: BTreeMap<String, String>,
     /// The admin address was `none`, so only the Kafka port is used.
     #[serde(skip)]
     pub is_admin_off: bool,
@@ -222,6 +230,7 @@ impl ContextFile {
                     .hint(r#"replace it by password_from or token_from = "file:PATH", "env:NAME" or "command:LINE""#));
             }
             context.access.check_sources()?;
+            context.registry.check()?;
         }
         Ok(())
     }

@@ -140,7 +140,7 @@ impl Grant {
 }
 
 /// The outer errors of the HTTP client say only that the request has failed.
-fn root_cause(mut error: &dyn std::error::Error) -> String {
+pub(crate) fn root_cause(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;
     }

@@ -12,6 +12,7 @@ mod identity;
 mod login;
 mod prompt;
 mod properties;
+mod registry;
 mod source;
 mod target;
 
@@ -22,5 +23,6 @@ pub use error::{Error, ErrorKind};
 pub use login::{Login, Port, UNATTENDED};
 pub use prompt::prompt;
 pub use properties::Properties;
+pub use registry::{RegistryAccess, RegistryClient, RegistryResponse};
 pub use source::{Interaction, read_new_password};
 pub use target::Target;

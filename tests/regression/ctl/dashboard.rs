@@ -5,7 +5,8 @@ use std::process::{Command, Output};
 use chronik_local::{KafkaOptions, foreign, wait};
 
 use super::{CHANGE_BOUND, Three};
-use crate::support::{TestDir, test_dir};
+use crate::support::home::Home;
+use crate::support::{Broker, TestDir, test_dir};
 
 /// A terminal that runs the view; closed when the test ends.
 struct Screen {
@@ -451,6 +452,35 @@ fn the_dashboard_changes_apache_kafka_and_outlives_its_bootstrap_broker() {
     });
     screen.keys(&["q"]);
     screen.await_exit();
+}
+
+#[test]
+fn the_browser_decodes_records_and_filters_them_with_jq() {
+    let broker = Broker::start();
+    let bootstrap = broker.bootstrap();
+    let home = Home::new();
+    let schema = r#"{"type":"record","name":"Order","fields":[{"name":"total","type":"long"}]}"#;
+    std::fs::write(home.path("order.avsc"), schema).unwrap();
+    std::fs::write(home.path("orders"), "{\"total\":5}\n{\"total\":200}\n").unwrap();
+    home.succeed(&format!(
+        "context add shop -b {bootstrap} --value-as orders=avro:order.avsc"
+    ));
+    home.succeed("topic create orders -p 1 -r 1 --yes");
+    home.succeed("produce orders --file orders");
+    home.succeed("produce orders --file input --value-as text");
+
+    let screen = Screen::start(&home.dir, &["--view", "topics"]);
+    screen.await_shown("▸orders");
+    screen.keys(&["m"]);
+    screen.await_shown(r#"{"total":5}"#);
+    screen.await_shown("4 bytes are left over");
+
+    screen.keys(&["/", ".value.total > 100", "Enter"]);
+    screen.await_text("only the large order", |text| {
+        text.contains("1 unreadable")
+            && text.contains("Avro, 2 B")
+            && !text.contains(r#"{"total":5}"#)
+    });
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod disk;
 mod doctor;
 mod explain;
 mod files;
+mod formats;
 mod group_lag;
 mod growth;
 mod histories;

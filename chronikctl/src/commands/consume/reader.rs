@@ -9,8 +9,9 @@ use chronik_records::RecordsError;
 use tokio::time::sleep;
 
 use super::Args;
-use super::render::{Renderer, readable};
+use super::render::Renderer;
 use super::resend::Chosen;
+use super::selection::Selection;
 use crate::cluster::kafka::lookup::{
     EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, replica_offsets, require_offsets,
 };
@@ -20,6 +21,8 @@ use crate::output::{note, plural, print_bytes};
 use crate::records::{Fetch, Fetched, Isolation, LogPosition, ResolvedOffset};
 
 const FETCH_BYTES: i32 = 1 << 20;
+/// Decoded records can be far larger than their batch, so their output is written in pieces.
+const OUTPUT_BYTES: usize = 1 << 20;
 /// Maximum fetch wait when only one broker is polled.
 const WAIT: Duration = Duration::from_millis(500);
 /// Maximum fetch wait when other brokers are polled after this one.
@@ -36,6 +39,7 @@ pub(super) enum Sink<'a> {
 
 pub(super) struct Reader<'a> {
     args: &'a Args,
+    selection: Selection<'a>,
     sink: Sink<'a>,
     partition_count: usize,
     /// Every record before these offsets was printed or filtered out.
@@ -53,9 +57,15 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(args: &'a Args, sink: Sink<'a>, partition_count: usize) -> Self {
+    pub(super) fn new(
+        args: &'a Args,
+        selection: Selection<'a>,
+        sink: Sink<'a>,
+        partition_count: usize,
+    ) -> Self {
         Reader {
             args,
+            selection,
             sink,
             partition_count,
             next: Offsets::new(),
@@ -394,7 +404,7 @@ impl<'a> Reader<'a> {
             if aborted.is_aborted(&header, batch) {
                 records.clear();
             }
-            self.print_batch(partition, &records, next);
+            self.print_batch(partition, &records, next)?;
         }
 
         Ok(())
@@ -433,11 +443,17 @@ impl<'a> Reader<'a> {
     }
 
     /// Advances the position towards `next`, the end of the batch, only over the records that were written.
-    fn print_batch(&mut self, partition: i32, records: &[FetchedRecord], next: i64) {
+    fn print_batch(
+        &mut self,
+        partition: i32,
+        records: &[FetchedRecord],
+        next: i64,
+    ) -> Result<(), Failure> {
         let topic = &self.args.topic;
         let end = self.ends.get(&partition).copied().unwrap_or(i64::MAX);
         let mut next = next.min(end);
         let mut output = Vec::new();
+        let mut outcome = Ok(());
         for record in records.iter().filter(|record| record.offset < end) {
             if self.is_satisfied() {
                 next = record.offset;
@@ -450,14 +466,26 @@ impl<'a> Reader<'a> {
             }
 
             self.scanned += 1;
-            if self.passes_filters(record) {
-                self.printed += 1;
-                match &mut self.sink {
-                    Sink::Print(renderer) => {
-                        output.extend(renderer.render(topic, partition, record))
-                    }
-                    Sink::Collect(chosen) => self.is_output_closed = !chosen.add(partition, record),
+            let decoded = match self.selection.select(partition, record) {
+                Ok(Some(decoded)) => decoded,
+                Ok(None) => continue,
+                Err(failure) => {
+                    outcome = Err(failure);
+                    next = record.offset;
+                    break;
                 }
+            };
+
+            self.printed += 1;
+            match &mut self.sink {
+                Sink::Print(renderer) => {
+                    output.extend(renderer.render(topic, partition, record, &decoded))
+                }
+                Sink::Collect(chosen) => self.is_output_closed = !chosen.add(partition, record),
+            }
+            if output.len() > OUTPUT_BYTES && print_bytes(&std::mem::take(&mut output)).is_err() {
+                self.is_output_closed = true;
+                return Ok(());
             }
         }
 
@@ -472,34 +500,23 @@ impl<'a> Reader<'a> {
             Ok(()) => _ = self.next.insert(partition, next),
             Err(_) => self.is_output_closed = true,
         }
-    }
-
-    fn passes_filters(&self, record: &FetchedRecord) -> bool {
-        let key = record.key.as_deref();
-        let has_key = |wanted: &str| key.is_some_and(|key| readable(key) == wanted);
-        let matches = |regex: &regex_lite::Regex| {
-            let fields = [key, record.value.as_deref()].into_iter().flatten();
-            let headers = record.headers.iter().map(|(name, value)| {
-                let value = String::from_utf8_lossy(value.as_deref().unwrap_or_default());
-                format!("{name}={value}").into()
-            });
-            let mut texts = fields.map(String::from_utf8_lossy).chain(headers);
-            texts.any(|text| regex.is_match(&text))
-        };
-        self.args.key.as_deref().is_none_or(has_key) && self.args.grep.as_ref().is_none_or(matches)
+        outcome
     }
 
     pub(super) fn finish(self) -> Verdict {
-        let is_search =
-            self.args.key.is_some() || self.args.grep.is_some() || self.args.records.is_some();
+        self.selection.report_problems();
+        let is_search = self.args.has_filter() || self.args.records.is_some();
         let is_in_vain = is_search && self.printed == 0 && !self.args.follow;
         if is_in_vain {
             note(&format!("no match in {}", plural(self.scanned, "record")));
         }
-        match (self.has_skipped, is_in_vain) {
-            (true, _) => Verdict::SomeFailed,
-            (false, true) => Verdict::No,
-            (false, false) => Verdict::Yes,
+
+        if self.has_skipped || self.selection.is_incomplete() {
+            Verdict::SomeFailed
+        } else if is_in_vain {
+            Verdict::No
+        } else {
+            Verdict::Yes
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Formats consumed records, so that their control characters do not reach a terminal.
 
-use std::borrow::Cow;
 use std::io::{self, IsTerminal};
 
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use crate::clock;
 use crate::exit::Failure;
 use crate::kafka::FetchedRecord;
 use crate::output::{Format, LAYOUT, escape};
-use crate::records::{Field, encode_hex};
+use crate::records::{Content, Datum, Decoded, Field, encode_hex, readable};
 
 /// One record in JSON, as `produce --json` reads it.
 #[derive(Serialize, JsonSchema)]
@@ -21,11 +21,43 @@ pub(crate) struct Record<'a> {
     offset: i64,
     timestamp: String,
     timestamp_ms: i64,
-    key: Option<Field>,
+    key: Option<Payload<'a>>,
     /// Null in a tombstone.
-    value: Option<Field>,
+    value: Option<Payload<'a>>,
     /// Pairs of name and value, in order; a name may occur more than once.
     headers: Vec<(String, Option<Field>)>,
+    /// The format from which the key was decoded, if it was.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_format: Option<&'a str>,
+    /// The format from which the value was decoded, if it was.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_format: Option<&'a str>,
+    /// Why the key could not be decoded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_error: Option<&'a str>,
+    /// Why the value could not be decoded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_error: Option<&'a str>,
+}
+
+/// The bytes of a key or value, or any JSON if it was decoded.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum Payload<'a> {
+    Raw(Field),
+    Decoded(#[schemars(with = "serde_json::Value")] &'a RawValue),
+}
+
+fn to_payload<'a>(datum: &'a Datum<'_>) -> Payload<'a> {
+    match &datum.content {
+        Content::Raw => Payload::Raw(Field::of(datum.bytes)),
+        Content::Hex | Content::Failed(_) => Payload::Raw(Field::Binary {
+            hex: encode_hex(datum.bytes),
+        }),
+        Content::Json { json, .. } => {
+            Payload::Decoded(serde_json::from_str(json).expect("the decoder writes JSON"))
+        }
+    }
 }
 
 /// The argument of `--format`.
@@ -103,11 +135,20 @@ impl Template {
         topic: &str,
         partition: i32,
         record: &FetchedRecord,
+        decoded: &Decoded<'_>,
         is_terminal: bool,
     ) -> Vec<u8> {
         let data = |bytes: Option<&[u8]>| match (bytes.unwrap_or_default(), is_terminal) {
             (bytes, true) => escape(&readable(bytes), LAYOUT).into_bytes(),
             (bytes, false) => bytes.to_vec(),
+        };
+        let show = |datum: &Option<Datum<'_>>| match datum {
+            None => Vec::new(),
+            Some(Datum {
+                bytes,
+                content: Content::Raw,
+            }) => data(Some(*bytes)),
+            Some(datum) => data(Some(datum.text().as_bytes())),
         };
         let size = |field: &Option<Bytes>| match field {
             Some(bytes) => bytes.len().to_string(),
@@ -121,8 +162,8 @@ impl Template {
             Part::Topic => topic.into(),
             Part::Partition => partition.to_string().into(),
             Part::Offset => record.offset.to_string().into(),
-            Part::Key => data(record.key.as_deref()),
-            Part::Value => data(record.value.as_deref()),
+            Part::Key => show(&decoded.key),
+            Part::Value => show(&decoded.value),
             Part::Headers => record
                 .headers
                 .iter()
@@ -169,9 +210,15 @@ impl Renderer {
         })
     }
 
-    pub(super) fn render(&self, topic: &str, partition: i32, record: &FetchedRecord) -> Vec<u8> {
-        let show = |field: &Option<Bytes>, kept: &[char]| match field {
-            Some(bytes) => escape(&readable(bytes), kept),
+    pub(super) fn render(
+        &self,
+        topic: &str,
+        partition: i32,
+        record: &FetchedRecord,
+        decoded: &Decoded<'_>,
+    ) -> Vec<u8> {
+        let show = |datum: &Option<Datum<'_>>, kept: &[char]| match datum {
+            Some(datum) => escape(&datum.text(), kept),
             None => "-".to_owned(),
         };
         let up_to_key = |separator: &str| {
@@ -179,7 +226,7 @@ impl Renderer {
                 partition.to_string(),
                 record.offset.to_string(),
                 format_time(record),
-                show(&record.key, &[]),
+                show(&decoded.key, &[]),
             ]
             .join(separator)
         };
@@ -189,23 +236,26 @@ impl Renderer {
                 template,
                 is_terminal,
             } => {
-                return template.fill(topic, partition, record, *is_terminal);
+                return template.fill(topic, partition, record, decoded, *is_terminal);
             }
-            Renderer::Value => show(&record.value, LAYOUT),
+            Renderer::Value => show(&decoded.value, LAYOUT),
             Renderer::Wide => {
                 let pairs: Vec<String> = record
                     .headers
                     .iter()
-                    .map(|(name, value)| format!("{}={}", escape(name, &[]), show(value, &[])))
+                    .map(|(name, value)| {
+                        let value = readable(value.as_deref().unwrap_or(b"-"));
+                        escape(&format!("{name}={value}"), &[])
+                    })
                     .collect();
                 let headers = if pairs.is_empty() {
                     "-".to_owned()
                 } else {
                     pairs.join(",")
                 };
-                [up_to_key("  "), headers, show(&record.value, &[])].join("  ")
+                [up_to_key("  "), headers, show(&decoded.value, &[])].join("  ")
             }
-            Renderer::Tsv => [up_to_key("\t"), show(&record.value, &[])].join("\t"),
+            Renderer::Tsv => [up_to_key("\t"), show(&decoded.value, &[])].join("\t"),
             Renderer::Json => {
                 let field = |bytes: &Option<Bytes>| bytes.as_deref().map(Field::of);
                 let headers = record.headers.iter();
@@ -215,8 +265,12 @@ impl Renderer {
                     offset: record.offset,
                     timestamp: format_time(record),
                     timestamp_ms: record.timestamp_ms,
-                    key: field(&record.key),
-                    value: field(&record.value),
+                    key: decoded.key.as_ref().map(to_payload),
+                    value: decoded.value.as_ref().map(to_payload),
+                    key_format: decoded.key.as_ref().and_then(Datum::format),
+                    value_format: decoded.value.as_ref().and_then(Datum::format),
+                    key_error: decoded.key.as_ref().and_then(Datum::problem),
+                    value_error: decoded.value.as_ref().and_then(Datum::problem),
                     headers: headers
                         .map(|(name, value)| (name.clone(), field(value)))
                         .collect(),
@@ -235,16 +289,26 @@ fn format_time(record: &FetchedRecord) -> String {
     clock::rfc3339(record.timestamp_ms.max(0).unsigned_abs())
 }
 
-/// Returns text unchanged, and anything else as hex.
-pub(super) fn readable(bytes: &[u8]) -> Cow<'_, str> {
-    str::from_utf8(bytes).map_or_else(|_| format!("0x{}", encode_hex(bytes)).into(), Cow::from)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::records::RawRecord;
+
+    fn fill_raw(template: &Template, record: &FetchedRecord, is_terminal: bool) -> Vec<u8> {
+        template.fill(
+            "a",
+            1,
+            record,
+            &Decoded::raw(&RawRecord::from(record)),
+            is_terminal,
+        )
+    }
+
+    fn render_raw(renderer: &Renderer, record: &FetchedRecord) -> Vec<u8> {
+        renderer.render("a", 1, record, &Decoded::raw(&RawRecord::from(record)))
+    }
 
     fn record(data: &[u8]) -> FetchedRecord {
         let field = Some(Bytes::copy_from_slice(data));
@@ -260,7 +324,7 @@ mod tests {
     #[test]
     fn a_template_is_exact_in_a_pipe_and_escaped_on_a_terminal() {
         let template = Template::parse(r"%t/%p@%o %T %V%% %v\n").unwrap();
-        let fill = |is_terminal| template.fill("a", 1, &record(b"\x1b[2J"), is_terminal);
+        let fill = |is_terminal| fill_raw(&template, &record(b"\x1b[2J"), is_terminal);
         assert_eq!(fill(false), b"a/1@5 7 4% \x1b[2J\n");
         assert_eq!(fill(true), b"a/1@5 7 4% \\u001b[2J\n");
         for invalid in ["%", "%x", r"%v\q", "json"] {
@@ -275,7 +339,7 @@ mod tests {
             assert!(error.contains("NAME=VALUE"), "{modified}: {error}");
         }
         let template = Template::parse(r"{%o\{%h}%%{").unwrap();
-        assert_eq!(template.fill("a", 1, &record(b"x"), false), b"{5{x=x}%{");
+        assert_eq!(fill_raw(&template, &record(b"x"), false), b"{5{x=x}%{");
     }
 
     #[test]
@@ -283,10 +347,10 @@ mod tests {
         let mut fetched = record(b"x");
         let wide = Renderer::Wide;
         let tsv = Renderer::Tsv;
-        assert!(wide.render("a", 1, &fetched).ends_with(b"Z  x  x=x  x\n"));
-        assert!(tsv.render("a", 1, &fetched).ends_with(b"Z\tx\tx\n"));
+        assert!(render_raw(&wide, &fetched).ends_with(b"Z  x  x=x  x\n"));
+        assert!(render_raw(&tsv, &fetched).ends_with(b"Z\tx\tx\n"));
         fetched.headers.clear();
-        assert!(wide.render("a", 1, &fetched).ends_with(b"Z  x  -  x\n"));
+        assert!(render_raw(&wide, &fetched).ends_with(b"Z  x  -  x\n"));
     }
 
     proptest! {
@@ -296,10 +360,10 @@ mod tests {
             let on_terminal = Renderer::Template { template, is_terminal: true };
             for data in [text.as_bytes(), &bytes[..]] {
                 for renderer in [&Renderer::Value, &Renderer::Wide, &Renderer::Tsv, &Renderer::Json, &on_terminal] {
-                    let line = String::from_utf8(renderer.render("a", 0, &record(data))).unwrap();
+                    let line = String::from_utf8(render_raw(renderer, &record(data))).unwrap();
                     prop_assert!(!line.replace(LAYOUT, "").contains(char::is_control));
                 }
-                let line = Renderer::Json.render("a", 0, &record(data));
+                let line = render_raw(&Renderer::Json, &record(data));
                 let row: serde_json::Value = serde_json::from_slice(&line).unwrap();
                 let value: Field = serde_json::from_value(row["value"].clone()).unwrap();
                 prop_assert_eq!(value.into_bytes().unwrap(), data);
@@ -309,7 +373,7 @@ mod tests {
         #[test]
         fn no_template_panics(text in "[%\\\\a-zA-Zé{}]{0,12}") {
             if let Ok(template) = Template::parse(&text) {
-                template.fill("a", 0, &record(b"\xff"), true);
+                fill_raw(&template, &record(b"\xff"), true);
             }
         }
     }

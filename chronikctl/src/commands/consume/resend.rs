@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::reader::{Reader, Sink};
+use super::selection::Selection;
 use super::{Args, select_partitions};
 use crate::change::resend::{Copier, Destination, FETCH_BYTES, ORIGIN_HEADER};
 use crate::change::topics::PlannedTopics;
@@ -141,7 +142,8 @@ async fn choose_records(
 ) -> Result<Chosen, Failure> {
     let partitions = select_partitions(args, partition_count)?;
     let mut chosen = Chosen::default();
-    let mut reader = Reader::new(args, Sink::Collect(&mut chosen), partition_count);
+    let selection = Selection::new(session, args)?;
+    let mut reader = Reader::new(args, selection, Sink::Collect(&mut chosen), partition_count);
     reader.assign(kafka, &partitions, &Offsets::new()).await?;
 
     let total = reader.count_unread();

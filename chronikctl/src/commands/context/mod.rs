@@ -2,7 +2,7 @@
 
 mod validate;
 
-use chronik_context::{Access, ContextFile};
+use chronik_context::{Access, ContextFile, RegistryAccess};
 use clap::Subcommand;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::config::Sources;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
+use crate::records::DataFormat;
 use crate::session::Session;
 
 pub(crate) use validate::ContextCheck;
@@ -33,9 +34,9 @@ pub(crate) enum Context {
     },
     /// Saves a context, replacing any with the same name
     #[command(
-        after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add secure --admin kafka-1:9292 --tls-ca ca.crt --sasl-user alice --password-from 'command:pass show kafka'\n  chronikctl context add legacy -b kafka:9092\n  chronikctl context add hosted -F client.properties --read-only"
+        after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add secure --admin kafka-1:9292 --tls-ca ca.crt --sasl-user alice --password-from 'command:pass show kafka'\n  chronikctl context add legacy -b kafka:9092\n  chronikctl context add hosted -F client.properties --read-only\n  chronikctl context add shop -b kafka:9092 --registry https://registry:8081 --key-as 'orders*=long'"
     )]
-    Add(Add),
+    Add(Box<Add>),
     /// Selects the context for all later commands
     #[command(after_help = "Examples:\n  chronikctl context use production")]
     Use {
@@ -70,6 +71,21 @@ pub(crate) struct Add {
     /// Reject all changes
     #[arg(long)]
     read_only: bool,
+    /// The format of the values in these topics, as in 'shop.*=registry'; see `consume --help`. May be repeated
+    #[arg(long, value_name = "PATTERN=FORMAT", value_parser = parse_topic_format)]
+    value_as: Vec<(String, String)>,
+    /// The format of their keys
+    #[arg(long, value_name = "PATTERN=FORMAT", value_parser = parse_topic_format)]
+    key_as: Vec<(String, String)>,
+    #[command(flatten)]
+    registry: RegistryAccess,
+}
+
+fn parse_topic_format(text: &str) -> Result<(String, String), String> {
+    let (pattern, format) = text
+        .split_once('=')
+        .ok_or("expected PATTERN=FORMAT, such as 'orders*=registry'")?;
+    Ok((pattern.to_owned(), DataFormat::parse(format)?.to_string()))
 }
 
 /// A context with its name.
@@ -201,6 +217,7 @@ fn prompt(session: &Session) -> Report {
     };
     let mut report = described(context.clone(), &ContextFile::default());
     report.tables.clear();
+    report.footers.clear();
     report.headlines = vec![(tone, format!("{}{protection}", context.name))];
     report
 }
@@ -219,8 +236,12 @@ fn add_context(session: &Session, add: &Add) -> Result<Report, Failure> {
     if !access.has_properties() {
         access.mechanism()?;
     }
+    add.registry.check()?;
     let context = chronik_context::Context {
         access,
+        registry: add.registry.clone().with_absolute_paths(),
+        key_as: add.key_as.iter().cloned().collect(),
+        value_as: add.value_as.iter().cloned().collect(),
         name: add.name.clone(),
         admin: given.written_admin(),
         bootstrap: given.bootstrap.clone(),
@@ -281,7 +302,24 @@ fn described(context: chronik_context::Context, known: &ContextFile) -> Report {
     table.row(row(&named));
     let mut report = Report::of("Context", "", &named);
     report.tables.push(table);
+    for line in describe_formats(&named.context) {
+        report.footers.push((Tone::Plain, line));
+    }
     report
+}
+
+fn describe_formats(context: &chronik_context::Context) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(url) = &context.registry.registry {
+        lines.push(format!("schema registry: {url}"));
+    }
+    for (pattern, format) in &context.key_as {
+        lines.push(format!("keys of {pattern}: {format}"));
+    }
+    for (pattern, format) in &context.value_as {
+        lines.push(format!("values of {pattern}: {format}"));
+    }
+    lines
 }
 
 fn row(named: &NamedContext) -> Vec<Cell> {

@@ -3,11 +3,13 @@
 use std::io::{BufRead, BufReader, Read};
 
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use super::Args;
+use crate::config::Settings;
 use crate::exit::Failure;
 use crate::output::plural;
-use crate::records::{CHUNK_BYTES, FRAMING_BYTES, Field};
+use crate::records::{CHUNK_BYTES, Encoder, FRAMING_BYTES, Field, Side};
 
 /// Far above the line of any record that a broker accepts uncompressed.
 const MAX_LINE_BYTES: u64 = 256 << 20;
@@ -31,37 +33,66 @@ impl InputRecord {
     }
 }
 
+#[derive(Default)]
+pub(super) struct Encoders {
+    key: Encoder,
+    value: Encoder,
+}
+
+impl Encoders {
+    pub(super) fn new(settings: &Settings, args: &Args) -> Result<Encoders, Failure> {
+        let mut context = settings.context.clone();
+        // An export has the encoded bytes, which the context's formats must not encode a second time.
+        if args.json || args.from_dump {
+            context.value_as.clear();
+        }
+        if args.key.is_none() && args.key_separator.is_none() {
+            context.key_as.clear();
+        }
+
+        let context = args.formats.apply_to(&context);
+        let timeout = settings.timeouts.call;
+        Ok(Encoders {
+            key: Encoder::new(&context, &args.topic, Side::Key, timeout)?,
+            value: Encoder::new(&context, &args.topic, Side::Value, timeout)?,
+        })
+    }
+
+    pub(super) fn has_format(&self) -> bool {
+        self.key.is_structured() || self.value.is_structured()
+    }
+
+    fn get(&self, side: Side) -> &Encoder {
+        match side {
+            Side::Key => &self.key,
+            Side::Value => &self.value,
+        }
+    }
+}
+
 #[derive(Deserialize)]
 struct JsonLine {
     partition: Option<u32>,
     committed: Option<bool>,
     timestamp_ms: Option<i64>,
-    key: Option<Field>,
+    key: Option<Box<RawValue>>,
     /// Required, or any unrelated JSON object would become a tombstone.
     #[serde(deserialize_with = "Option::deserialize")]
-    value: Option<Field>,
+    value: Option<Box<RawValue>>,
     #[serde(default)]
     headers: Vec<(Field, Option<Field>)>,
+    key_format: Option<String>,
+    value_format: Option<String>,
+    key_error: Option<String>,
+    value_error: Option<String>,
 }
 
-impl JsonLine {
-    fn into_record(self) -> Result<InputRecord, &'static str> {
-        let bytes = |field: Option<Field>| field.map(Field::into_bytes).transpose();
-        let mut headers = Vec::new();
-        for (name, value) in self.headers {
-            headers.push((name.into_bytes()?, bytes(value)?));
-        }
-
-        Ok(InputRecord {
-            partition: self
-                .partition
-                .map(|partition| i32::try_from(partition).unwrap_or(i32::MAX)),
-            timestamp_ms: self.timestamp_ms,
-            key: bytes(self.key)?,
-            value: bytes(self.value)?,
-            headers,
-        })
-    }
+/// The key or the value of a JSON line, with what `consume` has said about it.
+struct JsonPayload {
+    side: Side,
+    json: Option<Box<RawValue>>,
+    was_decoded: bool,
+    was_undecodable: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -75,6 +106,9 @@ pub(super) enum Uncommitted {
 /// The position in the input.
 pub(super) struct Input<'a, R> {
     args: &'a Args,
+    encoders: &'a Encoders,
+    /// What an invalid line means for the lines before it.
+    consequence: &'static str,
     source: BufReader<R>,
     lines_read: u64,
     uncommitted_lines: u64,
@@ -83,14 +117,23 @@ pub(super) struct Input<'a, R> {
 }
 
 impl<'a, R: Read> Input<'a, R> {
-    pub(super) fn new(args: &'a Args, source: R) -> Self {
+    pub(super) fn new(args: &'a Args, encoders: &'a Encoders, source: R) -> Self {
         Input {
             args,
+            encoders,
+            consequence: "only the lines before it were produced",
             source: BufReader::with_capacity(CHUNK_BYTES, source),
             lines_read: 0,
             uncommitted_lines: 0,
             pending: None,
         }
+    }
+
+    /// Reads the whole input without keeping any of it.
+    pub(super) fn check_all(mut self) -> Result<(), Failure> {
+        self.consequence = "nothing was produced";
+        while self.read_record()?.is_some() {}
+        Ok(())
     }
 
     /// Says how many of the lines so far were not known to be committed, if any.
@@ -158,7 +201,8 @@ impl<'a, R: Read> Input<'a, R> {
             };
             let Some(mut record) = record else { continue };
 
-            if self.args.tombstones {
+            // In Protobuf and Avro, a value such as `{}` may have no bytes.
+            if self.args.tombstones && !self.encoders.value.is_structured() {
                 record.value.take_if(|value| value.is_empty());
             }
             for (name, value) in &self.args.headers {
@@ -181,11 +225,19 @@ impl<'a, R: Read> Input<'a, R> {
             line.drain(..at + separator.len());
         }
 
-        Ok(InputRecord {
-            key,
-            value: Some(line),
-            ..InputRecord::default()
-        })
+        let mut record = InputRecord::default();
+        if let Some(key) = key {
+            record.key = Some(self.encode_text(Side::Key, key)?);
+        }
+        if !(self.args.tombstones && line.is_empty()) {
+            record.value = Some(self.encode_text(Side::Value, line)?);
+        }
+        Ok(record)
+    }
+
+    fn encode_text(&self, side: Side, text: Vec<u8>) -> Result<Vec<u8>, Failure> {
+        let encoded = self.encoders.get(side).encode_text(text);
+        encoded.map_err(|error| self.reject_payload(side, &error.to_string()))
     }
 
     /// Returns none for a line that is skipped.
@@ -206,8 +258,87 @@ impl<'a, R: Read> Input<'a, R> {
             }
         }
 
-        let record = line.into_record();
-        record.map(Some).map_err(|reason| self.reject_json(reason))
+        self.build_record(line).map(Some)
+    }
+
+    fn build_record(&self, line: JsonLine) -> Result<InputRecord, Failure> {
+        let mut record = InputRecord {
+            partition: line
+                .partition
+                .map(|partition| i32::try_from(partition).unwrap_or(i32::MAX)),
+            timestamp_ms: line.timestamp_ms,
+            ..InputRecord::default()
+        };
+        let to_bytes = |field: Field| {
+            field
+                .into_bytes()
+                .map_err(|reason| self.reject_json(reason))
+        };
+        for (name, value) in line.headers {
+            record
+                .headers
+                .push((to_bytes(name)?, value.map(to_bytes).transpose()?));
+        }
+
+        let key = JsonPayload {
+            side: Side::Key,
+            json: line.key,
+            was_decoded: line.key_format.is_some(),
+            was_undecodable: line.key_error.is_some(),
+        };
+        let value = JsonPayload {
+            side: Side::Value,
+            json: line.value,
+            was_decoded: line.value_format.is_some(),
+            was_undecodable: line.value_error.is_some(),
+        };
+        record.key = self.encode_payload(&key)?;
+        record.value = self.encode_payload(&value)?;
+
+        // Consumers would trust a header that still names the old schema.
+        for payload in [key, value] {
+            if payload.was_decoded {
+                record
+                    .headers
+                    .retain(|(name, _)| name.as_slice() != payload.side.schema_header());
+            }
+        }
+        Ok(record)
+    }
+
+    fn encode_payload(&self, payload: &JsonPayload) -> Result<Option<Vec<u8>>, Failure> {
+        let json = match &payload.json {
+            Some(json) => json.get(),
+            // This is the null of an Avro union, not a tombstone.
+            None if payload.was_decoded => "null",
+            None => return Ok(None),
+        };
+
+        let encoder = self.encoders.get(payload.side);
+        if payload.was_undecodable {
+            let bytes = Encoder::default().encode_json(json.as_bytes());
+            return bytes
+                .map(Some)
+                .map_err(|error| self.reject_json(&error.to_string()));
+        }
+        if payload.was_decoded && !encoder.is_structured() {
+            let side = payload.side.name();
+            return Err(self.reject_line(&format!("has a decoded {side}")).hint(format!(
+                "encode it with --{side}-as FORMAT, or export the exact bytes with consume --{side}-as text"
+            )));
+        }
+
+        match encoder.encode_json(json.as_bytes()) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(error) if encoder.is_structured() => {
+                Err(self.reject_payload(payload.side, &error.to_string()))
+            }
+            Err(error) => Err(self.reject_json(&error.to_string())),
+        }
+    }
+
+    fn reject_payload(&self, side: Side, reason: &str) -> Failure {
+        self.reject_line(&format!("has an invalid {} ({reason})", side.name()))
     }
 
     fn reject_json(&self, reason: &str) -> Failure {
@@ -217,20 +348,22 @@ impl<'a, R: Read> Input<'a, R> {
 
     fn reject_line(&self, problem: &str) -> Failure {
         let number = self.lines_read;
-        Failure::usage(format!(
-            "line {number} {problem}; only the lines before it were produced"
-        ))
+        Failure::usage(format!("line {number} {problem}; {}", self.consequence))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use clap::Parser;
     use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
     use crate::cli::{Cli, Command};
+
+    static RAW: LazyLock<Encoders> = LazyLock::new(Encoders::default);
 
     fn parse_args(flags: &str) -> Args {
         let line = format!("chronikctl produce orders {flags}");
@@ -243,7 +376,7 @@ mod tests {
     #[test]
     fn text_lines_have_keys_headers_and_tombstones() {
         let args = parse_args(r"-K \t -Z -H a=b=c");
-        let mut input = Input::new(&args, &b"k\tv\tw\ngone\t\nno key\n"[..]);
+        let mut input = Input::new(&args, &RAW, &b"k\tv\tw\ngone\t\nno key\n"[..]);
         let record = |key: &str, value: Option<&str>| InputRecord {
             key: Some(key.into()),
             value: value.map(Vec::from),
@@ -266,7 +399,7 @@ mod tests {
             json!({"key": "no value"}),
         ] {
             let text = format!("{{\"value\":null}}\n{{\"value\":\"\"}}\n{large}\n{invalid}\n");
-            let mut input = Input::new(&args, text.as_bytes());
+            let mut input = Input::new(&args, &RAW, text.as_bytes());
             assert_eq!(input.read_chunk().unwrap().len(), 2);
             assert_eq!(input.read_chunk().unwrap().len(), 1);
             let message = input.read_chunk().unwrap_err().error.message;
@@ -282,7 +415,7 @@ mod tests {
             ("skip", 1, "skipped 1 record "),
         ] {
             let args = parse_args(&format!("--from-dump --uncommitted {action}"));
-            let mut input = Input::new(&args, text.as_bytes());
+            let mut input = Input::new(&args, &RAW, text.as_bytes());
             assert_eq!(input.read_chunk().unwrap().len(), records);
             assert!(input.describe_uncommitted().unwrap().starts_with(summary));
         }
@@ -292,7 +425,9 @@ mod tests {
     fn batches_have_the_chosen_codec() {
         for (attributes, codec) in (0..).zip(["none", "gzip", "snappy", "lz4", "zstd"]) {
             let args = parse_args(&format!("-z {codec}"));
-            let chunk = Input::new(&args, &b"one\ntwo"[..]).read_chunk().unwrap();
+            let chunk = Input::new(&args, &RAW, &b"one\ntwo"[..])
+                .read_chunk()
+                .unwrap();
             let batches = super::super::encode_batches(&args, &chunk, 3, 2).unwrap();
             let header = chronik_records::BatchHeader::read(&batches[&2].1).unwrap();
             assert_eq!(header.attributes, attributes);
@@ -305,11 +440,11 @@ mod tests {
         let keyed = parse_args("-K ::");
         proptest!(|(value in any::<Vec<u8>>(), at in any::<prop::sample::Index>(), byte in any::<u8>())| {
             let mut text = json!({"value": Field::of(&value)}).to_string().into_bytes();
-            let chunk = Input::new(&json, &text[..]).read_chunk().unwrap();
+            let chunk = Input::new(&json, &RAW, &text[..]).read_chunk().unwrap();
             prop_assert_eq!(chunk[0].value.as_ref(), Some(&value));
             *at.get_mut(&mut text) = byte;
-            _ = Input::new(&json, &text[..]).read_chunk();
-            _ = Input::new(&keyed, &value[..]).read_chunk();
+            _ = Input::new(&json, &RAW, &text[..]).read_chunk();
+            _ = Input::new(&keyed, &RAW, &value[..]).read_chunk();
         });
     }
 }

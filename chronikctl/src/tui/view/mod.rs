@@ -248,12 +248,16 @@ fn draw_tabs(canvas: &mut Canvas<'_>, mut area: Rect, state: &State) {
 fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let page = state.page();
     if matches!(state.overlay, Some(Overlay::Filter)) {
-        let hint = "   (text  !text  field>n  field<n  field=text; enter keeps it, esc clears it)";
+        let syntax = match page.screen {
+            Screen::Messages => "text  !text  key=text  .value.total > 100",
+            _ => "text  !text  field>n  field<n  field=text",
+        };
+        let hint = format!("   ({syntax}; enter keeps it, esc clears it)");
         canvas.line(
             area,
             &[
                 (Tone::Strong, format!(" /{}_", page.filter)),
-                (Tone::Dim, hint.to_owned()),
+                (Tone::Dim, hint),
             ],
         );
         return;

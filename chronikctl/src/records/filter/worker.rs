@@ -1,0 +1,240 @@
+//! The child process that evaluates a jq expression.
+
+use std::io::{self, BufRead};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
+use std::{process, thread};
+
+use jaq_core::data::JustLut;
+use jaq_core::load::parse::{BinaryOp, Term};
+use jaq_core::load::{self, Arena, File, Loader, lex::StrPart};
+use jaq_core::path::Part;
+use jaq_core::{Compiler, Ctx, Vars};
+use jaq_json::Val;
+use rustix::process::{Resource, Rlimit, setrlimit};
+
+use super::{EXIT_TIMEOUT, Judgement, MAX_MEMORY_BYTES, MAX_SECONDS, WORKER_FLAG};
+use crate::output::print;
+
+type Program = jaq_core::Filter<JustLut<Val>>;
+
+/// The fields of an expression's input.
+const FIELDS: [&str; 8] = [
+    "key",
+    "value",
+    "headers",
+    "partition",
+    "offset",
+    "timestamp",
+    "timestamp_ms",
+    "error",
+];
+
+static IS_BUSY: AtomicBool = AtomicBool::new(true);
+static BUSY_SECONDS: AtomicU32 = AtomicU32::new(0);
+
+/// If this process was started as the child of a filter, serves its parent and exits.
+pub(crate) fn run_filter_if_requested() {
+    let mut arguments = std::env::args_os().skip(1);
+    if arguments.next().is_none_or(|first| first != WORKER_FLAG) {
+        return;
+    }
+    let expression = arguments.next().unwrap_or_default();
+
+    for (resource, bytes) in [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Core, 0)] {
+        // This fails only where a lower limit is in force.
+        _ = setrlimit(
+            resource,
+            Rlimit {
+                current: Some(bytes),
+                maximum: Some(bytes),
+            },
+        );
+    }
+    thread::spawn(exit_when_stuck);
+
+    match compile(&expression.to_string_lossy()) {
+        Ok(program) => serve(&program),
+        Err(problem) => respond(&Judgement::Error(problem)),
+    }
+    process::exit(0);
+}
+
+/// The child keeps its own time, so that it also ends if the parent was killed.
+fn exit_when_stuck() {
+    loop {
+        thread::sleep(Duration::from_secs(1));
+        if IS_BUSY.load(Ordering::Relaxed)
+            && BUSY_SECONDS.fetch_add(1, Ordering::Relaxed) >= MAX_SECONDS
+        {
+            process::exit(EXIT_TIMEOUT);
+        }
+    }
+}
+
+fn serve(program: &Program) {
+    respond(&Judgement::Yes);
+    for document in io::stdin().lock().split(b'\n') {
+        let Ok(document) = document else { return };
+        BUSY_SECONDS.store(0, Ordering::Relaxed);
+        IS_BUSY.store(true, Ordering::Relaxed);
+        respond(&evaluate(program, &document));
+    }
+}
+
+fn respond(judgement: &Judgement) {
+    IS_BUSY.store(false, Ordering::Relaxed);
+    let line = serde_json::to_string(judgement).expect("a judgement serializes to JSON");
+    // If the parent is gone, the input ends too.
+    _ = print(&(line + "\n"));
+}
+
+fn compile(expression: &str) -> Result<Program, String> {
+    let definitions = jaq_core::defs()
+        .chain(jaq_std::defs())
+        .chain(jaq_json::defs());
+    let functions = jaq_core::funs::<JustLut<Val>>()
+        .chain(jaq_std::funs())
+        .chain(jaq_json::funs());
+    let arena = Arena::default();
+    let file = File {
+        code: expression,
+        path: (),
+    };
+
+    let modules = Loader::new(definitions)
+        .load(&arena, file)
+        .map_err(|errors| {
+            let first = errors
+                .first()
+                .and_then(|(_, error)| describe_syntax_error(error));
+            first.unwrap_or_else(|| "it cannot import modules".to_owned())
+        })?;
+    if let Some(term) = load::parse(expression, |parser| parser.term()) {
+        check_condition(&term)?;
+    }
+
+    let compiled = Compiler::<&str, JustLut<Val>>::default()
+        .with_funs(functions)
+        .compile(modules);
+    compiled.map_err(|errors| {
+        let undefined = errors.iter().flat_map(|(_, undefined)| undefined);
+        let names: Vec<&str> = undefined.map(|(name, _)| *name).collect();
+        format!(
+            "{} is not defined; a field begins with a dot, and a string needs double quotes",
+            names.join(", ")
+        )
+    })
+}
+
+fn describe_syntax_error(error: &load::Error<&str>) -> Option<String> {
+    let (expected, found): (&str, &str) = match error {
+        load::Error::Io(_) => return None,
+        load::Error::Lex(errors) => errors
+            .first()
+            .map(|(expected, found)| (expected.as_str(), *found))?,
+        load::Error::Parse(errors) => errors
+            .first()
+            .map(|(expected, found)| (expected.as_str(), *found))?,
+    };
+    if found.is_empty() {
+        return Some(format!("expected {expected} at the end"));
+    }
+    Some(format!("expected {expected} at `{found:.40}`"))
+}
+
+/// Refuses two mistakes that are valid jq and can select every record: `.value.id = 7`, whose result is an object, and
+/// `.total < 100`, which compares null. It looks only at the terms whose input is the record itself.
+fn check_condition(term: &Term<&str>) -> Result<(), String> {
+    match term {
+        Term::BinOp(_, BinaryOp::Assign, _) => Err("= assigns; compare with ==".to_owned()),
+        Term::BinOp(_, BinaryOp::Pipe(_), right)
+            if matches!(**right, Term::BinOp(_, BinaryOp::Assign, _)) =>
+        {
+            check_condition(right)
+        }
+        Term::BinOp(left, BinaryOp::Pipe(_), _) => check_condition(left),
+        Term::BinOp(
+            left,
+            BinaryOp::And | BinaryOp::Or | BinaryOp::Alt | BinaryOp::Cmp(_) | BinaryOp::Math(_),
+            right,
+        ) => {
+            check_condition(left)?;
+            check_condition(right)
+        }
+        Term::Call("select", arguments) => arguments.iter().try_for_each(check_condition),
+        Term::Path(start, path) => {
+            if matches!(**start, Term::Id)
+                && let Some((Part::Index(Term::Str(None, parts)), _)) = path.0.first()
+                && let [StrPart::Str(name)] = parts.as_slice()
+                && !FIELDS.contains(name)
+            {
+                return Err(format!(
+                    "a record has no .{name}; try .value.{name}, or one of .{}",
+                    FIELDS.join(" .")
+                ));
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A record is selected if any output is neither false nor null, as with jq's `select`.
+fn evaluate(program: &Program, document: &[u8]) -> Judgement {
+    let input = match jaq_json::read::parse_single(document) {
+        Ok(input) => input,
+        Err(error) => return Judgement::Error(format!("not JSON: {error}")),
+    };
+
+    let context = Ctx::<JustLut<Val>>::new(&program.lut, Vars::new([]));
+    for output in program.id.run((context, input)) {
+        match output {
+            Ok(Val::Null | Val::Bool(false)) => {}
+            Ok(_) => return Judgement::Yes,
+            Err(exception) => {
+                let message = match exception.get_err() {
+                    Ok(error) => error.to_string(),
+                    Err(_) => "the expression halted".to_owned(),
+                };
+                return Judgement::Error(format!("{message:.200}"));
+            }
+        }
+    }
+    Judgement::No
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn integers_are_exact_and_any_true_output_selects() {
+        let document = br#"{"value":{"id":9007199254740993,"total":100.10,"tags":["a","b"]}}"#;
+        for (expression, expected) in [
+            (".value.id == 9007199254740993", Judgement::Yes),
+            (".value.id == 9007199254740992", Judgement::No),
+            ("select(.value | .total > 100)", Judgement::Yes),
+            (r#".value.tags[] | test("^B"; "i")"#, Judgement::Yes),
+            (".value.missing", Judgement::No),
+            ("halt", Judgement::Error("the expression halted".to_owned())),
+        ] {
+            let program = compile(expression).unwrap();
+            assert_eq!(evaluate(&program, document), expected, "{expression}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_is_named() {
+        for (expression, expected) in [
+            (".value.total >", "at the end"),
+            (".value.state == PAID", "PAID is not defined"),
+            (".offset > 1 and .total < 100", "try .value.total"),
+            (".value.id = 7", "compare with =="),
+            (".value | .id = 7", "compare with =="),
+        ] {
+            let problem = compile(expression).err().unwrap();
+            assert!(problem.contains(expected), "{expression}: {problem}");
+        }
+    }
+}
