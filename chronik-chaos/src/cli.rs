@@ -32,6 +32,18 @@ Examples:
   chronik-chaos fuzz --profile operator --nodes 5 --keep-going
   chronik-chaos fuzz --profile operator --seed 7 --duration 0s    # only the schedule with seed 7";
 
+const DOCTOR_EXAMPLES: &str = "\
+Examples:
+  chronik-chaos doctor
+  chronik-chaos doctor --target staging.toml
+  chronik-chaos doctor --target kafka.toml --upload";
+
+const HEAL_EXAMPLES: &str = "\
+Examples:
+  chronik-chaos heal
+  chronik-chaos heal --target staging.toml
+  chronik-chaos heal --target kafka.toml --upload --yes";
+
 /// Injects faults into a running cluster and checks its guarantees.
 ///
 /// Starts real processes in their own namespaces, applies load, injects faults, heals them, reads everything back and
@@ -49,8 +61,12 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Checks which faults can be injected on this machine.
-    Doctor,
+    /// Checks which faults can be injected on this machine, or on each node of a deployed cluster.
+    ///
+    /// With --target it starts an agent on each host and changes nothing. It exits with 3 if the cluster is not healthy or
+    /// an agent does not find its broker.
+    #[command(after_help = DOCTOR_EXAMPLES)]
+    Doctor(DeployedTarget),
     /// Lists the built-in scenarios and the faults.
     List {
         /// Only scenarios with this tag: pr, rootless, nightly, security, mutants.
@@ -137,10 +153,32 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: RunOptions,
     },
-    /// Cleans up after a killed run.
+    /// Cleans up after a killed run, or ends all faults on a deployed cluster.
+    ///
+    /// With --target it works from any machine, without the run's directory. It ends the faults at once, also those of a
+    /// run that is still going, and then asks before it deletes the run's topics. It exits with 3 and names each host that
+    /// it could not heal.
+    #[command(after_help = HEAL_EXAMPLES)]
     Heal {
         /// The run to clean up; by default all runs under `.chronik/chaos`.
+        #[arg(conflicts_with_all = ["target", "context"])]
         run: Option<PathBuf>,
+        #[command(flatten)]
+        target: DeployedTarget,
+        #[command(flatten)]
+        consent: crate::safety::Consent,
+    },
+    /// Injects faults on a broker's host. A run starts it through ssh or kubectl, so you need not.
+    ///
+    /// It reads requests from standard input and opens no port. It heals its faults and exits when its input ends, or stays
+    /// silent for ten seconds.
+    Agent {
+        /// Runs as the timer process of the undo file in this directory.
+        #[arg(long, hide = true)]
+        timer: Option<PathBuf>,
+        /// Runs as the main process of an agent's pod.
+        #[arg(long, hide = true)]
+        idle: bool,
     },
     #[command(flatten)]
     Describe(chronik_cli::HelpCommand),
@@ -158,6 +196,27 @@ pub(crate) enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<std::ffi::OsString>,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeployedTarget {
+    /// The inventory file of a deployed cluster, or its `HOST:PORT`.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) target: Option<String>,
+    /// The cluster of this context of chronikctl. The current context is never used by default.
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) context: Option<String>,
+    /// A `client.properties` of Kafka's tools, or a file with librdkafka's properties.
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "target",
+        conflicts_with = "context"
+    )]
+    pub(crate) client_config: Option<PathBuf>,
+    /// Copies this program to each host for the time of the command.
+    #[arg(long, requires = "target")]
+    pub(crate) upload: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,5 +1,6 @@
 //! Injects faults into a running cluster and checks which guarantees it kept.
 
+mod agent;
 mod cli;
 mod cluster;
 mod commands;
@@ -11,6 +12,7 @@ mod nemesis;
 mod net;
 mod operator;
 mod output;
+mod remote;
 mod report;
 mod run;
 mod scenario;
@@ -19,6 +21,7 @@ mod seed;
 mod soak;
 mod span;
 mod sys;
+mod tracer;
 mod verdict;
 mod workload;
 
@@ -30,7 +33,7 @@ use cli::{Arguments, Command};
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Doctor => commands::doctor::doctor(),
+        Command::Doctor(target) => commands::doctor::doctor(&target),
         Command::List { tags, mutants } => {
             if mutants {
                 commands::list::mutants()
@@ -64,7 +67,12 @@ fn main() -> ExitCode {
             commands::selftest::selftest(&arguments, &options)
         }
         Command::Drill { name, options } => commands::drill::drill(name.as_deref(), &options),
-        Command::Heal { run } => commands::heal::heal(run.as_deref()),
+        Command::Heal {
+            run,
+            target,
+            consent,
+        } => commands::heal::heal(run.as_deref(), &target, &consent),
+        Command::Agent { timer, idle } => commands::agent::agent(timer.as_deref(), idle),
         Command::Describe(command) => match command.run(Arguments::command()) {
             Ok(text) => {
                 output::line(text);

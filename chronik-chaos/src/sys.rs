@@ -8,9 +8,11 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 /// `_IOR('X', 125, __u32)`.
 const EXT4_IOC_SHUTDOWN: libc::Ioctl = 0x8004_587d;
@@ -196,6 +198,31 @@ fn socket_address(address: Ipv4Addr) -> libc::sockaddr {
         sa_family: libc::sa_family_t::try_from(libc::AF_INET).expect("a small number"),
         sa_data: [0, 0, a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0],
     }
+}
+
+/// Sets the firewall mark of the packets that a socket sends.
+pub(crate) fn set_socket_mark(socket: &OwnedFd, mark: u32) -> io::Result<()> {
+    let value = (&raw const mark).cast();
+    let length = size_of_val(&mark) as libc::socklen_t;
+    // SAFETY: the call reads one u32, which lives until it returns.
+    check(unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_MARK,
+            value,
+            length,
+        )
+    })
+    .map(drop)
+}
+
+pub(crate) fn send_signal(pid: u32, signal: Signal) -> io::Result<()> {
+    let target = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    Ok(kill_process(
+        target.ok_or(io::ErrorKind::InvalidInput)?,
+        signal,
+    )?)
 }
 
 fn check(result: libc::c_int) -> io::Result<libc::c_int> {

@@ -18,6 +18,7 @@ mod applications;
 mod backfill;
 mod bench;
 mod chaos;
+mod chaos_agent;
 mod clients;
 mod cluster;
 mod cold_files;

@@ -14,6 +14,8 @@ const CHECKS: &[&str] = &[
     "compose",
     "helm",
     "kubelet",
+    "remote-faults",
+    "self-healing",
     "workflows",
     "site",
 ];

@@ -11,21 +11,25 @@ use chronik_local::{Launch, LocalError, Process, free_port, wait};
 use chronik_security::credentials::Connector;
 use rustix::process::Signal;
 
-use super::Addresses;
 use super::admin::AdminEndpoint;
-use super::attach::{ExternalNode, signal};
-use crate::contain::UndoAction;
+use super::{Addresses, Inventory};
 use crate::disk::Layers;
 use crate::kafka::{Endpoint, User};
 use crate::net::Network;
-use crate::scenario::Fault;
+use crate::remote::RemoteNode;
+use crate::scenario::{Fault, Parameters};
+use crate::soak::Usage;
+use crate::sys;
 
 /// Timeout for a node's graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Node {
+    /// Its position among the nodes, from 1.
     pub(crate) number: u32,
+    /// The broker id, which equals the number if this tool has started the node.
+    pub(crate) id: i32,
     pub(crate) kafka: SocketAddr,
     /// The Kafka listener, for the operator.
     pub(crate) endpoint: Endpoint,
@@ -47,8 +51,8 @@ enum Control {
         launch: Box<Launch>,
         process: Option<Process>,
     },
-    /// An external process, controlled as far as the target file describes.
-    External(ExternalNode),
+    /// A deployed broker, which only its agent touches.
+    External(Box<RemoteNode>),
 }
 
 impl Node {
@@ -61,6 +65,7 @@ impl Node {
     ) -> Node {
         Node {
             number,
+            id: number.cast_signed(),
             kafka: addresses.kafka,
             endpoint: operator.at(addresses.kafka),
             peer: addresses.peer,
@@ -77,37 +82,73 @@ impl Node {
 
     pub(super) fn external(
         number: u32,
+        id: i32,
         kafka: SocketAddr,
         endpoint: Endpoint,
-        external: ExternalNode,
+        inventory: &Inventory,
+        advertised_host: &str,
     ) -> Node {
+        let remote = RemoteNode::new(
+            inventory,
+            id,
+            Some(advertised_host),
+            Some(&endpoint.address),
+        );
         Node {
             number,
+            id,
             kafka,
             endpoint,
             peer: kafka,
             admin: kafka.into(),
             disk: None,
-            control: Control::External(external),
+            control: Control::External(Box::new(remote)),
             holds: 0,
             failed_stop: None,
         }
     }
 
-    /// Returns what is missing to inject this fault on this node.
-    pub(crate) fn missing_capability(&self, fault: Fault) -> Option<&'static str> {
+    pub(crate) fn is_external(&self) -> bool {
+        self.remote().is_some()
+    }
+
+    fn remote(&self) -> Option<&RemoteNode> {
         match &self.control {
             Control::Managed { .. } => None,
-            Control::External(external) => external.missing_capability(fault),
+            Control::External(remote) => Some(remote),
         }
     }
 
-    /// Returns the undo action for this fault in case the run dies; the run's own processes need none, as they die with
-    /// it.
-    pub(crate) fn undo_action(&self, fault: Fault) -> Option<UndoAction> {
-        match &self.control {
-            Control::Managed { .. } => None,
-            Control::External(external) => external.undo_action(fault),
+    pub(crate) fn remote_mut(&mut self) -> &mut RemoteNode {
+        match &mut self.control {
+            Control::Managed { .. } => unreachable!("only a deployed broker has an agent"),
+            Control::External(remote) => remote,
+        }
+    }
+
+    /// Starts the agent of a deployed broker, if the inventory says how. It ends when the node is dropped.
+    pub(crate) fn connect_agent(&mut self, cluster_id: &str) -> Result<(), String> {
+        self.remote_mut().connect(cluster_id)
+    }
+
+    /// Returns why the host of a deployed broker does not allow this fault.
+    pub(crate) fn refusal(&self, fault: Fault, with: &Parameters) -> Option<String> {
+        self.remote()?.refusal(fault, with)
+    }
+
+    pub(crate) fn caveat(&self, fault: Fault) -> Option<String> {
+        self.remote()?.caveat(fault).map(str::to_owned)
+    }
+
+    pub(crate) fn agent_failure(&self) -> Option<String> {
+        self.remote()?.agent_failure()
+    }
+
+    /// `None` if the node is down, or is deployed and has no agent.
+    pub(crate) fn usage(&self) -> Option<Usage> {
+        match self.remote() {
+            Some(remote) => remote.measure_usage(),
+            None => Usage::measure(self.pid()?, &self.data_dir()),
         }
     }
 
@@ -227,7 +268,7 @@ impl Node {
     pub(crate) fn pid(&self) -> Option<u32> {
         match &self.control {
             Control::Managed { process, .. } => process.as_ref().map(Process::pid),
-            Control::External(external) => external.pid(),
+            Control::External(_) => None,
         }
     }
 
@@ -235,7 +276,8 @@ impl Node {
     pub(crate) fn start(&mut self, network: Option<&Network>) -> Result<(), LocalError> {
         let (launch, process) = match &mut self.control {
             Control::Managed { launch, process } => (launch, process),
-            Control::External(external) => return external.start(),
+            // Its agent starts it when the fault is healed.
+            Control::External(_) => return Ok(()),
         };
         if process.is_some() {
             return Ok(());
@@ -303,7 +345,7 @@ impl Node {
     pub(crate) fn kill(&mut self) -> Result<String, LocalError> {
         let process = match &mut self.control {
             Control::Managed { process, .. } => process.take(),
-            Control::External(external) => return external.kill(),
+            Control::External(_) => unreachable!("only its agent kills a deployed broker"),
         };
         let Some(mut process) = process else {
             return Ok("not running".into());
@@ -320,7 +362,7 @@ impl Node {
     pub(crate) fn stop(&mut self) -> Result<String, LocalError> {
         let process = match &mut self.control {
             Control::Managed { process, .. } => process,
-            Control::External(external) => return external.stop(),
+            Control::External(_) => unreachable!("only its agent stops a deployed broker"),
         };
         let Some(running) = process.as_mut() else {
             return Ok("not running".into());
@@ -379,7 +421,11 @@ impl Node {
     pub(crate) fn is_running(&self) -> bool {
         match &self.control {
             Control::Managed { process, .. } => process.is_some(),
-            Control::External(external) => !external.is_down(),
+            Control::External(_) => !self.is_held(),
         }
     }
+}
+
+fn signal(pid: u32, signal: Signal) -> Result<(), LocalError> {
+    sys::send_signal(pid, signal).map_err(|source| LocalError::Signal { pid, source })
 }

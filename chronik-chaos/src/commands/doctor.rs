@@ -1,12 +1,86 @@
-//! `doctor`: probes the features that faults need, in its own namespaces, and reports which work on this machine.
+//! `doctor`: reports which faults work on this machine, or on each node of a deployed cluster.
 
 use std::path::Path;
 
-use super::CommandResult;
+use super::{CommandError, CommandResult, read_inventory};
+use crate::agent::protocol::FAULTS;
+use crate::cli::DeployedTarget;
+use crate::cluster::{Attachment, Inventory, Member};
 use crate::contain::Controller;
 use crate::output;
+use crate::remote::{RemoteNode, in_parallel};
+use crate::safety::describe_cluster;
+use crate::scenario::Parameters;
 
-pub(crate) fn doctor() -> CommandResult {
+pub(crate) fn doctor(target: &DeployedTarget) -> CommandResult {
+    match read_inventory(target)? {
+        Some(inventory) => check_cluster(&inventory),
+        None => check_this_machine(),
+    }
+}
+
+fn check_cluster(inventory: &Inventory) -> CommandResult {
+    let attachment = Attachment::discover(inventory).map_err(CommandError::remote)?;
+    let (description, is_healthy) = describe_cluster(&attachment);
+    output::line(description);
+
+    let reports = in_parallel(&attachment.brokers, |member| {
+        check_node(&attachment, member)
+    });
+    for report in &reports {
+        let (Ok(text) | Err(text)) = report;
+        output::line(format!("\n{text}"));
+    }
+    Ok(if is_healthy && reports.iter().all(Result::is_ok) {
+        0
+    } else {
+        3
+    })
+}
+
+fn check_node(attachment: &Attachment, member: &Member) -> Result<String, String> {
+    let inventory = &attachment.inventory;
+    if inventory.is_protected(member.id) {
+        return Ok(format!(
+            "n{} is protected, so it gets no agent and no fault",
+            member.id
+        ));
+    }
+    if member.address.is_none() {
+        return Err(format!("n{} is down", member.id));
+    }
+
+    let mut node = RemoteNode::new(
+        inventory,
+        member.id,
+        member.host.as_deref(),
+        member.address.as_deref(),
+    );
+    let mut report = node.describe();
+    node.connect(&attachment.cluster_id)
+        .map_err(|error| format!("{report}: {error}"))?;
+    if let Some(location) = node.last_location() {
+        let ports: Vec<String> = location.ports.iter().map(u16::to_string).collect();
+        report += &format!(
+            ": process {}, ports {}",
+            location.process.pid,
+            ports.join(", ")
+        );
+    }
+
+    let refusal_of = |fault| node.refusal(fault, &Parameters::default());
+    for faults in FAULTS.chunk_by(|left, right| refusal_of(*left) == refusal_of(*right)) {
+        let names: Vec<&str> = faults.iter().map(|fault| fault.name()).collect();
+        let line = match refusal_of(faults[0]) {
+            None => format!("\n  yes  {}", names.join(", ")),
+            Some(reason) => format!("\n  no   {}: {reason}", names.join(", ")),
+        };
+        report.push_str(&line);
+    }
+    Ok(report)
+}
+
+fn check_this_machine() -> CommandResult {
     let is_root = rustix::process::getuid().is_root();
     let namespaces = can_unshare();
     let row = |what: &str, works: bool, description: &str| {

@@ -1,5 +1,6 @@
 //! One file per subcommand.
 
+pub(crate) mod agent;
 pub(crate) mod campaign;
 pub(crate) mod check;
 pub(crate) mod compare;
@@ -24,6 +25,9 @@ use std::path::PathBuf;
 
 use chronik_local::LocalError;
 
+use crate::cli::DeployedTarget;
+use crate::cluster::{AttachError, Inventory};
+use crate::output;
 use crate::run::RunError;
 use crate::scenario::ScenarioError;
 use crate::verdict::VerdictError;
@@ -42,6 +46,9 @@ pub(crate) enum CommandError {
         #[source]
         source: io::Error,
     },
+    /// A deployed cluster or one of its hosts could not be reached or healed.
+    #[error("{0}")]
+    Remote(String),
     #[error("cannot start the run's processes")]
     Processes(#[source] io::Error),
     #[error("the run ended without a result; its directory is {0}")]
@@ -67,6 +74,10 @@ impl CommandError {
         }
     }
 
+    fn remote(error: AttachError) -> Self {
+        CommandError::Remote(output::chain(&error))
+    }
+
     fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         move |source| CommandError::File {
             action,
@@ -78,3 +89,17 @@ impl CommandError {
 
 /// An exit code, or the error that prevented a verdict.
 pub(crate) type CommandResult = Result<u8, CommandError>;
+
+/// Returns the inventory with the flags applied, or `None` if they name no deployed cluster.
+fn read_inventory(flags: &DeployedTarget) -> Result<Option<Inventory>, CommandError> {
+    if flags.target.is_none() && flags.context.is_none() {
+        return Ok(None);
+    }
+
+    let mut inventory = Inventory::find(flags.target.as_deref().unwrap_or_default())
+        .map_err(|error| CommandError::Usage(output::chain(&error)))?;
+    inventory.context = flags.context.clone().or(inventory.context);
+    inventory.client_config = flags.client_config.clone().or(inventory.client_config);
+    inventory.upload |= flags.upload;
+    Ok(Some(inventory))
+}

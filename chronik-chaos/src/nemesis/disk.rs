@@ -9,13 +9,13 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use super::{Active, FaultState, NemesisError, Proof, World, filler};
 use crate::contain::{Cgroup, Controller, UndoAction};
-use crate::disk::Layers;
+use crate::disk::{Layers, allocate_free_space};
 use crate::scenario::Filler;
 
 const BALLAST: &str = ".ballast";
 const PROBE: &str = ".probe";
 /// Low enough that commits have to queue.
-const OPERATIONS_PER_SECOND: u64 = 20;
+pub(super) const OPERATIONS_PER_SECOND: u64 = 20;
 /// What the ballast leaves for a topic to fill: a few segments.
 const TOPIC_BYTES: u64 = 40 << 20;
 
@@ -206,20 +206,8 @@ fn restart_if_gone(world: &mut World, number: u32) -> Result<(), NemesisError> {
     Ok(())
 }
 
-/// Allocates all free space, in ever smaller steps.
 fn fill_up(dir: &Path) -> io::Result<u64> {
-    let ballast = File::create(dir.join(BALLAST))?;
-    let mut filled = 0;
-    let mut step = 64 << 20;
-    while step >= 4096 {
-        match fallocate(&ballast, FallocateFlags::empty(), filled, step) {
-            Ok(()) => filled += step,
-            Err(rustix::io::Errno::NOSPC) => step /= 2,
-            Err(error) => return Err(error.into()),
-        }
-    }
-
-    Ok(filled)
+    allocate_free_space(&File::create(dir.join(BALLAST))?, 0)
 }
 
 fn fill_leaving(dir: &Path, free_bytes: u64) -> io::Result<()> {

@@ -4,59 +4,11 @@
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::thread::JoinHandle;
-use std::time::Duration;
 
 use super::{Active, FaultState, NemesisError, Proof, World};
-use crate::sys;
+use crate::tracer::Tracer;
 
 const WAL_THREAD: &str = "chronik-wal";
-/// Poll interval: a thread that is killed while suspended exits only once it has been polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Keeps a thread suspended until dropped, or until this process exits.
-#[derive(Debug)]
-pub(super) struct SuspendedThread {
-    release: Option<SyncSender<()>>,
-    tracer: Option<JoinHandle<()>>,
-}
-
-impl SuspendedThread {
-    fn suspend(thread: u32) -> io::Result<SuspendedThread> {
-        let (release, released) = sync_channel::<()>(1);
-        let (report, reported) = sync_channel(1);
-        // Only the thread that stopped it may poll it.
-        let trace = move || {
-            let stopped = sys::stop_thread(thread);
-            let is_suspended = stopped.is_ok();
-            let _ = report.send(stopped);
-            while is_suspended
-                && sys::is_still_stopped(thread)
-                && released.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
-            {
-            }
-        };
-
-        let tracer = std::thread::Builder::new()
-            .name("tracer".to_owned())
-            .spawn(trace)?;
-        reported.recv().map_err(io::Error::other)??;
-        Ok(SuspendedThread {
-            release: Some(release),
-            tracer: Some(tracer),
-        })
-    }
-}
-
-impl Drop for SuspendedThread {
-    fn drop(&mut self) {
-        self.release = None;
-        if let Some(tracer) = self.tracer.take() {
-            let _ = tracer.join();
-        }
-    }
-}
 
 pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     if world.target.kind.name() != "chronik" {
@@ -96,15 +48,17 @@ pub(super) fn end(active: Active) -> Option<Proof> {
 }
 
 /// Suspends the WAL thread; returns its procfs directory and the guard.
-fn suspend_wal_thread(pid: u32) -> io::Result<(PathBuf, SuspendedThread)> {
+fn suspend_wal_thread(pid: u32) -> io::Result<(PathBuf, Tracer)> {
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let dir = thread?.path();
         // Other threads come and go.
         let is_wal_writer =
             fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.trim_end() == WAL_THREAD);
-        let id = dir.file_name().and_then(|name| name.to_str()?.parse().ok());
+        let id = dir
+            .file_name()
+            .and_then(|name| name.to_str()?.parse::<u32>().ok());
         if is_wal_writer && let Some(id) = id {
-            return Ok((dir, SuspendedThread::suspend(id)?));
+            return Ok((dir, Tracer::hold(move || vec![id])?));
         }
     }
     Err(io::ErrorKind::NotFound.into())

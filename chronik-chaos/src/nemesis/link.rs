@@ -12,10 +12,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Probing every pair of a large cut would take longer than the fault.
 const PROBES_MAX: usize = 3;
 /// Minimum duration of a fault that is probed. Probing would prolong a shorter one, so only the counters verify it.
-const PROBED_FROM: Duration = Duration::from_secs(2);
+pub(super) const PROBED_FROM: Duration = Duration::from_secs(2);
 
-const DELAY: Duration = Duration::from_millis(50);
-const PERCENT: f64 = 5.0;
+pub(super) const DELAY: Duration = Duration::from_millis(50);
+pub(super) const PERCENT: f64 = 5.0;
 const BYTES_PER_SECOND: u64 = 256 << 10;
 /// Handshakes and heartbeats pass, but batches of records do not.
 const PACKET_BYTES_MAX: u64 = 1_000;
@@ -139,17 +139,5 @@ fn verify_cut(network: &Network, links: &[(u32, u32)]) -> Option<Proof> {
 
 fn verify_delay(network: &Network, links: &[(u32, u32)], delay: Duration) -> Option<Proof> {
     let (from, to) = links.first()?;
-    let timeout = delay * 4 + PROBE_TIMEOUT;
-    Some(match network.round_trip(*from, *to, timeout) {
-        Some(taken) if taken >= delay => Ok(format!(
-            "a round trip {from}-{to} takes {} ms",
-            taken.as_millis()
-        )),
-        Some(taken) => Err(format!(
-            "a round trip {from}-{to} takes only {} us",
-            taken.as_micros()
-        )),
-        // It may have hit a cut link; the counters decide at the end.
-        None => return None,
-    })
+    network.prove_delay(*from, *to, delay)
 }

@@ -19,13 +19,14 @@ mod operator;
 mod power;
 mod probe;
 mod process;
+mod remote;
 mod resolver;
 mod revoke;
 mod stage;
 mod storm;
 mod upgrade;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -37,11 +38,13 @@ pub(crate) use certificates::EXPIRED_CERTIFICATE_LOADED;
 pub(crate) use operator::empty_directory;
 pub(crate) use revoke::REVOKED_USER_SERVED;
 
-use crate::cluster::{Target, TargetError};
+use crate::cluster::{Node, Target, TargetError};
 use crate::contain::{Cgroup, UndoLog};
 use crate::net::{Counts, NameServer, Network};
+use crate::remote::RemoteFault;
 use crate::scenario::{Cut, Fault, Parameters};
 use crate::seed::Rng;
+use crate::tracer::Tracer;
 
 /// Everything that faults can touch.
 #[derive(Debug)]
@@ -89,7 +92,9 @@ enum FaultState {
     Clocks(Vec<(u32, clock::FaultyClock)>),
     Churn(churn::Churn),
     Probes(probe::Probes),
-    Threads(Vec<hang::SuspendedThread>),
+    Threads(Vec<Tracer>),
+    /// What the agents of a deployed cluster have injected, by node.
+    Remote(BTreeMap<u32, RemoteFault>),
     /// Nodes that run with damaged files.
     Damaged(Vec<(u32, corrupt::Change)>),
 }
@@ -130,12 +135,6 @@ impl World {
         }
 
         let victims = self.retain_running(fault, victims);
-        let mut nodes = victims.nodes.iter();
-        if let Some(what) = nodes.find_map(|node| self.target.node(*node).missing_capability(fault))
-        {
-            return Err(NemesisError::Needs { fault, what });
-        }
-
         let mut active = Active {
             fault,
             victims,
@@ -148,6 +147,12 @@ impl World {
             active.proof = Some(Err(
                 "no target: no node matches, or it is already down".into()
             ));
+            return Ok(active);
+        }
+
+        // A storm comes from the tool itself.
+        if self.target.nodes.iter().any(Node::is_external) && fault != Fault::Storm {
+            remote::inject(self, &mut active, lasts.unwrap_or_default());
             return Ok(active);
         }
 
@@ -216,7 +221,15 @@ impl World {
     /// Heals a fault and returns whether it had an effect.
     pub(crate) fn heal(&mut self, active: Active) -> Result<Proof, NemesisError> {
         let early = active.proof.clone();
-        let late = match active.fault {
+        let late = match &active.state {
+            FaultState::Remote(injected) => remote::heal(self, active.fault, injected),
+            _ => self.heal_locally(active)?,
+        };
+        Ok(combine_proofs(early, late).unwrap_or_else(|| Err("nothing was observed".into())))
+    }
+
+    fn heal_locally(&mut self, active: Active) -> Result<Option<Proof>, NemesisError> {
+        Ok(match active.fault {
             Fault::Kill | Fault::Stop => process::start_again(self, &active)?,
             Fault::Restart | Fault::ColdStart | Fault::Wipe | Fault::DuplicateId => None,
             Fault::Upgrade => upgrade::finish(self)?,
@@ -253,8 +266,7 @@ impl World {
             Fault::Clock => clock::reset(self, active)?,
             Fault::RotateCerts | Fault::RevokeUser | Fault::Command => None,
             Fault::ExpiredCert => certificates::renew(self, &active)?,
-        };
-        Ok(combine_proofs(early, late).unwrap_or_else(|| Err("nothing was observed".into())))
+        })
     }
 
     /// Resolves a cut, validated when the scenario was parsed, into links.

@@ -1,10 +1,8 @@
 //! Faults of processes: killed, stopped, restarted, frozen.
 
-use std::io;
 use std::time::Duration;
 
 use super::{Active, NemesisError, Proof, World};
-use crate::scenario::Fault;
 
 /// Timeout for a restarted node to serve again. It must do so before the next one is stopped, or the rolling restart
 /// would lose the quorum.
@@ -13,7 +11,6 @@ const ROLL_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
-        register_undo(world, active.fault, *number)?;
         let node = world.target.node(*number);
         node.hold();
         proofs.push(format!("n{number} {}", node.kill()?));
@@ -25,7 +22,6 @@ pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
 pub(super) fn stop(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
-        register_undo(world, active.fault, *number)?;
         let node = world.target.node(*number);
         node.hold();
         proofs.push(format!("n{number} {}", node.stop()?));
@@ -43,7 +39,6 @@ pub(super) fn start_again(
         if node.release() {
             node.start(world.network.as_ref())?;
         }
-        mark_undone(world, active.fault, *number)?;
     }
     Ok(None)
 }
@@ -51,12 +46,9 @@ pub(super) fn start_again(
 pub(super) fn restart(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
-        register_undo(world, active.fault, *number)?;
         let node = world.target.node(*number);
         proofs.push(format!("n{number} {}", node.stop()?));
         node.start(world.network.as_ref())?;
-        mark_undone(world, active.fault, *number)?;
-        let node = world.target.node(*number);
         node.await_serving(world.network.as_ref(), ROLL_TIMEOUT)?;
     }
 
@@ -65,9 +57,15 @@ pub(super) fn restart(world: &mut World, active: &mut Active) -> Result<(), Neme
 }
 
 pub(super) fn pause(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
+    if active.with.whole == Some(true) {
+        return Err(NemesisError::Needs {
+            fault: active.fault,
+            what: "the agent of a deployed cluster for `whole`",
+        });
+    }
+
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
-        register_undo(world, active.fault, *number)?;
         let node = world.target.node(*number);
         proofs.push(format!("n{number} {}", node.pause()?));
     }
@@ -78,24 +76,6 @@ pub(super) fn pause(world: &mut World, active: &mut Active) -> Result<(), Nemesi
 pub(super) fn resume(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisError> {
     for number in &active.victims.nodes {
         world.target.node(*number).resume()?;
-        mark_undone(world, active.fault, *number)?;
     }
     Ok(None)
-}
-
-/// Records the undo action for the janitor; without it, a fault on an external node would outlive this run.
-fn register_undo(world: &mut World, fault: Fault, number: u32) -> Result<(), NemesisError> {
-    let undo_action = world.target.node(number).undo_action(fault);
-    let registered = undo_action.map_or(Ok(()), |undo_action| world.undo.register(undo_action));
-    registered.map_err(undo_log_error(number))
-}
-
-fn mark_undone(world: &mut World, fault: Fault, number: u32) -> Result<(), NemesisError> {
-    let undo_action = world.target.node(number).undo_action(fault);
-    let marked = undo_action.map_or(Ok(()), |undo_action| world.undo.mark_done(undo_action));
-    marked.map_err(undo_log_error(number))
-}
-
-fn undo_log_error(number: u32) -> impl FnOnce(io::Error) -> NemesisError {
-    Active::node_error("write the undo log", number)
 }

@@ -3,11 +3,13 @@
 mod host;
 mod link;
 mod name_server;
+mod probe;
 mod switch;
 
 pub(crate) use host::{Host, address_of};
 pub(crate) use link::{Counts, Link, Links};
 pub(crate) use name_server::{NameServer, PEER_SERVICE, host_name};
+pub(crate) use probe::prove_delay;
 pub(crate) use switch::Switch;
 
 use std::io;
@@ -40,27 +42,18 @@ impl Network {
     /// Whether one host can reach another now, tested by connecting to a port that needs no listener.
     pub(crate) fn reaches(&self, from: u32, to: u32, timeout: Duration) -> bool {
         let target = (address_of(to), PROBE_PORT).into();
-        self.hosts[from as usize].enter(|| {
-            match std::net::TcpStream::connect_timeout(&target, timeout) {
-                Ok(_) => true,
-                // A refused connection has completed a round trip.
-                Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
-            }
-        })
+        self.hosts[from as usize].enter(|| probe::time_round_trip(target, timeout).is_some())
     }
 
-    /// Measures the round-trip time between two hosts.
-    pub(crate) fn round_trip(&self, from: u32, to: u32, timeout: Duration) -> Option<Duration> {
+    /// Checks that a round trip between two hosts takes at least `delay`.
+    pub(crate) fn prove_delay(
+        &self,
+        from: u32,
+        to: u32,
+        delay: Duration,
+    ) -> Option<Result<String, String>> {
         let target = (address_of(to), PROBE_PORT).into();
-        self.hosts[from as usize].enter(|| {
-            let start = std::time::Instant::now();
-            let error = std::net::TcpStream::connect_timeout(&target, timeout).err()?;
-            // Nothing listens on the port, so a refusal is the response that proves a round trip.
-            if error.kind() != io::ErrorKind::ConnectionRefused {
-                return None;
-            }
-            Some(start.elapsed())
-        })
+        self.hosts[from as usize].enter(|| prove_delay(target, delay))
     }
 }
 

@@ -133,6 +133,9 @@ pub(crate) struct Parameters {
     /// How long a probe, or a cold start, waits for a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) timeout: Option<Span>,
+    /// Whether the pause of a deployed broker also holds its children, such as Chronik's watchdog.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) whole: Option<bool>,
     /// Whether the CA is replaced along with the certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ca: Option<bool>,

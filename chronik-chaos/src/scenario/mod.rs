@@ -16,7 +16,7 @@ pub(crate) use fault::{
     Damage, DataFile, Fault, Filler, MoveRule, MoveStage, Parameters, ProbeRequest,
 };
 pub(crate) use operator::{Formation, OperatorCommand};
-pub(crate) use selector::{Cluster, Cut, NodeSet};
+pub(crate) use selector::{CLIENTS, Cluster, Cut, NodeSet};
 pub(crate) use soak::Soak;
 
 use crate::span::Span;

@@ -103,6 +103,10 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("verify-compose", 30, "cargo xtask verify compose --bin {bin}"),
     Step::released("verify-helm", 30, "cargo xtask verify helm --bin {bin}"),
     Step::new("verify-kubelet", 45, "cargo xtask verify kubelet --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
+    Step::released("remote-faults", 30, "cargo xtask verify remote-faults --bin {bin}"),
+    Step::released("remote-faults-kafka", 45, "cargo xtask verify remote-faults --bin {bin} -- --broker kafka"),
+    Step::released("self-healing", 60, "cargo xtask verify self-healing --bin {bin}"),
+    Step::released("self-healing-script", 30, "cargo xtask verify self-healing --bin {bin} -- --no-systemd --faults kill stop disk_full"),
     Step::released("verify-workflows", 30, "cargo xtask verify workflows --bin {bin}"),
     Step::released("verify-site", 30, "cargo xtask verify site --bin {bin}"),
     // In a build directory of its own: one package alone gets other features, and would replace the release binaries.

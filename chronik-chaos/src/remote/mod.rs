@@ -1,0 +1,8 @@
+//! The tool's side of the agents: how one is started on a broker's host, and the link to it.
+
+mod kubernetes;
+mod link;
+mod node;
+mod transport;
+
+pub(crate) use node::{DEADLINE_MARGIN, RemoteFault, RemoteNode, in_parallel};
