@@ -36,6 +36,8 @@ LIBRARIES = {
     "libssl.so.3": "libssl3",
     "libcrypto.so.3": "libssl3",
 }
+# What the chaos agent runs, and the Debian package of each.
+AGENT_TOOLS = {"nft": "nftables", "ip": "iproute2"}
 
 
 def run(*command, **options):
@@ -136,10 +138,14 @@ def stage_documents(tree, crates):
                 copy(file, tree / "share/chronik" / file.relative_to(DEPLOY))
 
 
+def list_libraries(directory):
+    """The paths of the shared libraries that the programs in a directory load, the loader included."""
+    listing = run("ldd", *directory.iterdir())
+    return sorted({Path(path) for path in re.findall(r"(/\S+) \(0x", listing)})
+
+
 def find_libraries(tree):
-    """The paths of the shared libraries that the programs load, the loader included."""
-    listing = run("ldd", *(tree / "bin").iterdir())
-    libraries = sorted({Path(path) for path in re.findall(r"(/\S+) \(0x", listing)})
+    libraries = list_libraries(tree / "bin")
     if unknown := [str(path) for path in libraries if path.name not in LIBRARIES]:
         sys.exit(f"error: the programs load {', '.join(unknown)}; remove the dependency, or add it to LIBRARIES in {__file__}")
     return libraries
@@ -181,10 +187,10 @@ def write_deb(tree, root, version, libraries, glibc, out):
     run("dpkg-deb", "--root-owner-group", "-Zxz", "-z1", "--build", root, out / f"chronik_{version}_{ARCHITECTURE}.deb")
 
 
-def stage_system_files(root, libraries):
-    """Adds what a base image would provide. Returns a dependency row for each Debian package that it takes from."""
-    packages = {"ca-certificates"}
-    for library in libraries:
+def stage_libraries(root, image, other_packages):
+    """Adds the libraries of an image's programs. Returns a dependency row for each Debian package that it takes from."""
+    packages = set(other_packages)
+    for library in list_libraries(root / "usr/bin"):
         copy(library, root / library.relative_to("/"), 0o755)
         # By pattern: dpkg knows a file under either /lib or /usr/lib.
         packages.add(run("dpkg-query", "--search", f"*/{CPU}-linux-gnu/{library.name}").split(": ")[0])
@@ -195,8 +201,13 @@ def stage_system_files(root, libraries):
         # Vulnerability scanners read this directory and os-release.
         write(root / "var/lib/dpkg/status.d" / name, run("dpkg-query", "--status", package))
         version = run("dpkg-query", "--show", "--showformat=${Version}", package)
-        rows.append(("image", name, version, f"see /usr/share/doc/{name}/copyright"))
+        rows.append((image, name, version, f"see /usr/share/doc/{name}/copyright"))
     copy("/etc/os-release", root / "etc/os-release")
+    return rows
+
+
+def stage_system_files(root):
+    """Adds what a base image would provide."""
     # Not the build machine's bundle, which may trust local authorities.
     authorities = sorted(Path("/usr/share/ca-certificates/mozilla").iterdir())
     write(root / "etc/ssl/certs/ca-certificates.crt", "".join(f"{file.read_text().strip()}\n" for file in authorities))
@@ -209,27 +220,48 @@ def stage_system_files(root, libraries):
     write(root / "etc/group", "root:x:0:\nchronik:x:10001:\n")
     (root / "tmp").mkdir()
     (root / "tmp").chmod(0o1777)
-    return rows
 
 
-def write_image(tree, work, version, commit, libraries, file):
-    root = work / "context/rootfs"
+def stage_image(tree, context):
+    root = context / "rootfs"
     shutil.copytree(tree / "bin", root / "usr/bin")
     shutil.copytree(tree / "share/doc", root / "usr/share/doc")
-    (work / "context/empty").mkdir()
-    rows = stage_system_files(root, libraries)
+    (context / "empty").mkdir()
+    copy(DEPLOY / "container/Dockerfile", context / "Dockerfile")
+    stage_system_files(root)
+    return stage_libraries(root, "image", ["ca-certificates"])
+
+
+def stage_agent_image(tree, context):
+    root = context / "rootfs"
+    copy(tree / "bin/chronik-chaos", root / "usr/bin/chronik-chaos", 0o755)
+    shutil.copytree(tree / "share/doc", root / "usr/share/doc")
+    for name, package in AGENT_TOOLS.items():
+        tool = shutil.which(name, path="/usr/sbin:/usr/bin:/sbin:/bin")
+        if not tool:
+            sys.exit(f"error: the image of the chaos agent needs `{name}`; install the package {package}")
+        copy(tool, root / "usr/bin" / name, 0o755)
+    # nft looks up the names of protocols here.
+    write(root / "etc/protocols", "tcp 6 TCP\n")
+    (root / "run").mkdir()
+    copy(DEPLOY / "container/agent.Dockerfile", context / "Dockerfile")
+    return stage_libraries(root, "agent image", AGENT_TOOLS.values())
+
+
+def write_image(context, version, commit, file):
+    """The image gets the name of its context directory."""
     # Storage of its own leaves the user's images alone. Only Docker's format has a health check.
-    buildah = ["buildah", "--root", work / "storage", "--runroot", work / "run", "--storage-driver=vfs"]
-    options = ["--format=docker", "--isolation=chroot", "--quiet", "--file", DEPLOY / "container/Dockerfile"]
+    buildah = ["buildah", "--root", context.parent / "storage", "--runroot", context.parent / "run", "--storage-driver=vfs"]
+    options = ["--format=docker", "--isolation=chroot", "--quiet"]
     arguments = [f"--build-arg=VERSION={version}", f"--build-arg=COMMIT={commit}"]
-    run(*buildah, "build", *options, *arguments, f"--tag=docker-archive:{file}:chronik:{version}", root.parent)
-    return rows
+    run(*buildah, "build", *options, *arguments, f"--tag=docker-archive:{file}:{context.name}:{version}", context)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, required=True, help="directory with the programs")
     parser.add_argument("--out", type=Path, required=True, help="directory for the files; earlier ones are replaced")
+    parser.add_argument("--only-images", action="store_true", help="write no archives and no Debian package")
     args = parser.parse_args()
     built, out = args.bin.resolve(), args.out.resolve()
     os.umask(0o022)
@@ -247,13 +279,18 @@ def main():
         rows += [("crate", crate["name"], crate["version"], crate["license"] or "see its files") for crate in crates]
         stage_programs(built, tree, symbols)
         stage_documents(tree, crates)
-        write_archive(tree, out)
+        if not args.only_images:
+            write_archive(tree, out)
         if IS_LINUX:
             libraries, glibc = find_libraries(tree), find_glibc_floor(tree)
             print(f"The programs need glibc {glibc} or later.", flush=True)
-            write_archive(symbols, out)
-            write_deb(tree, work / "deb", version, libraries, glibc, out)
-            rows += write_image(tree, work, version, commit, libraries, out / f"{name}-image.tar")
+            if not args.only_images:
+                write_archive(symbols, out)
+                write_deb(tree, work / "deb", version, libraries, glibc, out)
+            rows += stage_image(tree, work / "chronik")
+            write_image(work / "chronik", version, commit, out / f"{name}-image.tar")
+            rows += stage_agent_image(tree, work / "chronik-chaos-agent")
+            write_image(work / "chronik-chaos-agent", version, commit, out / f"{name}-chaos-agent.tar")
     write(out / f"{name}-dependencies.tsv", "".join("\t".join(row) + "\n" for row in rows))
 
     files = sorted(out.glob("chronik*"))

@@ -19,7 +19,7 @@ use chronik_server::node::cli::{self, Document, Invocation, SnapshotAction};
 use chronik_server::node::recover::{self, RecoverRequest};
 use chronik_server::node::server::{self, Exit, ServerError};
 use chronik_server::node::wal::{self, WalRequest};
-use chronik_server::node::{probe, watchdog};
+use chronik_server::node::{hold, probe, watchdog};
 use chronik_server::storage::data_dir::{self, DataDirError};
 use chronik_server::telemetry::logging;
 use chronik_server::telemetry::metrics::{self, Metrics};
@@ -68,6 +68,13 @@ pub(crate) fn main() -> ExitCode {
             }
         },
         Ok(Invocation::Watchdog(timeout)) => run_watchdog(timeout),
+        Ok(Invocation::Hold(marker)) => match hold::run(&marker) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                let _ = writeln!(io::stderr(), "chronik-server: {error}");
+                ExitCode::from(FAILED)
+            }
+        },
         Err(error) => {
             // Help and version are reported as errors too, but carry a success exit code.
             let _ = error.print();

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use chronik_local::{Node, wait};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::support::batches::{batch, batch_of};
@@ -26,6 +28,26 @@ const PRODUCE_WITH_ALL_CODECS: &str = r"
         printf 'k:%0300d|\377\000:\n\376%0300d|gone:|' 1 2 |
             kcat -b $BROKER -P -t orders -p 1 -z $codec -Z -K : -D '|' -H a=1 -H b -H a=$(printf '\377')
     done";
+
+/// Exit code 0 lets the kubelet start the node, so a held pod must not end with it.
+#[test]
+fn the_init_container_of_a_stopped_pod_never_lets_the_node_start() {
+    let dir = test_dir();
+    let marker = dir.path().join("chronik-2");
+    let mut hold = Command::new(server());
+    hold.arg("hold").arg(&marker);
+    assert!(hold.status().unwrap().success());
+
+    fs::write(&marker, "").unwrap();
+    let mut held = hold.stdout(Stdio::piped()).spawn().unwrap();
+    let mut output = BufReader::new(held.stdout.take().unwrap());
+    let mut notice = String::new();
+    output.read_line(&mut notice).unwrap();
+
+    kill_process(Pid::from_child(&held), Signal::TERM).unwrap();
+    assert_eq!(held.wait().unwrap().code(), Some(1));
+    assert!(notice.contains("kept stopped"), "{notice}");
+}
 
 #[test]
 fn an_export_of_a_killed_node_is_loaded_again_with_every_field() {

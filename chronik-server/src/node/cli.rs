@@ -41,6 +41,8 @@ pub enum Invocation {
     Describe(HelpCommand),
     /// Run as the watchdog of a node, with this timeout for its heartbeats.
     Watchdog(Duration),
+    /// Keep the node of a pod stopped if this file exists.
+    Hold(PathBuf),
 }
 
 /// The operation to run on a snapshot file.
@@ -97,6 +99,10 @@ pub fn parse(
         Some(("watchdog", watchdog)) => {
             let timeout_ms = watchdog.get_one("timeout-ms").expect("clap requires it");
             Ok(Invocation::Watchdog(Duration::from_millis(*timeout_ms)))
+        }
+        Some(("hold", hold)) => {
+            let marker = hold.get_one::<PathBuf>("marker").expect("clap requires it");
+            Ok(Invocation::Hold(marker.clone()))
         }
         Some(("compatibility", _)) => Ok(Invocation::Print(Document::Compatibility)),
         Some(("metrics", _)) => Ok(Invocation::Print(Document::MetricsReference)),
@@ -202,6 +208,7 @@ fn command(paths: &[String]) -> Command {
         .subcommand(wal::command())
         .subcommand(docs_command("metrics", "Describe the metrics"))
         .subcommand(docs_command("compatibility", "Compare with Apache Kafka"))
+        .subcommand(hold_command())
         .subcommand(watchdog_command());
     HelpCommand::augment_subcommands(root)
 }
@@ -367,6 +374,15 @@ fn docs_command(name: &'static str, about: &'static str) -> Command {
         .arg_required_else_help(true)
         .disable_help_subcommand(true)
         .subcommand(Command::new("docs").about("Print the reference as Markdown"))
+}
+
+/// A hidden command: the Helm chart runs it before the node.
+fn hold_command() -> Command {
+    let marker = Arg::new("marker").value_name("FILE").required(true);
+    Command::new("hold")
+        .hide(true)
+        .about("Succeed at once if a file does not exist, and otherwise wait for SIGTERM")
+        .arg(marker.value_parser(value_parser!(PathBuf)))
 }
 
 /// A hidden command: a node starts its own watchdog.

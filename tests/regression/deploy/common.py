@@ -74,6 +74,12 @@ def temp_dir():
     return Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="chronik-deploy-")))
 
 
+def write_script(path, command):
+    """Writes a program that runs `command` with further arguments."""
+    path.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@"\n')
+    path.chmod(0o755)
+
+
 def _command(command, host):
     return [str(word) for word in [*(host.enter if host else []), *command]]
 
@@ -230,6 +236,11 @@ class Host:
         """Shows `source` at the existing path `target`, on this host only."""
         run("mount", "--bind", *(["--read-only"] if read_only else []), source, target, host=self)
 
+    def mount_disk(self, target, size):
+        """Mounts an empty ext4 on this host only. Its file in memory and its loop device go away with the host."""
+        script = 'mount -t tmpfs tmpfs "$0" && mkfs.ext4 -q "$0/image" "$1" && mount --mkdir -o loop "$0/image" "$2"'
+        run("sh", "-c", script, temp_dir(), size, target, host=self, env={"PATH": SYSTEM_PATH})
+
 
 class Network:
     """Hosts on a bridge, with no route to the machine's network, so that all ports are free.
@@ -248,7 +259,9 @@ class Network:
         self.hosts_file.write_text("127.0.0.1 localhost\n")
         self.resolv_conf.write_text(f"nameserver {self.gateway.address}\n")
         self._numbers = itertools.count(2)
-        self.gateway.ip("link add name br0 type bridge", f"addr add {self.gateway.address}/24 dev br0", "link set br0 up")
+        # Without an address of its own, a bridge takes that of a port, and changes it when the port goes.
+        bridge = "link add name br0 address 02:00:00:00:00:01 type bridge"
+        self.gateway.ip(bridge, f"addr add {self.gateway.address}/24 dev br0", "link set br0 up")
 
     def host(self, name, *aliases, listed=True):
         """Adds a host; unless `listed` is false, its name and aliases are in `/etc/hosts`."""

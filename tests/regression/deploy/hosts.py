@@ -7,12 +7,11 @@ reaches this machine. Run this file to try things by hand: it keeps the hosts un
 import contextlib
 import json
 import os
-import shlex
 import signal
 from pathlib import Path
 
 import common
-from common import ROOT, check, run, step
+from common import ROOT, check, run, step, write_script
 from machine import Machine
 
 # Three JVMs start slowly on a busy machine.
@@ -160,13 +159,10 @@ class Hosts:
         shared = {"bin": self.programs, "debian": common.unpack_debian("openssh-server", "libwrap0", "sudo")}
         if self.broker == "kafka":
             shared["jars"] = find_kafka_jars(self.programs)
-        for name in [*shared, "disk"]:
-            (self._files / name).mkdir(exist_ok=True)
         for name, source in shared.items():
+            (self._files / name).mkdir(exist_ok=True)
             host.mount(source, self._files / name, read_only=True)
-        # A sparse file in memory. It and its loop device go away with the host's namespaces.
-        make_disk = 'mount -t tmpfs tmpfs "$0" && mkfs.ext4 -q "$0/image" "$1" && mount -o loop "$0/image" "$2"'
-        run("sh", "-c", make_disk, common.temp_dir(), disk, self._files / "disk", host=host, env={"PATH": common.SYSTEM_PATH})
+        host.mount_disk(self._files / "disk", disk)
 
         machine = Machine(self._files, host)
         machine.shell(INSTALL.format(broker=self.broker, path=common.SYSTEM_PATH))
@@ -269,12 +265,6 @@ class Hosts:
     def leftovers(self):
         """The tables, devices, routes, processes, stopped threads, units, files and I/O limits that the hosts have gained."""
         return sorted(self._read_footprint() - self._clean)
-
-
-def write_script(path, command):
-    """A program that runs `command` with further arguments."""
-    path.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@"\n')
-    path.chmod(0o755)
 
 
 def add_options(parser):

@@ -1,4 +1,4 @@
-"""A Kubernetes cluster for `helm.py`: the real control plane, scheduler and CoreDNS, and a stand-in for the kubelet.
+"""Kubernetes' real control plane with CoreDNS, and for `helm.py` a stand-in for the kubelets of several hosts and zones.
 
 There is no kube-proxy, load balancer or network plugin, so the addresses of Services and NetworkPolicies have no effect.
 """
@@ -11,29 +11,23 @@ import secrets
 
 from common import Network, Process, check, http_get, program, run, temp_dir, wait_for
 
-CONTROLLERS = "statefulset,serviceaccount,endpointslice,persistentvolume-binder,disruption,garbagecollector"
+CONTROLLERS = "statefulset,serviceaccount,endpointslice,persistentvolume-binder,disruption,garbagecollector,pvc-protection,root-ca-cert-publisher"
 # Six hosts in three zones, so that spreading over hosts alone does not spread over zones.
 ZONES = "aabbcc"
 # The exit code of chronik-server.
 BAD_CONFIGURATION = 2
 
 
-class Kubernetes:
-    def __init__(self, programs):
+class ControlPlane:
+    def __init__(self):
         self.network = Network()
-        self.pods = {}
-        self._programs = programs
         self._host = self.network.gateway
         self._dir = temp_dir()
         self._token = secrets.token_hex()
         self._url = f"https://{self._host.address}:6443"
-        self._kubeconfig = self._dir / "kubeconfig"
+        self.kubeconfig = self._dir / "kubeconfig"
         self._start_control_plane()
         self._start_dns()
-        for number, zone in enumerate(ZONES):
-            labels = {"kubernetes.io/hostname": f"host-{number}", "topology.kubernetes.io/zone": zone}
-            status = {"allocatable": {"cpu": "64", "memory": "256Gi", "pods": "100"}}
-            self.create("v1", "Node", {"name": f"host-{number}", "labels": labels}, status=status)
 
     def _start_control_plane(self):
         def start(name, *flags):
@@ -50,8 +44,8 @@ class Kubernetes:
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
             "current-context": "test",
         }
-        self._kubeconfig.write_text(json.dumps(config))
-        Process("etcd", program("etcd", "etcd"), "--data-dir", self._dir / "etcd", host=self._host)
+        self.kubeconfig.write_text(json.dumps(config))
+        Process("etcd", program("etcd", "etcd"), "--data-dir", self._dir / "etcd", "--unsafe-no-fsync", host=self._host)
         server = start(
             "kube-apiserver",
             "--etcd-servers=http://127.0.0.1:2379",
@@ -62,19 +56,21 @@ class Kubernetes:
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://kubernetes.default.svc",
             "--service-cluster-ip-range=10.96.0.0/24",
-            # Both need controllers that do not run here.
-            "--disable-admission-plugins=TaintNodesByCondition,StorageObjectInUseProtection",
+            "--allow-privileged",
+            "--kubelet-preferred-address-types=InternalIP",
+            # It needs a controller that does not run here.
+            "--disable-admission-plugins=TaintNodesByCondition",
             # The default from 1.35 on.
             "--feature-gates=PodTopologyLabelsAdmission=true",
         )
         server.wait_http(f"{self._url}/readyz", *self._curl_options())
-        client = [f"--kubeconfig={self._kubeconfig}", "--leader-elect=false", "--secure-port=0"]
-        start("kube-controller-manager", *client, f"--controllers={CONTROLLERS}")
+        client = [f"--kubeconfig={self.kubeconfig}", "--leader-elect=false", "--secure-port=0"]
+        start("kube-controller-manager", *client, f"--controllers={CONTROLLERS}", f"--flex-volume-plugin-dir={temp_dir()}")
         start("kube-scheduler", *client)
 
     def _start_dns(self):
         corefile = self._dir / "Corefile"
-        corefile.write_text(f". {{\nready\ncache\nkubernetes cluster.local {{\nkubeconfig {self._kubeconfig} test\n}}\n}}\n")
+        corefile.write_text(f". {{\nready\ncache\nkubernetes cluster.local {{\nkubeconfig {self.kubeconfig} test\n}}\n}}\n")
         dns = Process("coredns", program("coredns", "coredns"), "-conf", corefile, host=self._host)
         dns.wait_http("http://127.0.0.1:8181/ready")
         search = "search svc.cluster.local cluster.local\noptions ndots:5\n"
@@ -85,7 +81,7 @@ class Kubernetes:
 
     def client(self):
         """The keyword arguments of `run` for kubectl and helm."""
-        return {"host": self._host, "env": {"KUBECONFIG": self._kubeconfig, "HOME": self._dir}}
+        return {"host": self._host, "env": {"KUBECONFIG": self.kubeconfig, "HOME": self._dir}}
 
     def kubectl(self, *words, input=""):
         return run(program("kubectl", "kubernetes-client"), *words, input=input, **self.client())
@@ -98,6 +94,19 @@ class Kubernetes:
 
     def create(self, version, kind, metadata, **fields):
         self.kubectl("create", "-f", "-", input=json.dumps({"apiVersion": version, "kind": kind, "metadata": metadata} | fields))
+
+
+class Kubernetes(ControlPlane):
+    """A cluster in which this script does the work of the kubelets."""
+
+    def __init__(self, programs):
+        super().__init__()
+        self.pods = {}
+        self._programs = programs
+        for number, zone in enumerate(ZONES):
+            labels = {"kubernetes.io/hostname": f"host-{number}", "topology.kubernetes.io/zone": zone}
+            status = {"allocatable": {"cpu": "64", "memory": "256Gi", "pods": "100"}}
+            self.create("v1", "Node", {"name": f"host-{number}", "labels": labels}, status=status)
 
     def provision(self, claim):
         """The directory of a claim's volume, which is created at first like an empty ext4 file system."""

@@ -90,8 +90,8 @@ security.bootstrap_user_file: /etc/chronik/bootstrap/bootstrap-user
 {{- end }}
 {{- end }}
 
-{{/* Flags rather than variables, because the server refuses an unknown flag and only warns about a variable. */}}
-{{- define "chronik.args" -}}
+{{/* Those settings and the ones in `config`, each as the text that the server parses. */}}
+{{- define "chronik.allSettings" -}}
 {{- $settings := include "chronik.settings" . | fromYaml }}
 {{- range $section, $keys := .Values.config }}
 {{- range $key, $value := $keys }}
@@ -109,6 +109,6 @@ security.bootstrap_user_file: /etc/chronik/bootstrap/bootstrap-user
 {{- /* Printed directly, a million would be 1e+06. */}}
 {{- $value = toJson $value }}
 {{- end }}
-- {{ printf "--%s=%s" ($path | replace "." "-" | replace "_" "-") $value | quote }}
+{{ quote $path }}: {{ quote $value }}
 {{- end }}
 {{- end }}

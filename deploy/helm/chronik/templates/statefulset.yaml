@@ -18,9 +18,7 @@ spec:
   template:
     metadata:
       labels: {{- merge (dict) $pods.matchLabels .Values.podLabels | toYaml | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      annotations: {{- merge (dict) .Values.podAnnotations (dict "kubectl.kubernetes.io/default-container" "chronik") | toYaml | nindent 8 }}
     spec:
       # The server would warn about the CHRONIK_* variables that Kubernetes sets for a Service.
       enableServiceLinks: false
@@ -57,36 +55,16 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
           labelSelector: {{ toJson $pods }}
+      initContainers:
+        # It ends at once, unless the ConfigMap NAME-stopped has the pod's name as a key. Then the node does not start, and
+        # `kubectl exec POD -c stopped` can work on its volume; see docs/kubernetes-runbooks.md.
+        - name: stopped
+          {{- include "chronik.container" . | nindent 10 }}
+          args: [hold, /etc/chronik/stopped/$(POD_NAME)]
       containers:
         - name: chronik
-          image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "chronik.container" . | nindent 10 }}
           args: {{- include "chronik.args" . | trim | nindent 12 }}
-          env:
-            - name: POD_NAME
-              valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: POD_INDEX
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
-            - name: HOST_IP
-              valueFrom: { fieldRef: { fieldPath: status.hostIP } }
-            # Kubernetes 1.35 and later copy the host's zone to the pod. Without the label the node has no rack.
-            - name: CHRONIK_NODE_RACK
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            # The top of a volume belongs to root and may hold lost+found.
-            - name: CHRONIK_NODE_DATA_DIR
-              value: /var/lib/chronik/data
-            # For `kubectl exec POD -- chronikctl`.
-            - name: HOME
-              value: /tmp
-            - name: CHRONIKCTL_ADMIN
-              value: $(POD_NAME).{{ include "chronik.podDomain" . }}:9292
-            {{- if $isTls }}
-            - name: CHRONIKCTL_TLS_CA
-              value: /etc/chronik/tls/ca.crt
-            {{- end }}
-            {{- with .Values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
           ports:
             - { name: kafka, containerPort: 9092 }
             - { name: peer, containerPort: 9192 }
@@ -107,30 +85,12 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
-          volumeMounts:
-            - { name: data, mountPath: /var/lib/chronik }
-            - { name: tmp, mountPath: /tmp }
-            {{- if $isTls }}
-            - { name: tls, mountPath: /etc/chronik/tls, readOnly: true }
-            {{- end }}
-            {{- if .Values.security.clientCaSecret }}
-            - { name: client-ca, mountPath: /etc/chronik/client-ca, readOnly: true }
-            {{- end }}
-            {{- if $userSecret }}
-            - { name: bootstrap, mountPath: /etc/chronik/bootstrap, readOnly: true }
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
       volumes:
         - name: tmp
           emptyDir: {}
+        # The operator creates it, so that neither `helm upgrade` nor a GitOps tool starts a stopped node.
+        - name: stopped
+          configMap: { name: {{ $name }}-stopped, optional: true }
         {{- if $isTls }}
         - name: tls
           secret: { secretName: {{ quote .Values.security.tlsSecret }}, defaultMode: 0440 }

@@ -50,8 +50,12 @@
 
 {{- /* A decommissioned node is not ready, so a ready pod beyond `replicas` is still a member. */}}
 {{- $name := include "chronik.name" . }}
+{{- $stopped := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-stopped") | dig "data" dict }}
 {{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
 {{- range $id := untilStep $replicas $current 1 }}
+{{- if hasKey $stopped (print $name "-" $id) }}
+{{- fail (printf "node %d is stopped and may still be a member: decommission it, and remove it from the ConfigMap %s-stopped" $id $name) }}
+{{- end }}
 {{- range lookup "v1" "Pod" $.Release.Namespace (print $name "-" $id) | dig "status" "conditions" list }}
 {{- if and (eq .type "Ready") (eq .status "True") }}
 {{- fail (printf "node %d is still a member: run `chronikctl node drain %d` and `chronikctl node decommission %d`, and wait until its pod is not ready" $id $id $id) }}
