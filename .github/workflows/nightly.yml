@@ -30,7 +30,7 @@ jobs:
           - { name: clients, only: "java-1,java-3,kafka-python-1,kafka-python-3" }
           - { name: librdkafka, only: "librdkafka-1,librdkafka-3,librdkafka-consumer,schemathesis" }
           - { name: packages, only: "dist,verify-image,verify-package,verify-systemd,cargo-install" }
-          - { name: kubelet, only: verify-kubelet }
+          - { name: kubelet, only: "verify-kubelet,verify-kubelet-secure" }
           - { name: deployment, only: "verify-compose,verify-helm,verify-workflows,verify-site" }
           - { name: sustained, only: sustained }
           - { name: coverage, only: coverage }

@@ -45,13 +45,18 @@ impl PodTransport {
     }
 
     fn lock_agent_pod(&self) -> MutexGuard<'_, Option<String>> {
-        self.agent_pod.lock().unwrap_or_else(PoisonError::into_inner)
+        self.agent_pod
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn build_command(&self, namespace: &str) -> Result<Command, String> {
         // For kubectl, an empty name means the current context or namespace.
         if self.settings.context.is_empty() || namespace.is_empty() {
-            return Err("`context`, `namespace` and `agent_namespace` in the inventory must not be empty".into());
+            return Err(
+                "`context`, `namespace` and `agent_namespace` in the inventory must not be empty"
+                    .into(),
+            );
         }
 
         let mut command = Command::new("kubectl");
@@ -61,7 +66,12 @@ impl PodTransport {
     }
 
     /// Returns the standard output, or kubectl's own error.
-    fn run_kubectl(&self, namespace: &str, arguments: &[&str], input: &str) -> Result<String, String> {
+    fn run_kubectl(
+        &self,
+        namespace: &str,
+        arguments: &[&str],
+        input: &str,
+    ) -> Result<String, String> {
         let mut child = self
             .build_command(namespace)?
             .arg("--request-timeout=60s")
@@ -77,7 +87,9 @@ impl PodTransport {
             let _ = stdin.write_all(input.as_bytes());
         }
 
-        let ended = child.wait_with_output().map_err(|error| format!("cannot wait for kubectl: {error}"))?;
+        let ended = child
+            .wait_with_output()
+            .map_err(|error| format!("cannot wait for kubectl: {error}"))?;
         if !ended.status.success() {
             let errors = String::from_utf8_lossy(&ended.stderr);
             return Err(format!("kubectl: {}", errors.trim().replace('\n', " ")));
@@ -87,14 +99,22 @@ impl PodTransport {
 
     fn fetch_pod(&self, namespace: &str, name: &str) -> Result<Value, String> {
         let text = self.run_kubectl(namespace, &["get", "--output=json", "--", "pod", name], "")?;
-        serde_json::from_str(&text).map_err(|error| format!("kubectl did not describe the pod {name}: {error}"))
+        serde_json::from_str(&text)
+            .map_err(|error| format!("kubectl did not describe the pod {name}: {error}"))
     }
 
     fn find_broker_pod(&self) -> Result<Pod, String> {
         let pod = self.fetch_pod(&self.settings.namespace, &self.broker_pod)?;
-        let uid = pod["metadata"]["uid"].as_str().ok_or("the broker's pod has no uid")?;
-        let host = pod["spec"]["nodeName"].as_str().ok_or("the broker's pod is not scheduled on a host")?;
-        Ok(Pod { uid: uid.to_owned(), host: host.to_owned() })
+        let uid = pod["metadata"]["uid"]
+            .as_str()
+            .ok_or("the broker's pod has no uid")?;
+        let host = pod["spec"]["nodeName"]
+            .as_str()
+            .ok_or("the broker's pod is not scheduled on a host")?;
+        Ok(Pod {
+            uid: uid.to_owned(),
+            host: host.to_owned(),
+        })
     }
 
     fn build_manifest(&self, host: &str) -> Value {
@@ -131,7 +151,12 @@ impl PodTransport {
     /// Returns the name that Kubernetes has given the pod.
     fn create_agent_pod(&self, host: &str) -> Result<String, String> {
         let namespace = &self.settings.agent_namespace;
-        let arguments = ["create", "--filename=-", "--validate=false", "--output=jsonpath={.metadata.name}"];
+        let arguments = [
+            "create",
+            "--filename=-",
+            "--validate=false",
+            "--output=jsonpath={.metadata.name}",
+        ];
         self.run_kubectl(namespace, &arguments, &self.build_manifest(host).to_string())
             .map_err(|error| {
                 format!(
@@ -146,7 +171,9 @@ impl PodTransport {
         let begun = Instant::now();
         while !check_running(&self.fetch_pod(namespace, name)?["status"])? {
             if begun.elapsed() > START_TIMEOUT {
-                return Err(format!("the agent's pod {name} does not start; see `kubectl events --namespace {namespace}`"));
+                return Err(format!(
+                    "the agent's pod {name} does not start; see `kubectl events --namespace {namespace}`"
+                ));
             }
             sleep(POLL_INTERVAL);
         }
@@ -156,9 +183,19 @@ impl PodTransport {
     /// `selection` is the name of a pod, or a selector. Returns a line for each deleted pod.
     fn delete_agent_pods(&self, selection: &str) -> Result<Vec<String>, String> {
         let namespace = &self.settings.agent_namespace;
-        let arguments = ["delete", "pod", selection, "--ignore-not-found", "--output=name", "--timeout=60s"];
+        let arguments = [
+            "delete",
+            "pod",
+            selection,
+            "--ignore-not-found",
+            "--output=name",
+            "--timeout=60s",
+        ];
         let deleted = self.run_kubectl(namespace, &arguments, "")?;
-        Ok(deleted.lines().map(|pod| format!("deleted {pod} in the namespace {namespace}")).collect())
+        Ok(deleted
+            .lines()
+            .map(|pod| format!("deleted {pod} in the namespace {namespace}"))
+            .collect())
     }
 }
 
@@ -178,7 +215,15 @@ impl Transport for PodTransport {
         self.await_agent_pod(&name)?;
 
         let mut command = self.build_command(&self.settings.agent_namespace)?;
-        command.args(["exec", "--stdin", "--container=agent", name.as_str(), "--", "chronik-chaos", "agent"]);
+        command.args([
+            "exec",
+            "--stdin",
+            "--container=agent",
+            name.as_str(),
+            "--",
+            "chronik-chaos",
+            "agent",
+        ]);
         Ok(command)
     }
 
@@ -186,7 +231,10 @@ impl Transport for PodTransport {
     fn evict(&self) -> Result<(), String> {
         let namespace = &self.settings.namespace;
         let broker = self.find_broker_pod()?;
-        let path = format!("--raw=/api/v1/namespaces/{namespace}/pods/{}/eviction", self.broker_pod);
+        let path = format!(
+            "--raw=/api/v1/namespaces/{namespace}/pods/{}/eviction",
+            self.broker_pod
+        );
         let eviction = json!({
             "apiVersion": "policy/v1",
             "kind": "Eviction",
@@ -196,7 +244,11 @@ impl Transport for PodTransport {
         });
 
         let begun = Instant::now();
-        while let Err(error) = self.run_kubectl(namespace, &["create", path.as_str(), "--filename=-"], &eviction.to_string()) {
+        while let Err(error) = self.run_kubectl(
+            namespace,
+            &["create", path.as_str(), "--filename=-"],
+            &eviction.to_string(),
+        ) {
             if !error.contains("TooManyRequests") || begun.elapsed() > BUDGET_TIMEOUT {
                 return Err(format!("cannot evict the pod: {error}"));
             }
@@ -210,7 +262,9 @@ impl Transport for PodTransport {
             return;
         };
         if let Err(error) = self.delete_agent_pods(&name) {
-            output::stderr_line(format!("the agent's pod {name} may be left, and `heal --target` removes it: {error}"));
+            output::stderr_line(format!(
+                "the agent's pod {name} may be left, and `heal --target` removes it: {error}"
+            ));
         }
     }
 
@@ -234,13 +288,20 @@ fn check_running(status: &Value) -> Result<bool, String> {
         && reason.contains("Image")
     {
         let message = waiting["message"].as_str().unwrap_or(reason);
-        return Err(format!("the host cannot pull the agent's image; check `image` in the inventory: {message}"));
+        return Err(format!(
+            "the host cannot pull the agent's image; check `image` in the inventory: {message}"
+        ));
     }
 
     if matches!(status["phase"].as_str(), Some("Failed" | "Succeeded")) {
         // A pod that the kubelet has rejected has no container.
-        let message = container["terminated"]["message"].as_str().or(status["message"].as_str());
-        return Err(format!("the agent's pod has ended: {}", message.unwrap_or("no reason is given")));
+        let message = container["terminated"]["message"]
+            .as_str()
+            .or(status["message"].as_str());
+        return Err(format!(
+            "the agent's pod has ended: {}",
+            message.unwrap_or("no reason is given")
+        ));
     }
     Ok(false)
 }
@@ -253,21 +314,35 @@ mod tests {
     fn only_a_pod_that_may_still_start_is_waited_for() {
         let with_state = |state: Value| json!({ "containerStatuses": [{ "state": state }] });
         assert_eq!(check_running(&Value::Null), Ok(false));
-        assert_eq!(check_running(&with_state(json!({ "running": {} }))), Ok(true));
+        assert_eq!(
+            check_running(&with_state(json!({ "running": {} }))),
+            Ok(true)
+        );
 
         let creating = with_state(json!({ "waiting": { "reason": "ContainerCreating" } }));
         assert_eq!(check_running(&creating), Ok(false));
 
         let unknown_image = with_state(json!({ "waiting": { "reason": "ErrImagePull" } }));
-        assert!(check_running(&unknown_image).unwrap_err().contains("check `image`"));
+        assert!(
+            check_running(&unknown_image)
+                .unwrap_err()
+                .contains("check `image`")
+        );
 
         let rejected = json!({ "phase": "Failed", "message": "too many pods" });
-        assert!(check_running(&rejected).unwrap_err().contains("too many pods"));
+        assert!(
+            check_running(&rejected)
+                .unwrap_err()
+                .contains("too many pods")
+        );
     }
 
     #[test]
     fn the_current_context_is_never_used() {
-        let settings = Kubernetes { namespace: "kafka".into(), ..Kubernetes::default() };
+        let settings = Kubernetes {
+            namespace: "kafka".into(),
+            ..Kubernetes::default()
+        };
         let error = PodTransport::new(&settings, 0).locate().unwrap_err();
         assert!(error.contains("must not be empty"), "{error}");
     }

@@ -107,6 +107,7 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("remote-faults-kafka", 45, "cargo xtask verify remote-faults --bin {bin} -- --broker kafka"),
     Step::released("self-healing", 60, "cargo xtask verify self-healing --bin {bin}"),
     Step::released("self-healing-script", 30, "cargo xtask verify self-healing --bin {bin} -- --no-systemd --faults kill stop disk_full"),
+    Step::new("verify-kubelet-secure", 45, "cargo xtask verify kubelet --bin {bin} --dist {target}/packages -- --secure").needing(&["build", "dist"]),
     Step::released("verify-workflows", 30, "cargo xtask verify workflows --bin {bin}"),
     Step::released("verify-site", 30, "cargo xtask verify site --bin {bin}"),
     // In a build directory of its own: one package alone gets other features, and would replace the release binaries.
