@@ -1,0 +1,220 @@
+//! Checks a run against a deployed cluster and its agents before anything is changed.
+
+use std::collections::BTreeSet;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use super::abort_if::AbortIf;
+use super::leftovers::{is_group_taken, is_run_topic};
+use super::steps::{self, Forecast};
+use super::survey::{Answer, Nodes, Outage, Survey};
+use super::surveyor::{Scope, Surveyor};
+use super::{Mark, Refusal, list_some, summary};
+use crate::cluster::{AttachError, Attachment, Target};
+use crate::output;
+use crate::run::Plan;
+use crate::scenario::{Cluster, Fault};
+use crate::schedule::Planned;
+use crate::workload::GROUP;
+
+/// A healthy cluster has passing problems, such as the election for a new topic. The review waits this long for them.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A run that has passed the review. It still needs the user's consent.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    /// With the agents that the steps need.
+    pub(crate) target: Target,
+    pub(crate) rules: Rules,
+    /// The plan as the user reads it.
+    pub(crate) summary: String,
+}
+
+/// What a run on a deployed cluster may do.
+#[derive(Debug)]
+pub(crate) struct Rules {
+    pub(crate) steps: Vec<Planned>,
+    /// The numbers of the nodes that no fault may hit.
+    pub(crate) spared: Vec<u32>,
+    /// The number of the node that a soak watches for leaks. It is spared too.
+    pub(crate) steady_node: Option<u32>,
+    pub(crate) mark: Mark,
+    pub(super) baseline: Survey,
+    pub(super) permitted: Outage,
+    pub(super) abort_if: Option<String>,
+    pub(super) surveyor: Surveyor,
+}
+
+/// Returns a few lines about the cluster for `doctor`, and whether it passes the health gate.
+pub(crate) fn describe_cluster(attachment: &Attachment) -> (String, bool) {
+    let name = summary::name_cluster(attachment);
+    let surveyed = attachment.log_in().and_then(|user| {
+        let surveyor = Surveyor::new(attachment, &user, attachment.find_admin_ports(&user)?);
+        Ok::<_, AttachError>(survey_settled(&surveyor, true))
+    });
+
+    match surveyed {
+        Ok((survey, problems)) if problems.is_empty() => {
+            (format!("{name}\nIt is healthy, and tolerates {}.", survey.describe_tolerance()), true)
+        }
+        Ok((_, problems)) => (format!("{name}\nIt is not healthy: {}.", list_some(problems, "; ")), false),
+        Err(error) => (format!("{name}\n{}", output::chain(&error)), false),
+    }
+}
+
+/// Changes nothing in the cluster. The agents that it starts end with the returned admission.
+pub(crate) fn review(plan: &Plan, attachment: &Attachment, planned: Vec<Planned>) -> Result<Admission, Refusal> {
+    let scenario = &plan.scenario;
+    let options = &plan.safety;
+    if !options.dry_run {
+        options.consent.check_context(attachment)?;
+    }
+    let steps = steps::fix_times(planned, scenario, plan.schedule.is_some());
+
+    let user = attachment.log_in()?;
+    let admin = attachment.find_admin_ports(&user)?;
+    let surveyor = Surveyor::new(attachment, &user, admin.clone());
+    let (baseline, problems) = survey_settled(&surveyor, !steps.is_empty());
+    if let Some(name) = baseline.topics.keys().find(|name| is_run_topic(name)) {
+        return Err(Refusal::Occupied(format!("the topic `{name}`")));
+    }
+    if !problems.is_empty() {
+        return Err(Refusal::Unhealthy(list_some(problems, "; ")));
+    }
+
+    let mut target = Target::attach(attachment, user, admin)?;
+    if scenario.uses_group() && is_group_taken(&target.bootstrap()).map_err(Refusal::Unhealthy)? {
+        return Err(Refusal::GroupTaken(GROUP));
+    }
+
+    let mut spared = list_protected(attachment, &target)?;
+    let mut steady_node = None;
+    if scenario.soak.is_some() {
+        steady_node = target.nodes.iter().map(|node| node.number).find(|number| !spared.contains(number));
+        spared.extend(steady_node);
+    }
+
+    let cluster = Cluster {
+        nodes: target.nodes.len() as u32,
+        ids: target.ids(),
+        leaders: vec![None; scenario.cluster.partitions as usize],
+        ..Cluster::default()
+    };
+    let forecast = steps::forecast(&steps, &cluster, &spared);
+    let mut outage = Outage::default();
+    for numbers in &forecast.combinations {
+        let victims: Nodes = numbers.iter().map(|number| cluster.ids.id_of(*number)).collect();
+        outage.add(baseline.predict_outage(&victims));
+    }
+    if !outage.is_empty() && !options.allow_outage {
+        return Err(Refusal::Outage(outage.to_string()));
+    }
+
+    if let Some(command) = &options.abort_if {
+        AbortIf::new(command).check_once().map_err(Refusal::AbortIf)?;
+    }
+
+    let rules = Rules {
+        steps,
+        spared,
+        steady_node,
+        mark: Mark::fresh(),
+        baseline,
+        permitted: outage,
+        abort_if: options.abort_if.clone(),
+        surveyor,
+    };
+    connect_agents(&mut target, attachment, &rules, &forecast)?;
+    let caveats = check_steps(&mut target, &rules.steps, &forecast)?;
+    let summary = summary::describe_plan(plan, attachment, &rules, &caveats);
+    Ok(Admission { target, rules, summary })
+}
+
+/// Returns a survey and its problems. A run without faults needs only that all nodes are up.
+fn survey_settled(surveyor: &Surveyor, has_faults: bool) -> (Survey, Vec<String>) {
+    let scope = Scope { is_thorough: has_faults, ..Scope::default() };
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        let survey = surveyor.survey(&scope);
+        let problems = if has_faults || survey.listed.is_empty() {
+            survey.find_problems(&Nodes::new(), &Outage::default())
+        } else {
+            survey.find_failed_nodes(&Nodes::new(), &Outage::default()).into_values().collect()
+        };
+
+        let is_node_down = survey.answers.values().any(|answer| *answer == Answer::Down);
+        if problems.is_empty() || is_node_down || Instant::now() >= deadline {
+            return (survey, problems);
+        }
+        sleep(PAUSE);
+    }
+}
+
+fn list_protected(attachment: &Attachment, target: &Target) -> Result<Vec<u32>, Refusal> {
+    let inventory = &attachment.inventory;
+
+    // With a typing error in an id, the intended node would lose its protection.
+    if let Some(id) = inventory.listed_ids().find(|id| target.ids().number_of(*id).is_none()) {
+        return Err(Refusal::Impossible(format!("the inventory names node {id}, which the cluster does not have")));
+    }
+
+    let protected = target.nodes.iter().filter(|node| inventory.is_protected(node.id));
+    Ok(protected.map(|node| node.number).collect())
+}
+
+fn connect_agents(target: &mut Target, attachment: &Attachment, rules: &Rules, forecast: &Forecast) -> Result<(), Refusal> {
+    let mut needed: BTreeSet<u32> = rules.steady_node.into_iter().collect();
+    for (step, candidates) in rules.steps.iter().zip(&forecast.candidates) {
+        if step.fault != Fault::Storm {
+            needed.extend(candidates);
+        }
+    }
+
+    let failures: Vec<String> = thread::scope(|threads| {
+        let mut attempts = Vec::new();
+        for node in target.nodes.iter_mut().filter(|node| needed.contains(&node.number)) {
+            attempts.push(threads.spawn(move || {
+                let failure = node.connect_agent(&attachment.cluster_id).err()?;
+                Some(format!("node {} has no agent: {failure}", node.id))
+            }));
+        }
+        attempts
+            .into_iter()
+            .filter_map(|attempt| attempt.join().expect("starting an agent does not panic"))
+            .collect()
+    });
+
+    if !failures.is_empty() {
+        return Err(Refusal::Impossible(list_some(failures, "; ")));
+    }
+    Ok(())
+}
+
+/// Checks every step against every node that it can hit. Returns what the user should know about the faults.
+fn check_steps(target: &mut Target, steps: &[Planned], forecast: &Forecast) -> Result<BTreeSet<String>, Refusal> {
+    let mut caveats = BTreeSet::new();
+    for (step, candidates) in steps.iter().zip(&forecast.candidates) {
+        let fault = step.fault;
+        let impossible = |reason: String| Refusal::Impossible(format!("step {}: {reason}", step.id));
+        if fault.needs_chronik(&step.with) {
+            return Err(impossible(format!("this {fault} needs nodes that chronik-chaos starts")));
+        }
+        if candidates.is_empty() {
+            return Err(impossible(format!(
+                "`{}` selects no node that a fault may hit; the broker ids are {}",
+                step.target.describe(&target.ids()),
+                list_some(target.nodes.iter().map(|node| node.id), ", ")
+            )));
+        }
+
+        for number in candidates {
+            let node = target.node(*number);
+            if let Some(reason) = node.refusal(fault, &step.with) {
+                return Err(impossible(format!("node {} does not allow {fault}: {reason}", node.id)));
+            }
+            caveats.extend(node.caveat(fault));
+        }
+    }
+    Ok(caveats)
+}

@@ -1,0 +1,223 @@
+//! Takes a survey of a deployed cluster over the Kafka protocol. What it cannot read becomes an obstacle at the gate.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::thread;
+use std::time::Duration;
+
+use chronik_admin::OBSERVERS_TAG;
+use chronik_client::{ClientError, Partition};
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
+use kafka_protocol::messages::{DescribeLogDirsRequest, ListPartitionReassignmentsRequest};
+
+use super::list_some;
+use super::survey::{Answer, Nodes, Survey};
+use crate::cluster::Attachment;
+use crate::cluster::admin::{AdminEndpoint, health_reasons};
+use crate::kafka::{AdminClient, CALL_TIMEOUT, Endpoint, User, check_code, error_code, name_of};
+
+/// A victim is expected to be silent, and should not hold up the survey.
+const VICTIM_TIMEOUT: Duration = Duration::from_secs(1);
+/// A healthy member of Kafka's quorum fetches twice a second.
+const QUORUM_LAG_MAX_MS: i64 = 5_000;
+/// The limit for Chronik, which gives no times.
+const QUORUM_LAG_MAX_OFFSETS: i64 = 100;
+
+#[derive(Clone, Debug)]
+pub(super) struct Surveyor {
+    is_chronik: bool,
+    members: Nodes,
+    endpoints: BTreeMap<i32, Endpoint>,
+    admin: Vec<AdminEndpoint>,
+}
+
+/// What a survey is to cover.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Scope {
+    /// It reads all that the gate needs, and not only nodes and partitions.
+    pub(super) is_thorough: bool,
+    /// The nodes that need not answer.
+    pub(super) excused: Nodes,
+    /// Further nodes whose view of the cluster may be outdated.
+    pub(super) recovering: Nodes,
+}
+
+impl Surveyor {
+    pub(super) fn new(attachment: &Attachment, user: &User, admin: Vec<AdminEndpoint>) -> Surveyor {
+        Surveyor {
+            is_chronik: attachment.is_chronik,
+            members: attachment.brokers.iter().map(|member| member.id).collect(),
+            endpoints: attachment.endpoints(user),
+            admin,
+        }
+    }
+
+    pub(super) fn survey(&self, scope: &Scope) -> Survey {
+        let mut survey = Survey {
+            needs_majority: self.is_chronik,
+            answers: self.ping_all(&scope.excused),
+            ..Survey::default()
+        };
+        if let Err(obstacle) = self.read_cluster(scope, &mut survey) {
+            survey.obstacles.push(obstacle);
+        }
+        survey
+    }
+
+    fn ping_all(&self, excused: &Nodes) -> BTreeMap<i32, Answer> {
+        thread::scope(|threads| {
+            let mut pings = Vec::new();
+            for id in &self.members {
+                let timeout = if excused.contains(id) { VICTIM_TIMEOUT } else { CALL_TIMEOUT };
+                pings.push((*id, threads.spawn(move || self.ping(*id, timeout))));
+            }
+            pings
+                .into_iter()
+                .map(|(id, ping)| (id, ping.join().expect("a ping does not panic")))
+                .collect()
+        })
+    }
+
+    /// Connecting includes a request for the cluster id.
+    fn ping(&self, id: i32, timeout: Duration) -> Answer {
+        let Some(endpoint) = self.endpoints.get(&id) else {
+            return Answer::Down;
+        };
+        match endpoint.connect(timeout) {
+            Ok(_) => Answer::Up,
+            Err(ClientError::NotSent(error)) if error.kind() == ErrorKind::ConnectionRefused => Answer::Down,
+            Err(ClientError::NotSent(error)) => Answer::Silent(format!("{}: {error}", endpoint.address)),
+            Err(error) => Answer::Silent(format!("{}: {error}", endpoint.address)),
+        }
+    }
+
+    fn read_cluster(&self, scope: &Scope, survey: &mut Survey) -> Result<(), String> {
+        let is_up = |id: &i32| survey.answers[id] == Answer::Up;
+        let expected: Nodes = self.members.difference(&scope.excused).copied().collect();
+        let is_complete = expected.iter().all(is_up);
+        let source = self
+            .members
+            .iter()
+            .filter(|id| is_up(id))
+            .min_by_key(|id| (scope.excused.contains(id), scope.recovering.contains(id)))
+            .ok_or("no node answers")?;
+
+        let mut client = AdminClient::connect(&self.endpoints[source])?;
+        let metadata = client.metadata(None).map_err(cannot_read("the metadata"))?;
+        let controller = metadata.controller_id.0;
+        survey.listed = metadata.brokers.iter().map(|broker| broker.node_id.0).collect();
+        for topic in metadata.topics {
+            let name = name_of(&topic);
+            survey.topics.insert(name, topic.partitions.into_iter().map(without_observers).collect());
+        }
+
+        // While a node is missing, the gate is closed anyway.
+        if !scope.is_thorough || !is_complete {
+            return Ok(());
+        }
+
+        read_quorum(&mut client, survey).map_err(cannot_read("the metadata quorum"))?;
+        let names: Vec<String> = survey.topics.keys().cloned().collect();
+        survey.min_insync = client
+            .read_topic_config(&names, "min.insync.replicas")
+            .map_err(cannot_read("min.insync.replicas"))?;
+
+        // Only brokers with a quorum forward this request to their controller.
+        if survey.voters.is_empty()
+            && let Some(endpoint) = self.endpoints.get(&controller)
+        {
+            client = AdminClient::connect(endpoint)?;
+        }
+        let moving = list_reassigned_topics(&mut client).map_err(cannot_read("the reassignments"))?;
+        if !moving.is_empty() {
+            return Err(format!("a reassignment is running for {}", list_some(moving, ", ")));
+        }
+
+        for id in &expected {
+            let hidden = list_hidden_topics(&self.endpoints[id], survey).map_err(cannot_read("the log directories"))?;
+            if !hidden.is_empty() {
+                return Err(format!(
+                    "ACLs hide {} from this user, who needs Describe and DescribeConfigs on all topics",
+                    list_some(hidden, ", ")
+                ));
+            }
+        }
+
+        // Chronik also knows of damaged files and full disks. During a fault its verdict would only reflect that fault.
+        if scope.excused.is_empty()
+            && let Some(reasons) = self.admin.iter().find_map(health_reasons)
+            && !reasons.is_empty()
+        {
+            return Err(format!("`chronikctl health` reports {}", list_some(reasons, ", ")));
+        }
+        Ok(())
+    }
+}
+
+fn cannot_read(what: &'static str) -> impl FnOnce(String) -> String {
+    move |error| format!("cannot read {what}: {error}")
+}
+
+/// Chronik lists observers as replicas, but they are never in the ISR and do not count towards a majority.
+fn without_observers(mut partition: MetadataResponsePartition) -> Partition {
+    if let Some(field) = partition.unknown_tagged_fields.remove(&OBSERVERS_TAG) {
+        let (observers, _) = field.as_chunks::<4>();
+        partition.replica_nodes.retain(|id| !observers.contains(&id.0.to_be_bytes()));
+    }
+    partition.into()
+}
+
+fn read_quorum(client: &mut AdminClient, survey: &mut Survey) -> Result<(), String> {
+    let Some(log) = client.describe_quorum()? else {
+        return Ok(());
+    };
+    survey.quorum_leader = Some(log.leader_id.0);
+    survey.voters = log.current_voters.iter().map(|voter| voter.replica_id.0).collect();
+
+    // The leader gives its present time as its own timestamp, so this machine's clock does not matter.
+    let timestamps = log.current_voters.iter().map(|voter| voter.last_caught_up_timestamp);
+    let now_ms = timestamps.max().unwrap_or(-1);
+    for member in log.current_voters.iter().chain(&log.observers) {
+        let is_lagging = if now_ms >= 0 {
+            now_ms.saturating_sub(member.last_caught_up_timestamp) > QUORUM_LAG_MAX_MS
+        } else {
+            log.high_watermark.saturating_sub(member.log_end_offset) > QUORUM_LAG_MAX_OFFSETS
+        };
+        if is_lagging {
+            survey.lagging.insert(member.replica_id.0);
+        }
+    }
+    Ok(())
+}
+
+fn list_reassigned_topics(client: &mut AdminClient) -> Result<Vec<String>, String> {
+    let response = client.send(&ListPartitionReassignmentsRequest::default().with_topics(None))?;
+    check_code(response.error_code)?;
+    Ok(response.topics.iter().map(|topic| topic.name.to_string()).collect())
+}
+
+/// Metadata silently leaves out the topics that the user may not describe, but a broker's log directories list them.
+fn list_hidden_topics(endpoint: &Endpoint, survey: &Survey) -> Result<Vec<String>, String> {
+    let mut client = AdminClient::connect(endpoint)?;
+    let response = client.send(&DescribeLogDirsRequest::default().with_topics(None))?;
+    check_code(response.error_code)?;
+    if response.results.is_empty() {
+        return Err("the broker lists none, so the user probably lacks Describe on the cluster".into());
+    }
+
+    let mut unknown = BTreeSet::new();
+    for dir in &response.results {
+        check_code(dir.error_code)?;
+        let names = dir.topics.iter().map(|topic| topic.name.to_string());
+        unknown.extend(names.filter(|name| !survey.topics.contains_key(name)));
+    }
+    if unknown.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    // A topic may also have just been created or deleted. Only a hidden one is refused when it is requested by name.
+    let unknown: Vec<String> = unknown.into_iter().collect();
+    let topics = client.metadata(Some(&unknown))?.topics;
+    let hidden = topics.iter().filter(|topic| error_code::AUTHORIZATION_FAILED.contains(&topic.error_code));
+    Ok(hidden.map(name_of).collect())
+}
