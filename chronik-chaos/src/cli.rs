@@ -9,6 +9,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::cluster::Mutant;
 use crate::run::NetChoice;
+use crate::safety::SafetyOptions;
 use crate::span::Span;
 
 const EXAMPLES: &str = "\
@@ -17,13 +18,28 @@ Examples:
   chronik-chaos run my-scenario.toml --seed 7
   chronik-chaos run --suite pr --times 3
   chronik-chaos run --suite pr --secure
-  chronik-chaos run healthy --target attach:broker:9093 --client-config client.properties
+  chronik-chaos run game-day --target staging.toml --dry-run
+  chronik-chaos run healthy --target broker:9093 --client-config client.properties
   chronik-chaos run healthy -c staging
   chronik-chaos run soak --duration 1h --resume
   chronik-chaos fuzz --duration 60m
   chronik-chaos fuzz --profile operator --duration 60m
   chronik-chaos replay .chronik/chaos/kill-random-7 --times 10
   chronik-chaos compare power-loss-spaced --targets chronik,kafka";
+
+const RUN_EXAMPLES: &str = "\
+Examples:
+  chronik-chaos run kill-random                                 # on three nodes that it starts
+  chronik-chaos run game-day --target staging.toml --dry-run    # only print the plan
+  chronik-chaos run game-day --target staging.toml --abort-if 'test -e /tmp/stop'
+  chronik-chaos run majority-lost --target staging.toml --allow-outage
+  chronik-chaos run soak --target staging.toml --duration 1h --yes
+  chronik-chaos run healthy -c staging --duration 10m           # no faults: check your own upgrade
+
+An inventory such as staging.toml:
+  context = \"staging\"                        # or bootstrap = \"HOST:PORT\"
+  ssh = { unit = \"chronik\", sudo = true }    # each broker is reached at its advertised host
+  node.7 = { protect = true }                # no fault hits broker 7";
 
 const FUZZ_EXAMPLES: &str = "\
 Examples:
@@ -50,7 +66,7 @@ Examples:
 /// checks: was an acknowledged record lost, duplicated, reordered, corrupted or exposed too early, and did service
 /// recover in time?
 ///
-/// Exit codes: 0 pass, 1 too slow, 2 usage, 3 could not run, 4 inconclusive, 5 a guarantee was violated, 130
+/// Exit codes: 0 pass, 1 too slow, 2 usage, 3 refused or could not run, 4 inconclusive, 5 a guarantee was violated, 130
 /// interrupted.
 #[derive(Debug, Parser)]
 #[command(version = chronik_cli::VERSION, max_term_width = 110, after_help = EXAMPLES)]
@@ -77,6 +93,7 @@ pub(crate) enum Command {
         mutants: bool,
     },
     /// Runs one scenario, or all of a suite.
+    #[command(after_help = RUN_EXAMPLES)]
     Run(RunArguments),
     /// Checks the history of a run again, with the current rules.
     Check {
@@ -306,20 +323,17 @@ fn parse_share(text: &str) -> Result<f64, &'static str> {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RunOptions {
-    /// `chronik`, `kafka`, or `attach:HOST:PORT` for an existing cluster; `attach:FILE` also describes how to access
-    /// its nodes.
+    /// `chronik` or `kafka` for nodes that the run starts. For a deployed cluster, an inventory file; `HOST:PORT` is
+    /// enough for a run without faults.
     #[arg(
         long,
         default_value = "chronik",
-        default_value_if("context", ArgPredicate::IsPresent, "attach:")
+        default_value_if("context", ArgPredicate::IsPresent, "")
     )]
     pub(crate) target: TargetName,
     /// Attaches to the cluster of this context of chronikctl. The current context is never used by default.
     #[arg(short, long, value_name = "NAME", conflicts_with_all = ["secure", "client_config"])]
     pub(crate) context: Option<String>,
-    /// The context's name, to run against a protected context in scripts.
-    #[arg(long, value_name = "CONTEXT")]
-    pub(crate) confirm: Option<String>,
     /// Path of `chronik-server`; by default the one next to this program, or on the PATH.
     #[arg(long)]
     pub(crate) server: Option<PathBuf>,
@@ -333,7 +347,7 @@ pub(crate) struct RunOptions {
     /// Shards of each Chronik node: 1 to 16, or `vary` for another number at each start. A replay keeps it.
     #[arg(long, value_name = "COUNT", value_parser = parse_shards)]
     pub(crate) shards: Option<String>,
-    /// Credentials for `attach`: a `client.properties` of Kafka's tools, or a file with librdkafka's properties.
+    /// Credentials for a deployed cluster: a `client.properties` of Kafka's tools, or a file with librdkafka's properties.
     #[arg(long, value_name = "FILE", conflicts_with = "secure")]
     pub(crate) client_config: Option<PathBuf>,
     /// Directory in which runs are stored.
@@ -351,6 +365,11 @@ pub(crate) struct RunOptions {
     /// Prints no progress while running.
     #[arg(long, short)]
     pub(crate) quiet: bool,
+    /// Copies this program to the brokers' hosts for the time of the run.
+    #[arg(long, help_heading = "Deployed clusters")]
+    pub(crate) upload: bool,
+    #[command(flatten)]
+    pub(crate) safety: SafetyOptions,
 }
 
 /// The system under test.
@@ -366,11 +385,11 @@ impl FromStr for TargetName {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match (text, text.strip_prefix("attach:")) {
-            ("chronik", _) => Ok(TargetName::Chronik),
-            ("kafka", _) => Ok(TargetName::Kafka),
-            (_, Some(options)) => Ok(TargetName::Attach(options.to_owned())),
-            _ => Err("a target is `chronik`, `kafka`, `attach:HOST:PORT` or `attach:FILE`"),
+        match text {
+            "chronik" => Ok(TargetName::Chronik),
+            "kafka" => Ok(TargetName::Kafka),
+            _ if text.starts_with("attach:") => Err("leave out `attach:`; give an inventory file or HOST:PORT"),
+            _ => Ok(TargetName::Attach(text.to_owned())),
         }
     }
 }

@@ -15,6 +15,7 @@ mod output;
 mod remote;
 mod report;
 mod run;
+mod safety;
 mod scenario;
 mod schedule;
 mod seed;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::scenario::{Choice, Fault, Parameters, RandomSteps, Scenario, Soak};
+use crate::nemesis::Victims;
+use crate::scenario::{CLIENTS, Choice, Cluster, Cut, NodeIds, NodeSet, Fault, Parameters, RandomSteps, Scenario, Soak};
 use crate::seed::Rng;
 use crate::span::Span;
 
@@ -49,12 +50,68 @@ pub(crate) enum FaultTarget {
     },
 }
 
+const CHECKED: &str = "targets were checked when the scenario was read";
+
+impl Planned {
+    /// Whether chance, and not a step of the scenario or a replay, has scheduled it. This holds in runs without an operator.
+    pub(crate) fn is_random(&self) -> bool {
+        self.may_miss && matches!(self.target, FaultTarget::Expression(_))
+    }
+
+    /// Whether its target depends on the current leaders or coordinators.
+    pub(crate) fn needs_roles(&self) -> bool {
+        match &self.target {
+            FaultTarget::Resolved { .. } => false,
+            FaultTarget::Expression(text) if self.fault.is_between_hosts() => !text.parse::<Cut>().expect(CHECKED).is_fixed(),
+            FaultTarget::Expression(text) => !text.parse::<NodeSet>().expect(CHECKED).is_fixed(),
+        }
+    }
+
+    pub(crate) fn resolve(&self, cluster: &Cluster, rng: &mut Rng) -> Victims {
+        match &self.target {
+            FaultTarget::Resolved { nodes, links } => Victims {
+                nodes: nodes.clone(),
+                links: links.clone(),
+            },
+            FaultTarget::Expression(text) if self.fault.is_between_hosts() => {
+                let links = text.parse::<Cut>().expect(CHECKED).resolve(cluster, rng);
+                let senders = links.iter().map(|(from, _)| *from);
+                let mut nodes: Vec<u32> = senders.filter(|host| *host != CLIENTS).collect();
+                nodes.dedup();
+                Victims {
+                    nodes,
+                    links: links.into_iter().collect(),
+                }
+            }
+            FaultTarget::Expression(text) => {
+                let nodes = text.parse::<NodeSet>().expect(CHECKED).resolve(cluster, rng);
+                Victims {
+                    nodes: nodes.into_iter().collect(),
+                    links: Vec::new(),
+                }
+            }
+        }
+    }
+}
+
+impl FaultTarget {
+    pub(crate) fn describe(&self, ids: &NodeIds) -> String {
+        match self {
+            FaultTarget::Expression(text) => text.clone(),
+            FaultTarget::Resolved { nodes, links } => ids.describe(nodes, links),
+        }
+    }
+}
+
 /// An injected fault: one line of `schedule.jsonl`, and what a replay repeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Injection {
     pub(crate) id: String,
     pub(crate) fault: Fault,
     pub(crate) target: String,
+    /// The nodes or links by broker id. The next two fields have the run's own node numbers.
+    #[serde(default)]
+    pub(crate) affected: String,
     pub(crate) nodes: Vec<u32>,
     pub(crate) links: Vec<(u32, u32)>,
     pub(crate) at_ns: u64,
@@ -261,7 +318,7 @@ fn parse_after(text: &str, known: &BTreeSet<String>) -> Result<When, NoSuchStep>
 }
 
 impl When {
-    fn later(&self, by: Duration) -> When {
+    pub(crate) fn later(&self, by: Duration) -> When {
         match self {
             When::At(at) => When::At(*at + by),
             When::After { id, edge, plus } => When::After {

@@ -32,6 +32,12 @@ pub(crate) fn health_reasons(admin: &AdminEndpoint) -> Option<Vec<String>> {
         .collect()
 }
 
+pub(crate) fn read_cluster_id(admin: &AdminEndpoint) -> Option<String> {
+    let body = probe::http_ok(admin, "/v1/node/status")?;
+    let status: Value = serde_json::from_str(&body).ok()?;
+    status["cluster_id"].as_str().map(str::to_owned)
+}
+
 /// The highest feature level that a member supports.
 pub(crate) fn read_target_level(admin: &AdminEndpoint) -> Option<u64> {
     let body = probe::http_ok(admin, "/v1/upgrade/status")?;

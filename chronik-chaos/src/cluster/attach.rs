@@ -25,10 +25,11 @@ pub(crate) struct Attachment {
     pub(crate) brokers: Vec<Member>,
 }
 
-/// A broker of the cluster. One that is down may be missing from Metadata, and then has no host and no address.
+/// A broker of the cluster. One that is down may be missing from Metadata, and then has no address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) id: i32,
+    /// The cluster may remember this even for a broker that is down.
     pub(crate) host: Option<String>,
     /// `HOST:PORT`.
     pub(crate) address: Option<String>,
@@ -59,22 +60,32 @@ impl Attachment {
         let mut found: Option<Attachment> = None;
         let mut problems = Vec::new();
         for address in &context.bootstrap {
-            match (describe(inventory, &user.at(address), found.is_none()), &found) {
-                (Ok(attachment), None) => found = Some(attachment),
-                (Ok(other), Some(first)) if other.cluster_id != first.cluster_id => {
-                    return Err(AttachError::SeveralClusters(format!(
-                        "{address} belongs to {}, and an earlier one to {}",
-                        other.cluster_id, first.cluster_id
-                    )));
+            let described = match describe(inventory, &user.at(address), found.is_none()) {
+                Ok(described) => described,
+                Err(problem) => {
+                    problems.push(problem);
+                    continue;
                 }
-                (Ok(_), Some(_)) => {}
-                (Err(problem), _) => problems.push(problem),
+            };
+
+            let cluster_id = described.cluster_id.clone();
+            let first = found.get_or_insert(described);
+            if first.cluster_id != cluster_id {
+                return Err(AttachError::SeveralClusters(format!(
+                    "{address} belongs to {cluster_id}, and an earlier one to {}",
+                    first.cluster_id
+                )));
             }
         }
 
         let attachment = found.ok_or_else(|| AttachError::Unreachable(problems.join("; ")))?;
         context.check_cluster(&attachment.cluster_id, &contexts_path())?;
         Ok(attachment)
+    }
+
+    /// The context or the addresses, as the user gave them.
+    pub(crate) fn name(&self) -> &str {
+        self.inventory.context.as_deref().unwrap_or(&self.inventory.bootstrap)
     }
 
     /// The named context, or one that stands for the inventory's own address and credentials.
@@ -187,20 +198,21 @@ fn describe(inventory: &Inventory, endpoint: &Endpoint, with_dead_members: bool)
         ids.extend(&partition.replicas);
     }
 
-    // A controller of Kafka need not be a broker. The health gate looks at it, and reports a quorum that it cannot read.
-    if with_dead_members
-        && client.is_chronik()
-        && let Ok(Some(quorum)) = client.describe_quorum()
-    {
-        let members = quorum.current_voters.iter().chain(&quorum.observers);
-        ids.extend(members.map(|member| member.replica_id.0));
+    // A controller of Kafka need not be a broker, so its host does not make it a member.
+    let mut hosts = BTreeMap::new();
+    if with_dead_members {
+        hosts = client.list_quorum_hosts();
+        if client.is_chronik() {
+            ids.extend(hosts.keys());
+        }
+        hosts.extend(client.list_registered_hosts());
     }
 
     let brokers = ids.into_iter().map(|id| {
         let listed = metadata.brokers.iter().find(|broker| broker.id == id);
         Member {
             id,
-            host: listed.map(|broker| broker.host.clone()),
+            host: listed.map(|broker| broker.host.clone()).or_else(|| hosts.get(&id).cloned()),
             address: listed.map(|broker| broker.endpoint()),
         }
     });

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 mod attach;
 mod chronik;
 mod formation;
+mod inventory;
 mod kafka;
 mod mutant;
 mod node;
@@ -20,8 +21,9 @@ use chronik_local::{LocalError, free_port};
 use chronik_security::credentials::Connector;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use attach::{AttachError, Attachment, connect_to_context, read_client_config};
+pub(crate) use attach::{AttachError, Attachment};
 pub(crate) use formation::configure_join;
+pub(crate) use inventory::{HostSettings, Inventory, Kubernetes};
 pub(crate) use kafka::NO_DNS;
 pub(crate) use mutant::{Mutant, exec_mutant};
 pub(crate) use node::Node;
@@ -32,7 +34,7 @@ use crate::contain::enter::{DISKS, SECRETS};
 use crate::disk::Layers;
 use crate::kafka::{Endpoint, User};
 use crate::net::address_of;
-use crate::scenario::ClusterSpec;
+use crate::scenario::{ClusterSpec, NodeIds};
 
 /// The file next to a node's data directory that holds its clock offset.
 pub(crate) const CLOCK_OFFSET: &str = "clock-offset";
@@ -56,8 +58,8 @@ pub(crate) enum TargetKind {
     Chronik { server: PathBuf },
     /// Apache Kafka as shipped, by its class path.
     Kafka { class_path: String },
-    /// An external cluster.
-    Attached(Attachment),
+    /// A deployed cluster.
+    Attached(Box<Attachment>),
 }
 
 /// The name of a target that the tool did not start.
@@ -72,6 +74,14 @@ impl TargetKind {
         }
     }
 
+    pub(crate) fn attachment(&self) -> Option<&Attachment> {
+        match self {
+            TargetKind::Attached(attachment) => Some(attachment),
+            TargetKind::Chronik { .. } | TargetKind::Kafka { .. } => None,
+        }
+    }
+
+    /// Whether this tool starts Chronik nodes, and so has their files and logs.
     pub(crate) fn is_chronik(&self) -> bool {
         matches!(self, TargetKind::Chronik { .. })
     }
@@ -89,6 +99,7 @@ impl TargetKind {
     pub(crate) fn contract(&self) -> Contract {
         match self {
             TargetKind::Chronik { .. } => Contract::Chronik,
+            TargetKind::Attached(attachment) if attachment.is_chronik => Contract::Chronik,
             // Other implementations of the protocol give weaker guarantees.
             TargetKind::Kafka { .. } | TargetKind::Attached(_) => Contract::Kafka,
         }
@@ -96,7 +107,7 @@ impl TargetKind {
 
     /// Whether clients can read from any replica, so that all replicas can be compared.
     pub(crate) fn followers_serve(&self) -> bool {
-        matches!(self, TargetKind::Chronik { .. })
+        self.contract() == Contract::Chronik
     }
 
     /// Maximum time from process start to its first response.
@@ -152,6 +163,8 @@ pub(crate) struct Target {
     pub(crate) operator: User,
     /// The user that produces and consumes.
     pub(crate) workload: User,
+    /// Some admin ports of a deployed Chronik cluster, if they can be reached.
+    attached_admin: Vec<AdminEndpoint>,
     mutant: Option<Mutant>,
 }
 
@@ -179,21 +192,19 @@ pub(crate) enum TargetError {
     )]
     NoMutant { node: u32, mutant: Mutant },
     #[error(transparent)]
-    Attach(#[from] AttachError),
-    #[error(transparent)]
     Local(#[from] LocalError),
 }
 
 impl Target {
-    /// Discovers the nodes of an already running cluster.
-    pub(crate) fn attach(attachment: &Attachment) -> Result<Target, TargetError> {
-        let endpoint = attachment.endpoint()?;
+    /// The nodes of a deployed cluster, still without their agents.
+    pub(crate) fn attach(attachment: &Attachment, user: User, admin: Vec<AdminEndpoint>) -> Result<Target, AttachError> {
         Ok(Target {
-            kind: TargetKind::Attached(attachment.clone()),
-            nodes: attachment.nodes(&endpoint)?,
+            kind: TargetKind::Attached(Box::new(attachment.clone())),
+            nodes: attachment.nodes(&user)?,
             secrets: None,
-            operator: endpoint.user.clone(),
-            workload: endpoint.user,
+            operator: user.clone(),
+            workload: user,
+            attached_admin: admin,
             mutant: None,
         })
     }
@@ -244,7 +255,7 @@ impl Target {
                     }
                     chronik::launch(server, &dir, number, &addresses, cluster, security)?
                 }
-                TargetKind::Attached(attachment) => return Target::attach(attachment),
+                TargetKind::Attached(_) => unreachable!("only the safety review attaches a cluster"),
                 TargetKind::Kafka { class_path } => {
                     kafka::launch(class_path, &dir, number, &addresses, cluster, security)?
                 }
@@ -287,12 +298,17 @@ impl Target {
             secrets,
             operator,
             workload,
+            attached_admin: Vec::new(),
             mutant: features.mutant,
         })
     }
 
     pub(crate) fn node(&mut self, number: u32) -> &mut Node {
         &mut self.nodes[number as usize - 1]
+    }
+
+    pub(crate) fn ids(&self) -> NodeIds {
+        NodeIds::new(self.nodes.iter().map(|node| node.id).collect())
     }
 
     /// Checks that every running node has the intended planted bug.
@@ -332,10 +348,10 @@ impl Target {
             .collect()
     }
 
-    /// The admin ports of Chronik nodes; other targets have none.
+    /// The admin ports of Chronik nodes; Kafka has none.
     pub(crate) fn admin_endpoints(&self) -> Vec<AdminEndpoint> {
         if !self.kind.is_chronik() {
-            return Vec::new();
+            return self.attached_admin.clone();
         }
         self.nodes.iter().map(|node| node.admin.clone()).collect()
     }

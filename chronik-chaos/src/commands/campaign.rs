@@ -45,7 +45,7 @@ impl Campaign {
         }
         // The commit is this tool's, and says nothing about the server. A resumed command must not count the results
         // of another server as its own.
-        if let Some(hash) = hash_server(options)? {
+        if let Some(hash) = hash_target(options)? {
             name.push_str(&format!("-{hash:016x}"));
         }
 
@@ -140,15 +140,16 @@ impl Campaign {
     }
 }
 
-/// Returns a hash of the `chronik-server` program that the runs start, if they start one.
-fn hash_server(options: &RunOptions) -> Result<Option<u64>, CommandError> {
-    if !matches!(options.target, TargetName::Chronik) {
+/// Returns a hash of the `chronik-server` program that the runs start, or of the id of their deployed cluster.
+pub(super) fn hash_target(options: &RunOptions) -> Result<Option<u64>, CommandError> {
+    if options.target == TargetName::Kafka {
         return Ok(None);
     }
-    let TargetKind::Chronik { server } = target(options)? else {
-        return Ok(None);
-    };
 
-    let program = fs::read(&server).map_err(CommandError::file("read", &server))?;
-    Ok(Some(body_hash(&program)))
+    let identity = match target(options)? {
+        TargetKind::Chronik { server } => fs::read(&server).map_err(CommandError::file("read", &server))?,
+        TargetKind::Attached(attachment) => attachment.cluster_id.into_bytes(),
+        TargetKind::Kafka { .. } => return Ok(None),
+    };
+    Ok(Some(body_hash(&identity)))
 }

@@ -25,7 +25,7 @@ pub(crate) fn compare(
     let campaign = Campaign::open("compare", options)?;
     let mut rows = Vec::new();
     let mut outcomes = Vec::new();
-    for (name, position) in names.iter().zip(1..) {
+    'scenarios: for (name, position) in names.iter().zip(1..) {
         let scenario = Scenario::find(name)?;
         // Two targets, and two files, may have the same name.
         let key = format!("{position}-{}", scenario.name);
@@ -56,6 +56,9 @@ pub(crate) fn compare(
             show(&ended.verdict, &ended.run_dir);
             outcomes.push(ended.verdict.outcome);
             rows.push(row(&ended.verdict, &scenario));
+            if ended.verdict.aborted.is_some() {
+                break 'scenarios;
+            }
         }
     }
 

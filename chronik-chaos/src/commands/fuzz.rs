@@ -78,7 +78,11 @@ pub(crate) fn fuzz(arguments: &FuzzArguments) -> CommandResult {
         }
 
         took_ms += ended.took_ms;
+        let is_aborted = ended.verdict.aborted.is_some();
         all.push(ended);
+        if is_aborted {
+            return Ok(outcome.exit_code());
+        }
         if outcome == Outcome::Safety {
             output::line(
                 "a guarantee was violated; `chronik-chaos shrink RUN` minimizes the fault schedule",

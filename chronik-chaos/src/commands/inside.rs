@@ -6,11 +6,10 @@ use std::path::Path;
 use super::{CommandError, CommandResult};
 use crate::cluster::exec_mutant;
 use crate::contain::enter;
-use crate::output::Progress;
 use crate::run::{Plan, run};
 
 pub(crate) fn janitor(run_dir: &Path) -> CommandResult {
-    enter::run_janitor(run_dir).map_err(CommandError::Processes)?;
+    enter::run_janitor(run_dir).map_err(CommandError::Cleanup)?;
     Ok(0)
 }
 
@@ -27,7 +26,7 @@ pub(crate) fn stage(run_dir: &Path, parent_process: &str) -> CommandResult {
 pub(crate) fn worker(run_dir: &Path) -> CommandResult {
     let plan = Plan::read(run_dir)?;
     enter::init_worker(plan.sharing()).map_err(CommandError::Processes)?;
-    run(&plan, run_dir, &Progress::new(plan.is_quiet))?;
+    run(&plan, run_dir, None)?;
     Ok(0)
 }
 

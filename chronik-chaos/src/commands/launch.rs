@@ -1,5 +1,5 @@
-//! Starts one run in its own Linux namespaces, waits for it and checks it; shared by `run`, `replay`, `fuzz`,
-//! `shrink` and `compare`.
+//! Starts one run, in its own Linux namespaces or on a deployed cluster,
+//! waits for it and checks it; shared by `run`, `replay`, `fuzz`, `shrink` and `compare`.
 
 use std::fs;
 use std::io;
@@ -11,19 +11,21 @@ use chronik_local::{find_server, kafka, wait};
 
 use super::CommandError;
 use crate::cli::{RunOptions, TargetName};
-use crate::cluster::{AttachError, Attachment, TargetKind};
+use crate::cluster::{ATTACHED, Attachment, Inventory, TargetKind};
 use crate::contain::enter::{Janitor, start_stage};
 use crate::report;
-use crate::run::Plan;
+use crate::run::{Plan, run};
+use crate::safety::{self, Admission, Refusal, SafetyOptions};
 use crate::scenario::{Fault, Scenario};
 use crate::schedule::Injection;
-use crate::verdict::{Outcome, Status, Verdict, compute_verdict};
+use crate::verdict::{Outcome, Status, Verdict, compute_verdict, name_contract};
 use crate::{output, seed};
 
 /// Exceeds the sum of a run's own timeouts for recovery, the final reads and graceful shutdown.
 const TEARDOWN_MAX: Duration = Duration::from_secs(12 * 60);
 /// The time of an operator's commands and checks comes on top of a scenario's duration.
 const OPERATOR_STEP_MAX: Duration = Duration::from_secs(60);
+const CANNOT_SECURE: &str = "cannot run secured: chronik-chaos secures only nodes that it starts; give a deployed cluster's credentials with -c or --client-config";
 
 /// Builds the plan for running a scenario against one target with one seed.
 pub(crate) fn plan(
@@ -54,30 +56,15 @@ pub(crate) fn plan(
         holds: false,
         keep_going: false,
         is_quiet: options.quiet,
+        safety: SafetyOptions::default(),
     };
-
-    if matches!(plan.target, TargetKind::Attached(_))
-        && plan.scenario.workload.transactions.is_some()
-    {
-        return Err(CommandError::Usage(format!(
-            "{} would leave topics and transactional ids in an attached cluster; use --target chronik or kafka",
-            plan.scenario.name
-        )));
-    }
-
     apply_options(plan, options)
 }
 
 /// Sets the number of shards, finds the operator's `chronikctl`, and secures the cluster if the options, the scenario
 /// or one of its faults asks for that, or says why it cannot be.
 pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan, CommandError> {
-    // A replay gets here too, with the context of the stored run.
-    if let TargetKind::Attached(attachment) = &plan.target
-        && let Some(name) = &attachment.context
-    {
-        chronik_context::Target::confirm_change(name, options.confirm.as_deref())
-            .map_err(|error| CommandError::Usage(error.to_string()))?;
-    }
+    plan.safety = options.safety.clone();
 
     let scenario = &mut plan.scenario;
     if let (Some(shards), TargetKind::Chronik { .. }) = (&options.shards, &plan.target) {
@@ -90,11 +77,23 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
     let is_needed = scenario.faults().any(Fault::needs_security);
     scenario.cluster.secure |= options.secure || is_needed;
 
-    if scenario.cluster.secure && matches!(plan.target, TargetKind::Attached(_)) {
-        return Err(CommandError::Usage(format!(
-            "{} cannot run secured: chronik-chaos secures only nodes that it starts; give an attached cluster's credentials with --client-config",
-            scenario.name
-        )));
+    if let Some(attachment) = plan.target.attachment() {
+        if scenario.cluster.secure {
+            return Err(CommandError::Usage(format!("{} {CANNOT_SECURE}", scenario.name)));
+        }
+        let throttles_disks = scenario.soak.as_ref().is_some_and(|soak| soak.disk_bytes_per_second.is_some());
+        if throttles_disks || plan.mutant.is_some() {
+            let usage = "--mutant and `disk_bytes_per_second` need nodes that chronik-chaos starts";
+            return Err(CommandError::Usage(usage.into()));
+        }
+
+        // The cluster may be smaller than the scenario assumes.
+        let cluster = &mut scenario.cluster;
+        cluster.rf = cluster.rf.min(attachment.brokers.len() as u32);
+        cluster.min_isr = cluster.min_isr.min(cluster.rf);
+    } else if options.safety.dry_run || options.safety.abort_if.is_some() {
+        let usage = "--dry-run and --abort-if are for a deployed cluster; name it with --target FILE";
+        return Err(CommandError::Usage(usage.into()));
     }
 
     if scenario.formation().is_some() && !plan.target.is_chronik() {
@@ -141,16 +140,50 @@ pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), Comm
         let usage = "a soak runs alone and once: `chronik-chaos run soak`";
         return Err(CommandError::Usage(usage.into()));
     }
+    let admission = admit(plan)?;
     let run_dir = create_run_dir(out, &format!("{}-{}", plan.scenario.name, plan.seed))?;
-    execute(plan, &run_dir)?;
+    execute(plan, &run_dir, admission)?;
     let (verdict, timeline) =
         compute_verdict(&run_dir, plan.target.contract(), &plan.scenario.expect)?;
     report::write_all(&run_dir, plan, &verdict, &timeline)?;
     Ok((verdict, run_dir))
 }
 
+/// Checks a plan against its deployed cluster, if it has one, and changes nothing.
+pub(super) fn review(plan: &Plan) -> Result<Option<Admission>, CommandError> {
+    let Some(attachment) = plan.target.attachment() else {
+        return Ok(None);
+    };
+    if plan.holds {
+        let usage = "the faults of a drill have no end, so it needs nodes that chronik-chaos starts; use `run` instead";
+        return Err(CommandError::Usage(usage.into()));
+    }
+
+    let admission = safety::review(plan, attachment, plan.schedule_faults()?)?;
+    if plan.safety.dry_run {
+        output::line(&admission.summary);
+    }
+    Ok(Some(admission))
+}
+
+/// The only way to a run on a deployed cluster: reviews the plan, shows it, and obtains the user's consent.
+pub(super) fn admit(plan: &Plan) -> Result<Option<Admission>, CommandError> {
+    let admission = review(plan)?;
+    if plan.safety.dry_run {
+        return Err(CommandError::DryRun);
+    }
+
+    if let Some(admission) = &admission
+        && let Some(attachment) = plan.target.attachment()
+    {
+        output::stderr_line(&admission.summary);
+        plan.safety.consent.obtain(attachment, "Run this plan?")?;
+    }
+    Ok(admission)
+}
+
 /// Runs a plan in an empty directory, and cleans up after it.
-pub(super) fn execute(plan: &Plan, run_dir: &Path) -> Result<(), CommandError> {
+pub(super) fn execute(plan: &Plan, run_dir: &Path, admission: Option<Admission>) -> Result<(), CommandError> {
     let scenario = run_dir.join("scenario.toml");
     fs::write(&scenario, plan.scenario.to_toml())
         .map_err(CommandError::file("write", &scenario))?;
@@ -158,6 +191,15 @@ pub(super) fn execute(plan: &Plan, run_dir: &Path) -> Result<(), CommandError> {
 
     // The janitor process cleans up after the run; the stage process creates the namespaces and starts the worker.
     let janitor = Janitor::start(run_dir).map_err(CommandError::Processes)?;
+    if admission.is_some() {
+        let ran = run(plan, run_dir, admission);
+        // A failed cleanup must not cost the verdict. The janitor has printed the cause.
+        if !janitor.finish().map_err(CommandError::Cleanup)?.success() {
+            output::stderr_line("`chronik-chaos heal --target ...` removes what the run has left in the cluster");
+        }
+        return Ok(ran?);
+    }
+
     let stdin = if plan.holds {
         Stdio::inherit()
     } else {
@@ -215,7 +257,7 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
 
     if verdict.skipped_faults > 0 {
         output::line(format!(
-            "  stopped at the first violation; {} faults were skipped",
+            "  stopped early; {} faults were skipped",
             verdict.skipped_faults
         ));
     }
@@ -228,7 +270,7 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
         output::line(format!("  inconclusive: {no_effect}"));
     }
 
-    if verdict.outcome == Outcome::Inconclusive {
+    if verdict.outcome == Outcome::Inconclusive && verdict.target != ATTACHED {
         output::line(
             "  no violation was found, but this run proves nothing; repeat it on an idle machine or with a longer --duration",
         );
@@ -242,6 +284,11 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
             .count()
     };
 
+    if verdict.target == ATTACHED
+        && let Some(contract) = verdict.contract
+    {
+        output::line(format!("  checked against {}", name_contract(contract)));
+    }
     if !verdict.checks.is_empty() {
         output::line(format!(
             "  checks: {} held, {} violated, {} with warnings, {} not checked in this run; the report lists them",
@@ -299,9 +346,10 @@ pub(crate) fn worst(outcomes: impl IntoIterator<Item = Outcome>) -> u8 {
 
 pub(super) fn target(options: &RunOptions) -> Result<TargetKind, CommandError> {
     match &options.target {
+        TargetName::Attach(_) if options.secure => Err(CommandError::Usage(format!("this target {CANNOT_SECURE}"))),
         TargetName::Attach(text) => {
-            let usage = |fault: AttachError| CommandError::Usage(output::chain(&fault));
-            let mut found = Attachment::find(text).map_err(usage)?;
+            let mut found = Inventory::find(text).map_err(|error| CommandError::Usage(output::chain(&error)))?;
+            found.upload |= options.upload;
             if let Some(path) = options.client_config.clone().or(found.client_config.take()) {
                 // `heal` and `replay` may run in another directory.
                 found.client_config = Some(std::path::absolute(&path).map_err(CommandError::file("find", &path))?);
@@ -312,15 +360,14 @@ pub(super) fn target(options: &RunOptions) -> Result<TargetKind, CommandError> {
                 return Err(CommandError::Usage(format!("{text} is for another context than {name}")));
             }
 
-            // A mistake in the credentials is reported now, and not from inside the run.
-            found.endpoint().map_err(usage)?;
-            Ok(TargetKind::Attached(found))
+            let attachment = Attachment::discover(&found).map_err(Refusal::from)?;
+            Ok(TargetKind::Attached(Box::new(attachment)))
         }
         _ if options.context.is_some() => Err(CommandError::Usage(
-            "-c names an existing cluster; omit --target, or use `--target attach:FILE`".into(),
+            "-c names an existing cluster; omit --target, or use `--target FILE`".into(),
         )),
         _ if options.client_config.is_some() => Err(CommandError::Usage(
-            "--client-config needs `--target attach:...`; use --secure for nodes that chronik-chaos starts".into(),
+            "--client-config needs `--target HOST:PORT`; use --secure for nodes that chronik-chaos starts".into(),
         )),
         TargetName::Kafka => Ok(TargetKind::Kafka {
             class_path: kafka::class_path()?,

@@ -29,6 +29,7 @@ use crate::cli::DeployedTarget;
 use crate::cluster::{AttachError, Inventory};
 use crate::output;
 use crate::run::RunError;
+use crate::safety::Refusal;
 use crate::scenario::ScenarioError;
 use crate::verdict::VerdictError;
 
@@ -57,6 +58,13 @@ pub(crate) enum CommandError {
         "{0} consecutive runs ended without a result; check this machine with `chronik-chaos doctor`"
     )]
     NoResults(u32),
+    #[error("cannot clean up after the run")]
+    Cleanup(#[source] io::Error),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// Ends a command after it has printed its plan.
+    #[error("dry run: nothing was changed")]
+    DryRun,
     #[error(transparent)]
     Run(#[from] RunError),
     #[error(transparent)]
@@ -70,6 +78,8 @@ impl CommandError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             CommandError::Scenario(_) | CommandError::Usage(_) => 2,
+            CommandError::Refused(Refusal::NoConsent | Refusal::Attach(AttachError::Context(_) | AttachError::Ambiguous)) => 2,
+            CommandError::DryRun => 0,
             _ => 3,
         }
     }

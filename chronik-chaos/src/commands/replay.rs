@@ -25,6 +25,9 @@ pub(crate) fn replay(run_dir: &Path, times: u32, options: &RunOptions) -> Comman
         show(&verdict, &run_dir);
         hits += u32::from(reproduces(&verdict, &first, &wanted));
         outcomes.push(verdict.outcome);
+        if verdict.aborted.is_some() {
+            return Ok(worst(outcomes));
+        }
     }
 
     if times == 0 {
@@ -45,6 +48,12 @@ pub(crate) fn again(
     options: &RunOptions,
 ) -> Result<Plan, CommandError> {
     let names_target = options.server.is_some() || options.target != TargetName::Chronik;
+    if !names_target && before.target.attachment().is_some() {
+        // The stored inventory may lack a protection that the file has by now.
+        let usage = "this run was on a deployed cluster; name the cluster again with --target, or replay locally with --server";
+        return Err(CommandError::Usage(usage.into()));
+    }
+
     let same = if names_target {
         plan(&before.scenario, Some(before.seed), None, options)?
     } else {

@@ -1,9 +1,9 @@
-//! `run`: runs scenarios one after another, each in its own namespaces.
+//! `run`: runs scenarios one after another.
 
 use super::campaign::Campaign;
-use super::launch::{plan, show, target, worst};
+use super::launch::{plan, review, show, target, worst};
 use super::{CommandError, CommandResult};
-use crate::cli::RunArguments;
+use crate::cli::{RunArguments, TargetName};
 use crate::output;
 use crate::run::Plan;
 use crate::scenario::{BUILTIN, Fault, Scenario};
@@ -11,6 +11,19 @@ use crate::scenario::{BUILTIN, Fault, Scenario};
 pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
     let options = &arguments.options;
     let scenarios = chosen(arguments)?;
+
+    // No scenario may begin on a deployed cluster if a later one would be refused.
+    let is_deployed = matches!(options.target, TargetName::Attach(_));
+    if options.safety.dry_run || (is_deployed && scenarios.len() > 1) {
+        for scenario in &scenarios {
+            review(&plan(scenario, arguments.seed, None, options)?)
+                .inspect_err(|_| output::stderr_line(format!("{} cannot run", scenario.name)))?;
+        }
+    }
+    if options.safety.dry_run {
+        return Err(CommandError::DryRun);
+    }
+
     if let ([scenario], 1) = (&scenarios[..], arguments.times)
         && let Some(spec) = &scenario.soak
     {
@@ -20,7 +33,7 @@ pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
     let campaign = Campaign::open(&name_of(arguments), options)?;
     let scenarios = campaign.sample(scenarios, arguments.sample);
     let mut all = Vec::new();
-    for round in 1..=arguments.times {
+    'rounds: for round in 1..=arguments.times {
         for (scenario, position) in scenarios.iter().zip(1..) {
             // Two files may give their scenarios the same name.
             let key = format!("{position}-{}-{round}", scenario.name);
@@ -29,7 +42,7 @@ pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
                     keep_going: arguments.keep_going,
                     ..plan(scenario, arguments.seed, None, options)?
                 };
-                if !options.quiet {
+                if !options.quiet && !is_deployed {
                     let name = &scenario.name;
                     let target = plan.target.name();
                     output::stderr_line(format!("{name} on {target}, seed {}", plan.seed));
@@ -43,7 +56,12 @@ pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
             } else {
                 show(&ended.verdict, &ended.run_dir);
             }
+
+            let is_aborted = ended.verdict.aborted.is_some();
             all.push(ended);
+            if is_aborted {
+                break 'rounds;
+            }
         }
     }
 
@@ -97,6 +115,16 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandError> {
             scenario.cluster.nodes = nodes;
             scenario.cluster.rf = scenario.cluster.rf.min(nodes);
             scenario.cluster.min_isr = scenario.cluster.min_isr.min(scenario.cluster.rf);
+        }
+
+        if matches!(arguments.options.target, TargetName::Attach(_))
+            && name == "soak"
+            && let Some(soak) = &mut scenario.soak
+        {
+            soak.reduce_for_deployed_cluster();
+            scenario.cluster.settings.clear();
+            // After a crash, a broker with real data may have to recover its logs.
+            scenario.expect.recover_max = soak.restart_every;
         }
 
         // Set here too, so that a soak is not resumed with the other choice.

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::launch::{launch, show};
 use super::replay::{again, classes, reproduces};
 use super::{CommandError, CommandResult};
-use crate::cli::RunOptions;
+use crate::cli::{RunOptions, TargetName};
 use crate::output;
 use crate::run::Plan;
 use crate::schedule::{Injection, in_schedule_time};
@@ -23,6 +23,11 @@ const PAUSE_MS: u64 = 5_000;
 const TRIES_MAX: u32 = 8;
 
 pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> CommandResult {
+    if matches!(options.target, TargetName::Attach(_)) {
+        let usage = "shrink provokes a failure again and again, so it does not run on a deployed cluster";
+        return Err(CommandError::Usage(usage.into()));
+    }
+
     let first_plan = Plan::read(run_dir)?;
     let (first, _) = compute_verdict(
         run_dir,
@@ -179,6 +184,7 @@ mod tests {
             id: "kill1".into(),
             fault: crate::scenario::Fault::Kill,
             target: "n1".into(),
+            affected: "n1".into(),
             nodes: vec![1],
             links: Vec::new(),
             at_ns: at_ms * 1_000_000,

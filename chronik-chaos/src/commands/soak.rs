@@ -9,10 +9,10 @@ use chronik_check::header::body_hash;
 use chronik_local::wait;
 use serde::de::DeserializeOwned;
 
-use super::launch::{create_run_dir, execute, plan, target};
+use super::campaign::hash_target;
+use super::launch::{admit, create_run_dir, execute, plan};
 use super::{CommandError, CommandResult};
 use crate::cli::{RunArguments, RunOptions, TargetName};
-use crate::cluster::TargetKind;
 use crate::contain::UndoLog;
 use crate::contain::enter::{lock_run_dir, remove_temporary_dirs};
 use crate::history::VIOLATIONS;
@@ -28,8 +28,13 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -> CommandResult {
     let options = &arguments.options;
-    if options.target != TargetName::Chronik || scenario.cluster.rf != scenario.cluster.nodes {
-        let usage = "a soak needs `--target chronik`, and a replica of each topic on every node";
+    let is_supported = match options.target {
+        TargetName::Chronik => scenario.cluster.rf == scenario.cluster.nodes,
+        TargetName::Kafka => false,
+        TargetName::Attach(_) => true,
+    };
+    if !is_supported {
+        let usage = "a soak needs a deployed cluster, or `--target chronik` with a replica of each topic on every node";
         return Err(CommandError::Usage(usage.into()));
     }
 
@@ -77,8 +82,9 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
             output::stderr_line(format!("{name}, part {number}, seed {}", plan.seed));
         }
 
+        let admission = admit(&plan)?;
         let part_dir = create_run_dir(&dir, "part")?;
-        ran = execute(&plan, &part_dir);
+        ran = execute(&plan, &part_dir, admission);
         let mut part = read_part(&part_dir)?;
         // A part that never applied load may simply be tried again.
         if let Err(failed) = &ran
@@ -118,17 +124,16 @@ fn check_fingerprint(
     scenario: &Scenario,
     options: &RunOptions,
 ) -> Result<(), CommandError> {
-    let TargetKind::Chronik { server } = target(options)? else {
+    let Some(target_hash) = hash_target(options)? else {
         return Ok(());
     };
 
-    let program = fs::read(&server).map_err(CommandError::file("read", &server))?;
     let scenario = Scenario {
         duration: Span(Duration::ZERO),
         ..scenario.clone()
     };
     let fingerprint = [
-        body_hash(&program),
+        target_hash,
         body_hash(scenario.to_toml().as_bytes()),
     ];
     let path = dir.join("fingerprint.json");
@@ -137,7 +142,7 @@ fn check_fingerprint(
         None => write_json(&path, &fingerprint).map_err(CommandError::file("write", &path)),
         Some(stored) if stored == fingerprint => Ok(()),
         Some(_) => Err(CommandError::Usage(format!(
-            "{} ran another server or scenario; omit --resume or use another --out",
+            "{} ran another server or scenario, or on another cluster; omit --resume or use another --out",
             dir.display()
         ))),
     }

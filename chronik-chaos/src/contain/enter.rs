@@ -1,6 +1,8 @@
 //! The three processes of a run. The parent (the command) starts a janitor and a stage; the stage makes namespaces
 //! and starts the worker as their first process. When the parent dies, the kernel kills stage and worker, and with
 //! the worker everything in its namespaces: nodes, mounts, devices. The janitor does the rest.
+//!
+//! A run on a deployed cluster has nothing to contain. It runs in the parent, and has only the janitor.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -106,8 +108,6 @@ pub(crate) enum Sharing {
     Nothing,
     /// The network is shared, so external clients can reach the nodes.
     Network,
-    /// The nodes are external processes that the run did not start.
-    Processes,
 }
 
 /// Main function of the stage: creates the namespaces, runs the worker in them and returns its exit code.
@@ -119,10 +119,7 @@ pub(crate) fn run_stage(
     die_with(parent_process.parse().ok())?;
     let user = getuid();
     let group = getgid();
-    let mut flags = UnshareFlags::NEWNS;
-    if sharing != Sharing::Processes {
-        flags |= UnshareFlags::NEWPID;
-    }
+    let mut flags = UnshareFlags::NEWNS | UnshareFlags::NEWPID;
     if sharing == Sharing::Nothing {
         flags |= UnshareFlags::NEWNET;
     }
@@ -150,12 +147,10 @@ pub(crate) fn run_stage(
 pub(crate) fn init_worker(sharing: Sharing) -> io::Result<()> {
     // The stage is outside this PID namespace, so its PID is not visible here.
     die_with(None)?;
-    if sharing != Sharing::Processes {
-        mount("proc", "/proc", "proc", MountFlags::empty(), None)?;
-    }
+    mount("proc", "/proc", "proc", MountFlags::empty(), None)?;
     match sharing {
         Sharing::Nothing => sys::configure_interface("lo", None),
-        Sharing::Network | Sharing::Processes => Ok(()),
+        Sharing::Network => Ok(()),
     }
 }
 

@@ -3,14 +3,11 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{connect_to_context, read_client_config};
-use crate::workload::{TOPIC, remove_topic};
+use crate::cluster::Attachment;
+use crate::safety::{Mark, remove_marked};
 
 const FILE: &str = "undo.list";
 
@@ -27,16 +24,8 @@ pub(crate) enum UndoAction {
     /// Removes a control group.
     #[serde(rename = "remove_group")]
     RemoveCgroup(PathBuf),
-    /// Resumes an external process.
-    Resume(u32),
-    /// Starts an external node with the command that its operator supplied.
-    Run(String),
-    /// Deletes the run's topic from the external cluster at these addresses.
-    RemoveTopic {
-        addresses: Vec<String>,
-        client_config: Option<PathBuf>,
-        context: Option<String>,
-    },
+    /// Deletes the topics with the run's mark, and its consumer group, from a deployed cluster.
+    RemoveTopics { cluster: Box<Attachment>, mark: Mark },
 }
 
 /// One line of the undo log.
@@ -138,54 +127,17 @@ impl UndoLog {
 }
 
 impl UndoAction {
-    /// Runs the action and returns a description, or `None` if there was nothing left to do.
-    fn execute(&self) -> io::Result<Option<String>> {
+    /// Runs the action and returns what it did.
+    fn execute(&self) -> io::Result<Vec<String>> {
         match self {
             UndoAction::RemoveCgroup(cgroup) => {
                 if !cgroup.is_dir() {
-                    return Ok(None);
+                    return Ok(Vec::new());
                 }
                 super::cgroup::remove(cgroup)?;
-                Ok(Some(format!("removed {}", cgroup.display())))
+                Ok(vec![format!("removed {}", cgroup.display())])
             }
-            UndoAction::Resume(pid) => {
-                let process = i32::try_from(*pid).ok().and_then(Pid::from_raw);
-                match process.map(|process| kill_process(process, Signal::CONT)) {
-                    Some(Ok(())) => Ok(Some(format!("resumed process {pid}"))),
-                    // The process has exited, or its PID has been reused.
-                    Some(Err(Errno::SRCH | Errno::PERM)) | None => Ok(None),
-                    Some(Err(error)) => Err(error.into()),
-                }
-            }
-            UndoAction::Run(command) => {
-                let status = Command::new("sh").args(["-c", command]).status()?;
-                if status.success() {
-                    Ok(Some(format!("ran `{command}`")))
-                } else {
-                    Err(io::Error::other(format!(
-                        "`{command}` exited with {status}"
-                    )))
-                }
-            }
-            UndoAction::RemoveTopic {
-                addresses,
-                client_config,
-                context,
-            } => {
-                let user = match context {
-                    Some(name) => connect_to_context(name).map(|endpoint| endpoint.user),
-                    None => read_client_config(client_config.as_deref()),
-                };
-                let user = user.map_err(io::Error::other)?;
-                let nodes: Vec<_> = addresses.iter().map(|address| user.at(address)).collect();
-                if remove_topic(&nodes) {
-                    Ok(Some(format!("removed the topic `{TOPIC}`")))
-                } else {
-                    Err(io::Error::other(format!(
-                        "the topic `{TOPIC}` could not be removed"
-                    )))
-                }
-            }
+            UndoAction::RemoveTopics { cluster, mark } => remove_marked(cluster, &[*mark]).map_err(io::Error::other),
         }
     }
 }
@@ -193,30 +145,32 @@ impl UndoAction {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::Inventory;
+
+    /// An empty directory is removed like an empty control group.
+    fn register_dir(log: &UndoLog, dir: PathBuf) -> UndoAction {
+        fs::create_dir(&dir).unwrap();
+        let action = UndoAction::RemoveCgroup(dir);
+        log.register(action.clone()).unwrap();
+        action
+    }
 
     #[test]
     fn actions_run_once_latest_first() {
         let dir = tempfile::tempdir().unwrap();
         let log = UndoLog::of(dir.path());
         assert!(log.finish().unwrap().is_empty());
-        let cgroup = PathBuf::from("/nowhere/chronik-chaos-x");
-        log.register(UndoAction::RemoveCgroup(cgroup.clone()))
-            .unwrap();
-        assert_eq!(log.cgroups(), [cgroup]);
 
-        let trace = dir.path().join("trace");
-        let start = |word: &str| UndoAction::Run(format!("echo {word} >> {}", trace.display()));
-        for word in ["first", "healed", "second"] {
-            log.register(start(word)).unwrap();
-        }
-
-        log.mark_done(start("healed")).unwrap();
+        let path = |name: &str| dir.path().join(format!("chronik-chaos-{name}"));
+        let [_, healed, _] = ["first", "healed", "second"].map(|name| register_dir(&log, path(name)));
+        log.mark_done(healed).unwrap();
         let mut file = OpenOptions::new().append(true).open(&log.path).unwrap();
-        file.write_all(b"{\"promised\":{\"run\":\"echo cut")
-            .unwrap();
-        assert_eq!(log.finish().unwrap().len(), 2);
+        file.write_all(b"{\"promised\":{\"remove_group\":\"/cut").unwrap();
+        assert_eq!(log.cgroups().len(), 2);
+
+        let expected = ["second", "first"].map(|name| format!("removed {}", path(name).display()));
+        assert_eq!(log.finish().unwrap(), expected);
         assert!(log.finish().unwrap().is_empty());
-        assert_eq!(fs::read_to_string(trace).unwrap(), "second\nfirst\n");
         assert!(!dir.path().join(FILE).exists());
     }
 
@@ -224,13 +178,21 @@ mod tests {
     fn a_failed_action_does_not_block_the_others() {
         let dir = tempfile::tempdir().unwrap();
         let log = UndoLog::of(dir.path());
-        let trace = dir.path().join("trace");
-        let good = format!("echo done >> {}", trace.display());
-        log.register(UndoAction::Run(good)).unwrap();
-        log.register(UndoAction::Run("exit 3".into())).unwrap();
-        for _ in 0..2 {
-            assert!(log.finish().is_err());
-            assert_eq!(fs::read_to_string(&trace).unwrap(), "done\n");
-        }
+        register_dir(&log, dir.path().join("chronik-chaos-good"));
+
+        let without_address = Attachment {
+            inventory: Inventory::default(),
+            cluster_id: "id".into(),
+            is_chronik: true,
+            brokers: Vec::new(),
+        };
+        let failing = UndoAction::RemoveTopics {
+            cluster: Box::new(without_address),
+            mark: Mark::fresh(),
+        };
+        log.register(failing.clone()).unwrap();
+
+        assert!(log.finish().is_err());
+        assert_eq!(log.pending().unwrap(), [failing]);
     }
 }

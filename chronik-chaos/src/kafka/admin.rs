@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronik_admin::FEATURE_NAME;
+use chronik_admin::{CHAOS_CLIENT_ID, FEATURE_NAME};
 use chronik_client::{BrokerVersions, Call, Versioned, metadata_request, millis, text, topic_name};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{
-    DeleteTopicsRequest, DescribeConfigsRequest, DescribeQuorumRequest, MetadataResponse,
+    DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeQuorumRequest, MetadataResponse,
     describe_quorum_request, describe_quorum_response,
 };
 
@@ -34,7 +34,7 @@ pub(crate) struct AdminClient {
 impl AdminClient {
     pub(crate) fn connect(endpoint: &Endpoint) -> Result<AdminClient, String> {
         let connected = endpoint.connect(CALL_TIMEOUT).and_then(|mut connection| {
-            let request = BrokerVersions::request("chronik-chaos");
+            let request = BrokerVersions::request(CHAOS_CLIENT_ID);
             let response = connection.call(BrokerVersions::REQUEST_VERSION, &request, CALL_TIMEOUT)?;
             let versions = BrokerVersions::from_response(&response)?;
             Ok(AdminClient { connection, versions })
@@ -60,10 +60,7 @@ impl AdminClient {
 
     /// Returns `None` for a cluster that has no metadata quorum to describe, as with ZooKeeper.
     pub(crate) fn describe_quorum(&mut self) -> Result<Option<describe_quorum_response::PartitionData>, String> {
-        let topic = describe_quorum_request::TopicData::default()
-            .with_topic_name(topic_name("__cluster_metadata"))
-            .with_partitions(vec![describe_quorum_request::PartitionData::default()]);
-        let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
+        let request = quorum_request();
         if self.versions.choose(&request).is_none() {
             return Ok(None);
         }
@@ -74,6 +71,20 @@ impl AdminClient {
         let log = logs.next().ok_or("the response lacks the metadata log")?;
         check_code(log.error_code)?;
         Ok(Some(log))
+    }
+
+    /// The hosts of the quorum's members, dead or alive, as far as the broker tells them.
+    pub(crate) fn list_quorum_hosts(&mut self) -> BTreeMap<i32, String> {
+        let response = self.send(&quorum_request()).unwrap_or_default();
+        let nodes = response.nodes.iter();
+        nodes.filter_map(|node| Some((node.node_id.0, node.listeners.first()?.host.to_string()))).collect()
+    }
+
+    /// The hosts of all brokers including the fenced ones, which Kafka tells from version 4.0 on.
+    pub(crate) fn list_registered_hosts(&mut self) -> BTreeMap<i32, String> {
+        let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
+        let response = self.send(&request).unwrap_or_default();
+        response.brokers.iter().map(|broker| (broker.broker_id.0, broker.host.to_string())).collect()
     }
 
     /// Returns a numeric config of each of these topics that exists.
@@ -122,6 +133,13 @@ impl AdminClient {
         };
         check_code(deleted.map_err(|error| error.to_string())?)
     }
+}
+
+fn quorum_request() -> DescribeQuorumRequest {
+    let topic = describe_quorum_request::TopicData::default()
+        .with_topic_name(topic_name("__cluster_metadata"))
+        .with_partitions(vec![describe_quorum_request::PartitionData::default()]);
+    DescribeQuorumRequest::default().with_topics(vec![topic])
 }
 
 pub(crate) fn name_of(topic: &MetadataResponseTopic) -> String {

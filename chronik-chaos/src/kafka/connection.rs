@@ -1,13 +1,16 @@
-//! Connections with a user's credentials, which remember if the cluster refuses that user.
+//! Connections with a user's credentials, which remember if the cluster refuses that user or is the wrong one.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
+use std::{io, thread};
 
-use chronik_client::{Call, ClientError};
+use chronik_admin::CHAOS_CLIENT_ID;
+use chronik_client::{Call, ClientError, metadata_request};
+use chronik_context::{Access, Login, Port, UNATTENDED};
 use chronik_security::Secret;
-use chronik_security::credentials::{Connector, Credentials};
+use chronik_security::credentials::{Connector, Credentials, Sasl};
 use chronik_security::tls::TlsError;
 use kafka_protocol::messages::ApiVersionsRequest;
 use kafka_protocol::protocol::Request;
@@ -16,7 +19,9 @@ use super::error_code;
 
 /// Part of every message about a certificate that has run out, on either side of a connection.
 pub(crate) const EXPIRED: &str = "expired";
-const CLIENT_ID: &str = "chronik-chaos";
+const METADATA_VERSION: i16 = 8;
+/// How often to ask whether a token is due for renewal.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 /// Added to a connect timeout for the four round trips of TLS and SCRAM, and for hashing the password.
 const LOGIN_TIMEOUT: Duration = Duration::from_millis(500);
 const SERVING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,8 +29,18 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Credentials for Kafka listeners; the default is plaintext. Clones share their first refusal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct User {
-    connector: Connector,
+    /// Replaced when a token is renewed.
+    connector: Arc<Mutex<Connector>>,
     refusal: Arc<Refusal>,
+    pinned: Option<Arc<PinnedCluster>>,
+}
+
+/// The only cluster that a user may talk to.
+#[derive(Debug)]
+struct PinnedCluster {
+    id: String,
+    /// Describes the first address that led to another cluster.
+    mismatch: OnceLock<String>,
 }
 
 #[derive(Debug, Default)]
@@ -55,13 +70,55 @@ impl User {
 
     pub(crate) fn with_connector(connector: Connector) -> User {
         User {
-            connector,
-            refusal: Arc::default(),
+            connector: Arc::new(Mutex::new(connector)),
+            ..User::default()
         }
     }
 
-    pub(crate) fn credentials(&self) -> &Credentials {
-        self.connector.credentials()
+    /// Makes every connection check the cluster id before its first request. A name or an address may lead to another
+    /// cluster at any time, for example when a pod's address is reused.
+    pub(crate) fn pinned_to(self, cluster_id: &str) -> User {
+        let pinned = PinnedCluster {
+            id: cluster_id.to_owned(),
+            mismatch: OnceLock::new(),
+        };
+        User {
+            pinned: Some(Arc::new(pinned)),
+            ..self
+        }
+    }
+
+    pub(crate) fn wrong_cluster(&self) -> Option<&str> {
+        self.pinned.as_ref()?.mismatch.get().map(String::as_str)
+    }
+
+    /// If the user logs in with a token, reads its source again before it expires, for as long as the user exists.
+    pub(crate) fn renew_token_from(&self, access: Access) -> io::Result<()> {
+        if !matches!(self.credentials().sasl, Some(Sasl::Token(_))) {
+            return Ok(());
+        }
+
+        let shared = Arc::downgrade(&self.connector);
+        thread::Builder::new().name("token".into()).spawn(move || {
+            let mut login = Login::new(access.clone());
+            while let Some(current) = shared.upgrade() {
+                match login.load(UNATTENDED).and_then(|()| login.connector(Port::Kafka)) {
+                    Ok(renewed) => *current.lock().expect("no holder panics") = renewed,
+                    // A login remembers that its first read has failed.
+                    Err(_) => login = Login::new(access.clone()),
+                }
+                thread::sleep(RENEWAL_PAUSE);
+            }
+        })?;
+        Ok(())
+    }
+
+    fn connector(&self) -> Connector {
+        self.connector.lock().expect("no holder panics").clone()
+    }
+
+    pub(crate) fn credentials(&self) -> Credentials {
+        self.connector().credentials().clone()
     }
 
     /// The credentials as lines `NAME=VALUE`.
@@ -83,8 +140,8 @@ impl User {
     /// The same credentials, for requests that may be refused.
     pub(super) fn expecting_refusals(&self) -> User {
         User {
-            connector: self.connector.clone(),
             refusal: Arc::default(),
+            ..self.clone()
         }
     }
 
@@ -105,24 +162,44 @@ impl User {
 impl Endpoint {
     /// Connects from the calling thread's network namespace, and logs in.
     pub(crate) fn connect(&self, mut timeout: Duration) -> Result<Connection, ClientError> {
-        if *self.user.credentials() != Credentials::default() {
+        let connector = self.user.connector();
+        if *connector.credentials() != Credentials::default() {
             timeout += LOGIN_TIMEOUT;
         }
-        let connector = &self.user.connector;
-        let client =
-            chronik_client::Connection::open_with(&self.address, CLIENT_ID, timeout, connector);
-        Ok(Connection {
+        let client = chronik_client::Connection::open_with(&self.address, CHAOS_CLIENT_ID, timeout, &connector);
+        let mut connection = Connection {
             client: client.inspect_err(|error| self.observe_error(error))?,
             endpoint: self.clone(),
-        })
+        };
+
+        if let Some(pinned) = &self.user.pinned {
+            // However this fails, the caller's own request has not been sent.
+            self.check_cluster(&mut connection, pinned, timeout)
+                .map_err(|problem| ClientError::NotSent(io::Error::other(problem)))?;
+        }
+        Ok(connection)
+    }
+
+    fn check_cluster(&self, connection: &mut Connection, pinned: &PinnedCluster, timeout: Duration) -> Result<(), String> {
+        let no_topics: &[&str] = &[];
+        let response = connection
+            .call(METADATA_VERSION, &metadata_request(Some(no_topics)), timeout)
+            .map_err(|error| error.to_string())?;
+
+        match response.cluster_id.as_deref().unwrap_or_default() {
+            "" => Err("the broker has not joined a cluster".into()),
+            id if id == pinned.id => Ok(()),
+            id => {
+                let text = format!("{} belongs to cluster {id}, not to {}", self.address, pinned.id);
+                _ = pinned.mismatch.set(text.clone());
+                Err(text)
+            }
+        }
     }
 
     /// Whether the node responds to ApiVersions, which needs no login and so no quorum.
     pub(crate) fn is_serving(&self) -> bool {
-        let user = User {
-            connector: self.user.connector.without_login(),
-            refusal: Arc::default(),
-        };
+        let user = User::with_connector(self.user.connector().without_login());
         let request = ApiVersionsRequest::default();
         user.at(&self.address)
             .connect(SERVING_TIMEOUT)
@@ -151,6 +228,7 @@ impl Call for Connection {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, ClientError> {
+        self.client.replace_connector(self.endpoint.user.connector());
         let response = self.client.call(version, request, timeout);
         response.inspect_err(|error| self.endpoint.observe_error(error))
     }
@@ -167,8 +245,6 @@ impl Call for Connection {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
     use super::*;
 
     #[test]

@@ -1,6 +1,7 @@
 //! What the workload and the faults add to `chronik-client`: connections that notice refused users, users and their
 //! ACLs, transactions in both dialects, and retries for the requests that prepare a run.
 
+mod admin;
 mod connection;
 mod transactions;
 mod users;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use chronik_client::{ClientError, Metadata};
 use chronik_local::wait;
 
+pub(crate) use admin::{AdminClient, NEEDS_ACLS, check_code, name_of};
 pub(crate) use chronik_client::{
     CoordinatorKey, EARLIEST, Fetched, Joined, LATEST, Produced, Sequence, commit_offsets,
     committed_offsets, create_topic, decode_assignment, delete_topic, encode_assignment,
@@ -38,6 +40,7 @@ pub(crate) mod error_code {
     pub(crate) const TOPIC_ALREADY_EXISTS: i16 = 36;
     pub(crate) const OUT_OF_ORDER_SEQUENCE: i16 = 45;
     pub(crate) const CONCURRENT_TRANSACTIONS: i16 = 51;
+    pub(crate) const GROUP_ID_NOT_FOUND: i16 = 69;
     pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
     pub(crate) const UNSTABLE_OFFSET_COMMIT: i16 = 88;
     pub(crate) const RESOURCE_NOT_FOUND: i16 = 91;

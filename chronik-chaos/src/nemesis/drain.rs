@@ -81,7 +81,7 @@ fn apply_plan(
     throttle: Option<u64>,
 ) -> Result<String, String> {
     let admin = |node: u32| &world.target.nodes[node as usize - 1].admin;
-    let view = cluster_view(&world.target.bootstrap(), 0, None);
+    let view = cluster_view(&world.target.bootstrap(), &world.target.ids(), 0, None);
     // Prefer the metadata leader: the node itself may be the faulty one.
     let listener = admin(view.metadata_leader.unwrap_or(number));
     let is_drained = mark == Mark::Drained;

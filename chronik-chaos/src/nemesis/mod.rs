@@ -26,7 +26,7 @@ mod stage;
 mod storm;
 mod upgrade;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ use crate::cluster::{Node, Target, TargetError};
 use crate::contain::{Cgroup, UndoLog};
 use crate::net::{Counts, NameServer, Network};
 use crate::remote::RemoteFault;
-use crate::scenario::{Cut, Fault, Parameters};
+use crate::scenario::{Fault, Parameters};
 use crate::seed::Rng;
 use crate::tracer::Tracer;
 
@@ -267,15 +267,6 @@ impl World {
             Fault::RotateCerts | Fault::RevokeUser | Fault::Command => None,
             Fault::ExpiredCert => certificates::renew(self, &active)?,
         })
-    }
-
-    /// Resolves a cut, validated when the scenario was parsed, into links.
-    pub(crate) fn cut_links(
-        cut: &Cut,
-        cluster: &crate::scenario::Cluster,
-        rng: &mut Rng,
-    ) -> BTreeSet<(u32, u32)> {
-        cut.resolve(cluster, rng)
     }
 
     /// Runs a closure on the clients' host.

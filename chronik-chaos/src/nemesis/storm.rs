@@ -1,6 +1,6 @@
 //! A connection storm: many connections that open, send nothing and close with a reset.
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, sleep};
@@ -29,7 +29,12 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     };
     let count = active.with.count.unwrap_or(CONNECTIONS) as usize;
     for number in &active.victims.nodes {
-        let address = world.target.node(*number).kafka;
+        // The address that a pod had at the start of the run may belong to another program by now.
+        let resolved = world.target.node(*number).endpoint.address.to_socket_addrs();
+        let Some(address) = resolved.into_iter().flatten().next() else {
+            continue;
+        };
+
         let should_stop = Arc::clone(&storm.should_stop);
         let opened = Arc::clone(&storm.opened);
         let work = move || open_and_reset(address, count, &should_stop, &opened);

@@ -11,7 +11,7 @@ use chronik_report::{Cell, Page, Table, Tone, escape};
 use super::chart;
 use crate::run::Plan;
 use crate::schedule::Injection;
-use crate::verdict::{Check, Outcome, Status, Timeline, Verdict};
+use crate::verdict::{Check, Outcome, Status, Timeline, Verdict, name_contract};
 
 /// Lines of evidence that a page shows in full.
 const EVIDENCE_LINES_MAX: usize = 200;
@@ -60,7 +60,8 @@ pub(super) fn page(
     timeline: &Timeline,
     evidence: &BTreeMap<u64, String>,
 ) -> String {
-    let mut page = Page::new(&format!("{} on {}", verdict.scenario, verdict.target));
+    let target = plan.target.attachment().map_or(verdict.target.as_str(), |attachment| attachment.name());
+    let mut page = Page::new(&format!("{} on {target}", verdict.scenario));
     page.add_style(chart::STYLE);
     add_summary(&mut page, plan, verdict);
     page.add_table(&tabulate_timings(verdict));
@@ -99,6 +100,7 @@ fn add_summary(page: &mut Page, plan: &Plan, verdict: &Verdict) {
     );
     page.add_verdict(tone, verdict.outcome.name(), &summary);
 
+    page.add_paragraph(&format!("Checked against {}.", name_contract(plan.target.contract())));
     if verdict.secure {
         page.add_paragraph("Secured with TLS on all ports, SCRAM and ACLs.");
     }
@@ -182,19 +184,6 @@ fn tabulate_faults(injections: &[Injection]) -> Table {
         "proof of effect",
     ]);
     for injection in injections {
-        let affected: Vec<String> = if injection.links.is_empty() {
-            injection
-                .nodes
-                .iter()
-                .map(|node| format!("n{node}"))
-                .collect()
-        } else {
-            injection
-                .links
-                .iter()
-                .map(|(from, to)| format!("{from}→{to}"))
-                .collect()
-        };
         let duration = match injection.healed_ns {
             Some(healed_ns) => format_seconds(healed_ns - injection.at_ns),
             None => "to the end".to_owned(),
@@ -209,7 +198,7 @@ fn tabulate_faults(injections: &[Injection]) -> Table {
             injection.id.as_str().into(),
             injection.fault.to_string().into(),
             injection.target.as_str().into(),
-            affected.join(" ").into(),
+            injection.affected.as_str().into(),
             format_seconds(injection.at_ns).into(),
             duration.into(),
             proof,

@@ -24,7 +24,7 @@ pub(crate) fn write_all(
     let json = serde_json::to_string_pretty(verdict).expect("a verdict always serializes");
     write(run_dir, "result.json", &json)?;
     write(run_dir, "junit.xml", &junit(verdict))?;
-    write(run_dir, "repro.sh", &repro(run_dir, plan))?;
+    write(run_dir, "repro.sh", &repro(run_dir))?;
 
     let evidence = html::evidence(run_dir, verdict).map_err(|source| CommandError::File {
         action: "read",
@@ -83,10 +83,9 @@ fn junit(verdict: &Verdict) -> String {
 }
 
 /// One command that repeats the run's faults.
-fn repro(run_dir: &Path, plan: &Plan) -> String {
+fn repro(run_dir: &Path) -> String {
     format!(
-        "#!/bin/sh\n# Repeats the faults of this run, with the same times and targets.\nexec chronik-chaos replay '{}' --target {}\n",
+        "#!/bin/sh\n# Repeats the faults of this run, with the same times and targets.\nexec chronik-chaos replay '{}' \"$@\"\n",
         run_dir.display(),
-        plan.target.name()
     )
 }

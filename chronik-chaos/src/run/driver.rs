@@ -1,20 +1,21 @@
 //! Injects faults when they are due, heals them when they expire, and records each one.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::history::Action;
 
 use super::until::Until;
-use super::{RunError, Stage, TICK, file};
+use super::{Plan, RunError, Stage, TICK, file};
 use crate::cluster::TargetError;
 use crate::history::Journal;
 use crate::nemesis::{Active, Victims, World, manual};
 use crate::operator::{Operator, Reported};
 use crate::output::{self, Progress as Screen};
-use crate::scenario::{Cluster, Cut, Fault, NodeSet};
+use crate::safety::Guard;
+use crate::scenario::{Cluster, Fault};
 use crate::schedule::{Edge, FaultTarget, Injection, Planned, When};
 use crate::seed::Rng;
 use crate::workload::Progress;
@@ -26,6 +27,10 @@ pub(super) struct Driver<'a> {
     /// How far the schedule is behind the run's clock. It stands still while the operator works, so that the same
     /// commands meet the same faults on a fast machine, on a slow one, and in a replay.
     pub(super) paused_ns: u64,
+    /// Only for a deployed cluster.
+    pub(super) guard: Option<Guard>,
+    /// How much longer the run lasts because faults have waited at the health gate.
+    pub(super) gate_delay: Duration,
     pub(super) journal: &'a Journal,
     pub(super) progress: &'a Progress,
     pub(super) screen: &'a Screen,
@@ -40,20 +45,53 @@ pub(super) struct Driver<'a> {
 /// Grace period after healing a fault that may terminate a node, during which an exit is still attributed to the fault.
 const EXIT_GRACE_NS: u64 = 5_000_000_000;
 
-impl Driver<'_> {
+impl<'a> Driver<'a> {
+    pub(super) fn new(
+        stage: &'a mut Stage,
+        plan: &Plan,
+        run_dir: &Path,
+        journal: &'a Journal,
+        progress: &'a Progress,
+        screen: &'a Screen,
+    ) -> Result<Driver<'a>, RunError> {
+        let planned = match &stage.rules {
+            Some(rules) => rules.steps.clone(),
+            None => plan.schedule_faults()?,
+        };
+        let guard = stage.rules.as_ref().map(|rules| Guard::new(rules, &plan.scenario.expect, journal.clock));
+
+        Ok(Driver {
+            stage,
+            operator: None,
+            paused_ns: 0,
+            guard,
+            gate_delay: Duration::ZERO,
+            journal,
+            progress,
+            screen,
+            path: run_dir.join("schedule.jsonl"),
+            planned,
+            active: Vec::new(),
+            done: Vec::new(),
+            seed: plan.seed,
+            keep_going: plan.keep_going,
+        })
+    }
+
     /// Runs until the time is up, standard input ends the faults, or a violation is found. With `all_steps`,
     /// the time is not up before the last step has expired.
     pub(super) fn drive(&mut self, until: &Until, all_steps: bool) -> Result<(), RunError> {
         let mut is_announced = false;
-        let all_steps = all_steps || self.operator.is_some();
+        let all_steps = all_steps || self.operator.is_some() || self.guard.is_some();
         let seed = self.seed;
         self.run_check(|operator, world| operator.prepare_cluster(world, seed));
         self.resume_schedule_at(0);
 
-        while !self.is_decided() && !self.has_operator_timed_out() {
+        while !self.is_decided() && !self.is_aborted() && !self.has_operator_timed_out() {
             let expires = self.active.iter().any(|(_, _, ends_ns)| ends_ns.is_some());
             let awaits_step = all_steps && (expires || !self.planned.is_empty());
-            if until.is_over(self.journal.clock.elapsed()) && !awaits_step {
+            let elapsed = self.journal.clock.elapsed().saturating_sub(self.gate_delay);
+            if until.is_over(elapsed) && !awaits_step {
                 break;
             }
 
@@ -175,6 +213,11 @@ impl Driver<'_> {
             return Ok(());
         };
 
+        let gated_victims = self.pass_gate(index);
+        if self.guard.is_some() && gated_victims.is_none() {
+            return Ok(());
+        }
+
         let planned = self.planned.remove(index);
         let due_ns = self.time_of(&planned.when).unwrap_or(now).as_nanos() as u64;
         let is_command = planned.fault == Fault::Command;
@@ -183,8 +226,10 @@ impl Driver<'_> {
             || self.run_check(Operator::admit_fault) == Some(true);
 
         let mut victims = Victims::default();
-        if is_admitted {
-            victims = self.resolve(&planned);
+        if let Some(gated) = &gated_victims {
+            victims = gated.clone();
+        } else if is_admitted {
+            victims = planned.resolve(&self.cluster_for(&planned), &mut self.rng_for(&planned));
         }
         if !planned.fault.is_between_hosts() {
             victims
@@ -211,6 +256,18 @@ impl Driver<'_> {
         }
         self.resume_schedule_at(due_ns);
 
+        let ends_ns = if planned.fault.is_instant() {
+            Some(0)
+        } else {
+            planned.lasts.map(|lasts| self.schedule_now_ns() + lasts.ns())
+        };
+        if let Some(gated) = &gated_victims {
+            if gated.is_empty() {
+                active.proof = Some(Err("skipped: its target is protected, or no node has that role".into()));
+            }
+            self.note_gated_injection(&planned.id, gated, Duration::from_nanos(due_ns));
+        }
+
         // Acknowledgements during the injection do not count, unless the injection is the whole fault.
         let acked_before = if planned.fault.is_instant() {
             acked_at_start
@@ -224,6 +281,7 @@ impl Driver<'_> {
                 FaultTarget::Expression(text) => text,
                 FaultTarget::Resolved { .. } => "as in the original run".into(),
             },
+            affected: self.stage.world.target.ids().describe(&active.victims.nodes, &active.victims.links),
             nodes: active.victims.nodes.clone(),
             links: active.victims.links.clone(),
             at_ns,
@@ -237,7 +295,8 @@ impl Driver<'_> {
             with: planned.with,
             proof: None,
             no_effect: None,
-            may_miss: planned.may_miss,
+            // On a deployed cluster every fault needs proof, because it has waited for a healthy target.
+            may_miss: planned.may_miss && self.guard.is_none(),
             acked_before,
             acked_at_heal: None,
         };
@@ -246,19 +305,11 @@ impl Driver<'_> {
             "{} {} {}",
             injection.id,
             injection.describe_fault(),
-            describe_target(&injection)
+            injection.affected
         );
         self.journal.note("fault_start", &text);
         self.screen.log(&text);
 
-        let ends_ns = injection
-            .lasts
-            .map(|lasts| self.schedule_now_ns() + lasts.ns());
-        let ends_ns = if injection.fault.is_instant() {
-            Some(0)
-        } else {
-            ends_ns
-        };
         self.active.push((injection, active, ends_ns));
         self.write(&[])
     }
@@ -329,58 +380,26 @@ impl Driver<'_> {
         }
     }
 
-    fn resolve(&mut self, planned: &Planned) -> Victims {
-        let text = match &planned.target {
-            FaultTarget::Resolved { nodes, links } => {
-                return Victims {
-                    nodes: nodes.clone(),
-                    links: links.clone(),
-                };
+    /// Querying unresponsive nodes is slow, so this asks the cluster only if the step's target depends on roles.
+    pub(super) fn cluster_for(&self, planned: &Planned) -> Cluster {
+        let mut cluster = if planned.needs_roles() {
+            self.stage.on_client_host(Stage::view)
+        } else {
+            Cluster {
+                nodes: self.stage.nodes(),
+                ids: self.stage.world.target.ids(),
+                ..Cluster::default()
             }
-            FaultTarget::Expression(text) => text,
         };
-
-        // Querying unresponsive nodes is slow, so query only if the target depends on cluster state.
-        let cluster_for = |is_fixed: bool| {
-            let mut cluster = if is_fixed {
-                Cluster {
-                    nodes: self.stage.nodes(),
-                    ..Cluster::default()
-                }
-            } else {
-                self.stage.on_client_host(Stage::view)
-            };
-            if let Some(operator) = &self.operator {
-                let nodes = 1..=cluster.nodes;
-                cluster.absent = nodes.filter(|node| !operator.is_member(*node)).collect();
-            }
-            cluster
-        };
-
-        let mut rng = Rng::new(self.seed, &format!("target {}", planned.id));
-        if planned.fault.is_between_hosts() {
-            let cut: Cut = text
-                .parse()
-                .expect("targets were checked when the scenario was read");
-            let cluster = cluster_for(cut.is_fixed());
-            let links = World::cut_links(&cut, &cluster, &mut rng);
-            let nodes = links.iter().map(|(from, _)| *from).filter(|host| *host > 0);
-            let mut nodes: Vec<u32> = nodes.collect();
-            nodes.dedup();
-            return Victims {
-                nodes,
-                links: links.into_iter().collect(),
-            };
+        if let Some(operator) = &self.operator {
+            let nodes = 1..=cluster.nodes;
+            cluster.absent = nodes.filter(|node| !operator.is_member(*node)).collect();
         }
+        cluster
+    }
 
-        let set: NodeSet = text
-            .parse()
-            .expect("targets were checked when the scenario was read");
-        let cluster = cluster_for(set.is_fixed());
-        Victims {
-            nodes: set.resolve(&cluster, &mut rng).into_iter().collect(),
-            links: Vec::new(),
-        }
+    pub(super) fn rng_for(&self, planned: &Planned) -> Rng {
+        Rng::new(self.seed, &format!("target {}", planned.id))
     }
 
     pub(super) fn heal_due(&mut self) -> Result<(), RunError> {
@@ -418,6 +437,10 @@ impl Driver<'_> {
             Err(no_effect) => injection.no_effect = Some(no_effect),
         }
 
+        if let Some(guard) = &mut self.guard {
+            guard.note_heal(&injection.id);
+        }
+
         injection.acked_at_heal = Some(acked);
         injection.healed_ns = Some(self.journal.clock.now_ns());
         let shown = injection
@@ -425,7 +448,8 @@ impl Driver<'_> {
             .as_deref()
             .or(injection.no_effect.as_deref())
             .unwrap_or_default();
-        let text = format!("{} is healed: {shown}", injection.id);
+        let outcome = if injection.proof.is_some() { "has ended" } else { "has no proven effect" };
+        let text = format!("{} {outcome}: {shown}", injection.id);
         self.journal.note("fault_stop", &text);
         self.screen.log(&text);
         self.done.push(injection);
@@ -498,9 +522,14 @@ impl Driver<'_> {
     }
 
     /// A node may exit during a disk or memory fault; an exit at any other time is a finding, as is a refused
-    /// user.
+    /// user. The nodes of a deployed cluster are watched by the guard.
     pub(super) fn check_exits(&mut self) -> Result<(), RunError> {
         self.stage.check_refusals(self.journal);
+        if let Some(guard) = &mut self.guard {
+            guard.poll(&self.stage.world.target, self.journal, self.progress, self.screen);
+            return Ok(());
+        }
+
         for node in &mut self.stage.world.target.nodes {
             let number = node.number;
             let may_cause_exit = |injection: &Injection| {
@@ -557,16 +586,4 @@ impl Driver<'_> {
 /// Whether a fault lasts and has a target, so that the operator has to reckon with it.
 fn is_outage(active: &Active) -> bool {
     !active.fault.is_instant() && !active.victims.is_empty()
-}
-
-fn describe_target(injection: &Injection) -> String {
-    if injection.links.is_empty() {
-        let nodes = injection.nodes.iter().map(|node| format!("n{node}"));
-        return nodes.collect::<Vec<_>>().join(" ");
-    }
-    let links = injection
-        .links
-        .iter()
-        .map(|(from, to)| format!("{from}>{to}"));
-    links.collect::<Vec<_>>().join(" ")
 }

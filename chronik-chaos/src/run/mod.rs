@@ -1,6 +1,7 @@
-//! One run inside its namespaces: set up, apply load, inject faults, heal, read everything back, check.
+//! One run: set up, apply load, inject faults, heal, read everything back, check.
 
 mod driver;
+mod gate;
 mod soak;
 mod stall_monitor;
 mod topic;
@@ -30,8 +31,9 @@ use crate::nemesis::{NemesisError, World};
 use crate::net::{NameServer, Network};
 use crate::operator::Operator;
 use crate::output::{self, Progress as Screen};
+use crate::safety::{Admission, Guard, Rules, SafetyOptions};
 use crate::scenario::{Cluster, Fault, Scenario};
-use crate::schedule::{self, Injection};
+use crate::schedule::{self, Injection, Planned};
 use crate::seed::Rng;
 use crate::verdict::Facts;
 use crate::workload::{
@@ -65,6 +67,9 @@ pub(crate) struct Plan {
     #[serde(default)]
     pub(crate) keep_going: bool,
     pub(crate) is_quiet: bool,
+    /// Not stored: a replay must not inherit the consent to its original.
+    #[serde(skip)]
+    pub(crate) safety: SafetyOptions,
 }
 
 /// How hosts are networked.
@@ -114,9 +119,9 @@ pub(crate) enum RunError {
     #[error("the topic was not created within {0:?}: {1}")]
     Topic(Duration, String),
     #[error(
-        "topic `{TOPIC}` already exists; chronik-chaos only uses a topic that it created, so delete it first"
+        "another run or program has just created the topic `{0}`; chronik-chaos only uses topics of its own"
     )]
-    TopicExists,
+    TopicExists(String),
     #[error("`{0}` cannot be read")]
     Plan(PathBuf, #[source] serde_json::Error),
 }
@@ -133,10 +138,16 @@ const DAMAGE_LOGGED: [&str; 2] = ["damaged data on disk", "the log is damaged"];
 
 impl Plan {
     pub(crate) fn sharing(&self) -> Sharing {
-        match (&self.target, self.net) {
-            (TargetKind::Attached(_), _) => Sharing::Processes,
-            (_, NetChoice::Outside) => Sharing::Network,
+        match self.net {
+            NetChoice::Outside => Sharing::Network,
             _ => Sharing::Nothing,
+        }
+    }
+
+    pub(crate) fn schedule_faults(&self) -> Result<Vec<Planned>, RunError> {
+        match &self.schedule {
+            Some(injections) => Ok(schedule::repeat(injections)),
+            None => Ok(schedule::plan(&self.scenario, self.seed)?),
         }
     }
 
@@ -154,13 +165,16 @@ impl Plan {
 }
 
 /// Runs a plan to completion and writes history, schedule and facts to the run directory.
-pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), RunError> {
-    let mut stage = Stage::build(plan, run_dir)?;
-    screen.log(&format!(
-        "starting {} {} nodes",
-        plan.scenario.cluster.nodes,
-        plan.target.name()
-    ));
+/// A deployed cluster comes with its admission.
+pub(crate) fn run(plan: &Plan, run_dir: &Path, admission: Option<Admission>) -> Result<(), RunError> {
+    let screen = &Screen::new(plan.is_quiet);
+    let mut stage = match admission {
+        Some(admission) => Stage::new(plan, run_dir, admission.target, Some(admission.rules)),
+        None => {
+            screen.log(&format!("starting {} {} nodes", plan.scenario.cluster.nodes, plan.target.name()));
+            Stage::build(plan, run_dir)?
+        }
+    };
     if let Some(spec) = &plan.scenario.soak {
         return soak::run(&mut stage, plan, spec, run_dir, screen);
     }
@@ -203,13 +217,14 @@ struct Stage {
     uses_transactions: bool,
     /// For the operator.
     bootstrap: Vec<Endpoint>,
+    /// Only for a deployed cluster.
+    rules: Option<Rules>,
 }
 
 impl Stage {
     fn build(plan: &Plan, run_dir: &Path) -> Result<Stage, RunError> {
         let scenario = &plan.scenario;
         let network = match plan.net {
-            _ if plan.sharing() == Sharing::Processes => None,
             NetChoice::None | NetChoice::Outside => None,
             NetChoice::Tap => Some(
                 Network::build(scenario.cluster.hosts(), plan.seed).map_err(RunError::Network)?,
@@ -278,30 +293,44 @@ impl Stage {
             name_server = Some(started.map_err(RunError::NameServer)?);
         }
 
+        let mut stage = Stage::new(plan, run_dir, target, None);
+        stage.world.network = network;
+        stage.world.name_server = name_server;
+        Ok(stage)
+    }
+
+    fn new(plan: &Plan, run_dir: &Path, target: Target, rules: Option<Rules>) -> Stage {
+        let scenario = &plan.scenario;
+        let uses_transactions = scenario.workload.transactions.is_some();
         let run_name = format!(
             "{:x}",
             plan.seed ^ u64::from(std::process::id()) << 40 ^ run_number(plan.seed) >> 24
         );
 
-        Ok(Stage {
+        Stage {
+            rules,
             partitions: scenario.cluster.partitions,
             uses_group: scenario.workload.group > 0 || uses_transactions,
             uses_transactions,
             bootstrap: target.bootstrap(),
             world: World {
                 target,
-                network,
-                name_server,
+                network: None,
+                name_server: None,
                 undo: crate::contain::UndoLog::of(run_dir),
                 run_name,
                 rng: Rng::new(plan.seed, "nemesis"),
                 violations: Vec::new(),
                 liveness_failures: Vec::new(),
             },
-        })
+        }
     }
 
     fn start_nodes(&mut self) -> Result<(), RunError> {
+        if self.rules.is_some() {
+            return Ok(());
+        }
+
         // Spare nodes are held until an operator adds them.
         for node in &self.world.target.nodes {
             self.world.set_published(node.number, !node.is_held());
@@ -326,10 +355,10 @@ impl Stage {
 
     fn view(&self) -> Cluster {
         let group = self.uses_group.then_some(GROUP);
-        let mut view = cluster_view(&self.bootstrap, self.partitions, group);
+        let mut view = cluster_view(&self.bootstrap, &self.world.target.ids(), self.partitions, group);
         if self.uses_transactions {
             let key = CoordinatorKey::TransactionalId(transactional_id(0));
-            view.transaction_coordinator = coordinator_of(&self.bootstrap, &key);
+            view.transaction_coordinator = coordinator_of(&self.bootstrap, &view.ids, &key);
         }
         view
     }
@@ -351,6 +380,7 @@ impl Stage {
         let clients = Clients {
             journal: journal.clone(),
             bootstrap: Arc::new(self.world.target.workload_bootstrap()),
+            ids: self.world.target.ids(),
             admin: self.world.target.admin_endpoints(),
             contract: plan.target.contract(),
             run: run_number(plan.seed),
@@ -362,10 +392,6 @@ impl Stage {
         };
         let load =
             Load::start(clients.clone(), self.world.network.as_ref()).map_err(RunError::Thread)?;
-        let planned = match &plan.schedule {
-            Some(injections) => schedule::repeat(injections),
-            None => schedule::plan(scenario, plan.seed)?,
-        };
         let until = if plan.holds {
             self.describe_nodes()?;
             Until::from_stdin().map_err(RunError::Thread)?
@@ -380,27 +406,15 @@ impl Stage {
         }
 
         let stall_monitor = StallMonitor::start().map_err(RunError::Thread)?;
-        let mut driver = Driver {
-            stage: self,
-            operator,
-            paused_ns: 0,
-            journal: &journal,
-            progress: &progress,
-            screen,
-            path: run_dir.join("schedule.jsonl"),
-            planned,
-            active: Vec::new(),
-            done: Vec::new(),
-            seed: plan.seed,
-            keep_going: plan.keep_going,
-        };
+        let mut driver = Driver::new(self, plan, run_dir, &journal, &progress, screen)?;
+        driver.operator = operator;
 
         if let Err(fault) = driver.drive(&until, scenario.expect.all_steps) {
             // The nodes may be external, so heal whatever can be healed.
             if let Err(left) = driver.heal_all() {
                 screen.log(&format!("NOT HEALED: {left}"));
             }
-            self.tear_down(screen);
+            self.stop_nodes();
             return Err(fault);
         }
 
@@ -410,6 +424,7 @@ impl Stage {
         }
 
         driver.finish_operator();
+        let lost_nodes = driver.await_health(scenario.expect.recover_max.0)?;
         let recovered = driver.await_recovery(healed_ns, scenario.expect.recover_max.0)?;
         let group_is_back = driver.await_group(healed_ns, scenario.expect.recover_max.0)?;
         driver.monitor_until(|lasted| lasted >= COOL_DOWN)?;
@@ -418,7 +433,14 @@ impl Stage {
             driver.monitor_until(|_| until.is_ended())?;
         }
 
-        let skipped_faults = if driver.is_decided() {
+        let abort = driver.guard.as_ref().and_then(Guard::aborted).cloned();
+        if let Some(abort) = &abort
+            && abort.is_too_slow
+        {
+            driver.stage.world.liveness_failures.push(abort.reason.clone());
+        }
+
+        let skipped_faults = if driver.is_decided() || abort.is_some() {
             driver.planned.len()
         } else {
             0
@@ -440,6 +462,7 @@ impl Stage {
         // Only a command typed into a drill keeps a node down beyond the heal.
         let nodes = self.world.target.nodes.iter();
         let nodes = nodes.filter(|node| node.is_running() || !node.is_held());
+        let nodes = nodes.filter(|node| !lost_nodes.contains(&node.id));
         let nodes: Vec<_> = nodes.map(|node| node.number).collect();
         let behind = if plan.target.followers_serve() && finals.unreached.is_empty() {
             read_replicas(&clients, network, &nodes, &finals.reads, REPLICAS_TIMEOUT)
@@ -457,7 +480,7 @@ impl Stage {
 
         check_log_starts(&journal, &finals.reads);
         self.check_nodes(&journal, &injections);
-        self.tear_down(screen);
+        self.stop_nodes();
         Ok(Facts {
             scenario: scenario.name.clone(),
             target: plan.target.name().to_owned(),
@@ -466,6 +489,9 @@ impl Stage {
             seed: plan.seed,
             injections,
             skipped_faults,
+            aborted: abort.map(|abort| abort.reason),
+            ids: self.world.target.ids(),
+            lacks_admin_api: clients.admin.is_empty(),
             healed_ns,
             recovered_ns: recovered,
             group_stalled: !group_is_back,
@@ -598,10 +624,10 @@ impl Stage {
         }
     }
 
-    /// Stops the nodes that this tool started; an external cluster keeps running and only has the run's topic removed.
-    fn tear_down(&mut self, screen: &Screen) {
-        if let TargetKind::Attached(_) = self.world.target.kind {
-            return self.remove_topic(screen);
+    /// Stops the nodes that this tool started.
+    fn stop_nodes(&mut self) {
+        if self.rules.is_some() {
+            return;
         }
         for node in &mut self.world.target.nodes {
             // The run is over; a node that does not stop gracefully is killed.

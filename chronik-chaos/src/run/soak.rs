@@ -1,4 +1,4 @@
-//! One part of a soak inside its namespaces: applies the load, restarts nodes, and watches for hangs and growth.
+//! One part of a soak: applies the load, restarts nodes, and watches for hangs and growth.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -17,8 +17,8 @@ use crate::kafka::Grant;
 use crate::nemesis::NemesisError;
 use crate::output::{self, Progress as Screen};
 use crate::report::write_json;
+use crate::safety::Guard;
 use crate::scenario::Soak;
-use crate::schedule;
 use crate::soak::{
     Clients, MINUTES, Minute, Stalls, TALLY, TOPIC_PREFIX, Tally, Throttle, Usage,
     collect_diagnostics, reread_all,
@@ -55,51 +55,52 @@ pub(super) fn run(
         .map_err(RunError::Throttle)?;
     screen.log(&format!("creating {} topics", spec.topics));
 
-    let identity = Clients::prepare(
-        spec,
-        &plan.scenario.cluster,
-        &stage.bootstrap[0],
-        CREATED_TIMEOUT,
-    )
-    .map_err(|last_error| RunError::Topic(CREATED_TIMEOUT, last_error))?;
+    let mut configs = Vec::new();
+    if let Some(rules) = &stage.rules {
+        configs.push(rules.mark.config());
+        // Kafka's retention deletes only segments that it has closed.
+        configs.push(("segment.ms", (spec.retention.0 / 4).as_millis().to_string()));
+        // This topic stays empty. It keeps other runs away from the cluster.
+        stage.create_topic(plan)?;
+    }
+
+    let identity = Clients::prepare(spec, &plan.scenario.cluster, configs, &stage.bootstrap[0], CREATED_TIMEOUT)
+        .map_err(|last_error| RunError::Topic(CREATED_TIMEOUT, last_error))?;
+    let names: Vec<String> = (0..spec.topics).map(|index| format!("{TOPIC_PREFIX}{index}")).collect();
+    stage.check_ownership(&names)?;
+
+    let steady_number = stage.rules.as_ref().and_then(|rules| rules.steady_node);
+    let tally = Tally {
+        steady_node: stage.world.target.ids().id_of(steady_number.unwrap_or(Soak::STEADY_NODE)),
+        is_attached: stage.rules.is_some(),
+        contract: Some(plan.target.contract()),
+        ..Tally::default()
+    };
 
     screen.log(&format!("applying load for {}", plan.scenario.duration));
-    let planned = schedule::plan(&plan.scenario, plan.seed)?;
     let run = run_number(plan.seed);
     let (recorder, journal) = Recorder::start_rotating(run_dir, run, plan.target.contract())
         .map_err(file("write the history in", run_dir))?;
     let clients = Clients::new(
         spec,
-        stage.world.target.workload_bootstrap(),
+        &stage.world.target,
         journal.clone(),
         run,
     );
 
+    let progress = Progress::new(0);
     let ended = thread::scope(|scope| {
         let _stop = StopOnDrop(&clients);
         clients.start(scope, identity).map_err(RunError::Thread)?;
         Supervisor {
-            driver: Driver {
-                operator: None,
-                paused_ns: 0,
-                stage,
-                journal: &journal,
-                progress: &Progress::new(0),
-                screen,
-                path: run_dir.join("schedule.jsonl"),
-                planned,
-                active: Vec::new(),
-                done: Vec::new(),
-                seed: plan.seed,
-                keep_going: false,
-            },
+            driver: Driver::new(stage, plan, run_dir, &journal, &progress, screen)?,
             plan,
             spec,
             run_dir,
             clients: &clients,
             recorder: &recorder,
             throttle,
-            tally: Tally::default(),
+            tally,
             is_recovery_late: false,
             out_of_sync: Stalls::default(),
             unread: (Duration::ZERO, Vec::new()),
@@ -159,6 +160,10 @@ impl Supervisor<'_> {
             other => other?,
         }
 
+        if self.tally.is_attached {
+            self.heal_deployed_cluster()?;
+        }
+
         self.throttle.lift().map_err(RunError::Throttle)?;
         if !self.is_over() {
             self.driver
@@ -171,7 +176,9 @@ impl Supervisor<'_> {
         }
 
         self.clients.stop();
-        self.stop_nodes()?;
+        if !self.tally.is_attached {
+            self.stop_nodes()?;
+        }
         self.driver.stage.check_nodes(self.driver.journal, &[]);
         self.update_tally();
         self.tally.is_complete = !self.is_over();
@@ -181,6 +188,23 @@ impl Supervisor<'_> {
         }
 
         Ok(self.tally)
+    }
+
+    /// Ends a restart that a failure has interrupted, and records why the guard has aborted the soak.
+    fn heal_deployed_cluster(&mut self) -> Result<(), RunError> {
+        self.driver.heal_all()?;
+        self.driver.await_health(self.plan.scenario.expect.recover_max.0)?;
+
+        let Some(abort) = self.driver.guard.as_ref().and_then(Guard::aborted).cloned() else {
+            return Ok(());
+        };
+        let text = format!("aborted: {}", abort.reason);
+        if abort.is_too_slow {
+            return self.abort(text);
+        }
+        self.tally.is_aborted = true;
+        self.tally.doubts.push(text);
+        Ok(())
     }
 
     /// Stops one node after another; after a failure the rest keep running for the diagnostics.
@@ -212,10 +236,11 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Ends the soak if one partition stays under-replicated although no restart is in progress.
+    /// Ends the soak if one partition stays under-replicated although no restart is in progress. In a deployed
+    /// cluster, the health gate of the next restart finds that.
     fn check_replicas(&mut self, is_whole: bool) -> Result<(), RunError> {
         let nodes = &self.driver.stage.world.target.nodes;
-        let lagging = if is_whole {
+        let lagging = if is_whole && !self.tally.is_attached {
             nodes
                 .iter()
                 .filter_map(|node| under_replicated(&node.admin, nodes.len()))
@@ -237,7 +262,7 @@ impl Supervisor<'_> {
     }
 
     fn is_over(&self) -> bool {
-        self.tally.is_aborted || self.driver.is_decided() || self.recorder.has_failed()
+        self.tally.is_aborted || self.driver.is_aborted() || self.driver.is_decided() || self.recorder.has_failed()
     }
 
     fn now(&self) -> Duration {
@@ -289,8 +314,12 @@ impl Supervisor<'_> {
         let mut restarted = nodes
             .iter()
             .filter(|node| restart.nodes.contains(&node.number));
-        let is_recovered = restarted.all(|node| is_ready(&node.admin));
-        let name = format!("{} of {}", restart.id, restart.target);
+        let is_recovered = match &self.driver.guard {
+ Some(guard) => guard.lost_nodes().is_empty(),
+ None => restarted.all(|node| is_ready(&node.admin)),
+};
+ let no_effect = restart.no_effect.clone();
+        let name = format!("{} of {}", restart.id, restart.affected);
         let took = self.now().saturating_sub(started);
         let limit = self.plan.scenario.expect.recover_max;
         self.tally.longest_recovery = self.tally.longest_recovery.max(took);
@@ -308,6 +337,9 @@ impl Supervisor<'_> {
                 .screen
                 .log(&format!("ready {:.1} s after {name}", took.as_secs_f64()));
             self.tally.restarts += 1;
+            if let Some(reason) = no_effect {
+                self.tally.doubts.push(format!("{name} had no proven effect: {reason}"));
+            }
             self.is_recovery_late = false;
         } else if took > limit.0 * HANG_FACTOR {
             self.abort(format!(
@@ -350,19 +382,21 @@ impl Supervisor<'_> {
     fn sample(&mut self) -> Result<(), RunError> {
         let mut overfull = None;
         for node in &self.driver.stage.world.target.nodes {
-            let Some(usage) = node
-                .pid()
-                .and_then(|pid| Usage::measure(pid, &node.data_dir()))
-            else {
+            let Some(mut usage) = node.usage() else {
                 continue;
             };
+            if self.tally.is_attached {
+                // Most of the disk belongs to other topics.
+                usage.disk_bytes = 0.0;
+            }
+
             let tally = &mut self.tally;
             tally.disk_peak_bytes = tally.disk_peak_bytes.max(usage.disk_bytes as u64);
             tally.memory_peak_bytes = tally.memory_peak_bytes.max(usage.memory_bytes as u64);
             if usage.disk_bytes as u64 > self.spec.disk_max_bytes() {
                 overfull = Some(node.number);
             }
-            if node.number == Soak::STEADY_NODE {
+            if node.id == self.tally.steady_node {
                 self.samples.push(usage);
             }
         }
@@ -408,21 +442,24 @@ impl Supervisor<'_> {
         let path = self.run_dir.join(MINUTES);
         append_line(&path, &minute).map_err(file("write", &path))?;
 
+        let mut disk = String::new();
+        if !self.tally.is_attached {
+            disk = format!(" and {:.0} MiB on disk", minute.usage.disk_bytes / MIB);
+        }
         let (since_s, acked_before) = std::mem::replace(
             &mut self.last_minute,
             (minute.elapsed_s, minute.acked_records),
         );
         self.driver.screen.log(&format!(
-            "{} of {}: {} records, {}/s, {:.3} % available, p99 {} ms; n{} has {:.0} MiB of memory and {:.0} MiB on disk",
+            "{} of {}: {} records, {}/s, {:.3} % available, p99 {} ms; n{} has {:.0} MiB of memory{disk}",
             Span(Duration::from_secs(minute.elapsed_s / 60 * 60)),
             self.plan.scenario.duration,
             minute.acked_records,
             (minute.acked_records - acked_before) / (minute.elapsed_s - since_s),
             self.tally.latencies.availability_percent(),
             self.tally.latencies.percentile_ms(99),
-            Soak::STEADY_NODE,
+            self.tally.steady_node,
             minute.usage.memory_bytes / MIB,
-            minute.usage.disk_bytes / MIB,
         ));
         self.driver.stage.check_nodes(self.driver.journal, &[]);
 
@@ -451,6 +488,10 @@ impl Supervisor<'_> {
     }
 
     fn save_diagnostics(&self, name: &str, with_stacks: bool) {
+        if self.tally.is_attached {
+            return;
+        }
+
         let dir = self.run_dir.join(name);
         self.driver
             .screen

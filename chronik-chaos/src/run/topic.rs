@@ -1,5 +1,5 @@
-//! The topic of a run and the user of its workload, created before the load. An external cluster's topic is deleted
-//! afterwards.
+//! The topic of a run and the user of its workload, created before the load. In a deployed cluster, topics
+//! get the run's mark, by which its janitor deletes them.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -7,13 +7,11 @@ use std::time::{Duration, Instant};
 use chronik_client::ClientError;
 
 use super::{Plan, RunError, Stage, TICK};
-use crate::cluster::TargetKind;
 use crate::contain::UndoAction;
 use crate::kafka::{
     Connection, Grant, all_metadata, call_any, create_topic, create_user, error_code,
 };
-use crate::output::Progress as Screen;
-use crate::workload::{OUTPUT_TOPIC, STATE_TOPIC, TOPIC, remove_topic};
+use crate::workload::{OUTPUT_TOPIC, STATE_TOPIC, TOPIC};
 
 const CREATED_TIMEOUT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,11 +44,11 @@ impl Stage {
     /// Creates the topic and waits until every partition has a leader.
     pub(super) fn create_topic(&mut self, plan: &Plan) -> Result<(), RunError> {
         let deadline = Instant::now() + CREATED_TIMEOUT;
-        let is_managed = !matches!(plan.target, TargetKind::Attached(_));
         let cluster = &plan.scenario.cluster;
-        let awaits_all_nodes = is_managed && cluster.nodes > cluster.rf;
+        let awaits_all_nodes = self.rules.is_none() && cluster.nodes > cluster.rf;
+        self.register_topic_removal()?;
+
         self.on_client_host(|stage| {
-            let mut is_created = is_managed;
             let mut last_error = String::new();
             while Instant::now() < deadline {
                 for node in stage.bootstrap.iter() {
@@ -63,14 +61,8 @@ impl Stage {
                         }
                         stage.create_on(&mut connection, plan, TOPIC, &[])
                     }) {
-                        Ok(error_code::TOPIC_ALREADY_EXISTS) if !is_created => {
-                            return Err(RunError::TopicExists);
-                        }
                         Ok(error_code::NONE | error_code::TOPIC_ALREADY_EXISTS) => {
-                            if !is_created {
-                                stage.register_topic_removal()?;
-                            }
-                            is_created = true;
+                            stage.check_ownership(&[TOPIC.to_owned()])?;
                             if stage.view().leaders.iter().all(Option::is_some) {
                                 return Ok(());
                             }
@@ -99,42 +91,33 @@ impl Stage {
             })
             .map_err(|failed| RunError::Topic(CREATED_TIMEOUT, failed))?;
         }
-        Ok(())
+        self.check_ownership(&[OUTPUT_TOPIC.to_owned(), STATE_TOPIC.to_owned()])
     }
 
-    /// Leaves the cluster as it was found. A failed deletion is reported, but does not count against the cluster.
-    pub(super) fn remove_topic(&self, screen: &Screen) {
-        let is_removed = remove_topic(&self.bootstrap);
-        // If the deletion is not permitted now, it will not be permitted later either.
-        if self.world.undo.mark_done(self.topic_removal()).is_err() || !is_removed {
-            screen.log(&format!(
-                "the topic `{TOPIC}` could not be removed and is left behind"
-            ));
-        }
-    }
-
-    /// Records the undo action, since the run may be killed before it deletes the topic.
-    fn register_topic_removal(&self) -> Result<(), RunError> {
-        self.world
-            .undo
-            .register(self.topic_removal())
-            .map_err(RunError::Undo)
-    }
-
-    fn topic_removal(&self) -> UndoAction {
-        let attachment = match &self.world.target.kind {
-            TargetKind::Attached(attachment) => Some(attachment),
-            _ => None,
+    /// A topic that already exists may stem from our own attempt that timed out, or from another program. Its mark tells.
+    pub(super) fn check_ownership(&self, topics: &[String]) -> Result<(), RunError> {
+        let Some(rules) = &self.rules else {
+            return Ok(());
         };
-        UndoAction::RemoveTopic {
-            addresses: self
-                .bootstrap
-                .iter()
-                .map(|node| node.address.clone())
-                .collect(),
-            client_config: attachment.and_then(|attachment| attachment.client_config.clone()),
-            context: attachment.and_then(|attachment| attachment.context.clone()),
+        match rules.mark.find_foreign(&self.bootstrap, topics) {
+            Ok(None) => Ok(()),
+            Ok(Some(name)) => Err(RunError::TopicExists(name)),
+            Err(error) => Err(RunError::Topic(CREATED_TIMEOUT, error)),
         }
+    }
+
+    /// Comes before the first creation, because the run may be killed at any time.
+    fn register_topic_removal(&self) -> Result<(), RunError> {
+        if let Some(rules) = &self.rules
+            && let Some(attachment) = self.world.target.kind.attachment()
+        {
+            let removal = UndoAction::RemoveTopics {
+                cluster: Box::new(attachment.clone()),
+                mark: rules.mark,
+            };
+            self.world.undo.register(removal).map_err(RunError::Undo)?;
+        }
+        Ok(())
     }
 
     fn create_on(
@@ -147,8 +130,7 @@ impl Stage {
         let cluster = &plan.scenario.cluster;
         let partitions = i32::try_from(cluster.partitions).expect("a topic has few partitions");
 
-        // An external cluster may be smaller than the scenario assumes.
-        let replicas = cluster.rf.min(self.nodes());
+        let replicas = cluster.rf;
         let least_replicas = cluster.min_isr.min(replicas);
 
         // No acknowledged record may expire: anything missing at the end counts as lost.
@@ -156,6 +138,7 @@ impl Stage {
         if replicas > 1 && least_replicas > 0 {
             configs.push(("min.insync.replicas", least_replicas.to_string()));
         }
+        configs.extend(self.rules.as_ref().map(|rules| rules.mark.config()));
         configs.extend(
             own_configs
                 .iter()

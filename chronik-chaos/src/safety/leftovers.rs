@@ -33,7 +33,7 @@ impl Mark {
     /// The marks are the odd numbers in this range.
     const RANGE: Range<u32> = 1_371_000..1_399_000;
 
-    pub(super) fn fresh() -> Mark {
+    pub(crate) fn fresh() -> Mark {
         let offset = seed::fresh() % Mark::RANGE.len() as u64;
         Mark((Mark::RANGE.start + offset as u32) | 1)
     }
@@ -118,7 +118,14 @@ pub(crate) fn remove_marked(attachment: &Attachment, marks: &[Mark]) -> Result<V
     retry(|| {
         let mut outcome = Ok(());
         for mut client in connect_all(&nodes)? {
-            for (topic, mark) in list_run_topics(&mut client)? {
+            let topics = match list_run_topics(&mut client) {
+                Ok(topics) => topics,
+                Err(error) => {
+                    outcome = Err(error);
+                    continue;
+                }
+            };
+            for (topic, mark) in topics {
                 if !marks.contains(&mark) {
                     continue;
                 }
@@ -229,7 +236,7 @@ fn are_written_to(nodes: &[Endpoint], names: &BTreeSet<String>) -> bool {
     let read_end = |name: &String| {
         nodes.iter().find_map(|node| {
             let mut connection = node.connect(CALL_TIMEOUT).ok()?;
-            list_offsets(&mut connection, (name, 0), LATEST, CALL_TIMEOUT).ok()?.ok()
+            list_offsets(&mut connection, (name.as_str(), 0), LATEST, CALL_TIMEOUT).ok()?.ok()
         })
     };
 

@@ -16,8 +16,7 @@ use crate::verdict::name_contract;
 use crate::workload::{GROUP, OUTPUT_TOPIC, STATE_TOPIC, TOPIC, TRANSACTIONAL_ID_PREFIX};
 
 pub(super) fn name_cluster(attachment: &Attachment) -> String {
-    let inventory = &attachment.inventory;
-    let name = inventory.context.as_ref().unwrap_or(&inventory.bootstrap);
+    let name = attachment.name();
     let software = if attachment.is_chronik { "Chronik" } else { "Kafka" };
     let ids: Vec<String> = attachment.brokers.iter().map(|member| member.id.to_string()).collect();
     format!("{name}: {software} with nodes {} and the id {}", ids.join(", "), attachment.cluster_id)

@@ -17,6 +17,7 @@ macro_rules! builtin {
 }
 
 builtin! {
+    "game-day",
     "healthy",
     "kill-random",
     "leader-chase",

@@ -2,6 +2,7 @@
 
 mod builtin;
 mod fault;
+mod node_ids;
 mod operator;
 mod selector;
 mod soak;
@@ -15,6 +16,7 @@ pub(crate) use builtin::BUILTIN;
 pub(crate) use fault::{
     Damage, DataFile, Fault, Filler, MoveRule, MoveStage, Parameters, ProbeRequest,
 };
+pub(crate) use node_ids::NodeIds;
 pub(crate) use operator::{Formation, OperatorCommand};
 pub(crate) use selector::{CLIENTS, Cluster, Cut, NodeSet};
 pub(crate) use soak::Soak;
@@ -392,6 +394,11 @@ impl Scenario {
     /// Whether an operator runs commands, and keeps the faults within what the cluster should tolerate.
     pub(crate) fn has_operator(&self) -> bool {
         self.faults().any(|fault| fault == Fault::Command)
+    }
+
+    /// Whether the workload commits offsets for the run's consumer group.
+    pub(crate) fn uses_group(&self) -> bool {
+        self.workload.group + self.workload.zombies > 0 || self.workload.transactions.is_some()
     }
 
     /// How the nodes find each other, if they do so by host names.

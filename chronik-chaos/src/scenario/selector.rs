@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
+use super::NodeIds;
 use crate::seed::Rng;
 
 /// Host 0 runs the clients; the nodes are numbered from 1.
@@ -15,7 +16,8 @@ pub(crate) enum NodeSet {
     All,
     Majority,
     Minority,
-    Node(u32),
+    /// By its broker id.
+    Node(i32),
     Leader(Partition),
     Follower(Partition),
     MetadataLeader,
@@ -65,6 +67,7 @@ pub(crate) enum End {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cluster {
     pub(crate) nodes: u32,
+    pub(crate) ids: NodeIds,
     /// Spares and decommissioned nodes, which no set of nodes selects.
     pub(crate) absent: Vec<u32>,
     /// Leader of each partition, if it has one.
@@ -121,7 +124,7 @@ impl NodeSet {
             NodeSet::All => all(),
             NodeSet::Majority => some(members / 2 + 1, rng),
             NodeSet::Minority => some(members.saturating_sub(1) / 2, rng),
-            NodeSet::Node(node) => all().into_iter().filter(|known| known == node).collect(),
+            NodeSet::Node(id) => all().into_iter().filter(|node| cluster.ids.id_of(*node) == *id).collect(),
             NodeSet::Leader(partition) => leader(*partition, cluster, rng).into_iter().collect(),
             NodeSet::Follower(partition) => {
                 let leader = leader(*partition, cluster, rng);
@@ -434,6 +437,7 @@ mod tests {
         Cluster {
             absent: Vec::new(),
             nodes: 5,
+            ids: NodeIds::default(),
             leaders: vec![Some(2), None, Some(4)],
             metadata_leader: Some(3),
             coordinator: None,

@@ -47,6 +47,13 @@ impl Soak {
     /// The node that is never restarted, so that its leaks add up.
     pub(crate) const STEADY_NODE: u32 = 1;
 
+    /// The built-in soak is sized for a cluster of its own. A deployed one has other users, and its disks are not ours.
+    pub(crate) fn reduce_for_deployed_cluster(&mut self) {
+        self.topics = 10;
+        self.records_per_second = 1_000;
+        self.disk_bytes_per_second = None;
+    }
+
     pub(super) fn validate(&self) -> Result<(), String> {
         let is_short = |span: Span| span.0 < Duration::from_secs(1);
         let problem = if !(1..=10_000).contains(&self.topics) {

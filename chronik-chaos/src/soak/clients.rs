@@ -14,13 +14,15 @@ use chronik_client::ClientError;
 
 use super::backlog::{Backlog, Delivery};
 use super::{consumer, producer, reread};
+use crate::cluster::Target;
 use crate::history::Journal;
 use crate::kafka::{
     Connection, Endpoint, all_metadata, create_topic, error_code, init_producer_id,
 };
 use crate::scenario::{ClusterSpec, Soak};
 
-pub(crate) const TOPIC_PREFIX: &str = "soak-";
+pub(crate) const TOPIC_PREFIX: &str = "chaos-soak-";
+const NO_LEADER: u32 = u32::MAX;
 /// Topics are created concurrently, so that they share the fsyncs of the metadata log.
 const CREATORS: u32 = 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,8 +38,9 @@ pub(crate) struct Clients {
     pub(super) journal: Journal,
     pub(super) run: u64,
     pub(super) topics: Vec<Topic>,
-    /// By node id, from 1.
-    endpoints: Vec<Endpoint>,
+    /// With their broker ids.
+    endpoints: Vec<(u32, Endpoint)>,
+    followers_serve: bool,
     backlog: Mutex<Backlog>,
     is_metadata_stale: AtomicBool,
     is_stopped: AtomicBool,
@@ -53,8 +56,9 @@ pub(super) struct Topic {
     pub(super) name: String,
     pub(super) partition: Name,
     pub(super) hash: u32,
-    /// 0 while it is unknown.
+    /// `NO_LEADER` while it is unknown.
     pub(super) leader: AtomicU32,
+    replicas: Mutex<Vec<i32>>,
     /// The highest log start offset that the consumer saw, and its position.
     pub(super) log_start: AtomicU64,
     pub(super) read_end: AtomicU64,
@@ -96,10 +100,15 @@ impl Topic {
             partition: Name::from(format!("{name}/0").as_str()),
             hash: partition_hash(&name, 0),
             name,
-            leader: AtomicU32::new(0),
+            leader: AtomicU32::new(NO_LEADER),
+            replicas: Mutex::default(),
             log_start: AtomicU64::new(0),
             read_end: AtomicU64::new(0),
         }
+    }
+
+    fn replicas(&self) -> MutexGuard<'_, Vec<i32>> {
+        self.replicas.lock().expect("no client thread has panicked")
     }
 
     pub(super) fn is_led_by(&self, node: u32) -> bool {
@@ -112,14 +121,15 @@ impl Clients {
     pub(crate) fn prepare(
         spec: &Soak,
         cluster: &ClusterSpec,
+        mut configs: Vec<(&str, String)>,
         endpoint: &Endpoint,
         timeout: Duration,
     ) -> Result<(i64, i16), String> {
         let deadline = Instant::now() + timeout;
-        let configs = [
+        configs.extend([
             ("retention.ms", spec.retention.0.as_millis().to_string()),
             ("min.insync.replicas", cluster.min_isr.to_string()),
-        ];
+        ]);
         let replicas = i16::try_from(cluster.rf).expect("a cluster has few nodes");
         let create_share = |first: u32| {
             let mut node = NodeConnection::new(Soak::STEADY_NODE, endpoint.clone());
@@ -151,7 +161,8 @@ impl Clients {
 
         let mut node = NodeConnection::new(Soak::STEADY_NODE, endpoint.clone());
         retry_until(deadline, &mut node, |connection| {
-            let view = all_metadata(connection, CALL_TIMEOUT)?;
+            let mut view = all_metadata(connection, CALL_TIMEOUT)?;
+            view.topics.retain(|topic| topic.name.starts_with(TOPIC_PREFIX));
             if view.topics.len() < spec.topics as usize || !view.all_have_leaders() {
                 return Ok(Err("not every partition has a leader".into()));
             }
@@ -162,16 +173,18 @@ impl Clients {
 
     pub(crate) fn new(
         spec: &Soak,
-        endpoints: Vec<Endpoint>,
+        target: &Target,
         journal: Journal,
         run: u64,
     ) -> Clients {
+        let ids = target.nodes.iter().map(|node| node.id.cast_unsigned());
         Clients {
             spec: spec.clone(),
             journal,
             run,
             topics: (0..spec.topics).map(Topic::new).collect(),
-            endpoints,
+            endpoints: ids.zip(target.workload_bootstrap()).collect(),
+            followers_serve: target.kind.followers_serve(),
             backlog: Mutex::new(Backlog::new(spec)),
             is_metadata_stale: AtomicBool::new(true),
             is_stopped: AtomicBool::new(false),
@@ -243,10 +256,14 @@ impl Clients {
     }
 
     pub(super) fn connections(&self) -> Vec<NodeConnection> {
-        let nodes = (1..).zip(self.endpoints.iter().cloned());
-        nodes
+        self.endpoints.iter().cloned()
             .map(|(node, endpoint)| NodeConnection::new(node, endpoint))
             .collect()
+    }
+
+    /// Whether this node must be able to return the topic's retained records.
+    pub(super) fn is_served_by(&self, topic: &Topic, node: u32) -> bool {
+        topic.is_led_by(node) || (self.followers_serve && topic.replicas().contains(&node.cast_signed()))
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -293,10 +310,11 @@ impl Clients {
                     if let (Some(topic), Some(leader)) = (by_name.get(found.name.as_str()), leader)
                     {
                         topic.leader.store(leader.cast_unsigned(), Relaxed);
+                        *topic.replicas() = found.partitions[0].replicas.clone();
                     }
                 }
 
-                if self.topics.iter().any(|topic| topic.is_led_by(0)) {
+                if self.topics.iter().any(|topic| topic.is_led_by(NO_LEADER)) {
                     self.request_metadata();
                 }
             }

@@ -94,6 +94,11 @@ pub(super) fn measure_growth(minutes: &[Minute], warm_up: Duration) -> Vec<Resou
 
     let mut found = Vec::new();
     for (index, resource) in RESOURCES.into_iter().enumerate() {
+        let is_measured = warm.iter().any(|minute| minute.usage.values()[index] > 0.0);
+        if !is_measured {
+            continue;
+        }
+
         let samples = warm.iter().map(|minute| leak::Sample {
             at_s: minute.elapsed_s as f64,
             value: minute.usage.values()[index],

@@ -72,7 +72,7 @@ fn reread(
         for (topic, offsets) in &mut left {
             offsets.start = offsets.start.max(topic.log_start.load(Relaxed));
         }
-        left.retain(|(_, offsets)| !offsets.is_empty());
+        left.retain(|(topic, offsets)| !offsets.is_empty() && clients.is_served_by(topic, node.node));
 
         let (first, offsets) = left.first()?;
         if Instant::now() >= deadline || clients.is_stopped() || clients.journal.has_violation() {

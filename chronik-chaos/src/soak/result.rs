@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chronik_check::Contract;
 use serde::{Deserialize, Serialize};
 
 use super::growth::{MINUTES_MIN, Minute, ResourceGrowth, measure_growth};
 use super::latencies::Latencies;
 use crate::scenario::Soak;
-use crate::verdict::{Outcome, Violation};
+use crate::verdict::{Outcome, Violation, name_contract};
 
 /// Files in the directory of a part.
 pub(crate) const TALLY: &str = "tally.json";
@@ -18,7 +19,13 @@ const MIB: f64 = 1_048_576.0;
 
 /// The counters of one part, stored every few seconds and at each failure.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Tally {
+    /// The cluster is a deployed one, whose logs and disks the tool does not look at.
+    pub(crate) is_attached: bool,
+    pub(crate) contract: Option<Contract>,
+    /// The broker id of the node that is never restarted.
+    pub(crate) steady_node: i32,
     /// Time under load.
     pub(crate) elapsed: Duration,
     pub(crate) acked_records: u64,
@@ -36,6 +43,8 @@ pub(crate) struct Tally {
     /// Of `chronik-chaos` itself.
     pub(crate) tool_memory_peak_bytes: u64,
     pub(crate) failures: Vec<String>,
+    /// Why this part proves nothing, although the cluster has not failed it.
+    pub(crate) doubts: Vec<String>,
     /// Why the tool could not finish this part.
     pub(crate) error: Option<String>,
     /// A failure ended the soak early.
@@ -87,10 +96,22 @@ impl SoakResult {
                 .flat_map(|part| part.violations.clone())
                 .collect(),
             liveness_failures: tallies().flat_map(|tally| tally.failures.clone()).collect(),
-            inconclusive_reasons: Vec::new(),
+            inconclusive_reasons: tallies().flat_map(|tally| tally.doubts.clone()).collect(),
             notes: Vec::new(),
             figures: figures(parts, &latencies),
         };
+
+        if let Some(contract) = tallies().find_map(|tally| tally.contract) {
+            result.notes.push(format!("checked against {}", name_contract(contract)));
+        }
+        if tallies().any(|tally| tally.is_attached) {
+            result.notes.push("not checked: the nodes' logs, exit codes and disk usage".into());
+            result.figures.remove("disk_peak_mib");
+            if tallies().all(|tally| tally.memory_peak_bytes == 0) {
+                result.notes.push("not checked: memory, open files and threads, which need an agent".into());
+                result.figures.remove("memory_peak_mib");
+            }
+        }
 
         let p99_ms = latencies.percentile_ms(99);
         if Duration::from_millis(p99_ms) > spec.p99_max.0 {
@@ -138,7 +159,7 @@ impl SoakResult {
             let name = format!("{resource}_growth_percent_per_hour");
             let steepest = self.figures.entry(name).or_insert(f64::MIN);
             *steepest = steepest.max(rounded(percent));
-            let node = Soak::STEADY_NODE;
+            let node = parts.last().map_or(0, |part| part.tally.steady_node);
             let limit = spec.growth_max_percent;
             let text = format!("{resource} of n{node} grew by {percent:.1} % an hour");
             if growth.exceeds_percent_per_hour(limit) {
@@ -175,7 +196,7 @@ impl SoakResult {
                     &mut self.notes
                 };
                 texts.push(format!(
-                    "part {number} was interrupted after {} s, without a final read; each part has a fresh cluster",
+                    "part {number} was interrupted after {} s, without a final read; each part has fresh topics",
                     part.tally.elapsed.as_secs()
                 ));
             }
@@ -273,6 +294,7 @@ mod tests {
             elapsed: Duration::from_secs(length_minutes * 60),
             acked_records: length_minutes * 600,
             deleted_records: 1,
+            steady_node: 1,
             is_complete: true,
             ..Tally::default()
         };

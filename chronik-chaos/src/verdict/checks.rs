@@ -7,6 +7,7 @@ use chronik_check::{Anomaly, Contract, Report, Severity};
 use serde::{Deserialize, Serialize};
 
 use super::Facts;
+use crate::cluster::ATTACHED;
 use crate::nemesis::{EXPIRED_CERTIFICATE_LOADED, REVOKED_USER_SERVED};
 use crate::operator::{
     BACKUP_BROKEN, DOCTOR_COMMAND_FAILS, HEALTH_UNTRUE, LOST_BEFORE_RETENTION, NO_LIVE_MAJORITY,
@@ -295,7 +296,7 @@ pub(super) fn safety_checks(
                 Err("only Chronik promises this".to_owned())
             }
             Anomaly::InvariantLog if is_attached => {
-                Err("the tool did not start these nodes".to_owned())
+                Err("the logs of a deployed cluster are not read".to_owned())
             }
             Anomaly::InvariantLog if contract == Contract::Kafka => {
                 Ok("exits only; Kafka's logs are not read".to_owned())
@@ -326,17 +327,17 @@ pub(super) fn safety_checks(
 
         check
     };
-    let mut checks: Vec<Check> = Anomaly::ALL.iter().map(check).collect();
-    let health = Check::new(
-        HEALTHY_BUT_UNREADABLE,
-        "the cluster does not report itself healthy while an acknowledged record cannot be read",
-        match contract {
-            Contract::Chronik => coverage.basis(&[Input::Acks]),
-            Contract::Kafka => Err("it needs Chronik nodes that the tool started".to_owned()),
-        },
-    );
-    checks.push(health.judge(report));
-    checks
+    Anomaly::ALL.iter().map(check).collect()
+}
+
+pub(super) fn health_check(report: &Report, coverage: &Coverage, facts: &Facts) -> Check {
+    let guarantee = "the cluster does not report itself healthy while an acknowledged record cannot be read";
+    let basis = if facts.lacks_admin_api {
+        Err("it needs Chronik's admin API".to_owned())
+    } else {
+        coverage.basis(&[Input::Acks])
+    };
+    Check::new(HEALTHY_BUT_UNREADABLE, guarantee, basis).judge(report)
 }
 
 /// Lists the guarantees of a secured cluster.
@@ -425,6 +426,7 @@ pub(super) fn liveness_checks(
 
     let recover_max = within(Some(expect.recover_max.to_string()));
     let has_timeout = facts.has_operator
+        || (facts.target == ATTACHED && !facts.injections.is_empty())
         || facts.injections.iter().any(|injection| {
             use Fault::{
                 ColdStart, DuplicateId, ExpiredCert, Probe, Rollback, RotateCerts, Upgrade, Wipe,
@@ -447,7 +449,7 @@ pub(super) fn liveness_checks(
         .or(coverage.basis(&[Input::Assignments]));
     let leaders = coverage.basis(&[Input::Leaders]);
     let leader_changes = match expect.leader_changes_max {
-        None if facts.injections.is_empty() => Ok("no election storm without a fault".to_owned()),
+        None if facts.injections.is_empty() && facts.target != ATTACHED => Ok("no election storm without a fault".to_owned()),
         limit => within(limit.map(|limit| limit.to_string())),
     };
     #[rustfmt::skip]
@@ -527,7 +529,6 @@ mod tests {
             "group-hole",
             "offset-hole",
             "replica-divergence",
-            HEALTHY_BUT_UNREADABLE,
         ] {
             assert_eq!(check(name).0, Status::NotChecked, "{name}");
         }

@@ -17,7 +17,7 @@ pub(crate) use timeline::Timeline;
 
 use self::checks::{Coverage, Limit, Miss};
 use crate::cluster::ATTACHED;
-use crate::scenario::{Expect, Fault};
+use crate::scenario::{Expect, Fault, NodeIds};
 use crate::schedule::Injection;
 
 /// What the run knows that is not in the history.
@@ -32,9 +32,16 @@ pub(crate) struct Facts {
     pub(crate) has_operator: bool,
     pub(crate) seed: u64,
     pub(crate) injections: Vec<Injection>,
-    /// Number of planned faults that were skipped because a violation was found first.
+    /// Number of planned faults that were skipped because of a violation or an abort.
     #[serde(default)]
     pub(crate) skipped_faults: usize,
+    /// Why a run on a deployed cluster ended early.
+    #[serde(default)]
+    pub(crate) aborted: Option<String>,
+    #[serde(default)]
+    pub(crate) ids: NodeIds,
+    #[serde(default)]
+    pub(crate) lacks_admin_api: bool,
     pub(crate) healed_ns: u64,
     pub(crate) recovered_ns: Option<u64>,
     /// The consumer group committed nothing after the heal.
@@ -155,6 +162,19 @@ pub(crate) struct Verdict {
     pub(crate) injections: Vec<Injection>,
     #[serde(default)]
     pub(crate) skipped_faults: usize,
+    /// Why a run on a deployed cluster ended early.
+    #[serde(default)]
+    pub(crate) aborted: Option<String>,
+    #[serde(default)]
+    pub(crate) contract: Option<Contract>,
+}
+
+/// Says in a few words which guarantees a run checks.
+pub(crate) fn name_contract(contract: Contract) -> &'static str {
+    match contract {
+        Contract::Chronik => "Chronik's contract: Kafka's guarantees, no holes in offsets, and identical replicas",
+        Contract::Kafka => "Kafka's contract: the guarantees that Apache Kafka documents",
+    }
 }
 
 const LEADER_CHURN: &str = "leaders changed";
@@ -215,6 +235,7 @@ pub(crate) fn compute_verdict(
     let election_ns = longest_election_ns(&facts, &timeline);
     let is_attached = facts.target == ATTACHED;
     let mut checks = checks::safety_checks(&report, &coverage, contract, is_attached);
+    checks.push(checks::health_check(&report, &coverage, &facts));
     checks.extend(checks::security_checks(&report, &coverage, &facts));
     checks.extend(checks::operator_checks(&report, &facts));
     checks.extend(checks::liveness_checks(
@@ -260,6 +281,8 @@ pub(crate) fn compute_verdict(
         latency_p99_ms: timeline.latency_ms(0.99),
         injections: facts.injections.clone(),
         skipped_faults: facts.skipped_faults,
+        aborted: facts.aborted.clone(),
+        contract: Some(contract),
     };
 
     let has_error = report
@@ -427,9 +450,9 @@ fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec
         ));
     }
 
-    // Without a fault, no node has a reason to campaign.
+    // Without a fault, no node has a reason to campaign. The user may have restarted the nodes of a deployed cluster.
     let storm = timeline.leaders.values().map(Vec::len).max().unwrap_or(0);
-    if facts.injections.is_empty() && storm > LEADERS_WITHOUT_FAULT_MAX {
+    if facts.injections.is_empty() && facts.target != ATTACHED && storm > LEADERS_WITHOUT_FAULT_MAX {
         missed.push((
             Limit::LeaderChanges,
             format!("{storm} leaders of one partition without any fault"),
@@ -460,7 +483,11 @@ fn longest_election_ns(facts: &Facts, timeline: &Timeline) -> Option<u64> {
             Fault::Kill | Fault::Stop | Fault::PowerLoss => facts.load_end_ns,
             _ => injection.healed_ns.unwrap_or(facts.load_end_ns),
         };
-        timeline.elections_ns(injection.at_ns..until_ns, &unavailable_nodes(injection))
+        let unavailable: Vec<u32> = unavailable_nodes(injection)
+            .into_iter()
+            .map(|node| facts.ids.id_of(node).cast_unsigned())
+            .collect();
+        timeline.elections_ns(injection.at_ns..until_ns, &unavailable)
     });
     waits.max()
 }
@@ -520,6 +547,10 @@ fn inconclusive_reasons(
 ) -> Vec<String> {
     let mut inconclusive_reasons: Vec<String> =
         report.incomplete.iter().map(ToString::to_string).collect();
+    if let Some(reason) = &facts.aborted {
+        inconclusive_reasons.push(format!("aborted: {reason}"));
+    }
+
     let unproven = facts
         .injections
         .iter()

@@ -68,7 +68,7 @@ impl Timeline {
                 for (name, view) in &status.groups {
                     let terms = self.leaders.entry(name.to_string()).or_default();
                     // Nodes learn of a leader at different times; the first report counts.
-                    if view.leader != 0 && terms.last().is_none_or(|last| last.term < view.term) {
+                    if terms.last().is_none_or(|last| last.term < view.term) {
                         terms.push(LeaderTerm {
                             since_ns: event.time_ns,
                             term: view.term,

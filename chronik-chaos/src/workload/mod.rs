@@ -44,38 +44,25 @@ use self::member::{Behavior, Member};
 use self::router::{Destination, Router};
 use crate::cluster::admin::AdminEndpoint;
 use crate::history::Journal;
-use crate::kafka::{Endpoint, delete_topic, error_code};
+use crate::kafka::Endpoint;
 use crate::net::Network;
-use crate::scenario::Workload;
+use crate::scenario::{NodeIds, Workload};
 use crate::seed::Rng;
 
 /// The topic of a run; with transactions, their input.
 pub(crate) const TOPIC: &str = "chaos";
-/// Timeout for requests that change topics.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The one consumer group of a run.
 pub(crate) const GROUP: &str = "chaos-group";
 /// The name of the invariant that an authentication or authorization error violates.
 pub(crate) const VALID_USER_REFUSED: &str = "valid-user-refused";
-
-/// Deletes the topic through the first of these nodes that succeeds; a missing topic counts as deleted.
-pub(crate) fn remove_topic(nodes: &[Endpoint]) -> bool {
-    nodes.iter().any(|node| {
-        let removed = node
-            .connect(CALL_TIMEOUT)
-            .and_then(|mut connection| delete_topic(&mut connection, TOPIC, CALL_TIMEOUT));
-        matches!(
-            removed,
-            Ok(error_code::NONE | error_code::UNKNOWN_TOPIC_OR_PARTITION)
-        )
-    })
-}
 
 /// What every client needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Clients {
     pub(crate) journal: Journal,
     pub(crate) bootstrap: Arc<Vec<Endpoint>>,
+    /// The broker id of each entry of `bootstrap`. The history names nodes by these.
+    pub(crate) ids: NodeIds,
     /// Admin ports for health checks; empty unless the nodes are Chronik's.
     pub(crate) admin: Vec<AdminEndpoint>,
     pub(crate) contract: Contract,
@@ -227,7 +214,8 @@ impl Load {
 
         load.add_black_boxes(&workload, network)?;
         let nodes = Arc::clone(&load.clients.bootstrap);
-        for (node, endpoint) in (1..).zip(nodes.iter()) {
+        for (number, endpoint) in (1..).zip(nodes.iter()) {
+            let node = load.clients.ids.id_of(number).cast_unsigned();
             let work = watcher::Watcher::new(load.clients.clone(), node, endpoint.clone());
             load.readers
                 .push(spawn("watcher", network, move || work.run())?);

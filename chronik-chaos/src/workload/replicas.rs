@@ -42,12 +42,13 @@ pub(crate) fn read_replicas(
 }
 
 /// One node's replicas, one after another.
-fn read_node(clients: &Clients, node: u32, reads: &[FinalRead], deadline: Instant) -> Vec<String> {
+fn read_node(clients: &Clients, number: u32, reads: &[FinalRead], deadline: Instant) -> Vec<String> {
+    let node = clients.ids.id_of(number).cast_unsigned();
     let mut behind = Vec::new();
     for (partition, read) in (0..).zip(reads) {
         let mut replica = ReplicaDigest::new(read.start);
         while replica.next < read.end {
-            let outcome = clients.bootstrap[node as usize - 1]
+            let outcome = clients.bootstrap[number as usize - 1]
                 .connect(FETCH_TIMEOUT)
                 .ok()
                 .and_then(|connection| replica.read_to_end(connection, (node, partition), read));

@@ -7,7 +7,7 @@ use chronik_client::{ClientError, Metadata};
 
 use super::TOPIC;
 use crate::kafka::{Connection, CoordinatorKey, Endpoint, find_coordinator, metadata};
-use crate::scenario::Cluster;
+use crate::scenario::{Cluster, NodeIds};
 use crate::seed::Rng;
 
 /// Connect timeout; a node that exceeds it is retried later.
@@ -170,11 +170,13 @@ pub(crate) fn replicas_on(bootstrap: &[Endpoint], node: u32) -> Option<usize> {
 /// The cluster as clients see it, according to the first node that responds and knows leaders.
 pub(crate) fn cluster_view(
     bootstrap: &[Endpoint],
+    ids: &NodeIds,
     partitions: u32,
     group: Option<&'static str>,
 ) -> Cluster {
     let mut cluster = Cluster {
         nodes: u32::try_from(bootstrap.len()).expect("a cluster has few nodes"),
+        ids: ids.clone(),
         leaders: vec![None; partitions as usize],
         ..Cluster::default()
     };
@@ -183,9 +185,9 @@ pub(crate) fn cluster_view(
             continue;
         };
 
-        cluster.metadata_leader = node_number(view.controller);
+        cluster.metadata_leader = view.controller.and_then(|id| ids.number_of(id));
         for partition in view.partitions(TOPIC) {
-            let leader = node_number(partition.leader);
+            let leader = partition.leader.and_then(|id| ids.number_of(id));
             let slot = usize::try_from(partition.index)
                 .ok()
                 .and_then(|index| cluster.leaders.get_mut(index));
@@ -200,20 +202,15 @@ pub(crate) fn cluster_view(
     }
 
     cluster.coordinator =
-        group.and_then(|group| coordinator_of(bootstrap, &CoordinatorKey::Group(group)));
+        group.and_then(|group| coordinator_of(bootstrap, ids, &CoordinatorKey::Group(group)));
     cluster
 }
 
 /// The coordinator, according to the first node that knows one.
-pub(crate) fn coordinator_of(bootstrap: &[Endpoint], key: &CoordinatorKey) -> Option<u32> {
+pub(crate) fn coordinator_of(bootstrap: &[Endpoint], ids: &NodeIds, key: &CoordinatorKey) -> Option<u32> {
     bootstrap.iter().find_map(|endpoint| {
         let mut connection = endpoint.connect(CONNECT_TIMEOUT).ok()?;
         let found = find_coordinator(&mut connection, key, METADATA_TIMEOUT).ok()??;
-        u32::try_from(found.id).ok()
+        ids.number_of(found.id)
     })
-}
-
-/// The nodes of a run are numbered from 1.
-fn node_number(id: Option<i32>) -> Option<u32> {
-    id.filter(|id| *id > 0).map(i32::cast_unsigned)
 }

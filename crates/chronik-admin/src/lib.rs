@@ -70,11 +70,11 @@ pub const EVENT_KINDS: [&str; 20] = [
 pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.bin"));
 
 /// The tagged field of a partition in Kafka's Metadata response that says which of its replicas are observers: their node
-/// ids, as big-endian 32-bit numbers. Only `chronikctl` gets it. The client's decoder accepts tags of one byte.
+/// ids, as big-endian 32-bit numbers. Only our own tools get it. The client's decoder accepts tags of one byte.
 pub const OBSERVERS_TAG: i32 = 120;
 
 /// The tagged field of Kafka's Metadata response that holds the admin address of the responding node, as `HOST:PORT`. Only
-/// `chronikctl` gets it.
+/// our own tools get it.
 pub const ADMIN_ADDRESS_TAG: i32 = 121;
 
 /// The name of the feature level in Kafka's ApiVersions response, by which a client recognises Chronik.
@@ -85,6 +85,9 @@ pub const CTL_CLIENT_ID: &str = "chronikctl";
 
 /// Ends a name in a [`v1::ClientRow`] that was too long to be kept whole.
 pub const CUT_MARK: char = '…';
+
+/// The Kafka client id of `chronik-chaos`.
+pub const CHAOS_CLIENT_ID: &str = "chronik-chaos";
 
 /// With more partitions than this, describing every replica is expensive, so servers and tools do it less often.
 pub const MANY_PARTITIONS: u64 = 20_000;

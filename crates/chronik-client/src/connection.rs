@@ -72,6 +72,11 @@ impl Connection {
         Ok(connection)
     }
 
+    /// Sets the credentials with which this connection logs in again before its session expires.
+    pub fn replace_connector(&mut self, connector: Connector) {
+        self.connector = connector;
+    }
+
     /// Sends a request and waits for its response; the timeout covers both.
     pub fn call<R: Request>(
         &mut self,

@@ -2,7 +2,7 @@
 //!
 //! The HTTP functions must not be called from an async task: the blocking HTTP client has a runtime of its own.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use chronik_client::{ClientError, Connection};
@@ -22,6 +22,8 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Endpoint {
     pub address: SocketAddr,
     pub connector: Connector,
+    /// `HOST:PORT`, if requests are to use a name in place of the address.
+    name: Option<String>,
 }
 
 impl Endpoint {
@@ -29,7 +31,17 @@ impl Endpoint {
         Self {
             address,
             connector: connector.clone(),
+            name: None,
         }
+    }
+
+    /// An admin port by `HOST:PORT`. TLS verifies that name, and each request resolves it again.
+    pub fn named(name: &str, connector: &Connector) -> Option<Self> {
+        let address = name.to_socket_addrs().ok()?.next()?;
+        Some(Self {
+            name: Some(name.to_owned()),
+            ..Self::new(address, connector)
+        })
     }
 
     /// Connects to a Kafka port and logs in.
@@ -40,7 +52,10 @@ impl Endpoint {
     /// The URL of a path on an admin port.
     pub fn url(&self, path: &str) -> String {
         let scheme = self.connector.credentials().scheme();
-        format!("{scheme}://{}{path}", self.address)
+        match &self.name {
+            Some(name) => format!("{scheme}://{name}{path}"),
+            None => format!("{scheme}://{}{path}", self.address),
+        }
     }
 
     /// Like [`http_client`], with the credentials.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_admin::{ADMIN_ADDRESS_TAG, CTL_CLIENT_ID, OBSERVERS_TAG};
+use chronik_admin::{ADMIN_ADDRESS_TAG, CHAOS_CLIENT_ID, CTL_CLIENT_ID, OBSERVERS_TAG};
 use chronik_core::catalog::{CatalogError, Partition, Topic, name};
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::security::Resource;
@@ -95,7 +95,7 @@ pub(in crate::kafka) async fn handle(
     let cluster_operations = request.include_cluster_authorized_operations
         && CLUSTER_OPERATIONS_IN.contains(&context.version());
     let mut response = MetadataResponse::default();
-    if context.client_id() == CTL_CLIENT_ID {
+    if is_own_tool(context) {
         let address = context.broker().settings().admin_address.clone();
         response
             .unknown_tagged_fields
@@ -110,6 +110,11 @@ pub(in crate::kafka) async fn handle(
         .with_cluster_authorized_operations(
             access.operations_if(cluster_operations, Resource::CLUSTER),
         )
+}
+
+/// Whether the client knows the tagged fields that only Chronik has.
+fn is_own_tool(context: &RequestContext) -> bool {
+    context.client_id() == CTL_CLIENT_ID || context.client_id() == CHAOS_CLIENT_ID
 }
 
 /// A topic id takes precedence over the name beside it, so other names do not make it another topic.
@@ -399,7 +404,7 @@ pub(super) fn describe_partition(
         .map(|node| broker_id(*node));
     let mut described = MetadataResponsePartition::default();
 
-    if !partition.observers.is_empty() && context.client_id() == CTL_CLIENT_ID {
+    if !partition.observers.is_empty() && is_own_tool(context) {
         let ids = partition.observers.iter();
         let ids = Vec::from_iter(ids.flat_map(|node| broker_id(*node).0.to_be_bytes()));
         described

@@ -41,11 +41,6 @@ pub(crate) fn check_leader(
     view: LeaderView,
     line: u64,
 ) {
-    // Leader id 0 means that there is no leader.
-    if view.leader == 0 {
-        return;
-    }
-
     let terms = leaders.entry(group.clone()).or_default();
     let (first, first_line) = *terms.entry(view.term).or_insert((view.leader, line));
     if first != view.leader {

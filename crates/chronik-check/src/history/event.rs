@@ -314,7 +314,7 @@ pub struct Transform {
     pub key: u64,
 }
 
-/// One node's view of the leaders of its Raft groups.
+/// One node's view of the leaders of its Raft groups. A group without a leader is left out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftStatus {
     pub node: u32,
