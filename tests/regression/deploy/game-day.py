@@ -1,0 +1,112 @@
+"""Follows docs/game-day.md on three hosts behind sshd whose broker ids are 0, 1 and 7, or runs the soak against them."""
+
+import json
+import shutil
+
+import common
+from common import check, run, step
+from hosts import Hosts
+
+IDS = (0, 1, 7)
+USAGE, REFUSED, INCONCLUSIVE = 2, 3, 4
+
+SCENARIO = """name = "{name}"
+duration = "10s"
+cluster.partitions = 2
+workload.rate = 20
+expect = {{ recover_max = "5m", elect_max = "3m", acked_min = 1 }}
+{steps}
+"""
+NO_EFFECT = 'step = [{ at = "1s", fault = "loss", target = "isolate(n0)", for = "2s", with = { percent = 0.0 } }]'
+TRANSACTIONS = """workload.transactions = {}
+step = [{ at = "5s", fault = "kill", target = "transaction_coordinator", for = "1s" }]"""
+OUTAGE = """step = [
+  { at = "1s", fault = "kill", target = "n0", for = "5m" },
+  { at = "2s", fault = "kill", target = "n7", for = "3s" },
+]"""
+
+
+def chaos(hosts, code, text, *arguments, timeout=1800):
+    """Requires this exit code and this text, and that the cluster keeps nothing of the run."""
+    upload = ["--upload"] if hosts.broker == "kafka" else []
+    done = hosts.chaos(*arguments, "--target=staging.toml", *upload, timeout=timeout)
+    printed = done.stderr + done.stdout
+    print(printed, flush=True)
+    check(done.returncode == code and text in printed, f"expected exit code {code} and `{text}`, got {done.returncode}")
+
+    topics = run("kcat", "-b", hosts.bootstrap, "-L", "-m", "60", host=hosts.operator)
+    check("chaos" not in topics, f"a topic is left:\n{topics}")
+
+
+def write_scenario(hosts, name, steps):
+    (hosts.dir / f"{name}.toml").write_text(SCENARIO.format(name=name, steps=steps))
+    return f"{name}.toml"
+
+
+def check_refusals(hosts):
+    step("nothing happens without consent, beyond the tolerance, or with a node down")
+    pids = {id: hosts.pid(id) for id in (0, 1)}
+    chaos(hosts, 0, "tolerates the loss of any 1 of 3", "doctor")
+    chaos(hosts, 0, "Plan for game-day", "run", "game-day", "--dry-run")
+    chaos(hosts, USAGE, "needs your consent", "run", "game-day")
+    chaos(hosts, REFUSED, "orders", "run", "majority-lost", "--yes")
+
+    hosts.stop(7)
+    chaos(hosts, REFUSED, "node 7 is down", "run", "game-day", "--yes", "--allow-outage")
+    check(all(hosts.pid(id) == pid for id, pid in pids.items()), "a refused run has restarted a broker")
+    hosts.start(7)
+    hosts.wait_healthy()
+
+
+def check_runs(hosts, report):
+    step("the game day of the guide")
+    pids = {id: hosts.pid(id) for id in IDS}
+    chaos(hosts, 0, f"checked against {hosts.broker.title()}'s contract", "run", "game-day", "--yes", "--seed=7")
+    check(all(hosts.pid(id) != pid for id, pid in pids.items()), "the rolling restart has left out a broker")
+    if report:
+        shutil.copy(hosts.dir / ".chronik/chaos/game-day-7/report.html", report)
+
+    step("a fault without an effect does not pass")
+    chaos(hosts, INCONCLUSIVE, "no proven effect", "run", write_scenario(hosts, "no-effect", NO_EFFECT), "--yes")
+
+    step("transactions")
+    chaos(hosts, 0, "PASS", "run", write_scenario(hosts, "exactly-once", TRANSACTIONS), "--yes")
+    check("chaos" not in hosts.ctl("group", "list"), "the consumer group is left")
+
+    step("an outage that the user has allowed")
+    chaos(hosts, 0, "WILL STOP", "run", write_scenario(hosts, "outage", OUTAGE), "--yes", "--allow-outage")
+
+
+def check_soak(hosts, minutes):
+    step(f"{minutes} minutes of the soak")
+    steady_pid = hosts.pid(0)
+    arguments = ["run", "soak", f"--duration={minutes}m", "--yes"]
+    chaos(hosts, 0, "not checked: the nodes' logs", *arguments, timeout=minutes * 60 + 1800)
+
+    figures = json.loads((hosts.dir / ".chronik/chaos/figures.json").read_text())
+    check(figures["restarts"] > 0 and figures["memory_peak_mib"] > 0 and figures["records_reread"] > 0, str(figures))
+    check(hosts.pid(0) == steady_pid, "the soak has restarted the node that it watches for leaks")
+
+
+def add_options(parser):
+    parser.add_argument("--broker", choices=["chronik", "kafka"], default="chronik")
+    parser.add_argument("--soak", type=int, metavar="MINUTES", help="run only the soak; its first restart is in minute 3")
+    parser.add_argument("--report", metavar="FILE", help="keep the game day's report, for the picture in the guide")
+
+
+def check_game_day(args):
+    hosts = Hosts(args.bin, args.broker, ids=IDS)
+    run("chronikctl", "context", "add", "staging", "-b", hosts.bootstrap, host=hosts.operator)
+    (hosts.dir / "staging.toml").write_text(f'context = "staging"\nssh = {{ unit = "{args.broker}", sudo = true }}\n')
+
+    if args.soak:
+        check_soak(hosts, args.soak)
+    else:
+        check_refusals(hosts)
+        check_runs(hosts, args.report)
+
+    hosts.wait_healthy()
+    common.wait_for("the hosts to be as they were", lambda: not hosts.leftovers(), interval=1)
+
+
+common.main(check_game_day, options=add_options)
