@@ -23,18 +23,6 @@ step = [
 expect = { acked_max_during = { cut = 3 } }
 "#;
 
-/// The commands in this scenario's target file only record that they ran, so the node is frozen all the time.
-const EXTERNAL_NODES_SCENARIO: &str = r#"
-name = "theirs"
-duration = "10m"
-cluster = { nodes = 1, partitions = 1, rf = 1, min_isr = 1 }
-workload = { rate = 100 }
-step = [
-  { at = "1s", fault = "pause", target = "n1", for = "9m" },
-  { at = "2s", fault = "kill", target = "n1", for = "8m" },
-]
-"#;
-
 /// The only node restarts with an empty disk and reports itself healthy.
 const WIPED_ALONE: &str = r#"
 name = "wiped-alone"
@@ -307,8 +295,7 @@ fn a_secured_cluster_is_attached_with_a_properties_file() {
         fs::write(&config, properties).unwrap();
         let mut tool = Command::new(chaos());
         tool.arg("run").arg(&scenario).arg("--out").arg(&runs);
-        tool.arg("--target")
-            .arg(format!("attach:{}", cluster.bootstrap()));
+        tool.args(["--yes", "--target", &cluster.bootstrap()]);
         let output = tool.arg("--client-config").arg(&config).output().unwrap();
         assert!(!printed(&output).contains(password));
         assert_in_no_file(&runs, password);
@@ -325,7 +312,7 @@ fn a_secured_cluster_is_attached_with_a_properties_file() {
 fn a_run_that_cannot_be_secured_says_so() {
     let dir = test_dir();
     let mut tool = Command::new(chaos());
-    tool.args(["run", "healthy", "--target", "attach:localhost:1"])
+    tool.args(["run", "healthy", "--target", "localhost:1"])
         .arg("--secure")
         .arg("--out")
         .arg(dir.path());
@@ -358,54 +345,6 @@ fn a_killed_tool_leaves_nothing_behind() {
     if can_inject_disk_faults() {
         passes(&["selftest", "--killed", "power_loss,slow_disk,partition"]);
     }
-}
-
-#[test]
-fn external_nodes_resume_when_the_tool_is_killed() {
-    let dir = test_dir();
-    let mut cluster = ChronikOptions::new(server(), dir.path())
-        .cluster(1)
-        .unwrap();
-    cluster.start().unwrap();
-
-    let pid = cluster.node(1).pid().unwrap();
-    let [killed, started] = ["killed", "started"].map(|name| dir.path().join(name));
-    let target = dir.path().join("target.toml");
-    let how = format!(
-        "bootstrap = \"{}\"\n[node.1]\npid = {pid}\nkill_cmd = \"touch {}\"\nstart_cmd = \"touch {}\"\n",
-        cluster.bootstrap(),
-        killed.display(),
-        started.display(),
-    );
-    fs::write(&target, how).unwrap();
-
-    let scenario = dir.path().join("theirs.toml");
-    fs::write(&scenario, EXTERNAL_NODES_SCENARIO).unwrap();
-    let mut tool = Command::new(chaos())
-        .arg("run")
-        .arg(&scenario)
-        .arg("--target")
-        .arg(format!("attach:{}", target.display()))
-        .arg("--out")
-        .arg(dir.path().join("runs"))
-        .spawn()
-        .unwrap();
-
-    let is_frozen = || {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        stat.contains(") T ")
-    };
-    let brought = wait::until("both faults", BOUND, || {
-        (is_frozen() && killed.exists()).then_some(())
-    });
-    tool.kill().unwrap();
-    tool.wait().unwrap();
-    brought.unwrap();
-    wait::until("the way back", BOUND, || {
-        (!is_frozen() && started.exists()).then_some(())
-    })
-    .unwrap();
-    cluster.stop().unwrap();
 }
 
 /// Without privileges the tool creates its own user namespace.

@@ -118,13 +118,13 @@ fn a_run_aborts_on_request_and_when_another_node_fails() {
 #[test]
 fn a_topic_that_only_has_our_name_is_neither_used_nor_deleted() {
     let broker = Broker::start();
-    assert_eq!(probe::create_topic(broker.node.kafka_endpoint(), "chaos-output", 1, 1).unwrap(), 0);
+    assert_eq!(probe::create_topic(broker.kafka_endpoint(), "chaos-output", 1, 1).unwrap(), 0);
     let dir = test_dir();
     write_inventory(&dir, &broker.bootstrap(), "");
 
     expect(&run_scenario(&dir, "", &["--yes"]), REFUSED, "`chaos-output` already exists");
     expect(&run_tool(&dir, &["heal", "--yes"]), 0, "kept the topic `chaos-output`");
-    let metadata = probe::metadata(broker.node.kafka_endpoint(), None).unwrap();
+    let metadata = probe::metadata(broker.kafka_endpoint(), None).unwrap();
     assert_eq!(metadata.partitions("chaos-output").len(), 1);
     broker.finish();
 }
@@ -133,7 +133,7 @@ fn a_topic_that_only_has_our_name_is_neither_used_nor_deleted() {
 fn every_broker_must_belong_to_the_cluster() {
     let other = Broker::start();
     let misleading = Broker::start_with(&[("kafka.advertised", &other.bootstrap())]);
-    let address = misleading.node.kafka_address();
+    let address = misleading.kafka_address();
     let dir = test_dir();
 
     write_inventory(&dir, &address.to_string(), "");

@@ -40,6 +40,7 @@ mod feature_levels;
 mod fetch_sessions;
 mod follower_fetch;
 mod full_disk;
+mod game_day;
 mod half_failed;
 mod hostile_clients;
 mod idempotent_producers;

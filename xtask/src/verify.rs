@@ -16,6 +16,7 @@ const CHECKS: &[&str] = &[
     "kubelet",
     "remote-faults",
     "self-healing",
+    "game-day",
     "workflows",
     "site",
 ];

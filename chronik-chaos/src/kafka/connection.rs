@@ -248,6 +248,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_token_is_read_again_from_its_source() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("token");
+        std::fs::write(&path, "first").unwrap();
+        let access = Access {
+            token_from: Some(format!("file:{}", path.display())),
+            ..Access::default()
+        };
+        let user = User::with_connector(Login::new(access.clone()).connector(Port::Kafka).unwrap());
+        user.renew_token_from(access).unwrap();
+
+        for token in ["second", "third"] {
+            std::fs::write(&path, token).unwrap();
+            let is_renewed = || (user.credentials().sasl == Some(Sasl::Token(token.into()))).then_some(());
+            chronik_local::wait::until("the new token", Duration::from_secs(60), is_renewed).unwrap();
+        }
+    }
+
+    #[test]
     fn only_the_first_refusal_is_reported_and_a_lost_connection_is_none() {
         let user = User::default();
         let node = user.at("node:1");

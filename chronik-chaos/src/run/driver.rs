@@ -438,7 +438,7 @@ impl<'a> Driver<'a> {
         }
 
         if let Some(guard) = &mut self.guard {
-            guard.note_heal(&injection.id);
+            guard.note_heal(&injection);
         }
 
         injection.acked_at_heal = Some(acked);

@@ -318,7 +318,6 @@ impl Supervisor<'_> {
  Some(guard) => guard.lost_nodes().is_empty(),
  None => restarted.all(|node| is_ready(&node.admin)),
 };
- let no_effect = restart.no_effect.clone();
         let name = format!("{} of {}", restart.id, restart.affected);
         let took = self.now().saturating_sub(started);
         let limit = self.plan.scenario.expect.recover_max;
@@ -337,9 +336,6 @@ impl Supervisor<'_> {
                 .screen
                 .log(&format!("ready {:.1} s after {name}", took.as_secs_f64()));
             self.tally.restarts += 1;
-            if let Some(reason) = no_effect {
-                self.tally.doubts.push(format!("{name} had no proven effect: {reason}"));
-            }
             self.is_recovery_late = false;
         } else if took > limit.0 * HANG_FACTOR {
             self.abort(format!(

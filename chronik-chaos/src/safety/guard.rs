@@ -12,6 +12,7 @@ use crate::cluster::Target;
 use crate::history::{Journal, RunClock};
 use crate::output::Progress as Screen;
 use crate::scenario::Expect;
+use crate::schedule::Injection;
 use crate::workload::Progress;
 
 /// The pause between two surveys while a fault or a recovery waits for them, and otherwise.
@@ -101,8 +102,15 @@ impl Guard {
         self.watchdog.note_injection(self.clock.elapsed(), id, impact);
     }
 
-    pub(crate) fn note_heal(&mut self, id: &str) {
-        self.watchdog.note_heal(self.clock.elapsed(), id);
+    pub(crate) fn note_heal(&mut self, injection: &Injection) {
+        self.watchdog.note_heal(self.clock.elapsed(), &injection.id);
+
+        // The host is not in the state that the run assumes, and the fault may even still be active.
+        if let Some(reason) = &injection.no_effect
+            && !injection.nodes.is_empty()
+        {
+            self.watchdog.abort(format!("{} had no proven effect: {reason}", injection.id));
+        }
     }
 
     pub(crate) fn aborted(&self) -> Option<&Abort> {

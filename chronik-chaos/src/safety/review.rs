@@ -1,7 +1,7 @@
 //! Checks a run against a deployed cluster and its agents before anything is changed.
 
 use std::collections::BTreeSet;
-use std::thread::{self, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::abort_if::AbortIf;
@@ -12,6 +12,7 @@ use super::surveyor::{Scope, Surveyor};
 use super::{Mark, Refusal, list_some, summary};
 use crate::cluster::{AttachError, Attachment, Target};
 use crate::output;
+use crate::remote::in_parallel;
 use crate::run::Plan;
 use crate::scenario::{Cluster, Fault};
 use crate::schedule::Planned;
@@ -171,20 +172,13 @@ fn connect_agents(target: &mut Target, attachment: &Attachment, rules: &Rules, f
         }
     }
 
-    let failures: Vec<String> = thread::scope(|threads| {
-        let mut attempts = Vec::new();
-        for node in target.nodes.iter_mut().filter(|node| needed.contains(&node.number)) {
-            attempts.push(threads.spawn(move || {
-                let failure = node.connect_agent(&attachment.cluster_id).err()?;
-                Some(format!("node {} has no agent: {failure}", node.id))
-            }));
-        }
-        attempts
-            .into_iter()
-            .filter_map(|attempt| attempt.join().expect("starting an agent does not panic"))
-            .collect()
+    let nodes = target.nodes.iter_mut().filter(|node| needed.contains(&node.number));
+    let failures = in_parallel(nodes, |node| {
+        let failure = node.connect_agent(&attachment.cluster_id).err()?;
+        Some(format!("node {} has no agent: {failure}", node.id))
     });
 
+    let failures: Vec<String> = failures.into_iter().flatten().collect();
     if !failures.is_empty() {
         return Err(Refusal::Impossible(list_some(failures, "; ")));
     }
@@ -197,9 +191,6 @@ fn check_steps(target: &mut Target, steps: &[Planned], forecast: &Forecast) -> R
     for (step, candidates) in steps.iter().zip(&forecast.candidates) {
         let fault = step.fault;
         let impossible = |reason: String| Refusal::Impossible(format!("step {}: {reason}", step.id));
-        if fault.needs_chronik(&step.with) {
-            return Err(impossible(format!("this {fault} needs nodes that chronik-chaos starts")));
-        }
         if candidates.is_empty() {
             return Err(impossible(format!(
                 "`{}` selects no node that a fault may hit; the broker ids are {}",
@@ -213,7 +204,7 @@ fn check_steps(target: &mut Target, steps: &[Planned], forecast: &Forecast) -> R
             if let Some(reason) = node.refusal(fault, &step.with) {
                 return Err(impossible(format!("node {} does not allow {fault}: {reason}", node.id)));
             }
-            caveats.extend(node.caveat(fault));
+            caveats.extend(node.caveat(fault).map(|caveat| format!("{fault}: {caveat}")));
         }
     }
     Ok(caveats)

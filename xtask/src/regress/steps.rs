@@ -108,6 +108,9 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("self-healing", 60, "cargo xtask verify self-healing --bin {bin}"),
     Step::released("self-healing-script", 30, "cargo xtask verify self-healing --bin {bin} -- --no-systemd --faults kill stop disk_full"),
     Step::new("verify-kubelet-secure", 45, "cargo xtask verify kubelet --bin {bin} --dist {target}/packages -- --secure").needing(&["build", "dist"]),
+    Step::released("game-day", 30, "cargo xtask verify game-day --bin {bin}"),
+    Step::released("game-day-kafka", 60, "cargo xtask verify game-day --bin {bin} -- --broker kafka"),
+    Step::released("attached-soak", 30, "cargo xtask verify game-day --bin {bin} -- --soak 10"),
     Step::released("verify-workflows", 30, "cargo xtask verify workflows --bin {bin}"),
     Step::released("verify-site", 30, "cargo xtask verify site --bin {bin}"),
     // In a build directory of its own: one package alone gets other features, and would replace the release binaries.
