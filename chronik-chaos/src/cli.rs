@@ -34,7 +34,7 @@ Examples:
   chronik-chaos run game-day --target staging.toml --abort-if 'test -e /tmp/stop'
   chronik-chaos run majority-lost --target staging.toml --allow-outage
   chronik-chaos run soak --target staging.toml --duration 1h --yes
-  chronik-chaos run healthy -c staging --duration 10m           # no faults: check your own upgrade
+  chronik-chaos run no-faults -c staging --duration 30m         # check your own upgrade
 
 An inventory such as staging.toml:
   context = \"staging\"                        # or bootstrap = \"HOST:PORT\"
@@ -388,7 +388,9 @@ impl FromStr for TargetName {
         match text {
             "chronik" => Ok(TargetName::Chronik),
             "kafka" => Ok(TargetName::Kafka),
-            _ if text.starts_with("attach:") => Err("leave out `attach:`; give an inventory file or HOST:PORT"),
+            _ if text.starts_with("attach:") => {
+                Err("leave out `attach:`; give an inventory file or HOST:PORT")
+            }
             _ => Ok(TargetName::Attach(text.to_owned())),
         }
     }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::nemesis::Victims;
-use crate::scenario::{CLIENTS, Choice, Cluster, Cut, NodeIds, NodeSet, Fault, Parameters, RandomSteps, Scenario, Soak};
+use crate::scenario::{
+    CLIENTS, Choice, Cluster, Cut, Fault, NodeIds, NodeSet, Parameters, RandomSteps, Scenario, Soak,
+};
 use crate::seed::Rng;
 use crate::span::Span;
 
@@ -62,7 +64,9 @@ impl Planned {
     pub(crate) fn needs_roles(&self) -> bool {
         match &self.target {
             FaultTarget::Resolved { .. } => false,
-            FaultTarget::Expression(text) if self.fault.is_between_hosts() => !text.parse::<Cut>().expect(CHECKED).is_fixed(),
+            FaultTarget::Expression(text) if self.fault.is_between_hosts() => {
+                !text.parse::<Cut>().expect(CHECKED).is_fixed()
+            }
             FaultTarget::Expression(text) => !text.parse::<NodeSet>().expect(CHECKED).is_fixed(),
         }
     }
@@ -84,7 +88,10 @@ impl Planned {
                 }
             }
             FaultTarget::Expression(text) => {
-                let nodes = text.parse::<NodeSet>().expect(CHECKED).resolve(cluster, rng);
+                let nodes = text
+                    .parse::<NodeSet>()
+                    .expect(CHECKED)
+                    .resolve(cluster, rng);
                 Victims {
                     nodes: nodes.into_iter().collect(),
                     links: Vec::new(),

@@ -19,7 +19,8 @@ const INCONCLUSIVE: i32 = 4;
 
 const KILL_ONE: &str = "step = [{ at = '0s', fault = 'kill', target = 'one', for = '1s' }]";
 /// A fault that needs no privileges and lasts until the run is aborted.
-const LONG_STORM: &str = "step = [{ at = '0s', fault = 'storm', target = 'n1', for = '1h', with = { count = 1 } }]";
+const LONG_STORM: &str =
+    "step = [{ at = '0s', fault = 'storm', target = 'n1', for = '1h', with = { count = 1 } }]";
 
 #[test]
 fn nothing_happens_without_consent_or_beyond_what_the_cluster_tolerates() {
@@ -27,28 +28,74 @@ fn nothing_happens_without_consent_or_beyond_what_the_cluster_tolerates() {
     write_inventory(&three.dir, &three.cluster.bootstrap(), "");
     let dir = &three.dir;
 
-    expect(&run_scenario(dir, KILL_ONE, &[]), USAGE, "needs your consent");
-    expect(&run_scenario(dir, KILL_ONE, &["--dry-run", "--yes"]), 0, "the loss of any 1 of 3 nodes");
-    expect(&run_scenario(dir, KILL_ONE, &["--yes", "--abort-if=true"]), REFUSED, "command succeeded");
+    expect(
+        &run_scenario(dir, KILL_ONE, &[]),
+        USAGE,
+        "needs your consent",
+    );
+    expect(
+        &run_scenario(dir, KILL_ONE, &["--dry-run", "--yes"]),
+        0,
+        "the loss of any 1 of 3 nodes",
+    );
+    expect(
+        &run_scenario(dir, KILL_ONE, &["--yes", "--abort-if=true"]),
+        REFUSED,
+        "command succeeded",
+    );
+
+    let flood = run_scenario(
+        dir,
+        "workload.body_bytes = 100000",
+        &["--dry-run", "--duration=20y"],
+    );
+    expect(&flood, REFUSED, "that a broker has free");
 
     let kill_two = KILL_ONE.replace("one", "majority");
-    expect(&run_scenario(dir, &kill_two, &["--yes"]), REFUSED, "can stop the metadata quorum");
-    expect(&run_scenario(dir, &kill_two, &["--allow-outage", "--dry-run"]), 0, "WILL STOP");
+    expect(
+        &run_scenario(dir, &kill_two, &["--yes"]),
+        REFUSED,
+        "can stop the metadata quorum",
+    );
+    expect(
+        &run_scenario(dir, &kill_two, &["--allow-outage", "--dry-run"]),
+        0,
+        "WILL STOP",
+    );
 
     let then_wipe = KILL_ONE.replace("}]", "}, { at = '2s', fault = 'wipe', target = 'one' }]");
-    expect(&run_scenario(dir, &then_wipe, &["--yes"]), REFUSED, "step wipe2");
+    expect(
+        &run_scenario(dir, &then_wipe, &["--yes"]),
+        REFUSED,
+        "step wipe2",
+    );
 
     create_on(&three, "fragile", &[3]);
-    expect(&run_scenario(dir, KILL_ONE, &["--yes"]), REFUSED, "can stop fragile");
-    write_inventory(dir, &three.cluster.bootstrap(), "node.3 = { protect = true }");
-    expect(&run_scenario(dir, KILL_ONE, &["--dry-run"]), 0, "Spares     n3");
+    expect(
+        &run_scenario(dir, KILL_ONE, &["--yes"]),
+        REFUSED,
+        "can stop fragile",
+    );
+    write_inventory(
+        dir,
+        &three.cluster.bootstrap(),
+        "node.3 = { protect = true }",
+    );
+    expect(
+        &run_scenario(dir, KILL_ONE, &["--dry-run"]),
+        0,
+        "Spares     n3",
+    );
 
     three.cluster.node_mut(3).kill().unwrap();
     let forced = run_scenario(&three.dir, KILL_ONE, &["--yes", "--allow-outage"]);
     expect(&forced, REFUSED, "node 3 is down");
 
     assert!(three.cluster.node_mut(1).is_running() && three.cluster.node_mut(2).is_running());
-    assert!(!three.dir.path().join("runs/day-1").exists(), "a run has begun");
+    assert!(
+        !three.dir.path().join("runs/day-1").exists(),
+        "a run has begun"
+    );
     assert_eq!(list_topics(&three), ["fragile", "orders"]);
 }
 
@@ -59,7 +106,11 @@ fn a_fault_without_an_effect_never_passes() {
 
     // The run has no consumer group, so no node is its coordinator. A local run would forgive a random fault for that.
     let random = "random = [{ from = '0s', every = '300ms', pick = [{ fault = 'kill', target = 'coordinator', for = '1ms' }] }]";
-    expect(&run_scenario(&three.dir, random, &["--yes"]), INCONCLUSIVE, "had no proven effect");
+    expect(
+        &run_scenario(&three.dir, random, &["--yes"]),
+        INCONCLUSIVE,
+        "had no proven effect",
+    );
     three.finish();
 }
 
@@ -69,15 +120,28 @@ fn a_deployed_cluster_gets_the_whole_checker_and_is_left_as_it_was() {
     write_inventory(&three.dir, &three.cluster.bootstrap(), "");
 
     // Only root may trace a process that is not its child.
-    let fault = if can_inject_disk_faults() { "pause" } else { "storm" };
+    let fault = if can_inject_disk_faults() {
+        "pause"
+    } else {
+        "storm"
+    };
     let steps = format!(
         "workload.transactions = {{ timeout_percent = 0 }}\nstep = [{{ at = '1s', fault = '{fault}', target = 'leader(0)', for = '500ms' }}]"
     );
-    expect(&run_scenario(&three.dir, &steps, &["--yes"]), 0, "Chronik's contract");
+    expect(
+        &run_scenario(&three.dir, &steps, &["--yes"]),
+        0,
+        "Chronik's contract",
+    );
 
     let result = fs::read(three.dir.path().join("runs/day-1/result.json")).unwrap();
     let result: Value = serde_json::from_slice(&result).unwrap();
-    for name in ["replica-divergence", "offset-hole", "not-exactly-once", "healthy-but-unreadable"] {
+    for name in [
+        "replica-divergence",
+        "offset-hole",
+        "not-exactly-once",
+        "healthy-but-unreadable",
+    ] {
         let mut checks = result["checks"].as_array().unwrap().iter();
         let check = checks.find(|check| check["name"] == name).unwrap();
         assert_eq!(check["status"], "held", "{check}");
@@ -85,7 +149,10 @@ fn a_deployed_cluster_gets_the_whole_checker_and_is_left_as_it_was() {
 
     assert_eq!(list_topics(&three), ["orders"]);
     let groups = three.run(&["group", "list"]);
-    assert!(groups.code == 0 && !groups.stdout.contains("chaos"), "{groups:?}");
+    assert!(
+        groups.code == 0 && !groups.stdout.contains("chaos"),
+        "{groups:?}"
+    );
 
     let replay = run_tool(&three.dir, &["replay", "runs/day-1", "--out=runs"]);
     expect(&replay, USAGE, "needs your consent");
@@ -99,18 +166,40 @@ fn a_run_aborts_on_request_and_when_another_node_fails() {
     let dir = &three.dir;
 
     // The schedule appears with the first fault.
-    let flags = ["--yes", "--times=2", "--abort-if=test -e runs/day-1/schedule.jsonl"];
-    expect(&run_scenario(dir, LONG_STORM, &flags), INCONCLUSIVE, "aborted: the --abort-if command");
-    assert!(!dir.path().join("runs/day-1-2").exists(), "a run has followed the aborted one");
+    let flags = [
+        "--yes",
+        "--times=2",
+        "--abort-if=test -e runs/day-1/schedule.jsonl",
+    ];
+    expect(
+        &run_scenario(dir, LONG_STORM, &flags),
+        INCONCLUSIVE,
+        "aborted: the --abort-if command",
+    );
+    assert!(
+        !dir.path().join("runs/day-1-2").exists(),
+        "a run has followed the aborted one"
+    );
 
     thread::scope(|scope| {
         let first = scope.spawn(|| run_scenario(dir, LONG_STORM, &["--yes"]));
         let schedule = dir.path().join("runs/day-1-2/schedule.jsonl");
-        wait::until("the fault", RUN_BOUND, || (schedule.exists() || first.is_finished()).then_some(())).unwrap();
-        expect(&run_scenario(dir, KILL_ONE, &["--dry-run"]), REFUSED, "another run may be in progress");
+        wait::until("the fault", RUN_BOUND, || {
+            (schedule.exists() || first.is_finished()).then_some(())
+        })
+        .unwrap();
+        expect(
+            &run_scenario(dir, KILL_ONE, &["--dry-run"]),
+            REFUSED,
+            "another run may be in progress",
+        );
 
         three.cluster.node_mut(3).kill().unwrap();
-        expect(&first.join().unwrap(), INCONCLUSIVE, "aborted: node 3 is down");
+        expect(
+            &first.join().unwrap(),
+            INCONCLUSIVE,
+            "aborted: node 3 is down",
+        );
     });
     assert!(list_topics(&three).is_empty());
 }
@@ -118,12 +207,23 @@ fn a_run_aborts_on_request_and_when_another_node_fails() {
 #[test]
 fn a_topic_that_only_has_our_name_is_neither_used_nor_deleted() {
     let broker = Broker::start();
-    assert_eq!(probe::create_topic(broker.kafka_endpoint(), "chaos-output", 1, 1).unwrap(), 0);
+    assert_eq!(
+        probe::create_topic(broker.kafka_endpoint(), "chaos-output", 1, 1).unwrap(),
+        0
+    );
     let dir = test_dir();
     write_inventory(&dir, &broker.bootstrap(), "");
 
-    expect(&run_scenario(&dir, "", &["--yes"]), REFUSED, "`chaos-output` already exists");
-    expect(&run_tool(&dir, &["heal", "--yes"]), 0, "kept the topic `chaos-output`");
+    expect(
+        &run_scenario(&dir, "", &["--yes"]),
+        REFUSED,
+        "`chaos-output` already exists",
+    );
+    expect(
+        &run_tool(&dir, &["heal", "--yes"]),
+        0,
+        "kept the topic `chaos-output`",
+    );
     let metadata = probe::metadata(broker.kafka_endpoint(), None).unwrap();
     assert_eq!(metadata.partitions("chaos-output").len(), 1);
     broker.finish();
@@ -137,9 +237,17 @@ fn every_broker_must_belong_to_the_cluster() {
     let dir = test_dir();
 
     write_inventory(&dir, &address.to_string(), "");
-    expect(&run_scenario(&dir, "", &["--yes"]), REFUSED, "belongs to cluster");
+    expect(
+        &run_scenario(&dir, "", &["--yes"]),
+        REFUSED,
+        "belongs to cluster",
+    );
     write_inventory(&dir, &format!("{},{address}", other.bootstrap()), "");
-    expect(&run_scenario(&dir, "", &["--yes"]), REFUSED, "different clusters");
+    expect(
+        &run_scenario(&dir, "", &["--yes"]),
+        REFUSED,
+        "different clusters",
+    );
 }
 
 /// The user has exactly the ACLs that docs/game-day.md lists.
@@ -150,7 +258,10 @@ fn the_gate_refuses_if_acls_hide_a_topic() {
     let (broker, security) = secured_broker(|options| options);
     let address = broker.bootstrap();
     fs::write(home.path("password"), security.password().expose()).unwrap();
-    let login = format!("-b {address} --tls-ca {} --password-from file:password --sasl-user", security.ca().display());
+    let login = format!(
+        "-b {address} --tls-ca {} --password-from file:password --sasl-user",
+        security.ca().display()
+    );
     for line in [
         "topic create secret",
         "user create chaos --password-file password",
@@ -160,18 +271,29 @@ fn the_gate_refuses_if_acls_hide_a_topic() {
         home.succeed(&format!("{line} --yes {login} admin"));
     }
     let added = run(
-        command(&home.dir).current_dir(home.dir.path()).args(format!("context add staging {login} chaos").split(' ')),
+        command(&home.dir)
+            .current_dir(home.dir.path())
+            .args(format!("context add staging {login} chaos").split(' ')),
         &home.dir,
     );
     expect(&added, 0, "");
     fs::write(home.path("inventory.toml"), "context = 'staging'").unwrap();
 
-    let steps = format!("workload.transactions = {{}}\n{}", LONG_STORM.replace("1h", "1s"));
+    let steps = format!(
+        "workload.transactions = {{}}\n{}",
+        LONG_STORM.replace("1h", "1s")
+    );
     let flags = ["--yes", "--allow-outage"];
     expect(&run_scenario(&home.dir, &steps, &flags), 0, "PASS");
 
-    home.succeed(&format!("acl create --deny chaos --operation describe --topic secret --yes {login} admin"));
-    expect(&run_scenario(&home.dir, &steps, &flags), REFUSED, "ACLs hide secret");
+    home.succeed(&format!(
+        "acl create --deny chaos --operation describe --topic secret --yes {login} admin"
+    ));
+    expect(
+        &run_scenario(&home.dir, &steps, &flags),
+        REFUSED,
+        "ACLs hide secret",
+    );
 }
 
 /// The nodes belong to the test, so no fault that would need the `start_cmd` may ever get through.
@@ -181,9 +303,14 @@ fn write_inventory(dir: &TestDir, bootstrap: &str, more: &str) {
 }
 
 fn run_scenario(dir: &TestDir, steps: &str, flags: &[&str]) -> Ended {
-    let common = "name = 'day'\nseed = 1\nduration = '2s'\ncluster.partitions = 2\nworkload.rate = 50";
+    let common =
+        "name = 'day'\nseed = 1\nduration = '2s'\ncluster.partitions = 2\nworkload.rate = 50";
     let limits = "expect = { acked_min = 1, all_steps = true }";
-    fs::write(dir.path().join("day.toml"), format!("{common}\n{steps}\n{limits}\n")).unwrap();
+    fs::write(
+        dir.path().join("day.toml"),
+        format!("{common}\n{steps}\n{limits}\n"),
+    )
+    .unwrap();
 
     let mut arguments = vec!["run", "day.toml", "--out=runs"];
     arguments.extend_from_slice(flags);
@@ -201,13 +328,20 @@ fn run_tool(dir: &TestDir, arguments: &[&str]) -> Ended {
 #[track_caller]
 fn expect(ended: &Ended, code: i32, text: &str) {
     let printed = format!("{}{}", ended.stderr, ended.stdout);
-    assert!(ended.code == code && printed.contains(text), "exit code {}:\n{printed}", ended.code);
+    assert!(
+        ended.code == code && printed.contains(text),
+        "exit code {}:\n{printed}",
+        ended.code
+    );
 }
 
 /// Without the internal ones.
 fn list_topics(three: &Three) -> Vec<String> {
     let topics = three.cluster.metadata(1, None).unwrap().topics.into_iter();
-    let mut names: Vec<String> = topics.map(|topic| topic.name).filter(|name| !name.starts_with("__")).collect();
+    let mut names: Vec<String> = topics
+        .map(|topic| topic.name)
+        .filter(|name| !name.starts_with("__"))
+        .collect();
     names.sort();
     names
 }

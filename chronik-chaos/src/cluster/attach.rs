@@ -5,7 +5,9 @@ use std::net::ToSocketAddrs;
 
 use chronik_admin::ADMIN_ADDRESS_TAG;
 use chronik_client::Metadata;
-use chronik_context::{Access, Context, ContextFile, Login, Port, UNATTENDED, contexts_path, is_loopback};
+use chronik_context::{
+    Access, Context, ContextFile, Login, Port, UNATTENDED, contexts_path, is_loopback,
+};
 use serde::{Deserialize, Serialize};
 
 use super::admin::{AdminEndpoint, read_cluster_id};
@@ -85,7 +87,10 @@ impl Attachment {
 
     /// The context or the addresses, as the user gave them.
     pub(crate) fn name(&self) -> &str {
-        self.inventory.context.as_deref().unwrap_or(&self.inventory.bootstrap)
+        self.inventory
+            .context
+            .as_deref()
+            .unwrap_or(&self.inventory.bootstrap)
     }
 
     /// The named context, or one that stands for the inventory's own address and credentials.
@@ -119,7 +124,12 @@ impl Attachment {
         let mut addresses = context.admin.clone();
         if addresses.is_empty() && may_discover {
             let endpoints = self.endpoints(user);
-            addresses.extend(endpoints.values().take(ADMIN_PORTS_MAX).filter_map(read_admin_address));
+            addresses.extend(
+                endpoints
+                    .values()
+                    .take(ADMIN_PORTS_MAX)
+                    .filter_map(read_admin_address),
+            );
         }
 
         let connector = load_login(&context.access)?.connector(Port::Admin)?;
@@ -136,9 +146,19 @@ impl Attachment {
         for (number, member) in (1..).zip(&self.brokers) {
             let host = member.host.as_deref().unwrap_or_default();
             let address = member.address.as_deref().unwrap_or_default();
-            let resolved = address.to_socket_addrs().ok().and_then(|mut all| all.next());
+            let resolved = address
+                .to_socket_addrs()
+                .ok()
+                .and_then(|mut all| all.next());
             let resolved = resolved.ok_or(AttachError::Unresolved(member.id))?;
-            nodes.push(Node::external(number, member.id, resolved, user.at(address), &self.inventory, host));
+            nodes.push(Node::external(
+                number,
+                member.id,
+                resolved,
+                user.at(address),
+                &self.inventory,
+                host,
+            ));
         }
         Ok(nodes)
     }
@@ -157,9 +177,16 @@ fn read_context(inventory: &Inventory) -> Result<Context, AttachError> {
             Ok(context)
         }
         None if has_address => Ok(Context {
-            bootstrap: inventory.bootstrap.split(',').map(|address| address.trim().to_owned()).collect(),
+            bootstrap: inventory
+                .bootstrap
+                .split(',')
+                .map(|address| address.trim().to_owned())
+                .collect(),
             access: Access {
-                command_config: inventory.client_config.as_ref().map(|path| path.display().to_string()),
+                command_config: inventory
+                    .client_config
+                    .as_ref()
+                    .map(|path| path.display().to_string()),
                 ..Access::default()
             },
             is_ad_hoc: true,
@@ -178,16 +205,25 @@ fn load_login(access: &Access) -> Result<Login, chronik_context::Error> {
 
 fn log_in(access: &Access) -> Result<User, AttachError> {
     let user = User::with_connector(load_login(access)?.connector(Port::Kafka)?);
-    user.renew_token_from(access.clone()).map_err(AttachError::Thread)?;
+    user.renew_token_from(access.clone())
+        .map_err(AttachError::Thread)?;
     Ok(user)
 }
 
 /// Asks one broker. Only `with_dead_members` reads the replica lists and the quorum, which still name a dead broker.
-fn describe(inventory: &Inventory, endpoint: &Endpoint, with_dead_members: bool) -> Result<Attachment, String> {
+fn describe(
+    inventory: &Inventory,
+    endpoint: &Endpoint,
+    with_dead_members: bool,
+) -> Result<Attachment, String> {
     let mut client = AdminClient::connect(endpoint)?;
     let topics: Option<&[String]> = if with_dead_members { None } else { Some(&[]) };
     let response = client.metadata(topics)?;
-    let cluster_id = response.cluster_id.as_deref().unwrap_or_default().to_owned();
+    let cluster_id = response
+        .cluster_id
+        .as_deref()
+        .unwrap_or_default()
+        .to_owned();
     if cluster_id.is_empty() {
         return Err(format!("{} has not joined a cluster", endpoint.address));
     }
@@ -212,7 +248,9 @@ fn describe(inventory: &Inventory, endpoint: &Endpoint, with_dead_members: bool)
         let listed = metadata.brokers.iter().find(|broker| broker.id == id);
         Member {
             id,
-            host: listed.map(|broker| broker.host.clone()).or_else(|| hosts.get(&id).cloned()),
+            host: listed
+                .map(|broker| broker.host.clone())
+                .or_else(|| hosts.get(&id).cloned()),
             address: listed.map(|broker| broker.endpoint()),
         }
     });
@@ -225,7 +263,10 @@ fn describe(inventory: &Inventory, endpoint: &Endpoint, with_dead_members: bool)
 }
 
 fn read_admin_address(endpoint: &Endpoint) -> Option<String> {
-    let response = AdminClient::connect(endpoint).ok()?.metadata(Some(&[])).ok()?;
+    let response = AdminClient::connect(endpoint)
+        .ok()?
+        .metadata(Some(&[]))
+        .ok()?;
     let field = response.unknown_tagged_fields.get(&ADMIN_ADDRESS_TAG)?;
     let address = String::from_utf8(field.to_vec()).ok()?;
 

@@ -197,7 +197,11 @@ pub(crate) enum TargetError {
 
 impl Target {
     /// The nodes of a deployed cluster, still without their agents.
-    pub(crate) fn attach(attachment: &Attachment, user: User, admin: Vec<AdminEndpoint>) -> Result<Target, AttachError> {
+    pub(crate) fn attach(
+        attachment: &Attachment,
+        user: User,
+        admin: Vec<AdminEndpoint>,
+    ) -> Result<Target, AttachError> {
         Ok(Target {
             kind: TargetKind::Attached(Box::new(attachment.clone())),
             nodes: attachment.nodes(&user)?,
@@ -255,7 +259,9 @@ impl Target {
                     }
                     chronik::launch(server, &dir, number, &addresses, cluster, security)?
                 }
-                TargetKind::Attached(_) => unreachable!("only the safety review attaches a cluster"),
+                TargetKind::Attached(_) => {
+                    unreachable!("only the safety review attaches a cluster")
+                }
                 TargetKind::Kafka { class_path } => {
                     kafka::launch(class_path, &dir, number, &addresses, cluster, security)?
                 }

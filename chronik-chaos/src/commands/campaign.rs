@@ -147,7 +147,9 @@ pub(super) fn hash_target(options: &RunOptions) -> Result<Option<u64>, CommandEr
     }
 
     let identity = match target(options)? {
-        TargetKind::Chronik { server } => fs::read(&server).map_err(CommandError::file("read", &server))?,
+        TargetKind::Chronik { server } => {
+            fs::read(&server).map_err(CommandError::file("read", &server))?
+        }
         TargetKind::Attached(attachment) => attachment.cluster_id.into_bytes(),
         TargetKind::Kafka { .. } => return Ok(None),
     };

@@ -79,9 +79,15 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
 
     if let Some(attachment) = plan.target.attachment() {
         if scenario.cluster.secure {
-            return Err(CommandError::Usage(format!("{} {CANNOT_SECURE}", scenario.name)));
+            return Err(CommandError::Usage(format!(
+                "{} {CANNOT_SECURE}",
+                scenario.name
+            )));
         }
-        let throttles_disks = scenario.soak.as_ref().is_some_and(|soak| soak.disk_bytes_per_second.is_some());
+        let throttles_disks = scenario
+            .soak
+            .as_ref()
+            .is_some_and(|soak| soak.disk_bytes_per_second.is_some());
         if throttles_disks || plan.mutant.is_some() {
             let usage = "--mutant and `disk_bytes_per_second` need nodes that chronik-chaos starts";
             return Err(CommandError::Usage(usage.into()));
@@ -92,7 +98,8 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
         cluster.rf = cluster.rf.min(attachment.brokers.len() as u32);
         cluster.min_isr = cluster.min_isr.min(cluster.rf);
     } else if options.safety.dry_run || options.safety.abort_if.is_some() {
-        let usage = "--dry-run and --abort-if are for a deployed cluster; name it with --target FILE";
+        let usage =
+            "--dry-run and --abort-if are for a deployed cluster; name it with --target FILE";
         return Err(CommandError::Usage(usage.into()));
     }
 
@@ -183,7 +190,11 @@ pub(super) fn admit(plan: &Plan) -> Result<Option<Admission>, CommandError> {
 }
 
 /// Runs a plan in an empty directory, and cleans up after it.
-pub(super) fn execute(plan: &Plan, run_dir: &Path, admission: Option<Admission>) -> Result<(), CommandError> {
+pub(super) fn execute(
+    plan: &Plan,
+    run_dir: &Path,
+    admission: Option<Admission>,
+) -> Result<(), CommandError> {
     let scenario = run_dir.join("scenario.toml");
     fs::write(&scenario, plan.scenario.to_toml())
         .map_err(CommandError::file("write", &scenario))?;
@@ -195,7 +206,9 @@ pub(super) fn execute(plan: &Plan, run_dir: &Path, admission: Option<Admission>)
         let ran = run(plan, run_dir, admission);
         // A failed cleanup must not cost the verdict. The janitor has printed the cause.
         if !janitor.finish().map_err(CommandError::Cleanup)?.success() {
-            output::stderr_line("`chronik-chaos heal --target ...` removes what the run has left in the cluster");
+            output::stderr_line(
+                "`chronik-chaos heal --target ...` removes what the run has left in the cluster",
+            );
         }
         return Ok(ran?);
     }

@@ -78,7 +78,10 @@ impl CommandError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             CommandError::Scenario(_) | CommandError::Usage(_) => 2,
-            CommandError::Refused(Refusal::NoConsent | Refusal::Attach(AttachError::Context(_) | AttachError::Ambiguous)) => 2,
+            CommandError::Refused(
+                Refusal::NoConsent
+                | Refusal::Attach(AttachError::Context(_) | AttachError::Ambiguous),
+            ) => 2,
             CommandError::DryRun => 0,
             _ => 3,
         }

@@ -24,7 +24,8 @@ const TRIES_MAX: u32 = 8;
 
 pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> CommandResult {
     if matches!(options.target, TargetName::Attach(_)) {
-        let usage = "shrink provokes a failure again and again, so it does not run on a deployed cluster";
+        let usage =
+            "shrink provokes a failure again and again, so it does not run on a deployed cluster";
         return Err(CommandError::Usage(usage.into()));
     }
 

@@ -132,10 +132,7 @@ fn check_fingerprint(
         duration: Span(Duration::ZERO),
         ..scenario.clone()
     };
-    let fingerprint = [
-        target_hash,
-        body_hash(scenario.to_toml().as_bytes()),
-    ];
+    let fingerprint = [target_hash, body_hash(scenario.to_toml().as_bytes())];
     let path = dir.join("fingerprint.json");
 
     match read_or_default::<Option<[u64; 2]>>(&path)? {

@@ -25,7 +25,10 @@ pub(crate) enum UndoAction {
     #[serde(rename = "remove_group")]
     RemoveCgroup(PathBuf),
     /// Deletes the topics with the run's mark, and its consumer group, from a deployed cluster.
-    RemoveTopics { cluster: Box<Attachment>, mark: Mark },
+    RemoveTopics {
+        cluster: Box<Attachment>,
+        mark: Mark,
+    },
 }
 
 /// One line of the undo log.
@@ -137,7 +140,9 @@ impl UndoAction {
                 super::cgroup::remove(cgroup)?;
                 Ok(vec![format!("removed {}", cgroup.display())])
             }
-            UndoAction::RemoveTopics { cluster, mark } => remove_marked(cluster, &[*mark]).map_err(io::Error::other),
+            UndoAction::RemoveTopics { cluster, mark } => {
+                remove_marked(cluster, &[*mark]).map_err(io::Error::other)
+            }
         }
     }
 }
@@ -162,10 +167,12 @@ mod tests {
         assert!(log.finish().unwrap().is_empty());
 
         let path = |name: &str| dir.path().join(format!("chronik-chaos-{name}"));
-        let [_, healed, _] = ["first", "healed", "second"].map(|name| register_dir(&log, path(name)));
+        let [_, healed, _] =
+            ["first", "healed", "second"].map(|name| register_dir(&log, path(name)));
         log.mark_done(healed).unwrap();
         let mut file = OpenOptions::new().append(true).open(&log.path).unwrap();
-        file.write_all(b"{\"promised\":{\"remove_group\":\"/cut").unwrap();
+        file.write_all(b"{\"promised\":{\"remove_group\":\"/cut")
+            .unwrap();
         assert_eq!(log.cgroups().len(), 2);
 
         let expected = ["second", "first"].map(|name| format!("removed {}", path(name).display()));

@@ -10,8 +10,8 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{
-    DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeQuorumRequest, MetadataResponse,
-    describe_quorum_request, describe_quorum_response,
+    DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeQuorumRequest,
+    MetadataResponse, describe_quorum_request, describe_quorum_response,
 };
 
 use super::{CALL_TIMEOUT, Connection, Endpoint, delete_topic, error_code};
@@ -35,9 +35,13 @@ impl AdminClient {
     pub(crate) fn connect(endpoint: &Endpoint) -> Result<AdminClient, String> {
         let connected = endpoint.connect(CALL_TIMEOUT).and_then(|mut connection| {
             let request = BrokerVersions::request(CHAOS_CLIENT_ID);
-            let response = connection.call(BrokerVersions::REQUEST_VERSION, &request, CALL_TIMEOUT)?;
+            let response =
+                connection.call(BrokerVersions::REQUEST_VERSION, &request, CALL_TIMEOUT)?;
             let versions = BrokerVersions::from_response(&response)?;
-            Ok(AdminClient { connection, versions })
+            Ok(AdminClient {
+                connection,
+                versions,
+            })
         });
         connected.map_err(|error| format!("{}: {error}", endpoint.address))
     }
@@ -48,18 +52,28 @@ impl AdminClient {
 
     pub(crate) fn send<R: Versioned>(&mut self, request: &R) -> Result<R::Response, String> {
         let Some(version) = self.versions.choose(request) else {
-            return Err(format!("the broker does not offer the Kafka API with key {}", R::KEY));
+            return Err(format!(
+                "the broker does not offer the Kafka API with key {}",
+                R::KEY
+            ));
         };
-        self.connection.call(version, request, TIMEOUT).map_err(|error| error.to_string())
+        self.connection
+            .call(version, request, TIMEOUT)
+            .map_err(|error| error.to_string())
     }
 
     /// Returns the named topics, or all that the user may see.
-    pub(crate) fn metadata(&mut self, topics: Option<&[String]>) -> Result<MetadataResponse, String> {
+    pub(crate) fn metadata(
+        &mut self,
+        topics: Option<&[String]>,
+    ) -> Result<MetadataResponse, String> {
         self.send(&metadata_request(topics))
     }
 
     /// Returns `None` for a cluster that has no metadata quorum to describe, as with ZooKeeper.
-    pub(crate) fn describe_quorum(&mut self) -> Result<Option<describe_quorum_response::PartitionData>, String> {
+    pub(crate) fn describe_quorum(
+        &mut self,
+    ) -> Result<Option<describe_quorum_response::PartitionData>, String> {
         let request = quorum_request();
         if self.versions.choose(&request).is_none() {
             return Ok(None);
@@ -67,7 +81,10 @@ impl AdminClient {
 
         let response = self.send(&request)?;
         check_code(response.error_code)?;
-        let mut logs = response.topics.into_iter().flat_map(|topic| topic.partitions);
+        let mut logs = response
+            .topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
         let log = logs.next().ok_or("the response lacks the metadata log")?;
         check_code(log.error_code)?;
         Ok(Some(log))
@@ -77,18 +94,28 @@ impl AdminClient {
     pub(crate) fn list_quorum_hosts(&mut self) -> BTreeMap<i32, String> {
         let response = self.send(&quorum_request()).unwrap_or_default();
         let nodes = response.nodes.iter();
-        nodes.filter_map(|node| Some((node.node_id.0, node.listeners.first()?.host.to_string()))).collect()
+        nodes
+            .filter_map(|node| Some((node.node_id.0, node.listeners.first()?.host.to_string())))
+            .collect()
     }
 
     /// The hosts of all brokers including the fenced ones, which Kafka tells from version 4.0 on.
     pub(crate) fn list_registered_hosts(&mut self) -> BTreeMap<i32, String> {
         let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
         let response = self.send(&request).unwrap_or_default();
-        response.brokers.iter().map(|broker| (broker.broker_id.0, broker.host.to_string())).collect()
+        response
+            .brokers
+            .iter()
+            .map(|broker| (broker.broker_id.0, broker.host.to_string()))
+            .collect()
     }
 
     /// Returns a numeric config of each of these topics that exists.
-    pub(crate) fn read_topic_config(&mut self, topics: &[String], key: &str) -> Result<BTreeMap<String, u32>, String> {
+    pub(crate) fn read_topic_config(
+        &mut self,
+        topics: &[String],
+        key: &str,
+    ) -> Result<BTreeMap<String, u32>, String> {
         let mut values = BTreeMap::new();
         for names in topics.chunks(TOPICS_PER_REQUEST) {
             let resources = names.iter().map(|name| {
@@ -106,7 +133,10 @@ impl AdminClient {
                 let name = result.resource_name.to_string();
                 check_code(result.error_code).map_err(|error| format!("topic {name}: {error}"))?;
 
-                let entry = result.configs.iter().find(|entry| entry.name.as_str() == key);
+                let entry = result
+                    .configs
+                    .iter()
+                    .find(|entry| entry.name.as_str() == key);
                 let value = entry.and_then(|entry| entry.value.as_ref()?.parse::<u32>().ok());
                 let Some(value) = value else {
                     return Err(format!("topic {name} has no number for {key}"));
@@ -122,7 +152,9 @@ impl AdminClient {
         let deleted = if topic.topic_id.is_nil() {
             delete_topic(&mut self.connection, &name_of(topic), TIMEOUT)
         } else {
-            let state = DeleteTopicState::default().with_name(None).with_topic_id(topic.topic_id);
+            let state = DeleteTopicState::default()
+                .with_name(None)
+                .with_topic_id(topic.topic_id);
             let request = DeleteTopicsRequest::default()
                 .with_topics(vec![state])
                 .with_timeout_ms(millis(TIMEOUT));

@@ -102,7 +102,10 @@ impl User {
         thread::Builder::new().name("token".into()).spawn(move || {
             let mut login = Login::new(access.clone());
             while let Some(current) = shared.upgrade() {
-                match login.load(UNATTENDED).and_then(|()| login.connector(Port::Kafka)) {
+                match login
+                    .load(UNATTENDED)
+                    .and_then(|()| login.connector(Port::Kafka))
+                {
                     Ok(renewed) => *current.lock().expect("no holder panics") = renewed,
                     // A login remembers that its first read has failed.
                     Err(_) => login = Login::new(access.clone()),
@@ -166,7 +169,12 @@ impl Endpoint {
         if *connector.credentials() != Credentials::default() {
             timeout += LOGIN_TIMEOUT;
         }
-        let client = chronik_client::Connection::open_with(&self.address, CHAOS_CLIENT_ID, timeout, &connector);
+        let client = chronik_client::Connection::open_with(
+            &self.address,
+            CHAOS_CLIENT_ID,
+            timeout,
+            &connector,
+        );
         let mut connection = Connection {
             client: client.inspect_err(|error| self.observe_error(error))?,
             endpoint: self.clone(),
@@ -180,17 +188,29 @@ impl Endpoint {
         Ok(connection)
     }
 
-    fn check_cluster(&self, connection: &mut Connection, pinned: &PinnedCluster, timeout: Duration) -> Result<(), String> {
+    fn check_cluster(
+        &self,
+        connection: &mut Connection,
+        pinned: &PinnedCluster,
+        timeout: Duration,
+    ) -> Result<(), String> {
         let no_topics: &[&str] = &[];
         let response = connection
-            .call(METADATA_VERSION, &metadata_request(Some(no_topics)), timeout)
+            .call(
+                METADATA_VERSION,
+                &metadata_request(Some(no_topics)),
+                timeout,
+            )
             .map_err(|error| error.to_string())?;
 
         match response.cluster_id.as_deref().unwrap_or_default() {
             "" => Err("the broker has not joined a cluster".into()),
             id if id == pinned.id => Ok(()),
             id => {
-                let text = format!("{} belongs to cluster {id}, not to {}", self.address, pinned.id);
+                let text = format!(
+                    "{} belongs to cluster {id}, not to {}",
+                    self.address, pinned.id
+                );
                 _ = pinned.mismatch.set(text.clone());
                 Err(text)
             }
@@ -228,7 +248,8 @@ impl Call for Connection {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        self.client.replace_connector(self.endpoint.user.connector());
+        self.client
+            .replace_connector(self.endpoint.user.connector());
         let response = self.client.call(version, request, timeout);
         response.inspect_err(|error| self.endpoint.observe_error(error))
     }
@@ -261,8 +282,10 @@ mod tests {
 
         for token in ["second", "third"] {
             std::fs::write(&path, token).unwrap();
-            let is_renewed = || (user.credentials().sasl == Some(Sasl::Token(token.into()))).then_some(());
-            chronik_local::wait::until("the new token", Duration::from_secs(60), is_renewed).unwrap();
+            let is_renewed =
+                || (user.credentials().sasl == Some(Sasl::Token(token.into()))).then_some(());
+            chronik_local::wait::until("the new token", Duration::from_secs(60), is_renewed)
+                .unwrap();
         }
     }
 

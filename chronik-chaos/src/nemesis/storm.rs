@@ -30,7 +30,12 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     let count = active.with.count.unwrap_or(CONNECTIONS) as usize;
     for number in &active.victims.nodes {
         // The address that a pod had at the start of the run may belong to another program by now.
-        let resolved = world.target.node(*number).endpoint.address.to_socket_addrs();
+        let resolved = world
+            .target
+            .node(*number)
+            .endpoint
+            .address
+            .to_socket_addrs();
         let Some(address) = resolved.into_iter().flatten().next() else {
             continue;
         };

@@ -60,7 +60,10 @@ pub(super) fn page(
     timeline: &Timeline,
     evidence: &BTreeMap<u64, String>,
 ) -> String {
-    let target = plan.target.attachment().map_or(verdict.target.as_str(), |attachment| attachment.name());
+    let target = plan
+        .target
+        .attachment()
+        .map_or(verdict.target.as_str(), |attachment| attachment.name());
     let mut page = Page::new(&format!("{} on {target}", verdict.scenario));
     page.add_style(chart::STYLE);
     add_summary(&mut page, plan, verdict);
@@ -100,7 +103,10 @@ fn add_summary(page: &mut Page, plan: &Plan, verdict: &Verdict) {
     );
     page.add_verdict(tone, verdict.outcome.name(), &summary);
 
-    page.add_paragraph(&format!("Checked against {}.", name_contract(plan.target.contract())));
+    page.add_paragraph(&format!(
+        "Checked against {}.",
+        name_contract(plan.target.contract())
+    ));
     if verdict.secure {
         page.add_paragraph("Secured with TLS on all ports, SCRAM and ACLs.");
     }

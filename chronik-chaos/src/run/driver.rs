@@ -58,7 +58,10 @@ impl<'a> Driver<'a> {
             Some(rules) => rules.steps.clone(),
             None => plan.schedule_faults()?,
         };
-        let guard = stage.rules.as_ref().map(|rules| Guard::new(rules, &plan.scenario.expect, journal.clock));
+        let guard = stage
+            .rules
+            .as_ref()
+            .map(|rules| Guard::new(rules, &plan.scenario.expect, journal.clock));
 
         Ok(Driver {
             stage,
@@ -259,11 +262,15 @@ impl<'a> Driver<'a> {
         let ends_ns = if planned.fault.is_instant() {
             Some(0)
         } else {
-            planned.lasts.map(|lasts| self.schedule_now_ns() + lasts.ns())
+            planned
+                .lasts
+                .map(|lasts| self.schedule_now_ns() + lasts.ns())
         };
         if let Some(gated) = &gated_victims {
             if gated.is_empty() {
-                active.proof = Some(Err("skipped: its target is protected, or no node has that role".into()));
+                active.proof = Some(Err(
+                    "skipped: its target is protected, or no node has that role".into(),
+                ));
             }
             self.note_gated_injection(&planned.id, gated, Duration::from_nanos(due_ns));
         }
@@ -281,7 +288,12 @@ impl<'a> Driver<'a> {
                 FaultTarget::Expression(text) => text,
                 FaultTarget::Resolved { .. } => "as in the original run".into(),
             },
-            affected: self.stage.world.target.ids().describe(&active.victims.nodes, &active.victims.links),
+            affected: self
+                .stage
+                .world
+                .target
+                .ids()
+                .describe(&active.victims.nodes, &active.victims.links),
             nodes: active.victims.nodes.clone(),
             links: active.victims.links.clone(),
             at_ns,
@@ -448,7 +460,11 @@ impl<'a> Driver<'a> {
             .as_deref()
             .or(injection.no_effect.as_deref())
             .unwrap_or_default();
-        let outcome = if injection.proof.is_some() { "has ended" } else { "has no proven effect" };
+        let outcome = if injection.proof.is_some() {
+            "has ended"
+        } else {
+            "has no proven effect"
+        };
         let text = format!("{} {outcome}: {shown}", injection.id);
         self.journal.note("fault_stop", &text);
         self.screen.log(&text);
@@ -526,7 +542,12 @@ impl<'a> Driver<'a> {
     pub(super) fn check_exits(&mut self) -> Result<(), RunError> {
         self.stage.check_refusals(self.journal);
         if let Some(guard) = &mut self.guard {
-            guard.poll(&self.stage.world.target, self.journal, self.progress, self.screen);
+            guard.poll(
+                &self.stage.world.target,
+                self.journal,
+                self.progress,
+                self.screen,
+            );
             return Ok(());
         }
 

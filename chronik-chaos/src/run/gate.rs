@@ -93,7 +93,10 @@ impl Driver<'_> {
         let ids = self.stage.world.target.ids();
         Impact {
             victims: victims.nodes.iter().map(|node| ids.id_of(*node)).collect(),
-            cuts_clients: victims.links.iter().any(|(from, to)| *from == CLIENTS || *to == CLIENTS),
+            cuts_clients: victims
+                .links
+                .iter()
+                .any(|(from, to)| *from == CLIENTS || *to == CLIENTS),
         }
     }
 }

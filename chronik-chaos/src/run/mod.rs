@@ -166,12 +166,20 @@ impl Plan {
 
 /// Runs a plan to completion and writes history, schedule and facts to the run directory.
 /// A deployed cluster comes with its admission.
-pub(crate) fn run(plan: &Plan, run_dir: &Path, admission: Option<Admission>) -> Result<(), RunError> {
+pub(crate) fn run(
+    plan: &Plan,
+    run_dir: &Path,
+    admission: Option<Admission>,
+) -> Result<(), RunError> {
     let screen = &Screen::new(plan.is_quiet);
     let mut stage = match admission {
         Some(admission) => Stage::new(plan, run_dir, admission.target, Some(admission.rules)),
         None => {
-            screen.log(&format!("starting {} {} nodes", plan.scenario.cluster.nodes, plan.target.name()));
+            screen.log(&format!(
+                "starting {} {} nodes",
+                plan.scenario.cluster.nodes,
+                plan.target.name()
+            ));
             Stage::build(plan, run_dir)?
         }
     };
@@ -355,7 +363,12 @@ impl Stage {
 
     fn view(&self) -> Cluster {
         let group = self.uses_group.then_some(GROUP);
-        let mut view = cluster_view(&self.bootstrap, &self.world.target.ids(), self.partitions, group);
+        let mut view = cluster_view(
+            &self.bootstrap,
+            &self.world.target.ids(),
+            self.partitions,
+            group,
+        );
         if self.uses_transactions {
             let key = CoordinatorKey::TransactionalId(transactional_id(0));
             view.transaction_coordinator = coordinator_of(&self.bootstrap, &view.ids, &key);
@@ -437,7 +450,11 @@ impl Stage {
         if let Some(abort) = &abort
             && abort.is_too_slow
         {
-            driver.stage.world.liveness_failures.push(abort.reason.clone());
+            driver
+                .stage
+                .world
+                .liveness_failures
+                .push(abort.reason.clone());
         }
 
         let skipped_faults = if driver.is_decided() || abort.is_some() {

@@ -64,14 +64,26 @@ pub(super) fn run(
         stage.create_topic(plan)?;
     }
 
-    let identity = Clients::prepare(spec, &plan.scenario.cluster, configs, &stage.bootstrap[0], CREATED_TIMEOUT)
-        .map_err(|last_error| RunError::Topic(CREATED_TIMEOUT, last_error))?;
-    let names: Vec<String> = (0..spec.topics).map(|index| format!("{TOPIC_PREFIX}{index}")).collect();
+    let identity = Clients::prepare(
+        spec,
+        &plan.scenario.cluster,
+        configs,
+        &stage.bootstrap[0],
+        CREATED_TIMEOUT,
+    )
+    .map_err(|last_error| RunError::Topic(CREATED_TIMEOUT, last_error))?;
+    let names: Vec<String> = (0..spec.topics)
+        .map(|index| format!("{TOPIC_PREFIX}{index}"))
+        .collect();
     stage.check_ownership(&names)?;
 
     let steady_number = stage.rules.as_ref().and_then(|rules| rules.steady_node);
     let tally = Tally {
-        steady_node: stage.world.target.ids().id_of(steady_number.unwrap_or(Soak::STEADY_NODE)),
+        steady_node: stage
+            .world
+            .target
+            .ids()
+            .id_of(steady_number.unwrap_or(Soak::STEADY_NODE)),
         is_attached: stage.rules.is_some(),
         contract: Some(plan.target.contract()),
         ..Tally::default()
@@ -81,12 +93,7 @@ pub(super) fn run(
     let run = run_number(plan.seed);
     let (recorder, journal) = Recorder::start_rotating(run_dir, run, plan.target.contract())
         .map_err(file("write the history in", run_dir))?;
-    let clients = Clients::new(
-        spec,
-        &stage.world.target,
-        journal.clone(),
-        run,
-    );
+    let clients = Clients::new(spec, &stage.world.target, journal.clone(), run);
 
     let progress = Progress::new(0);
     let ended = thread::scope(|scope| {
@@ -193,7 +200,8 @@ impl Supervisor<'_> {
     /// Ends a restart that a failure has interrupted, and records why the guard has aborted the soak.
     fn heal_deployed_cluster(&mut self) -> Result<(), RunError> {
         self.driver.heal_all()?;
-        self.driver.await_health(self.plan.scenario.expect.recover_max.0)?;
+        self.driver
+            .await_health(self.plan.scenario.expect.recover_max.0)?;
 
         let Some(abort) = self.driver.guard.as_ref().and_then(Guard::aborted).cloned() else {
             return Ok(());
@@ -262,7 +270,10 @@ impl Supervisor<'_> {
     }
 
     fn is_over(&self) -> bool {
-        self.tally.is_aborted || self.driver.is_aborted() || self.driver.is_decided() || self.recorder.has_failed()
+        self.tally.is_aborted
+            || self.driver.is_aborted()
+            || self.driver.is_decided()
+            || self.recorder.has_failed()
     }
 
     fn now(&self) -> Duration {
@@ -315,9 +326,9 @@ impl Supervisor<'_> {
             .iter()
             .filter(|node| restart.nodes.contains(&node.number));
         let is_recovered = match &self.driver.guard {
- Some(guard) => guard.lost_nodes().is_empty(),
- None => restarted.all(|node| is_ready(&node.admin)),
-};
+            Some(guard) => guard.lost_nodes().is_empty(),
+            None => restarted.all(|node| is_ready(&node.admin)),
+        };
         let name = format!("{} of {}", restart.id, restart.affected);
         let took = self.now().saturating_sub(started);
         let limit = self.plan.scenario.expect.recover_max;

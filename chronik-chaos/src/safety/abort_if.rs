@@ -32,7 +32,9 @@ impl AbortIf {
 
     /// Checks the syntax and waits for one answer. A syntax error has the same exit code as many an ordinary "no".
     pub(super) fn check_once(mut self) -> Result<(), String> {
-        let parsed = Command::new("sh").args(["-n", "-c", &self.command]).status();
+        let parsed = Command::new("sh")
+            .args(["-n", "-c", &self.command])
+            .status();
         if !parsed.is_ok_and(|status| status.success()) {
             return Err("--abort-if is not a valid shell command".into());
         }
@@ -47,7 +49,8 @@ impl AbortIf {
 
     /// The reasons do not quote the command: they are stored with the run, and it may contain a token.
     pub(super) fn poll(&mut self) -> Result<(), String> {
-        let cannot_run = |error: std::io::Error| format!("the --abort-if command cannot run: {error}");
+        let cannot_run =
+            |error: std::io::Error| format!("the --abort-if command cannot run: {error}");
         let Some(child) = &mut self.child else {
             if Instant::now() >= self.start {
                 let mut shell = Command::new("sh");
@@ -61,7 +64,9 @@ impl AbortIf {
 
         let Some(status) = child.try_wait().map_err(cannot_run)? else {
             if self.start.elapsed() > TIMEOUT {
-                return Err(format!("the --abort-if command did not end within {TIMEOUT:?}"));
+                return Err(format!(
+                    "the --abort-if command did not end within {TIMEOUT:?}"
+                ));
             }
             return Ok(());
         };

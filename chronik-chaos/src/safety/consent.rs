@@ -37,7 +37,9 @@ pub(crate) struct Consent {
 impl Consent {
     /// Refuses a read-only context and a wrong `--confirm`. Returns whether `--confirm` names the context.
     pub(super) fn check_context(&self, attachment: &Attachment) -> Result<bool, AttachError> {
-        Ok(attachment.context()?.check_change(self.confirm.as_deref())?)
+        Ok(attachment
+            .context()?
+            .check_change(self.confirm.as_deref())?)
     }
 
     pub(crate) fn obtain(&self, attachment: &Attachment, question: &str) -> Result<(), Refusal> {

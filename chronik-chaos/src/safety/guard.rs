@@ -58,7 +58,13 @@ impl Guard {
     }
 
     /// Checks every reason for an abort. It never blocks.
-    pub(crate) fn poll(&mut self, target: &Target, journal: &Journal, progress: &Progress, screen: &Screen) {
+    pub(crate) fn poll(
+        &mut self,
+        target: &Target,
+        journal: &Journal,
+        progress: &Progress,
+        screen: &Screen,
+    ) {
         if journal.has_violation() {
             self.watchdog.abort("a guarantee was violated".into());
         }
@@ -67,7 +73,8 @@ impl Guard {
         }
         for node in &target.nodes {
             if let Some(failure) = node.agent_failure() {
-                self.watchdog.abort(format!("the agent of node {} is lost: {failure}", node.id));
+                self.watchdog
+                    .abort(format!("the agent of node {} is lost: {failure}", node.id));
             }
         }
         if let Some(Err(reason)) = self.abort_if.as_mut().map(AbortIf::poll) {
@@ -99,7 +106,8 @@ impl Guard {
     }
 
     pub(crate) fn note_injection(&mut self, id: &str, impact: Impact) {
-        self.watchdog.note_injection(self.clock.elapsed(), id, impact);
+        self.watchdog
+            .note_injection(self.clock.elapsed(), id, impact);
     }
 
     pub(crate) fn note_heal(&mut self, injection: &Injection) {
@@ -109,7 +117,8 @@ impl Guard {
         if let Some(reason) = &injection.no_effect
             && !injection.nodes.is_empty()
         {
-            self.watchdog.abort(format!("{} had no proven effect: {reason}", injection.id));
+            self.watchdog
+                .abort(format!("{} had no proven effect: {reason}", injection.id));
         }
     }
 
@@ -136,7 +145,10 @@ impl Guard {
         let deadline = Instant::now() + timeout;
         while !self.has_faults && self.aborted().is_none() && Instant::now() < deadline {
             let survey = self.surveyor.survey(&Scope::default());
-            if survey.find_problems(&Nodes::new(), &Outage::default()).is_empty() {
+            if survey
+                .find_problems(&Nodes::new(), &Outage::default())
+                .is_empty()
+            {
                 return;
             }
             sleep(PAUSE);
@@ -153,20 +165,31 @@ impl Guard {
         let was_recovering = self.watchdog.is_recovering();
         let survey = pending.thread.join().expect("a survey does not panic");
         self.watchdog.observe(pending.begun, &pending.scope, survey);
-        self.watchdog.observe_writes(now, |time| progress.all_acked_after(time.as_nanos() as u64));
+        self.watchdog
+            .observe_writes(now, |time| progress.all_acked_after(time.as_nanos() as u64));
 
         let problems = self.watchdog.problems();
         if was_recovering && self.watchdog.lost_nodes().is_empty() {
             screen.log("the healed nodes are in sync again");
-        } else if pending.scope.is_thorough && !problems.is_empty() && now > self.reported_at + REPORT_EVERY {
+        } else if pending.scope.is_thorough
+            && !problems.is_empty()
+            && now > self.reported_at + REPORT_EVERY
+        {
             self.reported_at = now;
-            screen.log(&format!("waiting for a healthy cluster: {}", list_some(problems, "; ")));
+            screen.log(&format!(
+                "waiting for a healthy cluster: {}",
+                list_some(problems, "; ")
+            ));
         }
     }
 
     fn start_survey(&mut self) {
         let scope = self.watchdog.scope();
-        let pause = if scope.is_thorough { SHORT_PAUSE } else { PAUSE };
+        let pause = if scope.is_thorough {
+            SHORT_PAUSE
+        } else {
+            PAUSE
+        };
         let begun = self.clock.elapsed();
         if self.pending.is_some() || begun < self.surveyed_at + pause {
             return;
@@ -175,6 +198,10 @@ impl Guard {
         let surveyor = self.surveyor.clone();
         let wanted = scope.clone();
         let thread = thread::spawn(move || surveyor.survey(&wanted));
-        self.pending = Some(PendingSurvey { begun, scope, thread });
+        self.pending = Some(PendingSurvey {
+            begun,
+            scope,
+            thread,
+        });
     }
 }

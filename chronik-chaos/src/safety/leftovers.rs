@@ -7,12 +7,17 @@ use std::time::{Duration, Instant};
 
 use chronik_client::text;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{DeleteGroupsRequest, GroupId, ListGroupsRequest, OffsetFetchRequest};
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, GroupId, ListGroupsRequest, OffsetFetchRequest,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Consent, Refusal, list_some};
 use crate::cluster::Attachment;
-use crate::kafka::{AdminClient, CALL_TIMEOUT, Endpoint, LATEST, NEEDS_ACLS, check_code, error_code, list_offsets, name_of};
+use crate::kafka::{
+    AdminClient, CALL_TIMEOUT, Endpoint, LATEST, NEEDS_ACLS, check_code, error_code, list_offsets,
+    name_of,
+};
 use crate::seed;
 use crate::soak::TOPIC_PREFIX;
 use crate::workload::{GROUP, OUTPUT_TOPIC, STATE_TOPIC, TOPIC};
@@ -43,7 +48,11 @@ impl Mark {
     }
 
     /// Returns the first of these topics that another run or program has created.
-    pub(crate) fn find_foreign(self, nodes: &[Endpoint], topics: &[String]) -> Result<Option<String>, String> {
+    pub(crate) fn find_foreign(
+        self,
+        nodes: &[Endpoint],
+        topics: &[String],
+    ) -> Result<Option<String>, String> {
         let mut nodes = nodes.iter().cycle();
         retry(|| {
             let node = nodes.next().ok_or("the cluster has no node")?;
@@ -51,7 +60,10 @@ impl Mark {
             if values.len() < topics.len() {
                 return Err("the brokers do not know the topic".into());
             }
-            Ok(values.into_iter().find(|(_, value)| *value != self.0).map(|(name, _)| name))
+            Ok(values
+                .into_iter()
+                .find(|(_, value)| *value != self.0)
+                .map(|(name, _)| name))
         })
     }
 
@@ -63,12 +75,19 @@ impl Mark {
 /// Whether runs use this name. The names are fixed, so that a second run finds the topic of the first and refuses.
 pub(super) fn is_run_topic(name: &str) -> bool {
     let soak_number = name.strip_prefix(TOPIC_PREFIX);
-    [TOPIC, OUTPUT_TOPIC, STATE_TOPIC].contains(&name) || soak_number.is_some_and(|number| number.parse::<u32>().is_ok())
+    [TOPIC, OUTPUT_TOPIC, STATE_TOPIC].contains(&name)
+        || soak_number.is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 /// Removes what any run has left, after consent. Returns what it did.
-pub(crate) fn remove_leftovers(attachment: &Attachment, consent: &Consent) -> Result<Vec<String>, Refusal> {
-    let nodes: Vec<Endpoint> = attachment.endpoints(&attachment.log_in()?).into_values().collect();
+pub(crate) fn remove_leftovers(
+    attachment: &Attachment,
+    consent: &Consent,
+) -> Result<Vec<String>, Refusal> {
+    let nodes: Vec<Endpoint> = attachment
+        .endpoints(&attachment.log_in()?)
+        .into_values()
+        .collect();
     let mut marks = Vec::new();
     let mut names = BTreeSet::new();
     let mut foreign = BTreeSet::new();
@@ -89,24 +108,42 @@ pub(crate) fn remove_leftovers(attachment: &Attachment, consent: &Consent) -> Re
         return Ok(done);
     }
     if are_written_to(&nodes, &names) {
-        done.push("kept the topics of a run that is still writing to them; it removes them when it ends".into());
+        done.push(
+            "kept the topics of a run that is still writing to them; it removes them when it ends"
+                .into(),
+        );
         return Ok(done);
     }
 
-    consent.obtain(attachment, &format!("Delete {} and the consumer group {GROUP}?", list_some(&names, ", ")))?;
+    consent.obtain(
+        attachment,
+        &format!(
+            "Delete {} and the consumer group {GROUP}?",
+            list_some(&names, ", ")
+        ),
+    )?;
     done.extend(remove_marked(attachment, &marks)?);
     Ok(done)
 }
 
 /// Removes the topics that have one of these marks, and their consumer group. Returns what it did.
-pub(crate) fn remove_marked(attachment: &Attachment, marks: &[Mark]) -> Result<Vec<String>, Refusal> {
-    let nodes: Vec<Endpoint> = attachment.endpoints(&attachment.log_in()?).into_values().collect();
+pub(crate) fn remove_marked(
+    attachment: &Attachment,
+    marks: &[Mark],
+) -> Result<Vec<String>, Refusal> {
+    let nodes: Vec<Endpoint> = attachment
+        .endpoints(&attachment.log_in()?)
+        .into_values()
+        .collect();
     let mut done = Vec::new();
 
     // The group belongs to the run that owns the topic `chaos`, so it has to go first.
     let group_removal = retry(|| {
         let topics = list_everywhere(&nodes)?;
-        if topics.iter().any(|(topic, mark)| marks.contains(mark) && name_of(topic) == TOPIC) {
+        if topics
+            .iter()
+            .any(|(topic, mark)| marks.contains(mark) && name_of(topic) == TOPIC)
+        {
             return remove_group(&nodes);
         }
         Ok(false)
@@ -197,8 +234,11 @@ fn find_group(nodes: &[Endpoint]) -> Result<Option<AdminClient>, String> {
     let mut outcome = Ok(None);
     for mut client in connect_all(nodes)? {
         let listed = client.send(&ListGroupsRequest::default());
-        match listed.and_then(|response| check_code(response.error_code).map(|()| response.groups)) {
-            Ok(groups) if groups.iter().any(|group| group.group_id.as_str() == GROUP) => return Ok(Some(client)),
+        match listed.and_then(|response| check_code(response.error_code).map(|()| response.groups))
+        {
+            Ok(groups) if groups.iter().any(|group| group.group_id.as_str() == GROUP) => {
+                return Ok(Some(client));
+            }
             Ok(_) => {}
             Err(error) => outcome = Err(error),
         }
@@ -207,10 +247,15 @@ fn find_group(nodes: &[Endpoint]) -> Result<Option<AdminClient>, String> {
 }
 
 fn has_foreign_offsets(coordinator: &mut AdminClient) -> Result<bool, String> {
-    let request = OffsetFetchRequest::default().with_group_id(GroupId(text(GROUP))).with_topics(None);
+    let request = OffsetFetchRequest::default()
+        .with_group_id(GroupId(text(GROUP)))
+        .with_topics(None);
     let response = coordinator.send(&request)?;
     check_code(response.error_code)?;
-    Ok(response.topics.iter().any(|topic| !is_run_topic(&topic.name)))
+    Ok(response
+        .topics
+        .iter()
+        .any(|topic| !is_run_topic(&topic.name)))
 }
 
 /// Returns whether there was a group to remove.
@@ -236,14 +281,19 @@ fn are_written_to(nodes: &[Endpoint], names: &BTreeSet<String>) -> bool {
     let read_end = |name: &String| {
         nodes.iter().find_map(|node| {
             let mut connection = node.connect(CALL_TIMEOUT).ok()?;
-            list_offsets(&mut connection, (name.as_str(), 0), LATEST, CALL_TIMEOUT).ok()?.ok()
+            list_offsets(&mut connection, (name.as_str(), 0), LATEST, CALL_TIMEOUT)
+                .ok()?
+                .ok()
         })
     };
 
     // A soak leaves the first topic, `chaos`, empty.
     let before: Vec<Option<u64>> = names.iter().take(2).map(read_end).collect();
     sleep(ACTIVITY_WINDOW);
-    names.iter().zip(before).any(|(name, end)| end.is_some() && read_end(name) > end)
+    names
+        .iter()
+        .zip(before)
+        .any(|(name, end)| end.is_some() && read_end(name) > end)
 }
 
 fn retry<T>(mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {

@@ -34,12 +34,22 @@ pub(crate) enum Refusal {
         "refused: {0} already exists, so another run may be in progress; if none is, `chronik-chaos heal --target ...` removes what a run has left"
     )]
     Occupied(String),
-    #[error("refused: {0}; `chronik-chaos doctor --target ...` shows the nodes and what each allows")]
+    #[error(
+        "refused: {0}; `chronik-chaos doctor --target ...` shows the nodes and what each allows"
+    )]
     Impossible(String),
-    #[error("refused: the faults can stop {0}; choose milder faults, or accept that with --allow-outage")]
+    #[error(
+        "refused: the faults can stop {0}; choose milder faults, or accept that with --allow-outage"
+    )]
     Outage(String),
-    #[error("refused: an application uses the consumer group `{0}`; choose a scenario without a group")]
+    #[error(
+        "refused: an application uses the consumer group `{0}`; choose a scenario without a group"
+    )]
     GroupTaken(&'static str),
+    #[error(
+        "refused: the load would take {needed_mib} MiB, more than half of the {free_mib} MiB that a broker has free; lower its rate or --duration"
+    )]
+    NoSpace { needed_mib: u64, free_mib: u64 },
     #[error("refused: {0}")]
     AbortIf(String),
     #[error("nothing was changed: this needs your consent; answer `y` at a terminal, or add --yes")]
@@ -55,7 +65,11 @@ fn list_some<T: ToString>(items: impl IntoIterator<Item = T>, separator: &str) -
     const SHOWN_MAX: usize = 5;
 
     let mut items = items.into_iter();
-    let shown: Vec<String> = items.by_ref().take(SHOWN_MAX).map(|item| item.to_string()).collect();
+    let shown: Vec<String> = items
+        .by_ref()
+        .take(SHOWN_MAX)
+        .map(|item| item.to_string())
+        .collect();
     match items.count() {
         0 => shown.join(separator),
         rest => format!("{} and {rest} more", shown.join(separator)),

@@ -56,16 +56,27 @@ pub(crate) fn describe_cluster(attachment: &Attachment) -> (String, bool) {
     });
 
     match surveyed {
-        Ok((survey, problems)) if problems.is_empty() => {
-            (format!("{name}\nIt is healthy, and tolerates {}.", survey.describe_tolerance()), true)
-        }
-        Ok((_, problems)) => (format!("{name}\nIt is not healthy: {}.", list_some(problems, "; ")), false),
+        Ok((survey, problems)) if problems.is_empty() => (
+            format!(
+                "{name}\nIt is healthy, and tolerates {}.",
+                survey.describe_tolerance()
+            ),
+            true,
+        ),
+        Ok((_, problems)) => (
+            format!("{name}\nIt is not healthy: {}.", list_some(problems, "; ")),
+            false,
+        ),
         Err(error) => (format!("{name}\n{}", output::chain(&error)), false),
     }
 }
 
 /// Changes nothing in the cluster. The agents that it starts end with the returned admission.
-pub(crate) fn review(plan: &Plan, attachment: &Attachment, planned: Vec<Planned>) -> Result<Admission, Refusal> {
+pub(crate) fn review(
+    plan: &Plan,
+    attachment: &Attachment,
+    planned: Vec<Planned>,
+) -> Result<Admission, Refusal> {
     let scenario = &plan.scenario;
     let options = &plan.safety;
     if !options.dry_run {
@@ -84,6 +95,16 @@ pub(crate) fn review(plan: &Plan, attachment: &Attachment, planned: Vec<Planned>
         return Err(Refusal::Unhealthy(list_some(problems, "; ")));
     }
 
+    let needed_mib = scenario.estimate_stored_mib();
+    if let Some(free_mib) = surveyor.read_least_free_bytes().map(|bytes| bytes >> 20)
+        && needed_mib > free_mib / 2
+    {
+        return Err(Refusal::NoSpace {
+            needed_mib,
+            free_mib,
+        });
+    }
+
     let mut target = Target::attach(attachment, user, admin)?;
     if scenario.uses_group() && is_group_taken(&target.bootstrap()).map_err(Refusal::Unhealthy)? {
         return Err(Refusal::GroupTaken(GROUP));
@@ -92,7 +113,11 @@ pub(crate) fn review(plan: &Plan, attachment: &Attachment, planned: Vec<Planned>
     let mut spared = list_protected(attachment, &target)?;
     let mut steady_node = None;
     if scenario.soak.is_some() {
-        steady_node = target.nodes.iter().map(|node| node.number).find(|number| !spared.contains(number));
+        steady_node = target
+            .nodes
+            .iter()
+            .map(|node| node.number)
+            .find(|number| !spared.contains(number));
         spared.extend(steady_node);
     }
 
@@ -105,7 +130,10 @@ pub(crate) fn review(plan: &Plan, attachment: &Attachment, planned: Vec<Planned>
     let forecast = steps::forecast(&steps, &cluster, &spared);
     let mut outage = Outage::default();
     for numbers in &forecast.combinations {
-        let victims: Nodes = numbers.iter().map(|number| cluster.ids.id_of(*number)).collect();
+        let victims: Nodes = numbers
+            .iter()
+            .map(|number| cluster.ids.id_of(*number))
+            .collect();
         outage.add(baseline.predict_outage(&victims));
     }
     if !outage.is_empty() && !options.allow_outage {
@@ -113,7 +141,9 @@ pub(crate) fn review(plan: &Plan, attachment: &Attachment, planned: Vec<Planned>
     }
 
     if let Some(command) = &options.abort_if {
-        AbortIf::new(command).check_once().map_err(Refusal::AbortIf)?;
+        AbortIf::new(command)
+            .check_once()
+            .map_err(Refusal::AbortIf)?;
     }
 
     let rules = Rules {
@@ -129,22 +159,35 @@ pub(crate) fn review(plan: &Plan, attachment: &Attachment, planned: Vec<Planned>
     connect_agents(&mut target, attachment, &rules, &forecast)?;
     let caveats = check_steps(&mut target, &rules.steps, &forecast)?;
     let summary = summary::describe_plan(plan, attachment, &rules, &caveats);
-    Ok(Admission { target, rules, summary })
+    Ok(Admission {
+        target,
+        rules,
+        summary,
+    })
 }
 
 /// Returns a survey and its problems. A run without faults needs only that all nodes are up.
 fn survey_settled(surveyor: &Surveyor, has_faults: bool) -> (Survey, Vec<String>) {
-    let scope = Scope { is_thorough: has_faults, ..Scope::default() };
+    let scope = Scope {
+        is_thorough: has_faults,
+        ..Scope::default()
+    };
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         let survey = surveyor.survey(&scope);
         let problems = if has_faults || survey.listed.is_empty() {
             survey.find_problems(&Nodes::new(), &Outage::default())
         } else {
-            survey.find_failed_nodes(&Nodes::new(), &Outage::default()).into_values().collect()
+            survey
+                .find_failed_nodes(&Nodes::new(), &Outage::default())
+                .into_values()
+                .collect()
         };
 
-        let is_node_down = survey.answers.values().any(|answer| *answer == Answer::Down);
+        let is_node_down = survey
+            .answers
+            .values()
+            .any(|answer| *answer == Answer::Down);
         if problems.is_empty() || is_node_down || Instant::now() >= deadline {
             return (survey, problems);
         }
@@ -156,15 +199,28 @@ fn list_protected(attachment: &Attachment, target: &Target) -> Result<Vec<u32>, 
     let inventory = &attachment.inventory;
 
     // With a typing error in an id, the intended node would lose its protection.
-    if let Some(id) = inventory.listed_ids().find(|id| target.ids().number_of(*id).is_none()) {
-        return Err(Refusal::Impossible(format!("the inventory names node {id}, which the cluster does not have")));
+    if let Some(id) = inventory
+        .listed_ids()
+        .find(|id| target.ids().number_of(*id).is_none())
+    {
+        return Err(Refusal::Impossible(format!(
+            "the inventory names node {id}, which the cluster does not have"
+        )));
     }
 
-    let protected = target.nodes.iter().filter(|node| inventory.is_protected(node.id));
+    let protected = target
+        .nodes
+        .iter()
+        .filter(|node| inventory.is_protected(node.id));
     Ok(protected.map(|node| node.number).collect())
 }
 
-fn connect_agents(target: &mut Target, attachment: &Attachment, rules: &Rules, forecast: &Forecast) -> Result<(), Refusal> {
+fn connect_agents(
+    target: &mut Target,
+    attachment: &Attachment,
+    rules: &Rules,
+    forecast: &Forecast,
+) -> Result<(), Refusal> {
     let mut needed: BTreeSet<u32> = rules.steady_node.into_iter().collect();
     for (step, candidates) in rules.steps.iter().zip(&forecast.candidates) {
         if step.fault != Fault::Storm {
@@ -172,7 +228,10 @@ fn connect_agents(target: &mut Target, attachment: &Attachment, rules: &Rules, f
         }
     }
 
-    let nodes = target.nodes.iter_mut().filter(|node| needed.contains(&node.number));
+    let nodes = target
+        .nodes
+        .iter_mut()
+        .filter(|node| needed.contains(&node.number));
     let failures = in_parallel(nodes, |node| {
         let failure = node.connect_agent(&attachment.cluster_id).err()?;
         Some(format!("node {} has no agent: {failure}", node.id))
@@ -186,11 +245,16 @@ fn connect_agents(target: &mut Target, attachment: &Attachment, rules: &Rules, f
 }
 
 /// Checks every step against every node that it can hit. Returns what the user should know about the faults.
-fn check_steps(target: &mut Target, steps: &[Planned], forecast: &Forecast) -> Result<BTreeSet<String>, Refusal> {
+fn check_steps(
+    target: &mut Target,
+    steps: &[Planned],
+    forecast: &Forecast,
+) -> Result<BTreeSet<String>, Refusal> {
     let mut caveats = BTreeSet::new();
     for (step, candidates) in steps.iter().zip(&forecast.candidates) {
         let fault = step.fault;
-        let impossible = |reason: String| Refusal::Impossible(format!("step {}: {reason}", step.id));
+        let impossible =
+            |reason: String| Refusal::Impossible(format!("step {}: {reason}", step.id));
         if candidates.is_empty() {
             return Err(impossible(format!(
                 "`{}` selects no node that a fault may hit; the broker ids are {}",
@@ -202,9 +266,15 @@ fn check_steps(target: &mut Target, steps: &[Planned], forecast: &Forecast) -> R
         for number in candidates {
             let node = target.node(*number);
             if let Some(reason) = node.refusal(fault, &step.with) {
-                return Err(impossible(format!("node {} does not allow {fault}: {reason}", node.id)));
+                return Err(impossible(format!(
+                    "node {} does not allow {fault}: {reason}",
+                    node.id
+                )));
             }
-            caveats.extend(node.caveat(fault).map(|caveat| format!("{fault}: {caveat}")));
+            caveats.extend(
+                node.caveat(fault)
+                    .map(|caveat| format!("{fault}: {caveat}")),
+            );
         }
     }
     Ok(caveats)

@@ -28,7 +28,11 @@ pub(super) struct Forecast {
 
 /// Gives each step a start time and a duration, and orders the steps. An agent needs the duration, to end the fault by
 /// itself.
-pub(super) fn fix_times(planned: Vec<Planned>, scenario: &Scenario, is_replay: bool) -> Vec<Planned> {
+pub(super) fn fix_times(
+    planned: Vec<Planned>,
+    scenario: &Scenario,
+    is_replay: bool,
+) -> Vec<Planned> {
     let mut steps: Vec<Planned> = Vec::new();
     for mut step in planned {
         let start = match &step.when {
@@ -80,7 +84,12 @@ fn end_of(step: &Planned) -> Duration {
 }
 
 /// Resolves a step's target so that it leaves the `spared` nodes alone. The result is empty if that is impossible.
-pub(crate) fn choose_victims(step: &Planned, cluster: &Cluster, spared: &[u32], rng: &mut Rng) -> Victims {
+pub(crate) fn choose_victims(
+    step: &Planned,
+    cluster: &Cluster,
+    spared: &[u32],
+    rng: &mut Rng,
+) -> Victims {
     let mut victims = Victims::default();
     for _ in 0..REDRAWS {
         victims = step.resolve(cluster, rng);
@@ -120,7 +129,10 @@ fn find_losing_side(links: &[(u32, u32)]) -> Vec<u32> {
     }
 
     for (node, peers) in &lost_peers {
-        if peers.iter().any(|peer| lost_peers[peer].len() <= peers.len()) {
+        if peers
+            .iter()
+            .any(|peer| lost_peers[peer].len() <= peers.len())
+        {
             victims.insert(*node);
         }
     }
@@ -152,9 +164,15 @@ pub(super) fn forecast(steps: &[Planned], cluster: &Cluster, spared: &[u32]) -> 
                 active.extend(nodes.iter().map(|node| (*node, end_of(step))));
             }
 
-            let at_once = if step.fault == Fault::Restart { 1 } else { nodes.len().max(1) };
+            let at_once = if step.fault == Fault::Restart {
+                1
+            } else {
+                nodes.len().max(1)
+            };
             for together in nodes.chunks(at_once) {
-                forecast.combinations.insert(others.iter().chain(together).copied().collect());
+                forecast
+                    .combinations
+                    .insert(others.iter().chain(together).copied().collect());
             }
         }
     }
@@ -178,7 +196,8 @@ mod tests {
     use crate::schedule;
 
     fn steps(toml: &str) -> Vec<Planned> {
-        let scenario = Scenario::parse("x", &format!("name = 'x'\nduration = '60s'\n{toml}")).unwrap();
+        let scenario =
+            Scenario::parse("x", &format!("name = 'x'\nduration = '60s'\n{toml}")).unwrap();
         fix_times(schedule::plan(&scenario, 1).unwrap(), &scenario, false)
     }
 
@@ -190,8 +209,12 @@ mod tests {
             leaders: vec![None],
             ..Cluster::default()
         };
-        let sets = forecast(&steps(toml), &cluster, spared).combinations.into_iter();
-        let names: Vec<String> = sets.map(|set| cluster.ids.describe(&Vec::from_iter(set), &[])).collect();
+        let sets = forecast(&steps(toml), &cluster, spared)
+            .combinations
+            .into_iter();
+        let names: Vec<String> = sets
+            .map(|set| cluster.ids.describe(&Vec::from_iter(set), &[]))
+            .collect();
         names.join(", ")
     }
 
@@ -241,7 +264,10 @@ mod tests {
                      { at = '20s', fault = 'pause', target = 'one' },
                      { at = '70s', fault = 'kill', target = 'all' }]",
         );
-        let durations: Vec<u64> = steps.iter().map(|step| step.lasts.unwrap().0.as_secs()).collect();
+        let durations: Vec<u64> = steps
+            .iter()
+            .map(|step| step.lasts.unwrap().0.as_secs())
+            .collect();
         assert_eq!(durations, [40, 10]);
     }
 }

@@ -17,12 +17,29 @@ use crate::workload::{GROUP, OUTPUT_TOPIC, STATE_TOPIC, TOPIC, TRANSACTIONAL_ID_
 
 pub(super) fn name_cluster(attachment: &Attachment) -> String {
     let name = attachment.name();
-    let software = if attachment.is_chronik { "Chronik" } else { "Kafka" };
-    let ids: Vec<String> = attachment.brokers.iter().map(|member| member.id.to_string()).collect();
-    format!("{name}: {software} with nodes {} and the id {}", ids.join(", "), attachment.cluster_id)
+    let software = if attachment.is_chronik {
+        "Chronik"
+    } else {
+        "Kafka"
+    };
+    let ids: Vec<String> = attachment
+        .brokers
+        .iter()
+        .map(|member| member.id.to_string())
+        .collect();
+    format!(
+        "{name}: {software} with nodes {} and the id {}",
+        ids.join(", "),
+        attachment.cluster_id
+    )
 }
 
-pub(super) fn describe_plan(plan: &Plan, attachment: &Attachment, rules: &Rules, caveats: &BTreeSet<String>) -> String {
+pub(super) fn describe_plan(
+    plan: &Plan,
+    attachment: &Attachment,
+    rules: &Rules,
+    caveats: &BTreeSet<String>,
+) -> String {
     let scenario = &plan.scenario;
     let ids = NodeIds::new(attachment.brokers.iter().map(|member| member.id).collect());
     let mut text = format!("Plan for {}, seed {}", scenario.name, plan.seed);
@@ -34,7 +51,10 @@ pub(super) fn describe_plan(plan: &Plan, attachment: &Attachment, rules: &Rules,
     };
 
     add("Cluster", vec![name_cluster(attachment)]);
-    add("Checks", vec![name_contract(plan.target.contract()).to_owned()]);
+    add(
+        "Checks",
+        vec![name_contract(plan.target.contract()).to_owned()],
+    );
     add("Creates", describe_creations(scenario));
     add("Load", vec![describe_load(scenario)]);
 
@@ -51,16 +71,30 @@ pub(super) fn describe_plan(plan: &Plan, attachment: &Attachment, rules: &Rules,
 
     add("Note", caveats.iter().cloned().collect());
     if !scenario.cluster.settings.is_empty() {
-        add("Note", vec!["the scenario's server settings are not applied".to_owned()]);
+        add(
+            "Note",
+            vec!["the scenario's server settings are not applied".to_owned()],
+        );
     }
-    add("WILL STOP", rules.permitted.names().chunks(5).map(|names| names.join(", ")).collect());
+    add(
+        "WILL STOP",
+        rules
+            .permitted
+            .names()
+            .chunks(5)
+            .map(|names| names.join(", "))
+            .collect(),
+    );
     text
 }
 
 fn describe_creations(scenario: &Scenario) -> Vec<String> {
     let has_transactions = scenario.workload.transactions.is_some();
     let mut created = match &scenario.soak {
-        Some(soak) => format!("the topics {TOPIC} and {TOPIC_PREFIX}0 to {TOPIC_PREFIX}{}", soak.topics - 1),
+        Some(soak) => format!(
+            "the topics {TOPIC} and {TOPIC_PREFIX}0 to {TOPIC_PREFIX}{}",
+            soak.topics - 1
+        ),
         None if has_transactions => format!("the topics {TOPIC}, {OUTPUT_TOPIC} and {STATE_TOPIC}"),
         None => format!("the topic {TOPIC}"),
     };
@@ -70,7 +104,9 @@ fn describe_creations(scenario: &Scenario) -> Vec<String> {
 
     let mut lines = vec![format!("{created}, deleted at the end")];
     if has_transactions {
-        lines.push(format!("the transactional ids {TRANSACTIONAL_ID_PREFIX}*, left to expire"));
+        lines.push(format!(
+            "the transactional ids {TRANSACTIONAL_ID_PREFIX}*, left to expire"
+        ));
     }
     lines
 }
@@ -78,19 +114,31 @@ fn describe_creations(scenario: &Scenario) -> Vec<String> {
 fn describe_load(scenario: &Scenario) -> String {
     let workload = &scenario.workload;
     let rate = match &scenario.soak {
-        Some(soak) => format!("{} records/s of {} bytes", soak.records_per_second, soak.record_bytes),
-        None => format!("{} batches/s of up to {} records of {} bytes", workload.rate, workload.batch, workload.body_bytes),
+        Some(soak) => format!(
+            "{} records/s of {} bytes",
+            soak.records_per_second, soak.record_bytes
+        ),
+        None => format!(
+            "{} batches/s of up to {} records of {} bytes",
+            workload.rate, workload.batch, workload.body_bytes
+        ),
     };
-    format!("{rate} for {}, plus the waits for recovery", scenario.duration)
+    format!(
+        "{rate} for {}; about {} MiB per broker",
+        scenario.duration,
+        scenario.estimate_stored_mib()
+    )
 }
 
 /// Steps that differ only in their times share a line.
 fn describe_faults(steps: &[Planned], ids: &NodeIds) -> Vec<String> {
     let mut groups: Vec<Vec<&Planned>> = Vec::new();
     for step in steps {
-        let alike = groups
-            .iter_mut()
-            .find(|group| group[0].fault == step.fault && group[0].target == step.target && group[0].with == step.with);
+        let alike = groups.iter_mut().find(|group| {
+            group[0].fault == step.fault
+                && group[0].target == step.target
+                && group[0].with == step.with
+        });
         match alike {
             Some(group) => group.push(step),
             None => groups.push(vec![step]),
@@ -100,7 +148,12 @@ fn describe_faults(steps: &[Planned], ids: &NodeIds) -> Vec<String> {
     let mut lines = Vec::new();
     for group in groups {
         let first = group[0];
-        let mut line = format!("at {}: {} {}", Span(start_of(first)), first.fault, first.target.describe(ids));
+        let mut line = format!(
+            "at {}: {} {}",
+            Span(start_of(first)),
+            first.fault,
+            first.target.describe(ids)
+        );
         if !first.with.is_default() {
             let parameters = toml::to_string(&first.with).expect("parameters always serialize");
             line += &format!(" with {}", parameters.trim().replace('\n', ", "));

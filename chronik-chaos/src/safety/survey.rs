@@ -52,13 +52,20 @@ pub(super) struct Outage {
 impl Survey {
     /// The health gate. Returns what is wrong with the cluster, apart from these victims and the outage that they cause.
     pub(super) fn find_problems(&self, victims: &Nodes, outage: &Outage) -> Vec<String> {
-        let mut problems: Vec<String> = self.find_failed_nodes(victims, outage).into_values().collect();
+        let mut problems: Vec<String> = self
+            .find_failed_nodes(victims, outage)
+            .into_values()
+            .collect();
         if outage.stops_quorum {
             // Without a quorum, what the brokers say about each other is outdated.
             return problems;
         }
 
-        for id in self.listed.iter().filter(|id| !self.answers.contains_key(id)) {
+        for id in self
+            .listed
+            .iter()
+            .filter(|id| !self.answers.contains_key(id))
+        {
             problems.push(format!("node {id} has joined since the plan was made"));
         }
         for id in self.lagging.difference(victims) {
@@ -77,24 +84,37 @@ impl Survey {
                 }
                 for id in &partition.replicas {
                     if !partition.in_sync.contains(id) && !victims.contains(id) {
-                        out_of_sync.entry(*id).or_default().push(format!("{name}/{}", partition.index));
+                        out_of_sync
+                            .entry(*id)
+                            .or_default()
+                            .push(format!("{name}/{}", partition.index));
                     }
                 }
             }
         }
 
         if !leaderless.is_empty() {
-            problems.push(format!("there is no leader for {}", list_some(leaderless, ", ")));
+            problems.push(format!(
+                "there is no leader for {}",
+                list_some(leaderless, ", ")
+            ));
         }
         for (id, partitions) in out_of_sync {
-            problems.push(format!("node {id} is out of sync in {}", list_some(partitions, ", ")));
+            problems.push(format!(
+                "node {id} is out of sync in {}",
+                list_some(partitions, ", ")
+            ));
         }
         problems.extend_from_slice(&self.obstacles);
         problems
     }
 
     /// Describes each node other than the victims that we or its peers cannot reach.
-    pub(super) fn find_failed_nodes(&self, victims: &Nodes, outage: &Outage) -> BTreeMap<i32, String> {
+    pub(super) fn find_failed_nodes(
+        &self,
+        victims: &Nodes,
+        outage: &Outage,
+    ) -> BTreeMap<i32, String> {
         let mut failed = BTreeMap::new();
         for (id, answer) in &self.answers {
             let text = match answer {
@@ -113,7 +133,12 @@ impl Survey {
 
     /// Names the partitions that cannot take writes, apart from this outage. `unseen` are the nodes that a fault has cut
     /// off from this tool, so that their silence means nothing.
-    pub(super) fn find_unavailable(&self, baseline: &Survey, unseen: &Nodes, outage: &Outage) -> Vec<String> {
+    pub(super) fn find_unavailable(
+        &self,
+        baseline: &Survey,
+        unseen: &Nodes,
+        outage: &Outage,
+    ) -> Vec<String> {
         if outage.stops_quorum {
             return Vec::new();
         }
@@ -127,10 +152,12 @@ impl Survey {
                 unavailable.push(format!("topic {name}"));
             }
             for partition in partitions {
-                let has_leader = partition
-                    .leader
-                    .is_some_and(|id| unseen.contains(&id) || self.answers.get(&id) == Some(&Answer::Up));
-                if !has_leader || partition.in_sync.len() < baseline.required_replicas(name, partition) {
+                let has_leader = partition.leader.is_some_and(|id| {
+                    unseen.contains(&id) || self.answers.get(&id) == Some(&Answer::Up)
+                });
+                if !has_leader
+                    || partition.in_sync.len() < baseline.required_replicas(name, partition)
+                {
                     unavailable.push(format!("partition {name}/{}", partition.index));
                 }
             }
@@ -146,7 +173,11 @@ impl Survey {
         let mut topics = BTreeSet::new();
         for (name, partitions) in &self.topics {
             let stops = partitions.iter().any(|partition| {
-                let left = partition.replicas.iter().filter(|id| !victims.contains(id)).count();
+                let left = partition
+                    .replicas
+                    .iter()
+                    .filter(|id| !victims.contains(id))
+                    .count();
                 left < self.required_replicas(name, partition)
             });
             // Without the quorum, Kafka elects no leader and Chronik gives clients no metadata.
@@ -154,7 +185,10 @@ impl Survey {
                 topics.insert(name.clone());
             }
         }
-        Outage { stops_quorum, topics }
+        Outage {
+            stops_quorum,
+            topics,
+        }
     }
 
     /// Says how many nodes may fail, whichever they are, and what sets that limit.
@@ -162,14 +196,20 @@ impl Survey {
         let mut limits: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
 
         // Faults never hit a controller that is not a broker.
-        let spare_voters = self.voters.len().saturating_sub(majority(self.voters.len()));
+        let spare_voters = self
+            .voters
+            .len()
+            .saturating_sub(majority(self.voters.len()));
         if self.voters.intersection(&self.listed).count() > spare_voters {
             limits.entry(spare_voters).or_default().push(QUORUM);
         }
         for (name, partitions) in &self.topics {
-            let spare = partitions
-                .iter()
-                .map(|partition| partition.replicas.len().saturating_sub(self.required_replicas(name, partition)));
+            let spare = partitions.iter().map(|partition| {
+                partition
+                    .replicas
+                    .len()
+                    .saturating_sub(self.required_replicas(name, partition))
+            });
             if let Some(spare) = spare.min() {
                 limits.entry(spare).or_default().push(name);
             }
@@ -177,7 +217,10 @@ impl Survey {
 
         match limits.pop_first() {
             None => "any loss, because it has no topics".to_owned(),
-            Some((0, names)) => format!("not even one lost node, because of {}", list_some(names, ", ")),
+            Some((0, names)) => format!(
+                "not even one lost node, because of {}",
+                list_some(names, ", ")
+            ),
             Some((count, names)) => format!(
                 "the loss of any {count} of {} nodes; the limit comes from {}",
                 self.answers.len(),
@@ -188,13 +231,25 @@ impl Survey {
 
     fn required_replicas(&self, topic: &str, partition: &Partition) -> usize {
         let replicas = partition.replicas.len();
-        let min_insync = self.min_insync.get(topic).map_or(1, |count| *count as usize);
-        let least = if self.needs_majority { majority(replicas) } else { 1 };
+        let min_insync = self
+            .min_insync
+            .get(topic)
+            .map_or(1, |count| *count as usize);
+        let least = if self.needs_majority {
+            majority(replicas)
+        } else {
+            1
+        };
         min_insync.min(replicas).max(least)
     }
 
-    fn topics_outside<'a>(&'a self, outage: &'a Outage) -> impl Iterator<Item = (&'a String, &'a Vec<Partition>)> {
-        self.topics.iter().filter(|(name, _)| !outage.topics.contains(*name))
+    fn topics_outside<'a>(
+        &'a self,
+        outage: &'a Outage,
+    ) -> impl Iterator<Item = (&'a String, &'a Vec<Partition>)> {
+        self.topics
+            .iter()
+            .filter(|(name, _)| !outage.topics.contains(*name))
     }
 }
 
@@ -214,7 +269,8 @@ impl Outage {
         self.stops_quorum &= !permitted.stops_quorum;
         self.topics.retain(|name| {
             let is_internal = matches!(name.as_str(), "__consumer_offsets" | "__transaction_state");
-            let is_permitted = permitted.topics.contains(name) || (is_internal && !permitted.is_empty());
+            let is_permitted =
+                permitted.topics.contains(name) || (is_internal && !permitted.is_empty());
             !is_permitted && !is_run_topic(name)
         });
         self
@@ -287,9 +343,17 @@ pub(super) mod tests {
         for (replicas, min_insync, victims, on_kafka, on_chronik) in rows {
             let victims = Nodes::from_iter(victims);
             let mut survey = healthy(&replicas, min_insync);
-            assert_eq!(survey.predict_outage(&victims).to_string(), on_kafka, "{replicas:?} {victims:?}");
+            assert_eq!(
+                survey.predict_outage(&victims).to_string(),
+                on_kafka,
+                "{replicas:?} {victims:?}"
+            );
             survey.needs_majority = true;
-            assert_eq!(survey.predict_outage(&victims).to_string(), on_chronik, "{replicas:?} {victims:?}");
+            assert_eq!(
+                survey.predict_outage(&victims).to_string(),
+                on_chronik,
+                "{replicas:?} {victims:?}"
+            );
         }
     }
 
@@ -298,23 +362,66 @@ pub(super) mod tests {
         type Damage = fn(&mut Survey);
         // The damage, the gate's complaint, and whether a fault on node 1 explains it.
         let rows: [(Damage, &str, bool); 10] = [
-            (|survey| _ = survey.answers.insert(1, Answer::Down), "node 1 is down", true),
-            (|survey| _ = survey.answers.insert(4, Answer::Silent("timeout".into())), "node 4 does not answer", false),
-            (|survey| _ = survey.listed.remove(&1), "node 1 has lost contact", true),
-            (|survey| _ = survey.listed.insert(9), "node 9 has joined", false),
-            (|survey| _ = survey.lagging.insert(100), "node 100 is behind", false),
-            (|survey| orders(survey).in_sync = vec![0, 2], "node 1 is out of sync in orders/0", true),
-            (|survey| orders(survey).in_sync = vec![0, 1], "node 2 is out of sync", false),
-            (|survey| orders(survey).leader = None, "no leader for orders/0", false),
-            (|survey| _ = survey.topics.insert("withheld".into(), Vec::new()), "no leader for withheld", false),
-            (|survey| survey.obstacles.push("a reassignment".into()), "a reassignment", false),
+            (
+                |survey| _ = survey.answers.insert(1, Answer::Down),
+                "node 1 is down",
+                true,
+            ),
+            (
+                |survey| _ = survey.answers.insert(4, Answer::Silent("timeout".into())),
+                "node 4 does not answer",
+                false,
+            ),
+            (
+                |survey| _ = survey.listed.remove(&1),
+                "node 1 has lost contact",
+                true,
+            ),
+            (
+                |survey| _ = survey.listed.insert(9),
+                "node 9 has joined",
+                false,
+            ),
+            (
+                |survey| _ = survey.lagging.insert(100),
+                "node 100 is behind",
+                false,
+            ),
+            (
+                |survey| orders(survey).in_sync = vec![0, 2],
+                "node 1 is out of sync in orders/0",
+                true,
+            ),
+            (
+                |survey| orders(survey).in_sync = vec![0, 1],
+                "node 2 is out of sync",
+                false,
+            ),
+            (
+                |survey| orders(survey).leader = None,
+                "no leader for orders/0",
+                false,
+            ),
+            (
+                |survey| _ = survey.topics.insert("withheld".into(), Vec::new()),
+                "no leader for withheld",
+                false,
+            ),
+            (
+                |survey| survey.obstacles.push("a reassignment".into()),
+                "a reassignment",
+                false,
+            ),
         ];
 
         for (damage, expected, is_explained) in rows {
             let mut survey = healthy(&[0, 1, 2], 2);
             damage(&mut survey);
             let problems = survey.find_problems(&Nodes::new(), &Outage::default());
-            assert!(problems.len() == 1 && problems[0].contains(expected), "{problems:?}");
+            assert!(
+                problems.len() == 1 && problems[0].contains(expected),
+                "{problems:?}"
+            );
 
             let problems = survey.find_problems(&Nodes::from([1]), &Outage::default());
             assert_eq!(problems.is_empty(), is_explained, "{expected}");
@@ -328,7 +435,13 @@ pub(super) mod tests {
             topics: names.iter().map(|name| (*name).to_owned()).collect(),
         };
         let predicted = outage(&["__consumer_offsets", "chaos", "newer", "orders"]);
-        assert_eq!(predicted.clone().beyond(&outage(&["orders"])), outage(&["newer"]));
-        assert_eq!(predicted.beyond(&outage(&[])), outage(&["__consumer_offsets", "newer", "orders"]));
+        assert_eq!(
+            predicted.clone().beyond(&outage(&["orders"])),
+            outage(&["newer"])
+        );
+        assert_eq!(
+            predicted.beyond(&outage(&[])),
+            outage(&["__consumer_offsets", "newer", "orders"])
+        );
     }
 }

@@ -64,11 +64,26 @@ impl Surveyor {
         survey
     }
 
+    /// The free space of the fullest log directory, if the brokers tell it to this user.
+    pub(super) fn read_least_free_bytes(&self) -> Option<u64> {
+        let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
+        self.endpoints
+            .values()
+            .filter_map(|endpoint| AdminClient::connect(endpoint).ok()?.send(&request).ok())
+            .flat_map(|response| response.results)
+            .filter_map(|dir| u64::try_from(dir.usable_bytes).ok())
+            .min()
+    }
+
     fn ping_all(&self, excused: &Nodes) -> BTreeMap<i32, Answer> {
         thread::scope(|threads| {
             let mut pings = Vec::new();
             for id in &self.members {
-                let timeout = if excused.contains(id) { VICTIM_TIMEOUT } else { CALL_TIMEOUT };
+                let timeout = if excused.contains(id) {
+                    VICTIM_TIMEOUT
+                } else {
+                    CALL_TIMEOUT
+                };
                 pings.push((*id, threads.spawn(move || self.ping(*id, timeout))));
             }
             pings
@@ -85,8 +100,12 @@ impl Surveyor {
         };
         match endpoint.connect(timeout) {
             Ok(_) => Answer::Up,
-            Err(ClientError::NotSent(error)) if error.kind() == ErrorKind::ConnectionRefused => Answer::Down,
-            Err(ClientError::NotSent(error)) => Answer::Silent(format!("{}: {error}", endpoint.address)),
+            Err(ClientError::NotSent(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+                Answer::Down
+            }
+            Err(ClientError::NotSent(error)) => {
+                Answer::Silent(format!("{}: {error}", endpoint.address))
+            }
             Err(error) => Answer::Silent(format!("{}: {error}", endpoint.address)),
         }
     }
@@ -105,10 +124,21 @@ impl Surveyor {
         let mut client = AdminClient::connect(&self.endpoints[source])?;
         let metadata = client.metadata(None).map_err(cannot_read("the metadata"))?;
         let controller = metadata.controller_id.0;
-        survey.listed = metadata.brokers.iter().map(|broker| broker.node_id.0).collect();
+        survey.listed = metadata
+            .brokers
+            .iter()
+            .map(|broker| broker.node_id.0)
+            .collect();
         for topic in metadata.topics {
             let name = name_of(&topic);
-            survey.topics.insert(name, topic.partitions.into_iter().map(without_observers).collect());
+            survey.topics.insert(
+                name,
+                topic
+                    .partitions
+                    .into_iter()
+                    .map(without_observers)
+                    .collect(),
+            );
         }
 
         // While a node is missing, the gate is closed anyway.
@@ -128,13 +158,18 @@ impl Surveyor {
         {
             client = AdminClient::connect(endpoint)?;
         }
-        let moving = list_reassigned_topics(&mut client).map_err(cannot_read("the reassignments"))?;
+        let moving =
+            list_reassigned_topics(&mut client).map_err(cannot_read("the reassignments"))?;
         if !moving.is_empty() {
-            return Err(format!("a reassignment is running for {}", list_some(moving, ", ")));
+            return Err(format!(
+                "a reassignment is running for {}",
+                list_some(moving, ", ")
+            ));
         }
 
         for id in &expected {
-            let hidden = list_hidden_topics(&self.endpoints[id], survey).map_err(cannot_read("the log directories"))?;
+            let hidden = list_hidden_topics(&self.endpoints[id], survey)
+                .map_err(cannot_read("the log directories"))?;
             if !hidden.is_empty() {
                 return Err(format!(
                     "ACLs hide {} from this user, who needs Describe and DescribeConfigs on all topics",
@@ -148,7 +183,10 @@ impl Surveyor {
             && let Some(reasons) = self.admin.iter().find_map(health_reasons)
             && !reasons.is_empty()
         {
-            return Err(format!("`chronikctl health` reports {}", list_some(reasons, ", ")));
+            return Err(format!(
+                "`chronikctl health` reports {}",
+                list_some(reasons, ", ")
+            ));
         }
         Ok(())
     }
@@ -162,7 +200,9 @@ fn cannot_read(what: &'static str) -> impl FnOnce(String) -> String {
 fn without_observers(mut partition: MetadataResponsePartition) -> Partition {
     if let Some(field) = partition.unknown_tagged_fields.remove(&OBSERVERS_TAG) {
         let (observers, _) = field.as_chunks::<4>();
-        partition.replica_nodes.retain(|id| !observers.contains(&id.0.to_be_bytes()));
+        partition
+            .replica_nodes
+            .retain(|id| !observers.contains(&id.0.to_be_bytes()));
     }
     partition.into()
 }
@@ -172,10 +212,17 @@ fn read_quorum(client: &mut AdminClient, survey: &mut Survey) -> Result<(), Stri
         return Ok(());
     };
     survey.quorum_leader = Some(log.leader_id.0);
-    survey.voters = log.current_voters.iter().map(|voter| voter.replica_id.0).collect();
+    survey.voters = log
+        .current_voters
+        .iter()
+        .map(|voter| voter.replica_id.0)
+        .collect();
 
     // The leader gives its present time as its own timestamp, so this machine's clock does not matter.
-    let timestamps = log.current_voters.iter().map(|voter| voter.last_caught_up_timestamp);
+    let timestamps = log
+        .current_voters
+        .iter()
+        .map(|voter| voter.last_caught_up_timestamp);
     let now_ms = timestamps.max().unwrap_or(-1);
     for member in log.current_voters.iter().chain(&log.observers) {
         let is_lagging = if now_ms >= 0 {
@@ -193,7 +240,11 @@ fn read_quorum(client: &mut AdminClient, survey: &mut Survey) -> Result<(), Stri
 fn list_reassigned_topics(client: &mut AdminClient) -> Result<Vec<String>, String> {
     let response = client.send(&ListPartitionReassignmentsRequest::default().with_topics(None))?;
     check_code(response.error_code)?;
-    Ok(response.topics.iter().map(|topic| topic.name.to_string()).collect())
+    Ok(response
+        .topics
+        .iter()
+        .map(|topic| topic.name.to_string())
+        .collect())
 }
 
 /// Metadata silently leaves out the topics that the user may not describe, but a broker's log directories list them.
@@ -202,7 +253,9 @@ fn list_hidden_topics(endpoint: &Endpoint, survey: &Survey) -> Result<Vec<String
     let response = client.send(&DescribeLogDirsRequest::default().with_topics(None))?;
     check_code(response.error_code)?;
     if response.results.is_empty() {
-        return Err("the broker lists none, so the user probably lacks Describe on the cluster".into());
+        return Err(
+            "the broker lists none, so the user probably lacks Describe on the cluster".into(),
+        );
     }
 
     let mut unknown = BTreeSet::new();
@@ -218,6 +271,8 @@ fn list_hidden_topics(endpoint: &Endpoint, survey: &Survey) -> Result<Vec<String
     // A topic may also have just been created or deleted. Only a hidden one is refused when it is requested by name.
     let unknown: Vec<String> = unknown.into_iter().collect();
     let topics = client.metadata(Some(&unknown))?.topics;
-    let hidden = topics.iter().filter(|topic| error_code::AUTHORIZATION_FAILED.contains(&topic.error_code));
+    let hidden = topics
+        .iter()
+        .filter(|topic| error_code::AUTHORIZATION_FAILED.contains(&topic.error_code));
     Ok(hidden.map(name_of).collect())
 }

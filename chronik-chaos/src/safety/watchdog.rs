@@ -118,10 +118,17 @@ impl Watchdog {
 
     /// Metadata does not show a leader that answers but commits nothing; the run's own producers do. `has_acked_after`
     /// tells whether all their partitions have acknowledged a batch that was sent after a time.
-    pub(super) fn observe_writes(&mut self, now: Duration, has_acked_after: impl FnOnce(Duration) -> bool) {
+    pub(super) fn observe_writes(
+        &mut self,
+        now: Duration,
+        has_acked_after: impl FnOnce(Duration) -> bool,
+    ) {
         let are_writes_due = !self.active.is_empty()
             && self.unseen().is_empty()
-            && self.baseline.predict_outage(&(&self.excused() | &self.recovering)).is_empty();
+            && self
+                .baseline
+                .predict_outage(&(&self.excused() | &self.recovering))
+                .is_empty();
         if !are_writes_due || has_acked_after(self.writes_due_since) {
             self.writes_due_since = now;
         }
@@ -130,7 +137,9 @@ impl Watchdog {
         let gap_max = self.expect.gap_max.unwrap_or(DEFAULT_UNAVAILABLE_MAX);
         let limit = gap_max.max(unavailable_max(&self.expect));
         if now > self.writes_due_since + limit.0 {
-            self.abort_as_too_slow(format!("a partition has acknowledged no write for more than {limit}"));
+            self.abort_as_too_slow(format!(
+                "a partition has acknowledged no write for more than {limit}"
+            ));
         }
     }
 
@@ -151,9 +160,14 @@ impl Watchdog {
             return false;
         }
 
-        let excess = self.baseline.predict_outage(&(&touched | victims)).beyond(&self.permitted);
+        let excess = self
+            .baseline
+            .predict_outage(&(&touched | victims))
+            .beyond(&self.permitted);
         if !excess.is_empty() && touched.is_empty() {
-            self.abort(format!("the next fault would stop {excess}, which the plan did not foresee"));
+            self.abort(format!(
+                "the next fault would stop {excess}, which the plan did not foresee"
+            ));
         }
         excess.is_empty()
     }
@@ -173,7 +187,10 @@ impl Watchdog {
 
     /// Keeps only the first reason.
     pub(super) fn abort(&mut self, reason: String) {
-        self.abort.get_or_insert(Abort { reason, is_too_slow: false });
+        self.abort.get_or_insert(Abort {
+            reason,
+            is_too_slow: false,
+        });
     }
 
     pub(super) fn aborted(&self) -> Option<&Abort> {
@@ -197,7 +214,13 @@ impl Watchdog {
         self.baseline.quorum_leader
     }
 
-    fn check_untouched_nodes(&mut self, begun: Duration, survey: &Survey, touched: &Nodes, outage: &Outage) {
+    fn check_untouched_nodes(
+        &mut self,
+        begun: Duration,
+        survey: &Survey,
+        touched: &Nodes,
+        outage: &Outage,
+    ) {
         let unreachable = survey.find_failed_nodes(touched, outage);
         self.suspects.retain(|id, _| unreachable.contains_key(id));
 
@@ -214,7 +237,9 @@ impl Watchdog {
         let limit = unavailable_max(&self.expect);
         let unavailable = survey.find_unavailable(&self.baseline, &self.unseen(), outage);
         if let Some(name) = self.unavailable.observe(begun, unavailable, limit.0) {
-            self.abort_as_too_slow(format!("{name} has been unavailable for more than {limit} (elect_max)"));
+            self.abort_as_too_slow(format!(
+                "{name} has been unavailable for more than {limit} (elect_max)"
+            ));
         }
     }
 
@@ -245,10 +270,14 @@ impl Watchdog {
         if !self.recovering.is_empty() {
             if begun > self.changed_at + limit.0 {
                 self.has_given_up = true;
-                self.abort_as_too_slow(format!("the cluster is not healthy {limit} after the heal (recover_max): {problems}"));
+                self.abort_as_too_slow(format!(
+                    "the cluster is not healthy {limit} after the heal (recover_max): {problems}"
+                ));
             }
         } else if matches!(self.gate, Gate::Closed(since) if begun > since + limit.0) {
-            self.abort(format!("the next fault has waited {limit} for a healthy cluster: {problems}"));
+            self.abort(format!(
+                "the next fault has waited {limit} for a healthy cluster: {problems}"
+            ));
         }
     }
 
@@ -258,7 +287,10 @@ impl Watchdog {
     }
 
     fn abort_as_too_slow(&mut self, reason: String) {
-        self.abort.get_or_insert(Abort { reason, is_too_slow: true });
+        self.abort.get_or_insert(Abort {
+            reason,
+            is_too_slow: true,
+        });
     }
 
     /// The victims of the active faults. After an abort the failed nodes count too, so that the run can still see its
@@ -270,7 +302,9 @@ impl Watchdog {
 
     fn unseen(&self) -> Nodes {
         let cuts = self.active.iter().filter(|(_, impact)| impact.cuts_clients);
-        cuts.flat_map(|(_, impact)| &impact.victims).copied().collect()
+        cuts.flat_map(|(_, impact)| &impact.victims)
+            .copied()
+            .collect()
     }
 }
 
@@ -301,7 +335,10 @@ mod tests {
     /// A run whose fault `first` has been active on one node since second 1.
     fn with_victim(id: i32) -> Watchdog {
         let mut watchdog = Watchdog::new(&Expect::default(), whole(), Outage::default());
-        let impact = Impact { victims: Nodes::from([id]), cuts_clients: false };
+        let impact = Impact {
+            victims: Nodes::from([id]),
+            cuts_clients: false,
+        };
         watchdog.note_injection(at(1), "first", impact);
         watchdog
     }
@@ -321,7 +358,10 @@ mod tests {
         watchdog.note_heal(at(5), "first");
         assert!(!watchdog.request_gate(at(5)));
         observe(&mut watchdog, 4, whole());
-        assert!(!watchdog.request_gate(at(6)), "the survey is older than the heal");
+        assert!(
+            !watchdog.request_gate(at(6)),
+            "the survey is older than the heal"
+        );
 
         let mut catching_up = whole();
         orders(&mut catching_up).in_sync = vec![0, 2];
@@ -350,8 +390,16 @@ mod tests {
         // What the surveys show during a fault on the leader, node 0, and after how many seconds the run aborts.
         let rows = [
             (with_answer(3, Answer::Down), 0, "node 3 is down, although"),
-            (with_answer(3, Answer::Silent("timeout".into())), 10, "node 3 does not answer"),
-            (with_answer(0, Answer::Down), 61, "orders/0 has been unavailable"),
+            (
+                with_answer(3, Answer::Silent("timeout".into())),
+                10,
+                "node 3 does not answer",
+            ),
+            (
+                with_answer(0, Answer::Down),
+                61,
+                "orders/0 has been unavailable",
+            ),
             (below_min_insync, 61, "orders/0 has been unavailable"),
             (Survey::default(), 61, "metadata has been unavailable"),
         ];
@@ -385,9 +433,20 @@ mod tests {
     #[test]
     fn an_outage_that_the_user_has_allowed_is_no_reason_to_abort() {
         let victims = Nodes::from([0, 1, 2]);
-        let mut watchdog = Watchdog::new(&Expect::default(), whole(), whole().predict_outage(&victims));
+        let mut watchdog = Watchdog::new(
+            &Expect::default(),
+            whole(),
+            whole().predict_outage(&victims),
+        );
         assert!(watchdog.admit(&victims, false));
-        watchdog.note_injection(at(1), "first", Impact { victims, cuts_clients: false });
+        watchdog.note_injection(
+            at(1),
+            "first",
+            Impact {
+                victims,
+                cuts_clients: false,
+            },
+        );
 
         for second in [2, 200] {
             observe(&mut watchdog, second, Survey::default());

@@ -18,6 +18,7 @@ macro_rules! builtin {
 
 builtin! {
     "game-day",
+    "no-faults",
     "healthy",
     "kill-random",
     "leader-chase",

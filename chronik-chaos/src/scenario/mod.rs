@@ -396,6 +396,30 @@ impl Scenario {
         self.faults().any(|fault| fault == Fault::Command)
     }
 
+    /// Roughly how much a node stores that has a replica of each of the run's partitions.
+    pub(crate) fn estimate_stored_mib(&self) -> u64 {
+        /// For our own header, and the framing of a record and its batch.
+        const OVERHEAD_BYTES: f64 = 80.0;
+
+        let bytes = if let Some(soak) = &self.soak {
+            // Retention deletes whole segments, and only from time to time.
+            let kept = self.duration.0.min(soak.retention.0 * 2);
+            let records = soak.records_due(kept) as f64 * f64::from(soak.topics);
+            records * (f64::from(soak.record_bytes) + OVERHEAD_BYTES)
+        } else {
+            let workload = &self.workload;
+            let mean_batch = (f64::from(workload.batch) + 1.0) / 2.0;
+            let records = f64::from(workload.rate) * mean_batch * self.duration.0.as_secs_f64();
+            let copies = if workload.transactions.is_some() {
+                2.0
+            } else {
+                1.0
+            };
+            records * copies * (f64::from(workload.body_bytes) + OVERHEAD_BYTES)
+        };
+        (bytes as u64).div_ceil(1 << 20)
+    }
+
     /// Whether the workload commits offsets for the run's consumer group.
     pub(crate) fn uses_group(&self) -> bool {
         self.workload.group + self.workload.zombies > 0 || self.workload.transactions.is_some()

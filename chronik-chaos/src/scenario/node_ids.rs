@@ -35,7 +35,10 @@ impl NodeIds {
         let names: Vec<String> = if links.is_empty() {
             nodes.iter().map(name).collect()
         } else {
-            links.iter().map(|(from, to)| format!("{}>{}", name(from), name(to))).collect()
+            links
+                .iter()
+                .map(|(from, to)| format!("{}>{}", name(from), name(to)))
+                .collect()
         };
         names.join(" ")
     }

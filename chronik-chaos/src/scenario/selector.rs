@@ -124,7 +124,10 @@ impl NodeSet {
             NodeSet::All => all(),
             NodeSet::Majority => some(members / 2 + 1, rng),
             NodeSet::Minority => some(members.saturating_sub(1) / 2, rng),
-            NodeSet::Node(id) => all().into_iter().filter(|node| cluster.ids.id_of(*node) == *id).collect(),
+            NodeSet::Node(id) => all()
+                .into_iter()
+                .filter(|node| cluster.ids.id_of(*node) == *id)
+                .collect(),
             NodeSet::Leader(partition) => leader(*partition, cluster, rng).into_iter().collect(),
             NodeSet::Follower(partition) => {
                 let leader = leader(*partition, cluster, rng);

@@ -162,7 +162,8 @@ impl Clients {
         let mut node = NodeConnection::new(Soak::STEADY_NODE, endpoint.clone());
         retry_until(deadline, &mut node, |connection| {
             let mut view = all_metadata(connection, CALL_TIMEOUT)?;
-            view.topics.retain(|topic| topic.name.starts_with(TOPIC_PREFIX));
+            view.topics
+                .retain(|topic| topic.name.starts_with(TOPIC_PREFIX));
             if view.topics.len() < spec.topics as usize || !view.all_have_leaders() {
                 return Ok(Err("not every partition has a leader".into()));
             }
@@ -171,12 +172,7 @@ impl Clients {
         })
     }
 
-    pub(crate) fn new(
-        spec: &Soak,
-        target: &Target,
-        journal: Journal,
-        run: u64,
-    ) -> Clients {
+    pub(crate) fn new(spec: &Soak, target: &Target, journal: Journal, run: u64) -> Clients {
         let ids = target.nodes.iter().map(|node| node.id.cast_unsigned());
         Clients {
             spec: spec.clone(),
@@ -256,14 +252,17 @@ impl Clients {
     }
 
     pub(super) fn connections(&self) -> Vec<NodeConnection> {
-        self.endpoints.iter().cloned()
+        self.endpoints
+            .iter()
+            .cloned()
             .map(|(node, endpoint)| NodeConnection::new(node, endpoint))
             .collect()
     }
 
     /// Whether this node must be able to return the topic's retained records.
     pub(super) fn is_served_by(&self, topic: &Topic, node: u32) -> bool {
-        topic.is_led_by(node) || (self.followers_serve && topic.replicas().contains(&node.cast_signed()))
+        topic.is_led_by(node)
+            || (self.followers_serve && topic.replicas().contains(&node.cast_signed()))
     }
 
     pub(super) fn is_stopped(&self) -> bool {

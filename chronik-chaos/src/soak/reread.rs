@@ -72,7 +72,9 @@ fn reread(
         for (topic, offsets) in &mut left {
             offsets.start = offsets.start.max(topic.log_start.load(Relaxed));
         }
-        left.retain(|(topic, offsets)| !offsets.is_empty() && clients.is_served_by(topic, node.node));
+        left.retain(|(topic, offsets)| {
+            !offsets.is_empty() && clients.is_served_by(topic, node.node)
+        });
 
         let (first, offsets) = left.first()?;
         if Instant::now() >= deadline || clients.is_stopped() || clients.journal.has_violation() {

@@ -102,13 +102,19 @@ impl SoakResult {
         };
 
         if let Some(contract) = tallies().find_map(|tally| tally.contract) {
-            result.notes.push(format!("checked against {}", name_contract(contract)));
+            result
+                .notes
+                .push(format!("checked against {}", name_contract(contract)));
         }
         if tallies().any(|tally| tally.is_attached) {
-            result.notes.push("not checked: the nodes' logs, exit codes and disk usage".into());
+            result
+                .notes
+                .push("not checked: the nodes' logs, exit codes and disk usage".into());
             result.figures.remove("disk_peak_mib");
             if tallies().all(|tally| tally.memory_peak_bytes == 0) {
-                result.notes.push("not checked: memory, open files and threads, which need an agent".into());
+                result.notes.push(
+                    "not checked: memory, open files and threads, which need an agent".into(),
+                );
                 result.figures.remove("memory_peak_mib");
             }
         }

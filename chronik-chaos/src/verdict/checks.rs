@@ -331,7 +331,8 @@ pub(super) fn safety_checks(
 }
 
 pub(super) fn health_check(report: &Report, coverage: &Coverage, facts: &Facts) -> Check {
-    let guarantee = "the cluster does not report itself healthy while an acknowledged record cannot be read";
+    let guarantee =
+        "the cluster does not report itself healthy while an acknowledged record cannot be read";
     let basis = if facts.lacks_admin_api {
         Err("it needs Chronik's admin API".to_owned())
     } else {
@@ -449,7 +450,9 @@ pub(super) fn liveness_checks(
         .or(coverage.basis(&[Input::Assignments]));
     let leaders = coverage.basis(&[Input::Leaders]);
     let leader_changes = match expect.leader_changes_max {
-        None if facts.injections.is_empty() && facts.target != ATTACHED => Ok("no election storm without a fault".to_owned()),
+        None if facts.injections.is_empty() && facts.target != ATTACHED => {
+            Ok("no election storm without a fault".to_owned())
+        }
         limit => within(limit.map(|limit| limit.to_string())),
     };
     #[rustfmt::skip]

@@ -172,7 +172,9 @@ pub(crate) struct Verdict {
 /// Says in a few words which guarantees a run checks.
 pub(crate) fn name_contract(contract: Contract) -> &'static str {
     match contract {
-        Contract::Chronik => "Chronik's contract: Kafka's guarantees, no holes in offsets, and identical replicas",
+        Contract::Chronik => {
+            "Chronik's contract: Kafka's guarantees, no holes in offsets, and identical replicas"
+        }
         Contract::Kafka => "Kafka's contract: the guarantees that Apache Kafka documents",
     }
 }
@@ -452,7 +454,8 @@ fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec
 
     // Without a fault, no node has a reason to campaign. The user may have restarted the nodes of a deployed cluster.
     let storm = timeline.leaders.values().map(Vec::len).max().unwrap_or(0);
-    if facts.injections.is_empty() && facts.target != ATTACHED && storm > LEADERS_WITHOUT_FAULT_MAX {
+    if facts.injections.is_empty() && facts.target != ATTACHED && storm > LEADERS_WITHOUT_FAULT_MAX
+    {
         missed.push((
             Limit::LeaderChanges,
             format!("{storm} leaders of one partition without any fault"),

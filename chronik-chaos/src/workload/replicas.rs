@@ -42,7 +42,12 @@ pub(crate) fn read_replicas(
 }
 
 /// One node's replicas, one after another.
-fn read_node(clients: &Clients, number: u32, reads: &[FinalRead], deadline: Instant) -> Vec<String> {
+fn read_node(
+    clients: &Clients,
+    number: u32,
+    reads: &[FinalRead],
+    deadline: Instant,
+) -> Vec<String> {
     let node = clients.ids.id_of(number).cast_unsigned();
     let mut behind = Vec::new();
     for (partition, read) in (0..).zip(reads) {

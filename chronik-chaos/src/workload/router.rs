@@ -207,7 +207,11 @@ pub(crate) fn cluster_view(
 }
 
 /// The coordinator, according to the first node that knows one.
-pub(crate) fn coordinator_of(bootstrap: &[Endpoint], ids: &NodeIds, key: &CoordinatorKey) -> Option<u32> {
+pub(crate) fn coordinator_of(
+    bootstrap: &[Endpoint],
+    ids: &NodeIds,
+    key: &CoordinatorKey,
+) -> Option<u32> {
     bootstrap.iter().find_map(|endpoint| {
         let mut connection = endpoint.connect(CONNECT_TIMEOUT).ok()?;
         let found = find_coordinator(&mut connection, key, METADATA_TIMEOUT).ok()??;
