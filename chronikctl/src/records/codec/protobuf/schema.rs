@@ -1,5 +1,6 @@
 //! Compiles a Protobuf schema with its imports, and finds a message in it by name or by Confluent's message indexes.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -18,6 +19,8 @@ use crate::records::codec::{Cursor, Mismatch, write_zigzag};
 
 /// The compiler stores the full name of each field, which includes the names of its package and its messages.
 const MAX_SCOPE_BYTES: usize = 512;
+/// The compiler follows every path through them, which takes exponential time.
+const MAX_PUBLIC_IMPORTS: usize = 48;
 
 /// Where the files of a schema are.
 #[derive(Default)]
@@ -51,9 +54,27 @@ impl Imports {
     }
 }
 
-impl FileResolver for Imports {
+/// Gives the compiler each file in a form that is safe to compile.
+struct Resolver {
+    imports: Imports,
+    public_imports: Cell<usize>,
+}
+
+impl FileResolver for Resolver {
     fn open_file(&self, name: &str) -> Result<File, Error> {
-        let mut file = self.find_file(name)?.file_descriptor_proto().clone();
+        let mut file = self
+            .imports
+            .find_file(name)?
+            .file_descriptor_proto()
+            .clone();
+        self.public_imports
+            .update(|count| count + file.public_dependency.len());
+        if self.public_imports.get() > MAX_PUBLIC_IMPORTS {
+            return Err(Error::new(format!(
+                "it has more than {MAX_PUBLIC_IMPORTS} public imports"
+            )));
+        }
+
         file.name = Some(name.to_owned());
         reduce_file(&mut file).map_err(|problem| Error::new(format!("{name}: {problem}")))?;
         Ok(File::from_file_descriptor_proto(file))
@@ -61,7 +82,10 @@ impl FileResolver for Imports {
 }
 
 pub(crate) fn compile(name: &str, imports: Imports) -> Result<FileDescriptor, Mismatch> {
-    let mut compiler = Compiler::with_file_resolver(imports);
+    let mut compiler = Compiler::with_file_resolver(Resolver {
+        imports,
+        public_imports: Cell::new(0),
+    });
     // Only the debug format has the file and the line.
     compiler
         .open_file(name)
@@ -76,7 +100,7 @@ fn reduce_file(file: &mut FileDescriptorProto) -> Result<(), &'static str> {
     file.options = None;
     file.service.clear();
     file.extension.clear();
-    let scope_bytes = file.package().len();
+    let scope_bytes = file.name().len() + file.package().len();
     reduce_scope(&mut file.message_type, &mut file.enum_type, scope_bytes)
 }
 
@@ -86,7 +110,7 @@ fn reduce_scope(
     scope_bytes: usize,
 ) -> Result<(), &'static str> {
     if scope_bytes > MAX_SCOPE_BYTES {
-        return Err("the full name of a package or message is too long");
+        return Err("the full name of a file, package or message is too long");
     }
 
     for definition in enums {

@@ -101,6 +101,19 @@ fn hostile_schemas_are_refused_or_harmless() {
 }
 
 #[test]
+fn a_web_of_public_imports_is_refused() {
+    let mut imports = Imports::default();
+    let mut source = String::new();
+    for number in 0..80 {
+        imports
+            .texts
+            .insert(format!("{number}.proto"), source.clone());
+        source.push_str(&format!("import public '{number}.proto';"));
+    }
+    assert!(compile("79.proto", imports).is_err());
+}
+
+#[test]
 fn deep_and_inflating_records_are_refused() {
     let order = order_type();
     assert!(decode(&order, &b"\x0a\x02\x0a\x00".repeat(1 << 18)).is_err());
