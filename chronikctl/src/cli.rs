@@ -156,7 +156,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  chronikctl events\n  chronikctl events --since 10m --kind LEADER_CHANGED,LEADER_LOST\n  chronikctl events -o jsonl --for 1m"
     )]
     Events(events::Args),
-    /// Lists, drains and decommissions nodes
+    /// Lists nodes, takes them out for maintenance, drains and decommissions them
     #[command(subcommand, alias = "nodes")]
     Node(node::Node),
     /// Manages snapshots of node state, and restores nodes from them
@@ -412,7 +412,10 @@ pub(crate) fn is_read(command: &Command) -> bool {
         Command::Raft(raft) => matches!(raft, raft::Raft::Status(_) | raft::Raft::History(_)),
         Command::Node(node) => matches!(
             node,
-            node::Node::List(_) | node::Node::Describe(_) | node::Node::RestartCheck(_)
+            node::Node::List(_)
+                | node::Node::Describe(_)
+                | node::Node::RestartCheck(_)
+                | node::Node::Maintenance(node::Maintenance::Status)
         ),
         Command::Snapshot(snapshot) => snapshot::is_read(snapshot),
         Command::Backup(backup) => matches!(

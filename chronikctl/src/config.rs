@@ -115,6 +115,8 @@ pub(crate) struct Sources {
 pub(crate) struct Paths {
     pub(crate) contexts: PathBuf,
     pub(crate) journal: PathBuf,
+    /// Where the operations and the maintenance of Kafka clusters are kept.
+    pub(crate) ledgers: PathBuf,
     /// Where local clusters keep their data.
     pub(crate) clusters: PathBuf,
     /// The search path for executables.
@@ -167,6 +169,7 @@ impl Environment {
         Paths {
             contexts: self.contexts.clone(),
             journal: self.state_dir.join("journal.jsonl"),
+            ledgers: self.state_dir.join("placement"),
             clusters: self.data_dir.join("clusters"),
             programs: self.path.clone(),
         }

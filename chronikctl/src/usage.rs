@@ -114,6 +114,10 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
             "`top clients` shows the rates and batch sizes of a topic's producers",
             "chronikctl top clients --topic TOPIC",
         ),
+        ("cluster" | "", "maintenance") => (
+            "maintenance is a command of `node`",
+            "chronikctl node maintenance --help",
+        ),
         ("cluster", "logdirs") => (
             "`topic list` shows the size of each topic",
             "chronikctl topic list --sort size",
@@ -284,6 +288,7 @@ mod tests {
             ("topic produce a", "chronikctl produce TOPIC"),
             ("cluster logdirs describe", "topic list --sort size"),
             ("security acl list", "top-level"),
+            ("cluster maintenance enable 3", "node maintenance"),
             ("user create a -p secret", "--password-file"),
             ("consume a -o start", "--from"),
             ("consume a -o end", "--from"),

@@ -13,8 +13,9 @@ use layers::Layers;
 use source::{Source, impl_files, is_identifier_char};
 
 /// What `chronik-core` may depend on: nothing that does I/O, reads the clock or generates randomness.
-const CORE_DEPENDENCIES: [&str; 12] = [
+const CORE_DEPENDENCIES: [&str; 13] = [
     "bytes",
+    "chronik-analysis",
     "chronik-fault",
     "chronik-records",
     "chronik-regex",

@@ -316,7 +316,31 @@ fn node_events(before: &Observation, after: &Observation) -> Vec<ClusterEvent> {
             "has recovered; its circuit breaker closed",
         )
     });
-    let members = joined.chain(left).chain(drained).chain(undrained);
+
+    let mut maintenance = Vec::new();
+    for node in new.keys() {
+        let was_marked = before.catalog.is_in_maintenance(*node);
+        let is_marked = after.catalog.is_in_maintenance(*node);
+        if is_marked && !was_marked {
+            maintenance.push(event(
+                "MAINTENANCE_STARTED",
+                node,
+                "is in maintenance and hands off its leaders",
+            ));
+        } else if was_marked && !is_marked {
+            maintenance.push(event(
+                "MAINTENANCE_ENDED",
+                node,
+                "is no longer in maintenance",
+            ));
+        }
+    }
+
+    let members = joined
+        .chain(left)
+        .chain(drained)
+        .chain(undrained)
+        .chain(maintenance);
     let peers = unreachable.chain(back).chain(opened).chain(closed);
     members.chain(peers).collect()
 }

@@ -60,6 +60,7 @@ pub(super) fn to_proto(observed_by: NodeId, change: &Change) -> LeaderChanged {
         Some(Cause::Reassigned) => ("reassigned", Some(observed_by.0)),
         Some(Cause::Storage) => ("storage", Some(observed_by.0)),
         Some(Cause::CutOff) => ("cut_off", Some(observed_by.0)),
+        Some(Cause::Maintenance) => ("maintenance", Some(observed_by.0)),
         Some(Cause::Preferred) => ("preferred", None),
         Some(Cause::Leaderless) => (LEADERLESS, None),
     };

@@ -102,6 +102,17 @@ impl Reassignments {
         self.proposals.propose_plain(command, timeout).await
     }
 
+    /// Starts a node's maintenance at this time, or ends it.
+    pub async fn set_maintenance(
+        &self,
+        node: NodeId,
+        since_ms: Option<i64>,
+        timeout: Duration,
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
+        let command = Command::SetMaintenance { node, since_ms };
+        self.proposals.propose_plain(command, timeout).await
+    }
+
     async fn propose_plan(
         &self,
         plan: ReassignmentPlan,

@@ -469,6 +469,7 @@ async fn start_services(
         bucket: bucket.clone(),
         traffic: traffic.clone(),
         metric_limits: config.metrics.clone(),
+        auto_rebalance: config.rebalance.auto,
         backup_schedule: chronik_core::tier::backup::Schedule {
             every_ms: config.backup.every.map(|every| every.as_millis() as u64),
             keep: config.backup.keep as usize,

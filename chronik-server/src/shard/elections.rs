@@ -248,6 +248,13 @@ impl Host for ElectionHost<'_> {
     fn is_disk_full(&self) -> bool {
         self.is_disk_full
     }
+
+    fn nodes_in_maintenance(&self) -> impl Iterator<Item = NodeId> {
+        let catalog = self.replicas.catalog().into_iter();
+        catalog
+            .flat_map(|catalog| &catalog.maintenance)
+            .map(|mark| mark.node)
+    }
 }
 
 fn local_replica(replica: &Replica) -> LocalReplica<'_> {

@@ -115,8 +115,13 @@ pub(crate) fn plan_transfer(
         None => {
             let may_lead = |node: NodeId| node != me && is_alive(node) && !is_worse(node);
             let candidates = voters.filter(|voter| may_lead(voter.replica.node()));
+            let is_in_service = |node: NodeId| {
+                replicas
+                    .catalog()
+                    .is_none_or(|catalog| !catalog.is_in_maintenance(node))
+            };
             candidates
-                .max_by_key(|voter| voter.matched)
+                .max_by_key(|voter| (is_in_service(voter.replica.node()), voter.matched))
                 .ok_or(TransferError::NoOtherVoter)?
         }
     };

@@ -327,13 +327,15 @@ metrics_table! {
         under_replicated: Gauge = "chronik_metadata_under_replicated";
     }
 
-    /// Operations that this node started by itself while it was the metadata leader.
+    /// Maintenance, and the operations that this node started by itself while it was the metadata leader.
     rebalance: RebalanceMetrics {
+        /// 1 from `chronikctl node maintenance start` for this node until `stop`.
+        in_maintenance: Gauge = "chronik_node_in_maintenance";
         /// Times that the metadata log or the internal topics were given more replicas because nodes had joined.
         growths: Counter = "chronik_rebalance_growths_total";
         /// Checks of the balance, one per `rebalance.interval`.
         checks: Counter = "chronik_rebalance_checks_total";
-        /// Checks that started nothing because an operation was running or the cluster was unhealthy.
+        /// Checks that started nothing because an operation was running, a node was in maintenance or the cluster was unhealthy.
         postponed: Counter = "chronik_rebalance_postponed_total";
         /// Operations that automatic rebalancing started.
         operations: Counter = "chronik_rebalance_operations_total";

@@ -8,6 +8,8 @@ pub(crate) mod document;
 pub(crate) mod items;
 pub(crate) mod journal;
 pub(crate) mod log_level;
+pub(crate) mod maintenance;
+pub(crate) mod mover;
 mod observe;
 pub(crate) mod offsets;
 pub(crate) mod operation;

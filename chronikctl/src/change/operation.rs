@@ -1,48 +1,55 @@
-//! Executes a placement plan: the reassignments are submitted once and then only monitored.
+//! Executes a placement plan: checks it, starts it as an operation, and follows that to its end.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
-use chronik_admin::client::Client;
-use chronik_admin::v1::{
-    ApplyRequest, ClusterView, DrainMark, Expect, Limit, Operation, OperationList, PlacementPlan,
-};
+use chronik_admin::v1::{DrainMark, Limit, Operation, OperationList};
+use chronik_admin::{Code, WaitCode};
+use chronik_analysis::placement::MAX_DISK_PERCENT;
 use tokio::time::sleep;
 
 use crate::args::{Consent, Rate, duration, rate};
+use crate::change::mover::{self, KafkaMover, Mover, Request};
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
-use crate::change::{Plan, Target, propagation};
-use crate::cluster::{admin, placement};
+use crate::change::{Plan, Target};
+use crate::cluster::placement::ledger::without;
+use crate::cluster::{self, Cluster, NodeId, Part, Want, placement};
+use crate::diagnosis::general::responds;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Progress, Report, Tone, listed, note, plural};
 use crate::session::Session;
 use crate::views;
-use crate::views::operations::format_limit;
-use crate::views::placement::{render, summary};
+use crate::views::operations::{describe_driving, format_limit};
+use crate::views::placement::{DRAIN_CAVEAT, describe_copying, render, summary};
 use crate::views::tracker::RateTracker;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A node whose disk is fuller than this gets no new replicas, since copying would fill it further.
-const DISK_TOO_FULL_PERCENT: u32 = 95;
+/// A step on Kafka takes several requests.
+const KAFKA_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Maximum number of reassignments shown before the confirmation prompt.
 const MAX_LINES: usize = 12;
 
 /// How long a command waits for the operation that it started.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct WaitOptions {
-    /// Maximum time to wait for completion
-    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration)]
-    pub(crate) within: Duration,
-    /// Do not wait: print the operation ID
+    /// Maximum time to wait for completion; by default 30m, and no limit on Kafka
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) within: Option<Duration>,
+    /// Do not wait: print the operation ID (Chronik only)
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
 impl WaitOptions {
+    pub(crate) fn timeout(&self) -> Duration {
+        self.within.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
     /// Submits the request without waiting.
     pub(crate) fn none() -> WaitOptions {
         WaitOptions {
-            within: Duration::ZERO,
+            within: None,
             no_wait: true,
         }
     }
@@ -73,15 +80,6 @@ pub(crate) struct WaitArgs {
     within: Duration,
 }
 
-/// Changes that are submitted together and applied atomically.
-pub(crate) struct Request {
-    pub(crate) wanted: PlacementPlan,
-    /// Whether a node is to be marked as drained from then on.
-    pub(crate) mark: Option<DrainMark>,
-    /// The new reassignment throttle, if it is to change.
-    pub(crate) throttle: Option<Limit>,
-}
-
 /// Executes the request if the checks pass and the operator confirms.
 pub(crate) async fn run(
     session: &Session,
@@ -95,18 +93,19 @@ pub(crate) async fn run(
         return Ok(render(wanted, session.settings.printer.is_human_readable()));
     }
 
-    let (client, view) = admin::view(session).await?;
+    let mut mover = connect(session, max_wait).await?;
+    let is_chronik = mover.cluster.is_chronik;
+    let throttle = placement::operations(session, None)
+        .await?
+        .throttle_bytes_per_second;
     let mut plan = Plan::new(session, &wanted.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
-    describe(&mut plan, wanted, &view);
-    if let Some(mark) = change.mark {
-        plan_mark(&mut plan, mark, &view);
+    describe(&mut plan, &change, &mover.cluster, throttle);
+    if is_chronik && let Some(mark) = change.mark {
+        plan_mark(&mut plan, mark, &mover.cluster);
     }
     if let Some(limit) = change.throttle {
-        let before = placement::operations(session, None)
-            .await?
-            .throttle_bytes_per_second;
-        plan.record(Target::Throttle, before, limit.bytes_per_second);
+        plan.record(Target::Throttle, throttle, limit.bytes_per_second);
         plan.change(format!(
             "reassignment throttle: {}",
             format_limit(limit.bytes_per_second)
@@ -114,56 +113,59 @@ pub(crate) async fn run(
     }
 
     // A stale plan is rejected before the confirmation prompt.
-    submit(&client, &change, &plan, true).await?;
+    mover.check(&change, &mut plan).await?;
     let request = plan.clone();
     let act = async {
-        let operation = submit(&client, &change, &request, false).await?;
+        let operation = mover.start(&change, &request).await?;
         let report = if wanted.reassignments.is_empty() {
             let report = render_operations(session, Vec::new()).await?;
             if max_wait.no_wait {
                 report
             } else {
-                propagation::await_catalog_version(session, operation.catalog_version, report)
-                    .await?
+                mover::confirm(session, &operation, report).await?
             }
         } else {
-            wait_for_operation(session, operation, max_wait).await?
+            wait_for_operation(session, mover.driver(), operation, max_wait).await?
         };
 
+        let is_done = report.verdict == Verdict::Yes && !max_wait.no_wait;
         match change.mark {
-            Some(mark) if report.verdict == Verdict::Yes && !max_wait.no_wait => {
-                verify_mark(session, mark, report).await
-            }
+            Some(mark) if is_done && is_chronik => verify_mark(session, mark, report).await,
+            Some(mark) if is_done => verify_empty(session, mark.node_id, report).await,
             _ => Ok(report),
         }
     };
-    super::execute(session, consent, plan, act).await
+    super::execute(session, consent, plan, Box::pin(act)).await
 }
 
-pub(crate) fn plan_mark(plan: &mut Plan, mark: DrainMark, view: &ClusterView) {
-    let node = mark.node_id;
-    let is_drained = view
-        .nodes
-        .iter()
-        .any(|row| row.node_id == node && row.drained);
-    plan.record(Target::Drained { node }, is_drained, mark.drained);
-    plan.change(describe_mark(mark, view));
+/// Connects for a command that starts an operation.
+pub(crate) async fn connect<'a>(
+    session: &'a Session,
+    max_wait: &WaitOptions,
+) -> Result<Mover<'a>, Failure> {
+    if max_wait.no_wait && placement::is_client_side(session).await? {
+        let message = "--no-wait needs Chronik: on Kafka, this command submits the waves and removes the throttle";
+        return Err(Failure::usage(message).hint("run the command in the background instead"));
+    }
+    Box::pin(Mover::connect(session)).await
 }
 
-/// Describes the effect of a drain mark.
-fn describe_mark(mark: DrainMark, view: &ClusterView) -> String {
+pub(crate) fn plan_mark(plan: &mut Plan, mark: DrainMark, cluster: &Cluster) {
     let node = mark.node_id;
-    let others = view
+    let is_drained = |node: NodeId| cluster.node_row(node).is_some_and(|row| row.drained);
+    plan.record(Target::Drained { node }, is_drained(node), mark.drained);
+
+    let others = cluster
         .nodes
         .iter()
-        .filter(|row| row.node_id != node && !row.drained);
+        .filter(|other| other.id != node && !is_drained(other.id));
     if mark.drained {
-        format!(
-            "node {node} will be assigned no more replicas; new topics can have at most {}",
-            plural(others.count() as u64, "replica")
-        )
+        let most = plural(others.count() as u64, "replica");
+        plan.change(format!(
+            "node {node} will be assigned no more replicas; new topics can have at most {most}"
+        ));
     } else {
-        format!("node {node} can be assigned replicas again")
+        plan.change(format!("node {node} can be assigned replicas again"));
     }
 }
 
@@ -175,7 +177,7 @@ async fn verify_mark(
 ) -> Result<Report, Failure> {
     let node = mark.node_id;
     let fetch_state = async || {
-        let (_, plan) = placement::plan(session, "balance", None).await?;
+        let plan = placement::plan(session, "balance", None).await?;
         let share = plan.nodes.iter().find(|share| share.node_id == node);
         let holds = share.map_or(0, |share| share.replicas_before);
         Ok((share.is_some_and(|share| share.drained), holds))
@@ -211,9 +213,39 @@ async fn verify_mark(
     Ok(report)
 }
 
-/// Waits for a started operation, or only prints which one it is.
+/// Kafka has no drain mark, so only the replicas are verified.
+async fn verify_empty(
+    session: &Session,
+    node: NodeId,
+    mut report: Report,
+) -> Result<Report, Failure> {
+    let cluster = cluster::load(session, &Want::of(&[Part::Topics])).await?;
+    let held = cluster
+        .partitions()
+        .filter(|(_, partition)| partition.replicas.contains(&node))
+        .count() as u64;
+    if held == 0 {
+        report
+            .headlines
+            .push((Tone::Good, format!("node {node} has no replicas")));
+        report.footers.push((Tone::Warn, DRAIN_CAVEAT.to_owned()));
+    } else {
+        report.verdict = Verdict::No;
+        report.headlines.push((
+            Tone::Bad,
+            format!(
+                "node {node} still has {}: drain it again",
+                plural(held, "replica")
+            ),
+        ));
+    }
+    Ok(report)
+}
+
+/// Waits for a started operation, or only prints which one it is. A `driver` advances it meanwhile.
 pub(crate) async fn wait_for_operation(
     session: &Session,
+    driver: Option<&mut KafkaMover<'_>>,
     operation: Operation,
     max_wait: &WaitOptions,
 ) -> Result<Report, Failure> {
@@ -223,57 +255,90 @@ pub(crate) async fn wait_for_operation(
         return render_operations(session, vec![operation]).await;
     }
 
+    let mut remark =
+        format!("operation {id} is running; it continues if this command is interrupted");
+    let mut interrupted = Failure::interrupted(format!(
+        "interrupted: operation {id} continues in the background"
+    ))
+    .hint(format!("chronikctl rebalance wait {id}"));
+    let mut within = max_wait.timeout();
+    if driver.is_some() {
+        remark = format!(
+            "operation {id} is running; if this command is interrupted, `chronikctl rebalance resume {id}` continues it"
+        );
+        interrupted = Failure::interrupted(format!(
+            "interrupted: operation {id} stops after its current wave, and keeps any throttle set"
+        ))
+        .hint(format!("chronikctl rebalance resume {id}"));
+        within = max_wait.within.unwrap_or(Duration::MAX);
+    } else if placement::is_client_side(session).await? {
+        remark = describe_driving(id);
+        interrupted = Failure::interrupted("interrupted");
+    }
     if !operation.reassignments.is_empty() {
-        note(&format!(
-            "operation {id} is running; it continues if this command is interrupted"
-        ));
+        note(&remark);
     }
 
-    let watched = watch(session, operation, max_wait.within);
+    let watched = Box::pin(watch(session, driver, operation, within));
     tokio::select! {
         // First, so that the SIGINT handler is installed before anything is shown. An error means that interruption is
         // not possible.
         biased;
-        Ok(()) = tokio::signal::ctrl_c() => Err(Failure::interrupted(format!(
-            "interrupted: operation {id} continues in the background"
-        ))
-        .hint(format!("chronikctl rebalance wait {id}"))),
+        Ok(()) = tokio::signal::ctrl_c() => Err(interrupted),
         watched = watched => watched,
     }
 }
 
 /// Polls until all reassignments are complete. Keeps waiting while nodes are temporarily unreachable.
-pub(crate) async fn watch(
+async fn watch(
     session: &Session,
+    mut driver: Option<&mut KafkaMover<'_>>,
     first: Operation,
     within: Duration,
 ) -> Result<Report, Failure> {
     let begun = Instant::now();
     let id = first.operation_id;
+    let is_client_side = placement::is_client_side(session).await?;
     let mut progress = Progress::new();
     let mut tracker = RateTracker::default();
+    let mut last_error = String::new();
+    // Even an operation that is done may have a throttle to remove.
+    let mut needs_step = driver.is_some();
     let mut newest = first;
     loop {
         tracker.record(begun.elapsed(), &newest);
-        progress.show(&tracker.line(&newest));
-        let is_done = newest.reassignments.is_empty();
-        if is_done || begun.elapsed() >= within {
-            progress.end();
-            let catalog_version = newest.catalog_version;
-            let mut report = render_operations(session, vec![newest]).await?;
-            if is_done {
-                return propagation::await_catalog_version(session, catalog_version, report).await;
-            }
-            report.verdict = Verdict::No;
-            return Ok(report);
+        progress.show(&format!("{}{last_error}", tracker.line(&newest)));
+        let is_parked = driver.is_some()
+            && newest
+                .reassignments
+                .iter()
+                .all(|waiting| waiting.waiting_code == WaitCode::Paused.name());
+        let has_ended = !needs_step && (newest.reassignments.is_empty() || is_parked);
+        if has_ended || begun.elapsed() >= within {
+            break;
         }
 
-        sleep(POLL_INTERVAL).await;
-        match placement::fetch_operation(session, id).await {
-            Ok(operation) => newest = operation,
-            Err(failure) if failure.error.retryable => {}
+        sleep(if is_client_side {
+            KAFKA_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        })
+        .await;
+        let polled = match &mut driver {
+            Some(driver) => Box::pin(driver.advance(id)).await,
+            None => placement::fetch_operation(session, id).await,
+        };
+        match polled {
+            Ok(operation) => {
+                newest = operation;
+                needs_step = false;
+                last_error.clear();
+            }
+            Err(failure) if failure.error.retryable => {
+                last_error = format!("; retrying: {}", failure.error.message)
+            }
             // All its partitions have since been reassigned elsewhere.
-            Err(failure) if failure.error.code == Code::NotFound => {
+            Err(failure) if failure.error.code == Code::NotFound && !is_client_side => {
                 progress.end();
                 let message = format!(
                     "operation {id} was cancelled, or its partitions were reassigned again"
@@ -283,38 +348,41 @@ pub(crate) async fn watch(
             Err(failure) => return Err(failure),
         }
     }
-}
 
-async fn submit(
-    client: &Client,
-    change: &Request,
-    plan: &Plan,
-    dry_run: bool,
-) -> Result<Operation, Failure> {
-    let request = ApplyRequest {
-        reassignments: change.wanted.reassignments.clone(),
-        expect: Some(Expect {
-            cluster_id: Some(change.wanted.cluster_id.clone()),
-            term: None,
-        }),
-        dry_run,
-        request_id: plan.request_id.clone(),
-        mark: change.mark,
-        throttle: change.throttle,
-    };
-    let apply = async |to: &Client| to.with_timeout(to.placement().apply(request.clone())).await;
-    Ok(client.send_to_leader(apply).await?)
+    progress.end();
+    let mut report = render_operations(session, vec![newest.clone()]).await?;
+    if !newest.reassignments.is_empty() {
+        report.verdict = Verdict::No;
+        if !is_client_side {
+            return Ok(report);
+        }
+        report.footers.push((Tone::Warn, describe_driving(id)));
+    }
+    mover::confirm(session, &newest, report).await
 }
 
 /// Adds what the operator needs to know before confirming to the plan.
-fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
-    let targets = wanted.nodes.iter();
-    let targets: Vec<u64> = targets
-        .filter(|share| share.replicas_after > share.replicas_before)
-        .map(|share| share.node_id)
-        .collect();
-    check_targets(plan, &targets, view);
+fn describe(plan: &mut Plan, request: &Request, cluster: &Cluster, throttle: Option<u64>) {
+    let wanted = &request.wanted;
+    let mut targets = find_targets(
+        wanted
+            .reassignments
+            .iter()
+            .map(|planned| (&planned.from, &planned.to)),
+    );
+    for share in &wanted.nodes {
+        if let Some(bytes) = targets.get_mut(&share.node_id) {
+            *bytes = share.bytes_to_receive.unwrap_or(0);
+        }
+    }
+    check_targets(plan, &targets, cluster);
     plan.change(summary(wanted));
+    plan.changes.extend(describe_copying(
+        wanted,
+        request
+            .throttle
+            .map_or(throttle, |limit| limit.bytes_per_second),
+    ));
 
     let all = wanted.reassignments.iter();
     let shrinking = all
@@ -325,7 +393,7 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
             "replicas of {} are deleted",
             plural(shrinking, "partition")
         ));
-    } else if !wanted.reassignments.is_empty() {
+    } else if cluster.is_chronik && !wanted.reassignments.is_empty() {
         plan.change("no partition drops below its current number of voters");
     }
 
@@ -370,20 +438,20 @@ pub(crate) fn check_in_progress(plan: &mut Plan, present: &Operation) {
     );
 }
 
-/// Checks that every node that gains replicas is reachable and has disk space.
-pub(crate) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView) {
-    let rows = view
-        .nodes
-        .iter()
-        .filter(|row| targets.contains(&row.node_id));
+/// Checks that every node that gains replicas is reachable, and has space for the bytes that it receives if they are known.
+pub(crate) fn check_targets(plan: &mut Plan, targets: &BTreeMap<NodeId, u64>, cluster: &Cluster) {
     let mut unreachable = Vec::new();
     let mut full = Vec::new();
-    for row in rows {
-        let disk = row.status.as_ref().and_then(|status| status.disk.as_ref());
-        if !row.reachable {
-            unreachable.push(row.node_id);
-        } else if disk.is_some_and(|disk| disk.used_percent > DISK_TOO_FULL_PERCENT) {
-            full.push(row.node_id);
+    let mut unknown = Vec::new();
+    for node in &cluster.nodes {
+        let Some(bytes) = targets.get(&node.id) else {
+            continue;
+        };
+        match placement::fullest_disk(node) {
+            _ if !responds(node) => unreachable.push(node.id),
+            Some(disk) if !disk.has_room_for(*bytes) => full.push(node.id),
+            Some(_) => {}
+            None => unknown.push(node.id),
         }
     }
 
@@ -405,11 +473,29 @@ pub(crate) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView
         ),
     );
 
+    if full.is_empty() && !unknown.is_empty() {
+        plan.change(format!(
+            "node {} does not report its disk space: check it yourself",
+            listed(&unknown)
+        ));
+        return;
+    }
+    let too_full = format!("would have a disk that is at least {MAX_DISK_PERCENT} % full");
     plan.check(
         "DISK_TOO_FULL",
         full.is_empty(),
-        render("all target nodes have disk space", &full, "has a full disk"),
+        render("all target nodes have disk space", &full, &too_full),
     );
+}
+
+/// Returns the nodes that gain replicas when partitions move from one list to the other, each with zero bytes.
+pub(crate) fn find_targets<'a>(
+    moves: impl Iterator<Item = (&'a Vec<NodeId>, &'a Vec<NodeId>)>,
+) -> BTreeMap<NodeId, u64> {
+    moves
+        .flat_map(|(from, to)| without(to, from))
+        .map(|node| (node, 0))
+        .collect()
 }
 
 /// Builds the output for only these operations, possibly none, plus the state common to all reassignments.
@@ -426,7 +512,7 @@ pub(crate) async fn render_operations(
 
 /// Plans and applies in one step, for the dashboard, which shows the plan before asking for confirmation.
 pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<Report, Failure> {
-    let (_, wanted) = placement::plan(session, "balance", None).await?;
+    let wanted = placement::plan(session, "balance", None).await?;
     let request = Request {
         wanted,
         mark: None,
@@ -440,8 +526,8 @@ pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<R
 pub(crate) async fn wait(session: &Session, args: &WaitArgs) -> Result<Report, Failure> {
     let operation = placement::fetch_operation(session, args.operation).await?;
     let max_wait = WaitOptions {
-        within: args.within,
+        within: Some(args.within),
         no_wait: false,
     };
-    wait_for_operation(session, operation, &max_wait).await
+    wait_for_operation(session, None, operation, &max_wait).await
 }

@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
 };
 
 use crate::change::verify::Rejections;
+use crate::cluster::NodeId;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
 
@@ -18,6 +19,8 @@ use crate::kafka::{Kafka, check, topic_name};
 const PREFERRED: i8 = 0;
 /// Kafka's error code for a partition that already has its preferred leader.
 const NOT_NEEDED: i16 = 84;
+/// Kafka's error code for the cancellation of a reassignment that has ended.
+const NOT_REASSIGNING: i16 = 85;
 
 /// A partition that is not led by its preferred leader.
 pub(crate) struct ElectionTarget {
@@ -67,16 +70,14 @@ pub(crate) fn not_preferred(metadata: &MetadataResponse) -> Vec<ElectionTarget> 
     found
 }
 
-pub(crate) async fn elect(
+/// Elects the preferred leaders of these partitions, each given by its topic and number.
+pub(crate) async fn elect<'a>(
     kafka: &mut Kafka,
-    wanted: &[ElectionTarget],
+    wanted: impl IntoIterator<Item = (&'a str, i32)>,
 ) -> Result<Rejections, Failure> {
     let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for target in wanted {
-        by_topic
-            .entry(&target.topic)
-            .or_default()
-            .push(target.partition);
+    for (topic, number) in wanted {
+        by_topic.entry(topic).or_default().push(number);
     }
 
     let topics = by_topic.into_iter().map(|(topic, partitions)| {
@@ -118,37 +119,56 @@ pub(crate) async fn reassign(
     number: i32,
     to: &[i32],
 ) -> Result<(), Failure> {
-    let partition = ReassignablePartition::default()
-        .with_partition_index(number)
-        .with_replicas(Some(to.iter().map(|node| BrokerId(*node)).collect()));
-    let wanted = ReassignableTopic::default()
-        .with_name(topic_name(topic))
-        .with_partitions(vec![partition]);
-    let request = AlterPartitionReassignmentsRequest::default()
-        .with_timeout_ms(kafka.timeout_ms())
-        .with_topics(vec![wanted]);
-    let response = kafka.send_controller(&request).await?;
-    let message = response
-        .error_message
-        .as_ref()
-        .map(|message| message.to_string());
-    check(response.error_code, "reassignment", message.as_deref())?;
-
-    for result in response
-        .responses
-        .into_iter()
-        .flat_map(|topic| topic.partitions)
+    let to: Vec<NodeId> = to.iter().map(|node| *node as NodeId).collect();
+    match reassign_all(kafka, [(topic, number, Some(to.as_slice()))])
+        .await?
+        .pop_first()
     {
-        let message = result
-            .error_message
-            .as_ref()
-            .map(|message| message.to_string());
-        check(
-            result.error_code,
-            &format!("{topic}/{number}"),
-            message.as_deref(),
-        )?;
+        Some((_, failure)) => Err(failure),
+        None => Ok(()),
+    }
+}
+
+/// Gives each partition, by its topic and number, new replicas. Without replicas, its reassignment is cancelled.
+pub(crate) async fn reassign_all<'a>(
+    kafka: &mut Kafka,
+    wanted: impl IntoIterator<Item = (&'a str, i32, Option<&'a [NodeId]>)>,
+) -> Result<Rejections, Failure> {
+    let mut by_topic: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
+    for (topic, number, to) in wanted {
+        let replicas = to.map(|nodes| nodes.iter().map(|node| BrokerId(*node as i32)).collect());
+        let partition = ReassignablePartition::default()
+            .with_partition_index(number)
+            .with_replicas(replicas);
+        by_topic.entry(topic).or_default().push(partition);
     }
 
-    Ok(())
+    let topics = by_topic.into_iter().map(|(topic, partitions)| {
+        ReassignableTopic::default()
+            .with_name(topic_name(topic))
+            .with_partitions(partitions)
+    });
+    let request = AlterPartitionReassignmentsRequest::default()
+        .with_timeout_ms(kafka.timeout_ms())
+        .with_topics(topics.collect());
+    let response = kafka.send_controller(&request).await?;
+    check(
+        response.error_code,
+        "reassignment",
+        response.error_message.as_deref(),
+    )?;
+
+    let mut errors = Rejections::new();
+    for topic in &response.responses {
+        for result in &topic.partitions {
+            let name = format!("{}/{}", topic.name.as_str(), result.partition_index);
+            if result.error_code != NOT_REASSIGNING
+                && let Err(failure) =
+                    check(result.error_code, &name, result.error_message.as_deref())
+            {
+                errors.insert(name, failure);
+            }
+        }
+    }
+    Ok(errors)
 }

@@ -84,6 +84,10 @@ pub(crate) enum Target {
     Drained {
         node: u64,
     },
+    /// Whether a node is kept free of leadership.
+    Maintenance {
+        node: u64,
+    },
     /// Whether a node is a member of the cluster.
     Member {
         node: u64,
@@ -241,7 +245,9 @@ impl fmt::Display for Target {
             Target::AuthorizationMode => f.write_str("authorization mode"),
             Target::Throttle => f.write_str("reassignment throttle"),
             Target::Paused { operation } => write!(f, "operation {operation}"),
-            Target::Drained { node } | Target::Member { node } => write!(f, "node {node}"),
+            Target::Drained { node } | Target::Maintenance { node } | Target::Member { node } => {
+                write!(f, "node {node}")
+            }
             Target::LogLevel { .. } => f.write_str("log level"),
             Target::FeatureLevel => f.write_str("feature level"),
         }

@@ -68,6 +68,9 @@ pub(crate) struct Node {
     /// Its Kafka address; absent for a broker that was down whenever we looked.
     pub(crate) address: Option<String>,
     pub(crate) rack: Option<String>,
+    /// How long it has been in maintenance. On Kafka, only the machine that started it knows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) maintenance_ms: Option<u64>,
     /// The partitions that it leads, and those of which it has a replica.
     pub(crate) leaders: Reading<u64>,
     pub(crate) replicas: Reading<u64>,

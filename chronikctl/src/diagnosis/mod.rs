@@ -7,6 +7,7 @@ pub(crate) mod chronik;
 mod finding;
 pub(crate) mod general;
 pub(crate) mod groups;
+pub(crate) mod maintenance;
 pub(crate) mod measure;
 pub(crate) mod raft;
 pub(crate) mod restart;

@@ -141,7 +141,11 @@ pub(crate) fn table(cluster: &Cluster) -> Table {
         let worst_disk = disks.max_by_key(|disk| (disk.is_offline, disk.used_percent()));
         table.row(vec![
             node.id.into(),
-            state_cell(node.state),
+            if node.state == NodeState::Up && node.maintenance_ms.is_some() {
+                Cell::toned(Tone::Warn, "ready, MAINTENANCE")
+            } else {
+                state_cell(node.state)
+            },
             cell(node.leaders),
             cell(node.replicas),
             cell(node.size_bytes.map(bytes)),

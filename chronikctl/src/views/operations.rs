@@ -22,6 +22,7 @@ pub(crate) fn render(list: &OperationList) -> Report {
     for operation in &list.operations {
         let id = operation.operation_id;
         let (tone, state) = match (operation.reassignments.is_empty(), operation.paused) {
+            (true, _) if operation.done < operation.partitions => (Tone::Warn, "ended"),
             (true, _) => (Tone::Good, "done"),
             (false, true) => (Tone::Warn, "PAUSED"),
             (false, false) => (Tone::Warn, "in progress"),
@@ -104,4 +105,11 @@ pub(crate) fn format_limit(limit: Option<u64>) -> String {
         Some(rate) => format!("{}/s from each node", bytes(rate)),
         None => "no limit".to_owned(),
     }
+}
+
+/// Says what an unfinished operation on Kafka depends on.
+pub(crate) fn describe_driving(id: u64) -> String {
+    format!(
+        "operation {id} advances only while the command that started it is running, or `chronikctl rebalance resume {id}`"
+    )
 }

@@ -172,6 +172,7 @@ pub(crate) fn change_reason(change: &LeaderChanged) -> Cell {
         ("leaderless", _) => "no leader".into(),
         ("suspected", Some(node)) => format!("node {node} was unreachable").into(),
         ("reassigned", Some(node)) => format!("replica reassigned away from node {node}").into(),
+        ("maintenance", Some(node)) => format!("node {node} is in maintenance").into(),
         ("cut_off", Some(node)) => format!("node {node} could not follow the metadata log").into(),
         ("stopping", Some(node)) => format!("node {node} shut down").into(),
         ("storage", Some(node)) => format!("node {node} could not write to disk").into(),

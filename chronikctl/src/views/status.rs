@@ -264,16 +264,27 @@ fn reasons(health: &Health) -> Vec<(Tone, String)> {
         .collect()
 }
 
+/// Returns the marks that operators have set on a node, each after a comma.
+pub(crate) fn describe_marks(row: &NodeRow) -> String {
+    let mut marks = String::new();
+    if row.drained {
+        marks.push_str(", DRAINED");
+    }
+    if row.maintenance_ms.is_some() {
+        marks.push_str(", MAINTENANCE");
+    }
+    marks
+}
+
 fn node(row: &NodeRow) -> Vec<Cell> {
+    let marks = describe_marks(row);
     let Some(status) = &row.status else {
         let unreachable = row.unreachable_ms.map(duration_ms);
         let mut state = match unreachable {
             Some(unreachable) => format!("UNREACHABLE for {unreachable}"),
             None => "UNREACHABLE".to_owned(),
         };
-        if row.drained {
-            state.push_str(", DRAINED");
-        }
+        state.push_str(&marks);
         let mut cells = vec![row.node_id.into(), Cell::toned(Tone::Bad, state)];
         cells.extend((0..6).map(|_| Cell::none()));
         cells.push(row.kafka_address.as_str().into());
@@ -283,12 +294,13 @@ fn node(row: &NodeRow) -> Vec<Cell> {
         return cells;
     };
 
-    let state = match (status.ready, row.drained) {
-        (true, false) => Cell::toned(Tone::Good, "ready"),
-        (true, true) => Cell::toned(Tone::Warn, "ready, DRAINED"),
-        (false, false) => Cell::toned(Tone::Warn, "NOT READY"),
-        (false, true) => Cell::toned(Tone::Warn, "NOT READY, DRAINED"),
+    let tone = if status.ready && marks.is_empty() {
+        Tone::Good
+    } else {
+        Tone::Warn
     };
+    let readiness = if status.ready { "ready" } else { "NOT READY" };
+    let state = Cell::toned(tone, format!("{readiness}{marks}"));
 
     let leaderless = match status.leaderless {
         0 => Cell::from(0),

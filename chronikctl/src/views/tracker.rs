@@ -1,6 +1,6 @@
 //! Tracks an operation's rate, remaining time and stalls. This module does not read the clock.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use chronik_admin::v1::Operation;
@@ -34,21 +34,22 @@ impl RateTracker {
     /// Records the operation's current progress.
     pub(crate) fn record(&mut self, now: Duration, operation: &Operation) {
         // A reassignment that is no longer listed is complete.
+        let listed: BTreeSet<&String> = operation
+            .reassignments
+            .iter()
+            .map(|reassignment| &reassignment.group)
+            .collect();
         for (name, copied) in &mut self.seen {
-            if !operation
-                .reassignments
-                .iter()
-                .any(|reassignment| reassignment.group == *name)
-            {
+            if !listed.contains(name) {
                 copied.entries = copied.entries_total;
                 copied.bytes = copied.bytes_total;
             }
         }
 
-        // If a partition's leader is unreachable, keep the last known progress.
+        // If a partition's leader is unreachable, keep the last known progress. Kafka tells only bytes.
         for reassignment in &operation.reassignments {
-            if let Some(entries) = reassignment.entries_done
-                && let Some(entries_total) = reassignment.entries_total
+            if let Some(entries) = reassignment.entries_done.or(reassignment.bytes_done)
+                && let Some(entries_total) = reassignment.entries_total.or(reassignment.bytes_total)
             {
                 let copied = Copied {
                     entries,

@@ -80,6 +80,8 @@ finding_codes! {
     OtherCluster = "OTHER_CLUSTER", Critical;
     OnlyCopy = "ONLY_COPY", Critical;
     Drained = "DRAINED", Note;
+    Maintenance = "MAINTENANCE", Note;
+    MaintenanceForgotten = "MAINTENANCE_FORGOTTEN", Warning, "if the work on this node is done, let it lead again";
     NoJoinAddress = "NO_JOIN_ADDRESS", Warning;
     Alone = "ALONE", Warning;
     ClockSkew = "CLOCK_SKEW", Warning, "check NTP on both machines (docs/runbooks/clock-skew.md)";

@@ -10,6 +10,7 @@ pub mod lag;
 mod log_code;
 mod methods;
 mod openapi;
+pub mod placement;
 #[cfg(test)]
 mod tests;
 
@@ -43,7 +44,7 @@ macro_rules! hide_fields {
 hide_fields!(SetUserRequest, SaltedPassword, TokenCreated);
 
 /// Every `kind` of a [`v1::ClusterEvent`].
-pub const EVENT_KINDS: [&str; 20] = [
+pub const EVENT_KINDS: [&str; 22] = [
     "LEADER_CHANGED",
     "LEADER_LOST",
     "ISR_SHRUNK",
@@ -64,6 +65,8 @@ pub const EVENT_KINDS: [&str; 20] = [
     "TOPIC_CREATED",
     "TOPIC_DELETED",
     "CONFIG_CHANGED",
+    "MAINTENANCE_STARTED",
+    "MAINTENANCE_ENDED",
 ];
 
 /// The encoded protobuf descriptor set, for tools that read it at run time.

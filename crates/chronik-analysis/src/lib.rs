@@ -1,3 +1,4 @@
 //! Judgements that the server and `chronikctl` share. This crate does no I/O and reads no clock.
 
 pub mod lag;
+pub mod placement;

@@ -142,6 +142,13 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
         "/v1/raft/recover" => ("", r#"{"partitions":["orders/0"],"dry_run":true}"#),
         "/v1/node/log-level" => ("", r#"{"level":"info"}"#),
         "/v1/placement/remove-node" => ("", r#"{"node_id":3,"dry_run":true}"#),
+        "/v1/placement/maintenance" => {
+            ("", r#"{"node_id":3,"in_maintenance":true,"dry_run":true}"#)
+        }
+        "/v1/placement/plan-traffic" => (
+            "",
+            r#"{"topics":[{"topic":"orders","bytes_per_second":[9]}]}"#,
+        ),
         "/v1/placement/throttle" => ("", r#"{"bytes_per_second":1048576,"dry_run":true}"#),
         "/v1/placement/pause"
         | "/v1/placement/resume"

@@ -24,6 +24,7 @@ mod majorities;
 mod migrate;
 mod operations;
 mod output;
+mod placement;
 mod polling;
 mod raft;
 mod reassignments;

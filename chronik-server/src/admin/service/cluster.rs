@@ -14,6 +14,7 @@ use crate::admin::fanout::{Fanout, reports_of};
 use crate::admin::health::{self, Reports};
 use crate::admin::{names, statistics};
 use crate::broker::Broker;
+use crate::clock;
 use crate::limits;
 use crate::peer::Peers;
 
@@ -124,6 +125,16 @@ impl ClusterService {
                     None => self.fanout.admin_address_of(*node),
                 },
                 drained: catalog.drained.contains(node),
+                maintenance_ms: catalog
+                    .maintenance
+                    .iter()
+                    .find(|mark| mark.node == *node)
+                    .map(|mark| {
+                        clock::wall_ms()
+                            .saturating_sub(mark.since_ms)
+                            .max(0)
+                            .unsigned_abs()
+                    }),
             }
         });
         let nodes: Vec<NodeRow> = nodes.collect();

@@ -50,7 +50,7 @@ use super::local_security::LocalSecurity;
 use crate::backup::Snapshots;
 use crate::broker::Broker;
 use crate::bucket::Bucket;
-use crate::config::MetricLimits;
+use crate::config::{AutoRebalance, MetricLimits};
 use crate::coordinator::{CoordinatorHandle, TransactionHandle};
 use crate::peer::{CALL_BYTES, Peers};
 use crate::shard::ShardRouter;
@@ -130,6 +130,7 @@ pub(crate) struct Components {
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) metric_limits: MetricLimits,
     pub(crate) backup_schedule: Schedule,
+    pub(crate) auto_rebalance: AutoRebalance,
 }
 
 /// All admin services of a running node.
@@ -182,6 +183,7 @@ impl AdminServices {
             traffic,
             metric_limits,
             backup_schedule,
+            auto_rebalance,
         } = components;
 
         let fanout = Fanout::new(
@@ -206,7 +208,7 @@ impl AdminServices {
             cluster: ClusterService::new(fanout.clone(), broker.clone(), peers, events),
             upgrade: UpgradeService::new(fanout.clone(), broker.clone()),
             raft: RaftService::new(fanout.clone(), broker.clone(), shard),
-            placement: PlacementService::new(fanout.clone(), broker.clone()),
+            placement: PlacementService::new(fanout.clone(), broker.clone(), auto_rebalance),
             topics: TopicService::new(fanout.clone(), broker.clone()),
             configs: ConfigService::new(fanout.clone(), broker.clone(), local.clone()),
             groups: GroupService::new(

@@ -10,10 +10,12 @@ mod revert;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_admin::placement::{Survey, parse_goal};
 use chronik_admin::v1::{self, *};
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{Command, Destination, DrainMark, ReassignmentPlan};
+use chronik_core::catalog::{Catalog, Command, Destination, DrainMark, ReassignmentPlan};
 use chronik_core::ids::NodeId;
+use chronik_core::plan::rebalance::Goal;
 use chronik_core::throttle::MIN_REASSIGNMENT_RATE;
 use tracing::info;
 
@@ -23,6 +25,10 @@ use crate::admin::errors::{
 use crate::admin::fanout::{Fanout, reports_of};
 use crate::admin::names;
 use crate::broker::{Broker, ProposeError};
+use crate::clock;
+use crate::config::AutoRebalance;
+
+pub(super) use plan::measure_layout;
 
 /// Default timeout for the leadership transfers of `BalanceLeaders`.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,18 +38,54 @@ const MAX_BALANCE_TIMEOUT: Duration = Duration::from_secs(50);
 pub(in crate::admin) struct PlacementService {
     fanout: Arc<Fanout>,
     broker: Broker,
+    auto_rebalance: AutoRebalance,
 }
 
 impl PlacementService {
-    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker) -> Self {
-        PlacementService { fanout, broker }
+    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker, auto_rebalance: AutoRebalance) -> Self {
+        PlacementService {
+            fanout,
+            broker,
+            auto_rebalance,
+        }
     }
 
     pub(in crate::admin) async fn plan(
         &self,
         request: PlanRequest,
     ) -> Result<PlacementPlan, AdminError> {
-        let goal = plan::parse_goal(&request)?;
+        let goal = parse_goal(&request)?;
+        let topic = request.topic.clone();
+        let plan = self
+            .run_planner(goal, move |catalog, survey| {
+                plan::compute(catalog, survey, goal, topic.as_deref())
+            })
+            .await?;
+
+        Ok(PlacementPlan {
+            goal: request.goal,
+            node_id: request.node_id,
+            replication_factor: request.replication_factor,
+            topic: request.topic,
+            ..plan
+        })
+    }
+
+    pub(in crate::admin) async fn plan_traffic(
+        &self,
+        request: TrafficPlanRequest,
+    ) -> Result<PlacementPlan, AdminError> {
+        self.run_planner(Goal::Traffic, move |_, survey| {
+            survey.plan_traffic(&request)
+        })
+        .await
+    }
+
+    async fn run_planner(
+        &self,
+        goal: Goal,
+        compute: impl FnOnce(&Catalog, Survey) -> Result<PlacementPlan, AdminError> + Send + 'static,
+    ) -> Result<PlacementPlan, AdminError> {
         let view = self.broker.view();
         let liveness = self.fanout.liveness().await?;
         let local = self.fanout.local_id();
@@ -56,20 +98,22 @@ impl PlacementService {
             is_running && !missing.contains(&node)
         };
 
-        // Several plans at once must not keep the admin API from answering.
-        let topic = request.topic.clone();
-        let compute = move || plan::compute(&view.catalog, goal, topic.as_deref(), is_alive);
-        let computed = tokio::task::spawn_blocking(compute).await;
-        let plan =
-            computed.map_err(|error| AdminError::new(Code::Internal, error.to_string()))??;
+        let mut survey = plan::survey(&view.catalog, goal, is_alive);
+        survey.unknown_sizes = measure_layout(&self.fanout, &mut survey.layout).await?;
+        survey.layout.keeps_leader_counts = self.auto_rebalance != AutoRebalance::Off;
 
-        Ok(PlacementPlan {
-            goal: request.goal,
-            node_id: request.node_id,
-            replication_factor: request.replication_factor,
-            topic: request.topic,
-            ..plan
-        })
+        // Several plans at once must not keep the admin API from answering.
+        let computed = tokio::task::spawn_blocking(move || {
+            compute(&view.catalog, survey).map(|plan| PlacementPlan {
+                cluster_id: view.catalog.cluster_id.to_string(),
+                catalog_version: view.catalog.version,
+                throttle_bytes_per_second: view.catalog.throttle,
+                ..plan
+            })
+        });
+        computed
+            .await
+            .map_err(|error| AdminError::new(Code::Internal, error.to_string()))?
     }
 
     pub(in crate::admin) async fn apply(
@@ -284,6 +328,45 @@ impl PlacementService {
         })
     }
 
+    pub(in crate::admin) async fn set_maintenance(
+        &self,
+        request: MaintenanceRequest,
+    ) -> Result<MaintenanceChanged, AdminError> {
+        let view = self.broker.view();
+        check_cluster(&view.catalog, request.expect.as_ref())?;
+        let node = NodeId(request.node_id);
+        let since_ms = if request.in_maintenance {
+            Some(clock::wall_ms())
+        } else {
+            None
+        };
+
+        if request.dry_run {
+            validate(&view.catalog, Command::SetMaintenance { node, since_ms })?;
+        } else {
+            let result = self
+                .broker
+                .reassignments()
+                .set_maintenance(node, since_ms, PROPOSE_TIMEOUT)
+                .await;
+            result.map_err(propose_error)?.map_err(catalog_error)?;
+
+            let action = if request.in_maintenance {
+                "started"
+            } else {
+                "ended"
+            };
+            info!(request = request.request_id, %node, "maintenance {action} by an operator");
+        }
+
+        Ok(MaintenanceChanged {
+            node_id: node.0,
+            in_maintenance: request.in_maintenance,
+            dry_run: request.dry_run,
+            catalog_version: self.broker.view().catalog.version,
+        })
+    }
+
     pub(in crate::admin) async fn remove_node(
         &self,
         request: RemoveNodeRequest,
@@ -334,7 +417,9 @@ impl PlacementService {
                 reason: String::new(),
             };
 
-            if view.is_in_sync(partition.group, preferred) {
+            if view.catalog.is_in_maintenance(preferred) {
+                transfer.reason = "the preferred leader is in maintenance".to_owned();
+            } else if view.is_in_sync(partition.group, preferred) {
                 eligible.push((partition.group, preferred));
             } else {
                 transfer.reason = "the preferred leader is not in sync".to_owned();

@@ -308,6 +308,15 @@ impl RaftService {
         let planned = self.shard.transfer_leadership(group, params.to, term, true);
         let planned = planned.await.ok_or_else(overloaded)?;
         let mut plan = planned.map_err(|error| self.transfer_error(&name, &error))?;
+        if view.catalog.is_in_maintenance(plan.to) {
+            let message = format!(
+                "node {} is in maintenance, and would hand the leadership back",
+                plan.to
+            );
+            return Err(blocked("MAINTENANCE", message)
+                .hint(format!("chronikctl node maintenance stop {}", plan.to)));
+        }
+
         if !params.dry_run {
             // Without a hold, the preferred leader would get leadership back at once. If the request fails, that is the
             // only consequence.

@@ -8,21 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_admin::AdminError;
-use chronik_admin::v1::{Disk, HealthRequest};
+use chronik_admin::v1::HealthRequest;
 use chronik_core::catalog::{Catalog, Destination, Precondition, Reassignment, ReassignmentPlan};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::growth;
 use chronik_core::plan::hold::Holds;
-use chronik_core::plan::rebalance::{self, Change, Goal, Layout};
+use chronik_core::plan::rebalance::{self, Change, Goal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, info};
 
 use super::AdminServices;
-use super::placement::submit_reassignments;
+use super::placement::{measure_layout, submit_reassignments};
 use super::zones::follow_zone_configs;
 use crate::admin::errors::{PROPOSE_TIMEOUT, catalog_error, propose_error};
-use crate::admin::health::DISK_FULL_PERCENT;
 use crate::admin::names::replica_list;
 use crate::broker::Broker;
 use crate::config::{self, AutoRebalance};
@@ -173,7 +172,8 @@ impl Rebalancer {
         }
 
         self.metrics.rebalance.checks.increment();
-        if catalog.reassigning().next().is_some() {
+        // A node in maintenance may be stopped at any moment, which would stall the operation.
+        if catalog.reassigning().next().is_some() || !catalog.maintenance.is_empty() {
             self.metrics.rebalance.postponed.increment();
             return Ok(());
         }
@@ -233,44 +233,19 @@ impl Rebalancer {
             return Ok(Vec::new());
         };
 
-        let layout = Layout::from_catalog(catalog, |node| !catalog.drained.contains(&node));
-        let mut layout = layout.restricted_to(catalog, |_, partition| !holds.is_held(partition));
-        let (goal, free) = match self.settings.auto {
-            AutoRebalance::Replicas => (Goal::Balance, self.measure(&mut layout).await?),
-            _ => (Goal::Leaders, BTreeMap::new()),
-        };
-        let planned = tokio::task::spawn_blocking(move || {
-            let mut changes = rebalance::plan(&layout, goal).unwrap_or_default();
-            layout.retain_fitting(&mut changes, free);
-            changes
+        let mut layout = rebalance::build_layout(catalog, |node| !catalog.drained.contains(&node));
+        rebalance::restrict_layout(&mut layout, catalog, |_, partition| {
+            !holds.is_held(partition)
         });
+        let mut goal = Goal::Leaders;
+        if self.settings.auto == AutoRebalance::Replicas {
+            measure_layout(&self.admin.fanout, &mut layout).await?;
+            goal = Goal::Balance;
+        }
+
+        let planned =
+            tokio::task::spawn_blocking(move || rebalance::plan(&layout, goal).unwrap_or_default());
         Ok(planned.await.unwrap_or_default())
-    }
-
-    /// Gives each partition the size of its largest replica, and returns the bytes that each node can take.
-    async fn measure(&self, layout: &mut Layout) -> Result<BTreeMap<NodeId, u64>, AdminError> {
-        let responses = self.admin.fanout.collect_reports().await?;
-        let mut sizes = BTreeMap::new();
-        let mut free = BTreeMap::new();
-        for (node, response) in &*responses {
-            let Ok(report) = &response.result else {
-                continue;
-            };
-            for replica in &report.replicas {
-                let size = sizes.entry(GroupUid(replica.group_id)).or_insert(0);
-                *size = replica.log_bytes.max(*size);
-            }
-            let disk = report
-                .status
-                .as_ref()
-                .and_then(|status| status.disk.as_ref());
-            free.extend(disk.map(|disk| (*node, bytes_until_full(disk))));
-        }
-
-        for assignment in &mut layout.partitions {
-            assignment.bytes = sizes.get(&assignment.group).copied().unwrap_or(0);
-        }
-        Ok(free)
     }
 
     async fn remove_throttle(&mut self, catalog: &Catalog) -> Result<(), AdminError> {
@@ -288,16 +263,10 @@ impl Rebalancer {
     }
 }
 
-/// The bytes that a disk can take before the cluster is unhealthy.
-pub(super) fn bytes_until_full(disk: &Disk) -> u64 {
-    let percent_until = |limit: u32| u64::from(limit.saturating_sub(disk.used_percent));
-    disk.available_bytes / percent_until(100).max(1) * percent_until(DISK_FULL_PERCENT + 1)
-}
-
 fn to_plan(catalog: &Catalog, changes: &[Change]) -> ReassignmentPlan {
     let changes: BTreeMap<GroupUid, &Change> = changes
         .iter()
-        .map(|change| (change.group, change))
+        .map(|change| (GroupUid(change.id), change))
         .collect();
     let mut plan = ReassignmentPlan::default();
     for topic in catalog.topics.values() {
@@ -306,8 +275,8 @@ fn to_plan(catalog: &Catalog, changes: &[Change]) -> ReassignmentPlan {
                 .extend(changes.get(&partition.group).map(|change| Reassignment {
                     topic: topic.id,
                     partition: number,
-                    to: Destination::Nodes(change.to.clone()),
-                    expected: Precondition::At(change.from.clone()),
+                    to: Destination::Nodes(change.to.iter().copied().map(NodeId).collect()),
+                    expected: Precondition::At(change.from.iter().copied().map(NodeId).collect()),
                 }));
         }
     }

@@ -252,6 +252,10 @@ impl MetricSampler {
         metrics.zone.observers.set_len(observers);
         metrics.zone.lagging_observers.set_len(observers - serving);
         metrics.zone.outside_leaders.set_len(outside);
+        metrics
+            .rebalance
+            .in_maintenance
+            .set_unsigned(u64::from(view.catalog.is_in_maintenance(me)));
         let gauges = &metrics.replication;
         gauges.offline.set_unsigned(counts.offline);
         gauges

@@ -175,7 +175,9 @@ fn to_json(response: impl Serialize) -> Result<String, AdminError> {
 
 async fn read_body(request: Request<Incoming>) -> Result<Bytes, Response> {
     let max_bytes = match request.uri().path() {
-        "/v1/placement/apply" | "/v1/placement/verify" => limits::ADMIN_PLAN_BYTES,
+        "/v1/placement/apply" | "/v1/placement/verify" | "/v1/placement/plan-traffic" => {
+            limits::ADMIN_PLAN_BYTES
+        }
         _ => limits::ADMIN_BODY_BYTES,
     };
     let body = Limited::new(request.into_body(), max_bytes);

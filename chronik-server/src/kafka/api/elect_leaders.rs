@@ -150,7 +150,10 @@ fn decide(view: &View, topic: Option<&Topic>, index: i32, kind: i8) -> Decision 
         (Some(leader), Some(preferred)) if leader == preferred => {
             Decision::Known(ErrorCode::ElectionNotNeeded)
         }
-        (Some(_), Some(preferred)) if view.is_in_sync(partition.group, preferred) => {
+        (Some(_), Some(preferred))
+            if view.is_in_sync(partition.group, preferred)
+                && !view.catalog.is_in_maintenance(preferred) =>
+        {
             Decision::Transfer(partition.group, preferred)
         }
         _ => Decision::Known(ErrorCode::PreferredLeaderNotAvailable),
@@ -162,7 +165,7 @@ fn row(index: i32, error: ErrorCode) -> PartitionResult {
         ErrorCode::None => None,
         ErrorCode::ElectionNotNeeded => Some("no election is needed"),
         ErrorCode::PreferredLeaderNotAvailable => {
-            Some("the preferred replica is unreachable or not in the ISR")
+            Some("the preferred replica is unreachable, in maintenance or not in the ISR")
         }
         ErrorCode::EligibleLeadersNotAvailable => Some("no majority of the replicas is available"),
         _ => Some("there is no such partition"),

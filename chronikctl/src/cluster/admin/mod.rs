@@ -12,3 +12,4 @@ pub(super) mod usage;
 pub(crate) use calls::{
     fetch_refused_files, find_node, node_samples, open_events, raft_status, view,
 };
+pub(crate) use nodes::apply_view;

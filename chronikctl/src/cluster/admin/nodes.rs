@@ -56,6 +56,7 @@ fn read_node(row: &NodeRow) -> Node {
         error,
         address: Some(row.kafka_address.clone()),
         rack: status.and_then(|status| status.rack.clone()),
+        maintenance_ms: row.maintenance_ms,
         disks: Reading::measured_or(disk.map(|disk| vec![disk]), Why::Unreachable),
         ..Node::default()
     }

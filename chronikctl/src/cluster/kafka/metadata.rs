@@ -9,6 +9,7 @@ use kafka_protocol::messages::{DescribeQuorumRequest, MetadataRequest, MetadataR
 
 use super::lookup::name_of;
 use super::{node_id, node_ids};
+use crate::cluster::placement::ledger::Ledger;
 use crate::cluster::sources::is_disconnected;
 use crate::cluster::{
     Cluster, Node, NodeId, NodeState, Partition, Reading, Sources, Topic, Want, Why,
@@ -77,7 +78,12 @@ pub(crate) async fn load_nodes(
     probes.retain(|node, _| outcomes.get(node).is_some_and(is_disconnected));
     outcomes.extend(sources.send_each(probes).await?);
 
+    // A file that cannot be read must not keep the nodes from being shown. The commands that depend on it report it.
+    let marks = Ledger::read_maintenance(sources.session, &cluster.id).unwrap_or_default();
     for node in &mut cluster.nodes {
+        node.maintenance_ms = marks
+            .get(&node.id)
+            .map(|since_ms| sources.now_ms().saturating_sub(*since_ms));
         if let Some(outcome) = outcomes.remove(&node.id) {
             node.error = outcome.err().map(|failure| failure.error.message);
             node.state = if node.error.is_some() {
@@ -134,7 +140,7 @@ fn update_nodes(cluster: &mut Cluster, metadata: &MetadataResponse) {
     }
 }
 
-fn read_topic(topic: &MetadataResponseTopic) -> Topic {
+pub(crate) fn read_topic(topic: &MetadataResponseTopic) -> Topic {
     let mut partitions: Vec<Partition> = topic.partitions.iter().map(read_partition).collect();
     partitions.sort_unstable_by_key(|partition| partition.index);
     Topic {

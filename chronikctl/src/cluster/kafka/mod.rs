@@ -1,6 +1,7 @@
 //! The Kafka protocol as a source of the model.
 
 pub(crate) mod configs;
+pub(crate) mod inflow;
 pub(crate) mod lookup;
 pub(super) mod metadata;
 pub(super) mod offsets;
@@ -15,6 +16,6 @@ fn node_id(broker: i32) -> Option<NodeId> {
     NodeId::try_from(broker).ok()
 }
 
-fn node_ids(brokers: impl IntoIterator<Item = i32>) -> Vec<NodeId> {
+pub(super) fn node_ids(brokers: impl IntoIterator<Item = i32>) -> Vec<NodeId> {
     brokers.into_iter().filter_map(node_id).collect()
 }

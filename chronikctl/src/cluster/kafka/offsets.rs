@@ -22,9 +22,15 @@ pub(super) struct Query {
 
 #[derive(Default)]
 pub(super) struct Answers {
-    offsets: BTreeMap<NodeId, BTreeMap<String, BTreeMap<i32, i64>>>,
+    offsets: BTreeMap<NodeId, BTreeMap<String, BTreeMap<i32, Found>>>,
     /// One of the reasons why offsets are missing.
     pub(super) failure: Option<Failure>,
+}
+
+struct Found {
+    offset: i64,
+    /// That of the record at the offset, after a search by time; otherwise -1.
+    timestamp_ms: i64,
 }
 
 pub(crate) async fn load(
@@ -88,6 +94,19 @@ impl Query {
         replica_id: i32,
         timestamp: i64,
     ) -> Answers {
+        let mut answers = Answers::default();
+        self.send_into(sources, replica_id, timestamp, &mut answers)
+            .await;
+        answers
+    }
+
+    pub(super) async fn send_into(
+        &self,
+        sources: &mut Sources<'_>,
+        replica_id: i32,
+        timestamp: i64,
+        answers: &mut Answers,
+    ) {
         let mut by_node = BTreeMap::new();
         for (node, topics) in &self.partitions {
             let mut request = ListOffsetsRequest::default().with_replica_id(BrokerId(replica_id));
@@ -99,7 +118,6 @@ impl Query {
             by_node.insert(*node, request);
         }
 
-        let mut answers = Answers::default();
         let outcomes = sources.send_each(by_node).await.unwrap_or_else(|failure| {
             answers.failure = Some(failure);
             BTreeMap::new()
@@ -110,7 +128,6 @@ impl Query {
                 Err(failure) => answers.failure = Some(failure),
             }
         }
-        answers
     }
 }
 
@@ -121,7 +138,11 @@ impl Answers {
             let offsets = topics.entry(topic.name.to_string()).or_default();
             for partition in topic.partitions {
                 if partition.error_code == 0 {
-                    offsets.insert(partition.partition_index, partition.offset);
+                    let found = Found {
+                        offset: partition.offset,
+                        timestamp_ms: partition.timestamp,
+                    };
+                    offsets.insert(partition.partition_index, found);
                 } else if self.failure.is_none() {
                     let name = format!("{}/{}", topic.name.as_str(), partition.partition_index);
                     self.failure = Some(rejection(partition.error_code, &name, None));
@@ -132,7 +153,20 @@ impl Answers {
 
     /// The offset as the broker gave it, which is -1 if no record has the requested time or a later one.
     pub(super) fn get(&self, node: Option<NodeId>, topic: &str, index: i32) -> Option<i64> {
-        self.offsets.get(&node?)?.get(topic)?.get(&index).copied()
+        Some(self.find(node, topic, index)?.offset)
+    }
+
+    pub(super) fn timestamp_ms(
+        &self,
+        node: Option<NodeId>,
+        topic: &str,
+        index: i32,
+    ) -> Option<u64> {
+        u64::try_from(self.find(node, topic, index)?.timestamp_ms).ok()
+    }
+
+    fn find(&self, node: Option<NodeId>, topic: &str, index: i32) -> Option<&Found> {
+        self.offsets.get(&node?)?.get(topic)?.get(&index)
     }
 
     pub(super) fn read(&self, node: Option<NodeId>, topic: &str, index: i32) -> Reading<i64> {

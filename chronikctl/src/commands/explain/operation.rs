@@ -14,6 +14,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    session.require_admin().await?;
     let id = args.operation;
     let list = placement::operations(session, Some(id)).await?;
     let operation = list.operations.first().cloned().unwrap_or_default();

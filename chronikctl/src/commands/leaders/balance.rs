@@ -6,6 +6,7 @@ use crate::args::{Consent, duration};
 use crate::change::items::items;
 use crate::change::partitions::{ElectionTarget, elect, not_preferred};
 use crate::change::{self, Plan, Target, verify};
+use crate::cluster::admin;
 use crate::exit::Failure;
 use crate::output::{Report, note, plural};
 use crate::session::Session;
@@ -24,7 +25,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let cluster_id = kafka.cluster_id.clone();
     let metadata = kafka.metadata(None).await?;
     // A preferred leader that is not in the ISR would only lose leadership again.
-    let (eligible, ineligible): (Vec<ElectionTarget>, Vec<ElectionTarget>) =
+    let (mut eligible, ineligible): (Vec<ElectionTarget>, Vec<ElectionTarget>) =
         not_preferred(&metadata)
             .into_iter()
             .partition(|target| target.is_in_sync);
@@ -33,6 +34,19 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             "skipping {}/{}: its preferred leader, node {}, is not in the ISR",
             target.topic, target.partition, target.preferred
         ));
+    }
+
+    // Without the admin API, Chronik rejects these elections one by one.
+    if !eligible.is_empty()
+        && let Ok((_, view)) = Box::pin(admin::view(session)).await
+    {
+        for row in view.nodes.iter().filter(|row| row.maintenance_ms.is_some()) {
+            note(&format!(
+                "skipping the partitions that prefer node {}: it is in maintenance",
+                row.node_id
+            ));
+            eligible.retain(|target| u64::try_from(target.preferred) != Ok(row.node_id));
+        }
     }
 
     if eligible.is_empty() {
@@ -58,7 +72,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let writes = plan.writes.clone();
     let act = async {
-        let errors = elect(&mut kafka, &eligible).await?;
+        let partitions = eligible
+            .iter()
+            .map(|target| (target.topic.as_str(), target.partition));
+        let errors = elect(&mut kafka, partitions).await?;
         let outcomes = verify::await_items(&mut kafka, &writes, errors, args.within).await?;
         Ok(items(&cluster_id, "partition", "elected", outcomes))
     };

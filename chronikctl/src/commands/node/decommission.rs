@@ -30,7 +30,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let node = args.node;
     let (client, view) = admin::view(session).await?;
     admin::find_node(&view, node)?;
-    let (_, shares) = placement::plan(session, "balance", None).await?;
+    let shares = placement::plan(session, "balance", None).await?;
     let mut held = shares.nodes.iter().filter(|share| share.node_id == node);
     let replicas = held.next().map_or(0, |share| share.replicas_before);
     let cluster_id = &view.cluster_id;

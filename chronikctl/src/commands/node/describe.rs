@@ -11,6 +11,7 @@ use crate::output::{Cell, Column, Report, Table, Tone, bytes, duration_ms};
 use crate::session::Session;
 use crate::views::brokers::{BrokerRow, disk_cell};
 use crate::views::reading::{cell, report_unavailable};
+use crate::views::status::describe_marks;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -116,16 +117,13 @@ fn describe_member(view: &ClusterView, args: &Args) -> Result<Report, Failure> {
         )
     };
 
-    report
-        .headlines
-        .push((tone, format!("node {}: {state}{}", args.node, drained(row))));
+    report.headlines.push((
+        tone,
+        format!("node {}: {state}{}", args.node, describe_marks(row)),
+    ));
     report.tables.push(properties(row, status));
     report.tables.push(peers(status));
     Ok(report)
-}
-
-fn drained(row: &NodeRow) -> &'static str {
-    if row.drained { ", DRAINED" } else { "" }
 }
 
 fn properties(row: &NodeRow, status: &NodeStatus) -> Table {

@@ -4,7 +4,8 @@
 use chronik_admin::v1::{DrainMark, ReassignmentProgress};
 
 use crate::args::Consent;
-use crate::change::operation::{self, Request, ThrottleArgs, WaitOptions};
+use crate::change::mover::Request;
+use crate::change::operation::{self, ThrottleArgs, WaitOptions};
 use crate::cluster::placement;
 use crate::exit::{Failure, Verdict};
 use crate::output::Report;
@@ -32,7 +33,7 @@ pub(super) async fn undrain(session: &Session, args: &Args) -> Result<Report, Fa
 
 /// Submits the reassignments and the change of the drain mark as one request.
 async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, Failure> {
-    let (_, wanted) = placement::plan(session, goal, Some(args.node)).await?;
+    let wanted = placement::plan(session, goal, Some(args.node)).await?;
     let drained = goal == "drain";
     let mut shares = wanted.nodes.iter();
     let is_marked = shares.any(|share| share.node_id == args.node && share.drained == drained);
@@ -54,7 +55,8 @@ async fn execute(session: &Session, args: &Args, goal: &str) -> Result<Report, F
             else {
                 break;
             };
-            let report = operation::wait_for_operation(session, operation, &args.max_wait).await?;
+            let report =
+                operation::wait_for_operation(session, None, operation, &args.max_wait).await?;
             if args.max_wait.no_wait || report.verdict != Verdict::Yes {
                 return Ok(report);
             }

@@ -5,6 +5,7 @@ mod describe;
 mod drain;
 mod list;
 mod log_level;
+mod maintenance;
 mod restart_check;
 
 use clap::Subcommand;
@@ -15,6 +16,7 @@ use crate::session::Session;
 
 pub(crate) use describe::NodeDescription;
 pub(crate) use list::NodeList;
+pub(crate) use maintenance::{Maintenance, MaintenanceList};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
@@ -31,7 +33,10 @@ pub(crate) enum Node {
         after_help = "Examples:\n  chronikctl node log-level 3 debug --yes\n  chronikctl node log-level 3 info,chronik_server::shard=debug"
     )]
     LogLevel(log_level::Args),
-    /// Moves all replicas off a node, and keeps new replicas away from it
+    /// Moves only leadership off a node and back, for a reboot or other work on its host
+    #[command(subcommand)]
+    Maintenance(Maintenance),
+    /// Copies all replicas off a node for good, and on Chronik keeps new ones away; for a reboot, see `maintenance`
     #[command(
         after_help = "Examples:\n  chronikctl node drain 3 --dry-run\n  chronikctl node drain 3 --yes --within 1h"
     )]
@@ -57,6 +62,7 @@ pub(crate) async fn run(session: &Session, node: &Node) -> Result<Report, Failur
         Node::List(_) => list::run(session).await,
         Node::Describe(args) => describe::run(session, args).await,
         Node::LogLevel(args) => log_level::run(session, args).await,
+        Node::Maintenance(command) => Box::pin(maintenance::run(session, command)).await,
         Node::Drain(args) => drain::drain(session, args).await,
         Node::Undrain(args) => drain::undrain(session, args).await,
         Node::RestartCheck(args) => restart_check::run(session, args).await,

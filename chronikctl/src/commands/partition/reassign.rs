@@ -125,7 +125,7 @@ async fn act(
     partitions::reassign(kafka, topic, *number, &args.to).await?;
     let deadline = Instant::now() + args.within;
     let mut progress = Progress::new();
-    let mut has_operations = true;
+    let mut has_operations = session.has_admin().await;
     let error = loop {
         let left = deadline.saturating_duration_since(Instant::now());
         let now = replicas(kafka, topic, *number).await?;
@@ -148,11 +148,11 @@ async fn act(
         match operation {
             Ok(Some(operation)) => {
                 let max_wait = WaitOptions {
-                    within: left,
+                    within: Some(left),
                     no_wait: false,
                 };
                 progress.end();
-                operation::wait_for_operation(session, operation, &max_wait).await?;
+                operation::wait_for_operation(session, None, operation, &max_wait).await?;
             }
             other => {
                 // Any Kafka cluster can reassign partitions; only some track them as operations.

@@ -142,7 +142,7 @@ async fn act(
     }
 
     let wanted = change.after.clone().unwrap_or_default().voters;
-    let deadline = Instant::now() + max_wait.within;
+    let deadline = Instant::now() + max_wait.timeout();
     loop {
         let is_satisfied = match is_complete(session, &change, &wanted).await {
             Ok(is_complete) => is_complete,

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use super::file;
 use crate::args::Consent;
-use crate::change::operation::{self, Request, ThrottleArgs, WaitOptions};
+use crate::change::mover::Request;
+use crate::change::operation::{self, ThrottleArgs, WaitOptions};
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use chronik_admin::v1::{PlacementPlan, Reassignment, ReassignmentCheck, Verification};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{file, verify};
+use super::file;
 use crate::cluster::placement;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, listed, plural};
@@ -68,16 +69,19 @@ const COLUMNS: [Column; 6] = [
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let plan = file::read(session, &args.file)?;
-    let found = verify::fetch(session, &plan).await?;
+    let found = placement::verify(session, &plan).await?;
     let request = chronik_admin::v1::PlanRequest {
         goal: plan.goal.clone(),
         node_id: plan.node_id,
         replication_factor: plan.replication_factor,
         topic: plan.topic.clone(),
     };
-    let again = placement::request_plan(session, request).await;
+    let again = match plan.traffic_over_ms {
+        Some(over_ms) => placement::plan_traffic(session, Duration::from_millis(over_ms)).await,
+        None => placement::request_plan(session, request).await,
+    };
     let (fresh, warning) = match again {
-        Ok((_, fresh)) => (Some(fresh), None),
+        Ok(fresh) => (Some(fresh), None),
         // A fresh plan can no longer be made, which is worth reporting too.
         Err(failure) if !failure.error.retryable => (None, Some(failure.error.message)),
         Err(failure) => return Err(failure),

@@ -1,4 +1,4 @@
-//! `chronikctl rebalance`: plans reassignments and runs them as operations, which continue without a client watching.
+//! `chronikctl rebalance`: plans reassignments and runs them as operations.
 
 mod apply;
 mod cancel;
@@ -25,10 +25,10 @@ use crate::session::Session;
 pub(crate) enum Rebalance {
     /// Shows which replicas would have to move, and how the balance would improve
     #[command(
-        after_help = "Examples:\n  chronikctl rebalance plan\n  chronikctl rebalance plan --goal leaders\n  chronikctl rebalance plan --replication-factor 3\n  chronikctl rebalance plan --drain 2 --save plan.json"
+        after_help = "Examples:\n  chronikctl rebalance plan\n  chronikctl rebalance plan --goal leaders\n  chronikctl rebalance plan --goal traffic --over 1h\n  chronikctl rebalance plan --replication-factor 3\n  chronikctl rebalance plan --drain 2 --save plan.json"
     )]
     Plan(plan::Args),
-    /// Applies a plan and waits for completion
+    /// Applies a plan and waits for completion; on Kafka, repeating it continues an interrupted plan
     #[command(
         after_help = "Examples:\n  chronikctl rebalance apply plan.json --dry-run\n  chronikctl rebalance apply plan.json --throttle 50MiB/s\n  chronikctl rebalance apply plan.json --yes --no-wait"
     )]
@@ -46,10 +46,10 @@ pub(crate) enum Rebalance {
         after_help = "Examples:\n  chronikctl rebalance throttle 50MiB/s --yes\n  chronikctl rebalance throttle none"
     )]
     Throttle(throttle::Args),
-    /// Pauses an operation: nothing more is copied, started or completed
+    /// Pauses an operation: nothing more is copied, started or completed; Kafka first completes the current wave
     #[command(after_help = "Examples:\n  chronikctl rebalance pause 4711 --yes")]
     Pause(pause::Args),
-    /// Resumes a paused operation
+    /// Resumes a paused operation; on Kafka also an interrupted one, which it then runs to its end
     #[command(after_help = "Examples:\n  chronikctl rebalance resume 4711 --yes")]
     Resume(pause::Args),
     /// Reverts the reassignments that an operation has not completed yet

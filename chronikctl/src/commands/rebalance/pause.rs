@@ -1,12 +1,11 @@
 //! `chronikctl rebalance pause` and `resume`: suspend an operation's reassignments and continue them.
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{Operation, OperationRequest};
-
 use super::operation_request;
 use crate::args::Consent;
-use crate::change::{self, Plan, Target, operation, propagation};
-use crate::cluster::{admin, placement};
+use crate::change::mover::{self, Mover};
+use crate::change::operation::{self, WaitOptions};
+use crate::change::{self, Plan, Target};
+use crate::cluster::placement;
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
@@ -20,65 +19,62 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn pause(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let action = format!("pause operation {}", args.operation);
-    let changes = ["no data is copied and no reassignment starts or completes until it is resumed"];
-    set(session, args, action, &changes, TargetState::Paused).await
+    let effect = if placement::is_client_side(session).await? {
+        "its current wave is completed, and no further one starts until it is resumed"
+    } else {
+        "no data is copied and no reassignment starts or completes until it is resumed"
+    };
+    set_paused(session, args, effect, true).await
 }
 
 pub(super) async fn resume(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let action = format!("resume operation {}", args.operation);
-    let changes = ["its reassignments continue where they stopped"];
-    set(session, args, action, &changes, TargetState::Running).await
+    set_paused(
+        session,
+        args,
+        "its reassignments continue where they stopped",
+        false,
+    )
+    .await
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TargetState {
-    Paused,
-    Running,
-}
-
-async fn set(
+async fn set_paused(
     session: &Session,
     args: &Args,
-    action: String,
-    changes: &[&str],
-    wanted: TargetState,
+    effect: &str,
+    is_paused: bool,
 ) -> Result<Report, Failure> {
-    let (client, view) = admin::view(session).await?;
-    let present = placement::fetch_operation(session, args.operation).await?;
-    let mut plan = Plan::new(session, &view.cluster_id, action);
+    let id = args.operation;
+    let mut mover = Box::pin(Mover::connect(session)).await?;
+    let present = placement::fetch_operation(session, id).await?;
+    let verb = if is_paused { "pause" } else { "resume" };
+    let mut plan = Plan::new(session, &mover.cluster.id, format!("{verb} operation {id}"));
     plan.status_command = "chronikctl rebalance status".to_owned();
-    operation::check_in_progress(&mut plan, &present);
-    let target = Target::Paused {
-        operation: args.operation,
-    };
-    plan.record(target, present.paused, wanted == TargetState::Paused);
-    changes.iter().for_each(|change| plan.change(*change));
-    if present.paused == (wanted == TargetState::Paused) {
-        plan.change("the operation is already in this state");
+    plan.record(Target::Paused { operation: id }, present.paused, is_paused);
+    plan.change(effect);
+
+    // On Kafka, resuming also continues an interrupted operation, or removes a throttle that a finished one had to leave.
+    let runs_here = !is_paused && !mover.cluster.is_chronik;
+    if !runs_here {
+        operation::check_in_progress(&mut plan, &present);
+        if present.paused == is_paused {
+            plan.change("the operation is already in this state");
+        }
     }
 
-    let request = operation_request(args.operation, &plan);
+    let request = operation_request(id, &plan);
     let act = async {
-        let set = submit(&client, request, wanted).await?;
-        let version = set.catalog_version;
-        let report = operation::render_operations(session, vec![set]).await?;
-        propagation::await_catalog_version(session, version, report).await
-    };
-    change::execute(session, &args.consent, plan, act).await
-}
-
-async fn submit(
-    client: &Client,
-    request: OperationRequest,
-    wanted: TargetState,
-) -> Result<Operation, Failure> {
-    let set = async |to: &Client| match wanted {
-        TargetState::Paused => to.with_timeout(to.placement().pause(request.clone())).await,
-        TargetState::Running => {
-            to.with_timeout(to.placement().resume(request.clone()))
-                .await
+        let set = mover.set_paused(request, is_paused).await?;
+        if runs_here {
+            return operation::wait_for_operation(
+                session,
+                mover.driver(),
+                set,
+                &WaitOptions::default(),
+            )
+            .await;
         }
+        let report = operation::render_operations(session, vec![set.clone()]).await?;
+        mover::confirm(session, &set, report).await
     };
-    Ok(client.send_to_leader(set).await?)
+    change::execute(session, &args.consent, plan, Box::pin(act)).await
 }

@@ -3,18 +3,29 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use chronik_admin::placement::TRAFFIC;
+
+use crate::args::duration;
 use crate::cluster::placement;
 use crate::exit::Failure;
-use crate::output::{Report, note};
+use crate::output::{Report, Tone, note};
 use crate::session::Session;
-use crate::views::placement::render;
+use crate::views::placement::{DRAIN_CAVEAT, render};
+
+const DEFAULT_SPAN: Duration = Duration::from_secs(3600);
+/// A shorter span would be a single sample.
+const MIN_SPAN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Goal of the plan: `balance` evens out replicas and leaders, `leaders` copies nothing
-    #[arg(long, value_name = "GOAL", default_value = "balance", value_parser = ["balance", "leaders"])]
+    /// Goal of the plan: `balance` evens out replicas, their bytes and leaders; `leaders` copies nothing; `traffic` evens out the bytes written to leaders
+    #[arg(long, value_name = "GOAL", default_value = "balance", value_parser = ["balance", "leaders", TRAFFIC])]
     goal: String,
+    /// For the goal `traffic`: the past span over which the mean is taken; by default 1h
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    over: Option<Duration>,
     /// Drain this node instead
     #[arg(long, value_name = "NODE", conflicts_with_all = ["goal", "fill"])]
     drain: Option<u64>,
@@ -39,7 +50,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         (None, Some(node)) => ("fill", Some(node)),
         (None, None) => (args.goal.as_str(), None),
     };
-    let (_, plan) = match args.replication_factor {
+    if args
+        .over
+        .is_some_and(|over| goal != TRAFFIC || over < MIN_SPAN)
+    {
+        return Err(Failure::usage(
+            "--over needs --goal traffic, and a span of at least 10s",
+        ));
+    }
+
+    let plan = match args.replication_factor {
         Some(factor) => {
             placement::request_plan(
                 session,
@@ -47,9 +67,15 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             )
             .await?
         }
+        None if goal == TRAFFIC => {
+            placement::plan_traffic(session, args.over.unwrap_or(DEFAULT_SPAN)).await?
+        }
         None => placement::plan(session, goal, node).await?,
     };
-    let report = render(&plan, session.settings.printer.is_human_readable());
+    let mut report = render(&plan, session.settings.printer.is_human_readable());
+    if args.drain.is_some() && placement::is_client_side(session).await? {
+        report.footers.push((Tone::Warn, DRAIN_CAVEAT.to_owned()));
+    }
 
     if let Some(file) = &args.save {
         let text = report.json();

@@ -4,7 +4,7 @@ use crate::cluster::placement;
 use crate::exit::Failure;
 use crate::output::{Report, note};
 use crate::session::Session;
-use crate::views::operations::render;
+use crate::views::operations::{describe_driving, render};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -15,7 +15,17 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let list = placement::operations(session, args.operation).await?;
-    if list.operations.is_empty() {
+    if placement::is_client_side(session).await? {
+        match list.operations.first() {
+            None => note(
+                "this machine has no unfinished operation; `chronikctl partition reassignments` shows those of other tools",
+            ),
+            Some(operation) if !operation.reassignments.is_empty() => {
+                note(&describe_driving(operation.operation_id))
+            }
+            Some(_) => {}
+        }
+    } else if list.operations.is_empty() {
         note("no reassignments in progress");
     }
     Ok(render(&list))

@@ -1,9 +1,9 @@
 //! `chronikctl rebalance throttle`: sets the replication rate limit for reassignments.
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{Expect, Limit, Throttle, ThrottleRequest};
+use chronik_admin::v1::{Expect, Limit, ThrottleRequest};
 
 use crate::args::{Consent, Rate, rate};
+use crate::change::mover::Mover;
 use crate::change::{self, Plan, Target, propagation};
 use crate::cluster::placement;
 use crate::exit::Failure;
@@ -21,7 +21,9 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let (client, list) = placement::operations_with_client(session, None).await?;
+    let mut mover = Box::pin(Mover::connect(session)).await?;
+    let is_chronik = mover.cluster.is_chronik;
+    let list = placement::operations(session, None).await?;
     let current = list.throttle_bytes_per_second;
     let requested = args.rate.0;
     let action = format!(
@@ -36,7 +38,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         format_limit(requested)
     ));
     plan.record(Target::Throttle, current, requested);
-    plan.change("it applies to all reassignments until it is changed again");
+    if is_chronik {
+        plan.change("it applies to all reassignments until it is changed again");
+    } else {
+        plan.change("it applies to all operations of this machine until it is changed again; the brokers have it only during a wave");
+    }
 
     let request = |dry_run: bool| ThrottleRequest {
         bytes_per_second: requested,
@@ -52,25 +58,20 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     };
 
     // An invalid request is rejected before the confirmation prompt.
-    set(&client, request(true)).await?;
+    mover.set_throttle(request(true)).await?;
     let act = async {
-        let set = set(&client, request(false)).await?;
+        let set = mover.set_throttle(request(false)).await?;
         let mut report = Report::of("Throttle", &list.cluster_id, &set);
         let line = format!(
             "reassignment throttle: {}",
             format_limit(set.bytes_per_second)
         );
         report.headlines.push((Tone::Strong, line));
+        if !is_chronik {
+            return Ok(report);
+        }
         propagation::await_catalog_version(session, set.catalog_version, report).await
     };
     let consent = &args.consent;
     change::execute(session, consent, plan.clone(), act).await
-}
-
-async fn set(client: &Client, request: ThrottleRequest) -> Result<Throttle, Failure> {
-    let throttle = async |to: &Client| {
-        to.with_timeout(to.placement().throttle(request.clone()))
-            .await
-    };
-    Ok(client.send_to_leader(throttle).await?)
 }

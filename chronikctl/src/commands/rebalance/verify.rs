@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use chronik_admin::client::Client;
-use chronik_admin::v1::{PlacementPlan, ReassignmentCheck, Verification, VerifyRequest};
+use chronik_admin::v1::{ReassignmentCheck, Verification};
 
 use super::file;
+use crate::cluster::placement;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, listed, plural};
 use crate::session::Session;
@@ -27,26 +27,8 @@ const COLUMNS: [Column; 6] = [
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let plan = file::read(session, &args.file)?;
-    let found = fetch(session, &plan).await?;
+    let found = placement::verify(session, &plan).await?;
     Ok(render(&found))
-}
-
-/// Fetches the current placement of a plan's partitions.
-pub(super) async fn fetch(
-    session: &Session,
-    plan: &PlacementPlan,
-) -> Result<Verification, Failure> {
-    let call = |client: Client| async move {
-        let mut placement = client.placement();
-        client
-            .with_timeout(placement.verify(VerifyRequest {
-                reassignments: plan.reassignments.clone(),
-            }))
-            .await
-    };
-    let (_, found) = session.query(call).await?;
-    session.check_cluster(&found.cluster_id)?;
-    Ok(found)
 }
 
 pub(crate) fn render(found: &Verification) -> Report {

@@ -3,7 +3,8 @@
 use chronik_admin::v1::Limit;
 
 use crate::args::Consent;
-use crate::change::operation::{self, Request, ThrottleArgs, WaitOptions};
+use crate::change::mover::Request;
+use crate::change::operation::{self, ThrottleArgs, WaitOptions};
 use crate::cluster::placement;
 use crate::exit::Failure;
 use crate::output::{Report, note};
@@ -20,7 +21,7 @@ pub(crate) struct Args {
     /// Topic name
     #[arg(required_unless_present = "all")]
     topic: Option<String>,
-    /// All topics that have fewer replicas, except internal ones, which grow by themselves
+    /// All topics that have fewer replicas, except internal ones, which grow by themselves on Chronik
     #[arg(long, conflicts_with = "topic")]
     all: bool,
     /// Number of replicas of each partition
@@ -36,12 +37,12 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let replicas = args.replicas;
-    let (_, wanted) = placement::request_plan(
+    let wanted = placement::request_plan(
         session,
         placement::replication_request(replicas, args.topic.clone()),
     )
     .await?;
-    if replicas < 3 {
+    if replicas < 3 && !placement::is_client_side(session).await? {
         note("warning: under Raft, fewer than 3 replicas tolerate no node failure");
     }
 

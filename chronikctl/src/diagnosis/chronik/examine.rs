@@ -434,7 +434,7 @@ fn check_elections(of: &Evidence) -> Vec<Finding> {
 
     // A restart explains the elections before it, but repeated failures count: a node may be in a crash loop.
     let is_unexplained = |change: &&LeaderChanged| match change.cause.as_str() {
-        "operator" | "stopping" | "reassigned" => false,
+        "operator" | "stopping" | "reassigned" | "maintenance" => false,
         "suspected" => true,
         _ => change.at_ms >= last_start,
     };

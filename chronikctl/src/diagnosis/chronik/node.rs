@@ -4,6 +4,7 @@ use chronik_admin::FindingCode;
 use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, Progress, RaftStatus};
 
 use crate::cluster::lost_quorum::find_reason;
+use crate::diagnosis::maintenance::report_mark;
 use crate::diagnosis::raft::leader;
 use crate::diagnosis::{DISK_FULL_PERCENT, Finding, MAX_EXAMPLES, MAX_LAG_MS};
 use crate::output::{bytes, duration_ms, plural};
@@ -52,6 +53,7 @@ pub(super) fn node_causes(row: &NodeRow, view: &ClusterView, naming: Naming) -> 
         None => vec![unreachable_cause(row, view)],
         Some(status) => self_reported_causes(status, view, naming),
     };
+    causes.extend(report_mark(row.node_id, row.maintenance_ms));
     if row.drained {
         let name = naming.name(row.node_id);
         let cause = Finding::new(

@@ -10,6 +10,7 @@ use chronik_admin::FindingCode;
 use chronik_admin::v1::{Health, Reason};
 
 use super::Finding;
+use super::maintenance::report_mark;
 use crate::cluster::{Cluster, History, Node, NodeId, NodeState};
 
 pub(crate) use partitions::{PartitionState, find_partition, partition_states, topic_of};
@@ -43,6 +44,12 @@ pub(super) fn findings(cluster: &Cluster, history: &History) -> Vec<Finding> {
     findings.extend(partitions::report_reassignments(partition_states(cluster)));
     findings.extend(partitions::check_elections(cluster, history));
     findings.extend(risks::find_risks(cluster));
+    findings.extend(
+        cluster
+            .nodes
+            .iter()
+            .filter_map(|node| report_mark(node.id, node.maintenance_ms)),
+    );
     findings
 }
 
@@ -75,6 +82,10 @@ pub(crate) fn explain_node(cluster: &Cluster, id: NodeId) -> Vec<Finding> {
         // It would be this very command.
         finding.next.clear();
     }
+    findings.extend(report_mark(
+        id,
+        cluster.node(id).and_then(|node| node.maintenance_ms),
+    ));
     if quorum::lagging_voters(cluster).any(|voter| voter.id == id) {
         findings.extend(check_quorum(cluster));
     }

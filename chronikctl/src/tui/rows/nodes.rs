@@ -130,6 +130,9 @@ fn create_blank_row(id: NodeId, state: Cell) -> Row {
 pub(crate) fn state_cell(cluster: &Cluster, node: &Node) -> Cell {
     let is_drained = cluster.node_row(node.id).is_some_and(|row| row.drained);
     match node.state {
+        NodeState::Up if node.maintenance_ms.is_some() => {
+            Cell::text("MAINTENANCE").toned(Tone::Warn)
+        }
         NodeState::Up if is_drained => Cell::text("DRAINED").toned(Tone::Warn),
         NodeState::Up => Cell::text("ready").toned(Tone::Good),
         NodeState::NotReady => Cell::text("NOT READY").toned(Tone::Warn),

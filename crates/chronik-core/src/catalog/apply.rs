@@ -59,6 +59,9 @@ impl Catalog {
             Command::SetMetaVoters { present, wanted } => {
                 membership::set_meta_voters(self, &present, wanted)?
             }
+            Command::SetMaintenance { node, since_ms } => {
+                membership::set_maintenance(self, node, since_ms)?
+            }
             Command::RegisterVersion(version) => upgrade::register_version(self, version)?,
             Command::TestUpgrade => {}
             Command::FinalizeUpgrade { level, nodes } => {

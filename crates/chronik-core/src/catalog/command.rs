@@ -130,6 +130,11 @@ pub enum Command {
         replaces: u64,
     },
     ChangeRestore(RestoreChange),
+    /// Starts a node's maintenance at this time, or ends it.
+    SetMaintenance {
+        node: NodeId,
+        since_ms: Option<i64>,
+    },
 }
 
 /// Reassignments that start together. Those planned for a specific assignment start only if all their preconditions
@@ -256,6 +261,7 @@ impl Command {
             | Command::SetThrottle { .. }
             | Command::PauseReassignments { .. }
             | Command::SetMetaVoters { .. }
+            | Command::SetMaintenance { .. }
             | Command::ChangeRestore(_)
             | Command::ChangeSecurity { .. }
             | Command::ChangeBucket(_) => None,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::incarnations::UNKNOWN_DIRECTORY;
-use super::{Catalog, CatalogError, Ending, Node};
+use super::{Catalog, CatalogError, Ending, MaintenanceMark, Node};
 use crate::ids::NodeId;
 
 /// Sets the cluster's id and its first voters. Every new leader of an empty log proposes this, and only the first wins.
@@ -100,7 +100,26 @@ pub(super) fn remove_node(catalog: &mut Catalog, node: NodeId) -> Result<(), Cat
     catalog.nodes.remove(&node);
     catalog.versions.remove(&node);
     catalog.drained.remove(&node);
+    catalog.maintenance.retain(|mark| mark.node != node);
     catalog.incarnations.end(node);
+    Ok(())
+}
+
+/// A node that is in maintenance already keeps its time, so that repeating the command does not hide a forgotten mark.
+pub(super) fn set_maintenance(
+    catalog: &mut Catalog,
+    node: NodeId,
+    since_ms: Option<i64>,
+) -> Result<(), CatalogError> {
+    if !catalog.nodes.contains_key(&node) {
+        return Err(CatalogError::UnknownNode(node));
+    }
+
+    match since_ms {
+        Some(_) if catalog.is_in_maintenance(node) => {}
+        Some(since_ms) => catalog.maintenance.push(MaintenanceMark { node, since_ms }),
+        None => catalog.maintenance.retain(|mark| mark.node != node),
+    }
     Ok(())
 }
 

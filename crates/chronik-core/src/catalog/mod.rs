@@ -57,7 +57,7 @@ pub use generations::{CopyStatus, CopyWatch, Generation, Generations};
 pub use group_config::{GroupChanges, GroupConfigs, GroupKey};
 pub use incarnations::Ending;
 pub use listener::{DEFAULT_LISTENER, Listener, Listeners, SecurityProtocol};
-pub use node::Node;
+pub use node::{MaintenanceMark, Node};
 pub use outcome::{CatalogError, Outcome, TopicOutcome};
 pub use owner::{Owner, TopicOwners};
 pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};

@@ -8,6 +8,14 @@ use super::{DEFAULT_LISTENER, Listener, Listeners};
 use crate::ids::NodeId;
 use crate::wire::Keyed;
 
+/// An operator's mark on a node that keeps its replicas, but leads only what no other node can.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaintenanceMark {
+    pub node: NodeId,
+    /// When it was set, in milliseconds since 1970.
+    pub since_ms: i64,
+}
+
 /// A node and the addresses advertised to clients and other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {

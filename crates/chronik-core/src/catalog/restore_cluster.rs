@@ -56,6 +56,7 @@ pub(super) fn restore_catalog(
         topics,
         meta_voters: nodes.to_vec(),
         drained: OrdSet::new(),
+        maintenance: Vec::new(),
         throttle: old.throttle,
         paused: OrdSet::new(),
         rebuilds: OrdSet::new(),

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::incarnations::Incarnations;
 use super::zones::{LEADER_ZONES, OBSERVER_ZONES, parse_leader_zones, parse_observers};
 use super::{
-    BucketState, CatalogError, Command, Configs, Ending, GroupConfigs, Load, Node, NodeVersion,
-    Owner, Partition, Recoveries, Topic, Topics, UpgradeError, capacity, configs, membership,
-    upgrade,
+    BucketState, CatalogError, Command, Configs, Ending, GroupConfigs, Load, MaintenanceMark, Node,
+    NodeVersion, Owner, Partition, Recoveries, Topic, Topics, UpgradeError, capacity, configs,
+    membership, upgrade,
 };
 use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{ClusterHistory, GroupUid, HistoryId, NodeId, ReplicaId, TopicId};
@@ -44,6 +44,8 @@ pub struct Catalog {
     /// Nodes that are drained of their replicas and receive no new ones.
     #[serde(with = "crate::wire::as_sequence")]
     pub drained: OrdSet<NodeId>,
+    /// Nodes that come last in every election order.
+    pub maintenance: Vec<MaintenanceMark>,
     /// Bytes per second that each node may send to replicas being reassigned; none means no limit.
     pub throttle: Option<u64>,
     /// Paused reassignment operations, identified by the catalog version at which they started.
@@ -76,6 +78,7 @@ impl Default for Catalog {
             topics: Topics::default(),
             meta_voters: Vec::new(),
             drained: OrdSet::new(),
+            maintenance: Vec::new(),
             throttle: None,
             paused: OrdSet::new(),
             rebuilds: OrdSet::new(),
@@ -306,6 +309,10 @@ impl Catalog {
                 .topics
                 .values()
                 .any(|topic| topic.configs.contains_key(LEADER_ZONES))
+    }
+
+    pub fn is_in_maintenance(&self, node: NodeId) -> bool {
+        self.maintenance.iter().any(|mark| mark.node == node)
     }
 
     /// Whether planners may give the node a voter.

@@ -46,6 +46,9 @@ pub trait Host {
     fn is_damaged_on(&self, node: NodeId, group: GroupUid) -> bool;
 
     fn is_disk_full(&self) -> bool;
+
+    /// The nodes that lead only what no other node can.
+    fn nodes_in_maintenance(&self) -> impl Iterator<Item = NodeId>;
 }
 
 /// The local replica of one Raft group.
@@ -78,7 +81,7 @@ pub enum Event {
     Timer,
     /// The event loop has made no progress for this long, although work was due. Time spent on work does not count.
     Stalled(Duration),
-    /// The periodic check for groups to return to their preferred leaders.
+    /// The periodic check for groups to return to their preferred leaders, or to hand off during maintenance.
     BalanceLeaders,
     /// This node is shutting down. Repeating the event retries the transfers that did not succeed.
     ShuttingDown,
@@ -176,6 +179,8 @@ pub enum Cause {
     Storage,
     /// This node cannot follow the metadata log.
     CutOff,
+    /// This node is in maintenance.
+    Maintenance,
     /// The preferred leader is back.
     Preferred,
     /// This node knew of no leader and campaigned.

@@ -35,6 +35,8 @@ pub struct Scheduler<T> {
     cut_off_until: Option<T>,
     /// Groups whose leader an operator chose, and until when leadership is not returned to the preferred leader.
     pinned: BTreeMap<GroupUid, T>,
+    /// The host's nodes in maintenance, as of the latest event. They come last in every election order.
+    maintenance: Vec<NodeId>,
     is_shutting_down: bool,
     /// The output of the current step.
     actions: Vec<Action>,
@@ -55,6 +57,7 @@ impl<T: Time> Scheduler<T> {
             unwritable_until: None,
             cut_off_until: None,
             pinned: BTreeMap::new(),
+            maintenance: Vec::new(),
             is_shutting_down: false,
             actions: Vec::new(),
         }
@@ -117,6 +120,9 @@ impl<T: Time> Scheduler<T> {
     #[must_use]
     pub fn step(&mut self, now: T, event: Event, host: &impl Host) -> Vec<Action> {
         self.transfers.expire(now);
+        self.maintenance.clear();
+        self.maintenance.extend(host.nodes_in_maintenance());
+
         match event {
             Event::Started => self.start_sweep(now, Sweep::Startup, host),
             Event::Timer => {
@@ -128,7 +134,11 @@ impl<T: Time> Scheduler<T> {
             Event::Stalled(duration) => self.require_confirmation_if_absent(duration, host),
             Event::BalanceLeaders => {
                 self.pinned.retain(|_, until| now < *until);
-                self.resume_sweep(now, Sweep::Balance, host);
+                if self.maintenance.contains(&self.settings.node) {
+                    self.resume_sweep(now, Sweep::HandOff(Cause::Maintenance), host);
+                } else {
+                    self.resume_sweep(now, Sweep::Balance, host);
+                }
             }
             Event::ShuttingDown => {
                 self.is_shutting_down = true;
@@ -298,6 +308,9 @@ impl<T: Time> Scheduler<T> {
                 self.unwritable_until.is_none_or(|until| until <= now)
             }
             Sweep::HandOff(Cause::CutOff) => self.cut_off_until.is_none_or(|until| until <= now),
+            Sweep::HandOff(Cause::Maintenance) => {
+                self.is_shutting_down || !self.maintenance.contains(&self.settings.node)
+            }
             _ => false,
         };
 
@@ -378,6 +391,12 @@ impl<T: Time> Scheduler<T> {
                     self.transfer(now, replica, to, Cause::CutOff);
                 }
             }
+            Sweep::HandOff(Cause::Maintenance) => {
+                if raft.is_serving() {
+                    let to = self.targets(host).ready_in_service(replica);
+                    self.transfer(now, replica, to, Cause::Maintenance);
+                }
+            }
             Sweep::HandOff(cause) => {
                 let to = self.targets(host).best_available(replica);
                 self.transfer(now, replica, to, cause);
@@ -453,7 +472,7 @@ impl<T: Time> Scheduler<T> {
     fn returns_to(&self, now: T, group: GroupUid) -> Option<NodeId> {
         let preferred = *self.misplaced.get(&group)?;
         let is_stable = now >= self.liveness.alive_since(preferred)? + self.settings.stable_after;
-        if !is_stable || self.pinned.contains_key(&group) {
+        if !is_stable || self.pinned.contains_key(&group) || self.maintenance.contains(&preferred) {
             return None;
         }
 
@@ -589,7 +608,13 @@ impl<T: Time> Scheduler<T> {
     /// Returns the number of a group's voters that satisfy `counts` and have higher priority than this node.
     fn rank_among(&self, replica: LocalReplica<'_>, counts: impl Fn(NodeId) -> bool) -> u32 {
         let order = replica.priority();
-        let position = |node: NodeId| (position_in(&order, node), node);
+        let position = |node: NodeId| {
+            (
+                self.maintenance.contains(&node),
+                position_in(&order, node),
+                node,
+            )
+        };
         let own = position(self.settings.node);
         let voters = replica.raft.members().voters.into_iter();
         let nodes = voters.map(|voter| ReplicaId(voter).node());
@@ -627,6 +652,7 @@ impl<T: Time> Scheduler<T> {
         TransferTargets {
             host,
             liveness: &self.liveness,
+            maintenance: &self.maintenance,
             max_lag: self.settings.max_transfer_lag,
         }
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::priority::position_in;
 use super::{Host, Liveness, LocalReplica};
-use crate::ids::{NodeId, ReplicaId};
+use crate::ids::{GroupUid, NodeId, ReplicaId};
 use crate::raft::Peer;
 use crate::time::Time;
 
@@ -12,6 +12,7 @@ use crate::time::Time;
 pub(super) struct TransferTargets<'a, T, H> {
     pub(super) host: &'a H,
     pub(super) liveness: &'a Liveness<T>,
+    pub(super) maintenance: &'a [NodeId],
     pub(super) max_lag: u64,
 }
 
@@ -34,6 +35,21 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
         if is_ready { Some(to) } else { None }
     }
 
+    /// Returns the highest-priority voter that is ready and not in maintenance.
+    pub(super) fn ready_in_service(&self, replica: LocalReplica<'_>) -> Option<u64> {
+        let mut order = replica.priority();
+        if replica.raft.uid() == GroupUid::META {
+            // Its assignment does not follow the changes of its voters.
+            let voters = replica.raft.members().voters.into_iter();
+            order.extend(voters.map(|voter| ReplicaId(voter).node()));
+        }
+
+        order.retain(|node| !self.maintenance.contains(node));
+        order
+            .into_iter()
+            .find_map(|node| self.ready_on(replica, node))
+    }
+
     /// Returns the highest-priority voter that is ready and has the entry that is damaged on the leader. A transfer
     /// blocks writes until its target has caught up, which it cannot do across a damaged entry.
     pub(super) fn ready_with_entry(&self, replica: LocalReplica<'_>, index: u64) -> Option<u64> {
@@ -42,15 +58,16 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
             let mut peers = peers.iter();
             peers.any(|peer| peer.replica == *to && peer.matched >= index)
         };
-        replica
-            .priority()
+        let mut order = replica.priority();
+        order.sort_by_key(|node| self.maintenance.contains(node));
+        order
             .into_iter()
             .filter_map(|node| self.ready_on(replica, node))
             .find(has_entry)
     }
 
-    /// Returns the live voter with the longest log. One that cannot write, is damaged or is being removed is chosen
-    /// only if there is no other.
+    /// Returns the live voter with the longest log. One that cannot write, is damaged, is being removed or is in
+    /// maintenance is chosen only if there is no other.
     pub(super) fn best_available(&self, replica: LocalReplica<'_>) -> Option<u64> {
         let raft = replica.raft;
         let order = replica.priority();
@@ -69,7 +86,8 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
                 let position = position_in(&order, node(peer));
                 let is_intact = !self.host.is_damaged_on(node(peer), raft.uid());
                 let is_assigned = position != usize::MAX;
-                let health = (can_write(peer), is_intact, is_assigned);
+                let is_in_service = !self.maintenance.contains(&node(peer));
+                let health = (can_write(peer), is_intact, is_assigned, is_in_service);
                 (health, peer.matched, Reverse(position))
             })
             .map(|peer| peer.replica)

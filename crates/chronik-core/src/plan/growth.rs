@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::rebalance::{self, Change, Goal, Layout};
+use super::rebalance::{self, Change, Goal};
 use crate::catalog::{Catalog, Partition, Topic};
 use crate::ids::NodeId;
 
@@ -90,11 +90,11 @@ pub fn plan_internal_topics(
     max: usize,
     is_alive: impl Fn(NodeId) -> bool,
 ) -> Vec<Change> {
-    let layout = Layout::from_catalog(catalog, |node| {
+    let mut layout = rebalance::build_layout(catalog, |node| {
         is_alive(node) && !catalog.drained.contains(&node)
     });
     let target = round_down_to_odd(layout.nodes.len().min(max));
-    let layout = layout.restricted_to(catalog, |topic, partition| {
+    rebalance::restrict_layout(&mut layout, catalog, |topic, partition| {
         should_grow(topic, partition, target)
     });
     rebalance::plan(&layout, Goal::ReplicationFactor(target)).unwrap_or_default()

@@ -102,9 +102,15 @@ fn choose(
     factor: usize,
 ) -> Vec<NodeId> {
     let is_absent = |node: &NodeId| !catalog.nodes.contains_key(node) || is_unreachable(node);
-    let leader = loads
-        .iter()
-        .min_by_key(|(node, load)| (is_absent(node), zone_ranks.get(*node), **load, **node));
+    let leader = loads.iter().min_by_key(|(node, load)| {
+        (
+            is_absent(node),
+            catalog.is_in_maintenance(**node),
+            zone_ranks.get(*node),
+            **load,
+            **node,
+        )
+    });
     let mut replicas = vec![*leader.expect("there are nodes").0];
     let rack = |node: &NodeId| {
         catalog

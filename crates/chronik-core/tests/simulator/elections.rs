@@ -53,6 +53,7 @@ enum Status {
 struct NodeHost<'a> {
     hosted: &'a BTreeMap<usize, HostedReplica>,
     assignments: &'a [Vec<NodeId>],
+    maintenance: &'a [NodeId],
     is_disk_full: bool,
 }
 
@@ -113,6 +114,10 @@ impl Host for NodeHost<'_> {
     fn is_disk_full(&self) -> bool {
         self.is_disk_full
     }
+
+    fn nodes_in_maintenance(&self) -> impl Iterator<Item = NodeId> {
+        self.maintenance.iter().copied()
+    }
 }
 
 /// Passes an event to a node's scheduler and executes its actions.
@@ -125,6 +130,7 @@ pub(crate) fn step_scheduler(world: &mut World, node: usize, event: election::Ev
     let host = NodeHost {
         hosted: &state.hosted,
         assignments: &world.assignments,
+        maintenance: &world.maintenance,
         is_disk_full: state.disk.full_until > world.now,
     };
     let now = Duration::from_micros(world.now * TIME_SCALE);
@@ -248,6 +254,7 @@ fn has_handed_off(world: &World, node: usize) -> bool {
     let host = NodeHost {
         hosted: &state.hosted,
         assignments: &world.assignments,
+        maintenance: &world.maintenance,
         is_disk_full: state.disk.full_until > world.now,
     };
     !state.elections.scheduler.has_transferable_leadership(&host)

@@ -41,6 +41,8 @@ pub(crate) struct World {
     pub(crate) histories: Vec<History>,
     /// The nodes assigned to each group, preferred leader first, as the catalog would record them.
     pub(crate) assignments: Vec<Vec<NodeId>>,
+    /// The nodes that the catalog has in maintenance.
+    pub(crate) maintenance: Vec<NodeId>,
     /// The members that an operator wants a group to have.
     pub(crate) targets: BTreeMap<usize, Target>,
     pub(crate) trace: Trace,
@@ -158,6 +160,7 @@ impl World {
             clients: Clients::default(),
             histories: Vec::new(),
             assignments: Vec::new(),
+            maintenance: Vec::new(),
             targets: BTreeMap::new(),
             trace,
             coverage: Coverage::default(),

@@ -4,6 +4,7 @@
 //! down. Kafka's own tools say what is true.
 
 mod console;
+mod placement;
 mod reads;
 mod referee;
 mod writes;
@@ -68,6 +69,8 @@ fn a_bootstrap_address_is_enough_for_one_kafka_node() {
         "group lag",
         "top",
         "txn list",
+        "rebalance plan --goal traffic",
+        "node maintenance status",
     ] {
         let ended = ctl(line);
         assert_eq!(ended.code, 0, "{line}: {ended:?}");
@@ -131,6 +134,7 @@ fn run_every_verb(broker: Broker, mut cluster: Cluster, dir: &TestDir) {
         console.enter(situation);
         reads::run(&mut console);
         writes::run(&mut console);
+        placement::run(&mut console);
         console.check_that_every_verb_ran();
     }
     console.finish();

@@ -1,87 +1,107 @@
 //! Computes reassignment plans, and compares a plan with the current assignment.
 
-use chronik_admin::v1::{
-    NodeAssignment, PlacementPlan, PlanRequest, Reassignment, ReassignmentCheck,
-};
+use std::collections::BTreeMap;
+
+use chronik_admin::placement::Survey;
+use chronik_admin::v1::{NodeAssignment, PlacementPlan, Reassignment, ReassignmentCheck};
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{self, Catalog, Destination, Partition, Precondition};
 use chronik_core::ids::NodeId;
-use chronik_core::plan::rebalance::{self, Change, Goal, Layout, PlanError};
+use chronik_core::plan::rebalance::{self, DiskSpace, Goal, Layout};
 
-use crate::admin::errors::{blocked, stale_plan};
+use crate::admin::errors::stale_plan;
+use crate::admin::fanout::Fanout;
 use crate::admin::names::{self, find_partition, raw_ids, replica_list};
 
-/// The same limit as for `cluster.default_replication_factor`.
-const MAX_REPLICATION_FACTOR: u32 = 15;
+/// Gives each partition the size of its largest replica, and each node its disk. Returns the number of partitions that no
+/// node has reported.
+pub(in crate::admin::service) async fn measure_layout(
+    fanout: &Fanout,
+    layout: &mut Layout,
+) -> Result<u64, AdminError> {
+    let responses = fanout.collect_reports().await?;
+    let mut sizes: BTreeMap<u64, u64> = BTreeMap::new();
+    for (node, response) in &*responses {
+        let Ok(report) = &response.result else {
+            continue;
+        };
+        for replica in &report.replicas {
+            let size = sizes.entry(replica.group_id).or_insert(0);
+            *size = replica.log_bytes.max(*size);
+        }
+        if let Some(status) = &report.status
+            && let Some(disk) = &status.disk
+        {
+            let space = DiskSpace {
+                used_percent: disk.used_percent.into(),
+                available_bytes: disk.available_bytes,
+            };
+            layout.disks.insert(node.0, space);
+        }
+    }
 
-pub(super) fn parse_goal(request: &PlanRequest) -> Result<Goal, AdminError> {
-    let invalid = |message: String| Err(AdminError::new(Code::InvalidArgument, message));
-    match (request.goal.as_str(), request.node_id, request.replication_factor, &request.topic) {
-        ("balance", None, None, None) => Ok(Goal::Balance),
-        ("leaders", None, None, None) => Ok(Goal::Leaders),
-        ("drain", Some(node), None, None) => Ok(Goal::Drain(NodeId(node))),
-        ("fill", Some(node), None, None) => Ok(Goal::Fill(NodeId(node))),
-        ("replication-factor", None, Some(factor @ 1..=MAX_REPLICATION_FACTOR), _) => Ok(Goal::ReplicationFactor(factor as usize)),
-        ("replication-factor", None, Some(factor), _) => invalid(format!(
-            "the replication factor must be between 1 and {MAX_REPLICATION_FACTOR}, not {factor}"
-        )),
-        (other, ..) => invalid(format!("invalid goal {other:?}")).map_err(|error| {
-            error.hint("use balance or leaders alone, drain or fill with a node_id, or replication-factor with a replication_factor")
-        }),
+    let mut unknown = 0;
+    for assignment in &mut layout.partitions {
+        match sizes.get(&assignment.id) {
+            Some(bytes) => assignment.bytes = *bytes,
+            None => unknown += 1,
+        }
+    }
+    Ok(unknown)
+}
+
+/// Describes the catalog for a goal, without sizes.
+pub(super) fn survey(catalog: &Catalog, goal: Goal, is_alive: impl Fn(NodeId) -> bool) -> Survey {
+    // A node that is being filled no longer counts as drained.
+    let is_drained = |node: NodeId| catalog.drained.contains(&node) && goal != Goal::Fill(node.0);
+    let nodes = catalog.members().map(|node| NodeAssignment {
+        node_id: node.0,
+        rack: catalog.zone_of(node).map(str::to_owned),
+        reachable: is_alive(node),
+        drained: catalog.drained.contains(&node),
+        in_maintenance: catalog.is_in_maintenance(node),
+        ..NodeAssignment::default()
+    });
+
+    Survey {
+        layout: rebalance::build_layout(catalog, |node| is_alive(node) && !is_drained(node)),
+        names: names::partitions(catalog)
+            .map(|(name, partition)| (partition.group.0, name))
+            .collect(),
+        nodes: nodes.collect(),
+        unknown_sizes: 0,
     }
 }
 
 /// Returns the reassignments needed to reach a goal.
 pub(super) fn compute(
     catalog: &Catalog,
+    mut survey: Survey,
     goal: Goal,
     topic: Option<&str>,
-    is_alive: impl Fn(NodeId) -> bool,
 ) -> Result<PlacementPlan, AdminError> {
-    // A node that is being filled no longer counts as drained.
-    let is_drained = |node: NodeId| catalog.drained.contains(&node) && goal != Goal::Fill(node);
-    let mut layout = Layout::from_catalog(catalog, |node| is_alive(node) && !is_drained(node));
     if let Goal::ReplicationFactor(factor) = goal {
         let named = topic
             .map(|name| names::find_topic(catalog, name))
             .transpose()?;
         // Replicas are removed only from a topic that the operator names.
-        layout = layout.restricted_to(catalog, |topic, partition| match named {
-            Some(named) => topic.id == named.id,
-            None => !topic.internal && partition.replicas.len() < factor,
-        });
+        rebalance::restrict_layout(
+            &mut survey.layout,
+            catalog,
+            |topic, partition| match named {
+                Some(named) => topic.id == named.id,
+                None => !topic.internal && partition.replicas.len() < factor,
+            },
+        );
     }
 
-    let changes = match goal {
+    match goal {
         // Such a node takes no voters; it gets observers once its drain mark is cleared.
-        Goal::Fill(node) if catalog.is_in_observer_zone(node) => Vec::new(),
-        _ => rebalance::plan(&layout, goal).map_err(plan_error)?,
-    };
-    let assignments = names::assignments(catalog);
-    let to_proto = |change: &Change| Reassignment {
-        group: assignments[&change.group].name.clone(),
-        from: raw_ids(&change.from),
-        to: raw_ids(&change.to),
-    };
-    let copies = changes.iter().map(|change| change.copies() as u64);
-    let reorders = changes
-        .iter()
-        .filter(|change| change.copies() == 0 && change.to.len() == change.from.len());
-    let in_progress = layout
-        .partitions
-        .iter()
-        .filter(|placed| placed.is_reassigning);
-
-    Ok(PlacementPlan {
-        cluster_id: catalog.cluster_id.to_string(),
-        catalog_version: catalog.version,
-        reassignments: changes.iter().map(to_proto).collect(),
-        copies: copies.sum(),
-        reorders: reorders.count() as u64,
-        nodes: node_assignments(catalog, is_alive, &layout, &layout.after(&changes)),
-        in_progress: in_progress.count() as u64,
-        ..PlacementPlan::default()
-    })
+        Goal::Fill(node) if catalog.is_in_observer_zone(NodeId(node)) => {
+            Ok(survey.describe(goal, &[]))
+        }
+        _ => survey.plan(goal),
+    }
 }
 
 /// Rejects a plan unless every partition still has the replicas that the plan expects.
@@ -174,57 +194,5 @@ fn compare(partition: &Partition, planned: &Reassignment) -> (&'static str, Stri
             "differs",
             format!("operation {operation} is reassigning it to {replicas}"),
         ),
-    }
-}
-
-fn node_assignments(
-    catalog: &Catalog,
-    is_alive: impl Fn(NodeId) -> bool,
-    before: &Layout,
-    after: &Layout,
-) -> Vec<NodeAssignment> {
-    let old = before.shares();
-    let new = after.shares();
-    let assignment = |node: &NodeId| {
-        let (replicas_before, preferred_before) = old.get(node).copied().unwrap_or_default();
-        let (replicas_after, preferred_after) = new.get(node).copied().unwrap_or_default();
-        NodeAssignment {
-            node_id: node.0,
-            rack: catalog
-                .nodes
-                .get(node)
-                .and_then(|member| member.rack.clone()),
-            reachable: is_alive(*node),
-            drained: catalog.drained.contains(node),
-            replicas_before: replicas_before as u64,
-            replicas_after: replicas_after as u64,
-            preferred_before: preferred_before as u64,
-            preferred_after: preferred_after as u64,
-        }
-    };
-
-    let unregistered = old.keys().filter(|node| !catalog.nodes.contains_key(*node));
-    catalog
-        .nodes
-        .keys()
-        .chain(unregistered)
-        .map(assignment)
-        .collect()
-}
-
-fn plan_error(error: PlanError) -> AdminError {
-    match error {
-        PlanError::UnknownNode(_) => {
-            AdminError::new(Code::NotFound, error.to_string()).hint("chronikctl node list")
-        }
-        PlanError::NoEligibleNode { .. } => {
-            blocked("NOT_ENOUGH_NODES", error).hint("add a node first")
-        }
-        PlanError::TooFewNodes { .. } => {
-            blocked("NOT_ENOUGH_NODES", error).hint("chronikctl node list")
-        }
-        PlanError::Reassigning { .. } | PlanError::Resizing(_) => {
-            blocked("OPERATION_RUNNING", error).hint("chronikctl rebalance status")
-        }
     }
 }

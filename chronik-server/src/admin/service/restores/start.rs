@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chronik_admin::v1::{RestoreStartRequest, RestoreStatus};
+use chronik_admin::v1::{Disk, RestoreStartRequest, RestoreStatus};
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{
     Catalog, Command, NewRestore, RestoreChange, RestorePhase, RestoreSource, RestoredLog,
@@ -24,8 +24,8 @@ use crate::admin::errors::{
     PROPOSE_TIMEOUT, backup_error, blocked, catching_up, check_cluster, validate,
 };
 use crate::admin::fanout::Fanout;
+use crate::admin::health::DISK_FULL_PERCENT;
 use crate::admin::names::plural;
-use crate::admin::service::rebalancer::bytes_until_full;
 use crate::broker::{Broker, is_avoided, new_topic_id};
 use crate::bucket::Bucket;
 use crate::remote::backups::{BackupError, StoredBackup, list_backups};
@@ -373,4 +373,10 @@ fn refusal_error(refused: &RestoreRefused, source: &RestoreSource) -> AdminError
             AdminError::new(Code::InvalidArgument, message)
         }
     }
+}
+
+/// The bytes that a disk can take before the cluster is unhealthy.
+fn bytes_until_full(disk: &Disk) -> u64 {
+    let percent_until = |limit: u32| u64::from(limit.saturating_sub(disk.used_percent));
+    disk.available_bytes / percent_until(100).max(1) * percent_until(DISK_FULL_PERCENT + 1)
 }

@@ -187,6 +187,10 @@ fn commands() -> Vec<Command> {
             replaces: 2,
         },
         Command::ChangeRestore(sample_restore()),
+        Command::SetMaintenance {
+            node: NodeId(2),
+            since_ms: Some(1_000),
+        },
         Command::TestUpgrade,
     ]);
 

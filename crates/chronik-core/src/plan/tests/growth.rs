@@ -10,7 +10,6 @@ use crate::ids::{NodeId, TopicId};
 use crate::plan::growth;
 use crate::plan::hold::Holds;
 use crate::plan::membership::Target;
-use crate::plan::rebalance::{self, Goal, Layout};
 use crate::raft::{Change, Members, Peer};
 
 const TOPIC: TopicId = TopicId([7; 16]);
@@ -226,21 +225,4 @@ fn one_voter_becomes_three_in_one_step() {
         next(&[2], &[1, 2], &[peer(2)]),
         Some(vec![Change::Voter(2)])
     );
-}
-
-#[test]
-fn copies_that_do_not_fit_are_dropped() {
-    let mut catalog = grown_to(2);
-    create_internal_topic(&mut catalog);
-    let mut layout = Layout::from_catalog(&catalog, |_| true);
-    layout.partitions[0].bytes = 10;
-
-    let mut second = layout.partitions[0].clone();
-    second.group = catalog.next_group();
-    layout.partitions.push(second);
-    for (free, fitting) in [(9, 0), (19, 1), (20, 2)] {
-        let mut changes = rebalance::plan(&layout, Goal::Drain(NodeId(1))).expect("a plan");
-        layout.retain_fitting(&mut changes, [(NodeId(1), 0), (NodeId(2), free)].into());
-        assert_eq!(changes.len(), fitting);
-    }
 }

@@ -12,7 +12,7 @@ use crate::feature::FeatureLevel;
 use crate::ids::{HistoryId, ReplicaId};
 use crate::plan::growth;
 use crate::plan::placement::Placer;
-use crate::plan::rebalance::{self, Goal, Layout};
+use crate::plan::rebalance::{self, Goal};
 use crate::plan::recovery::{PlanError, ReplicaLog, Survey, Survivor};
 use crate::raft::Members;
 
@@ -138,7 +138,7 @@ fn an_observer_zone_takes_even_shares_of_observers_and_no_voters() {
     );
     assert_eq!(observers, nodes(&[4, 5, 6, 4, 5, 6]));
     assert_eq!(growth::plan_voters(&catalog, 5, |_| true), None);
-    let layout = Layout::from_catalog(&catalog, |_| true);
+    let layout = rebalance::build_layout(&catalog, |_| true);
     assert_eq!(rebalance::plan(&layout, Goal::Balance), Ok(Vec::new()));
 
     set_default(&mut catalog, OBSERVER_ZONES, "w:0");
@@ -260,7 +260,7 @@ fn the_election_order_follows_the_zones_and_rebalancing_keeps_it() {
             partition.is_ranked && zones_of(&catalog, &partition.replicas) == order
         };
         assert!(partitions(&catalog, "t").iter().all(is_in_order));
-        let changes = rebalance::plan(&Layout::from_catalog(&catalog, |_| true), Goal::Leaders);
+        let changes = rebalance::plan(&rebalance::build_layout(&catalog, |_| true), Goal::Leaders);
         assert_eq!(changes, Ok(Vec::new()));
     }
 

@@ -3,8 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Draft;
-use crate::ids::NodeId;
+use super::{Draft, NodeId};
 
 pub(super) struct LeaderGraph {
     /// The number of partitions that prefer each eligible node.
@@ -16,7 +15,7 @@ pub(super) struct LeaderGraph {
 impl LeaderGraph {
     pub(super) fn new(draft: &Draft<'_>) -> LeaderGraph {
         let mut graph = LeaderGraph {
-            leaderships: draft.nodes.keys().map(|node| (*node, 0)).collect(),
+            leaderships: draft.layout.nodes.keys().map(|node| (*node, 0)).collect(),
             edges: BTreeMap::new(),
         };
         for at in 0..draft.partitions.len() {

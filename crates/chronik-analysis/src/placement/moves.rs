@@ -6,8 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Draft;
-use crate::ids::NodeId;
+use super::{Draft, NodeId};
 
 pub(super) struct MoveQueue {
     source: NodeId,

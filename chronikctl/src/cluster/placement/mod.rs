@@ -1,15 +1,26 @@
-//! Reads where replicas are moving: the plans and operations of Chronik, and the reassignments of any broker.
+//! Reads where replicas are moving: plans, operations and reassignments.
+
+pub(crate) mod kafka;
+pub(crate) mod ledger;
+
+use std::time::Duration;
 
 use chronik_admin::Code;
 use chronik_admin::client::Client;
-use chronik_admin::v1::{Operation, OperationList, OperationsRequest, PlacementPlan, PlanRequest};
+use chronik_admin::v1::{
+    Operation, OperationList, OperationsRequest, PlacementPlan, PlanRequest, TrafficPlanRequest,
+    Verification, VerifyRequest,
+};
+use chronik_analysis::placement::DiskSpace;
 use kafka_protocol::messages::{BrokerId, ListPartitionReassignmentsRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::cluster::Node;
+use crate::cluster::kafka::inflow;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check};
-use crate::session::Session;
+use crate::session::{Broker, Session};
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Reassignment {
@@ -51,12 +62,29 @@ pub(crate) async fn reassignments(kafka: &mut Kafka) -> Result<Vec<Reassignment>
     Ok(reassignments)
 }
 
-/// Asks the cluster for a plan.
+/// Whether this program plans and moves replicas itself. It never does for Chronik, whose Kafka port does not tell which
+/// nodes are drained or in maintenance, or what its zones demand.
+pub(crate) async fn is_client_side(session: &Session) -> Result<bool, Failure> {
+    Ok(Box::pin(session.broker()).await? == Broker::Kafka)
+}
+
+/// A Kafka broker chooses among its log directories without regard to space, so all copies may go to the fullest.
+pub(crate) fn fullest_disk(node: &Node) -> Option<DiskSpace> {
+    let spaces = node.disks.known()?.iter().filter_map(|disk| {
+        Some(DiskSpace {
+            used_percent: disk.used_percent()?,
+            available_bytes: disk.available_bytes.get()?,
+        })
+    });
+    spaces.max_by_key(|space| space.used_percent)
+}
+
+/// Returns the plan for a goal.
 pub(crate) async fn plan(
     session: &Session,
     goal: &str,
     node_id: Option<u64>,
-) -> Result<(Client, PlacementPlan), Failure> {
+) -> Result<PlacementPlan, Failure> {
     let request = PlanRequest {
         goal: goal.to_owned(),
         node_id,
@@ -78,7 +106,11 @@ pub(crate) fn replication_request(factor: u32, topic: Option<String>) -> PlanReq
 pub(crate) async fn request_plan(
     session: &Session,
     request: PlanRequest,
-) -> Result<(Client, PlacementPlan), Failure> {
+) -> Result<PlacementPlan, Failure> {
+    if is_client_side(session).await? {
+        return Box::pin(kafka::plan(session, request)).await;
+    }
+
     let plan = |client: Client| {
         let request = request.clone();
         async move {
@@ -86,9 +118,55 @@ pub(crate) async fn request_plan(
             client.with_timeout(placement.plan(request)).await
         }
     };
-    let (client, plan) = session.query(plan).await?;
+    let (_, plan) = session.query(plan).await?;
     session.check_cluster(&plan.cluster_id)?;
-    Ok((client, plan))
+    Ok(plan)
+}
+
+/// Returns the plan that evens out the mean traffic of this past span.
+pub(crate) async fn plan_traffic(
+    session: &Session,
+    over: Duration,
+) -> Result<PlacementPlan, Failure> {
+    let request = &TrafficPlanRequest {
+        topics: Box::pin(inflow::measure(session, None, over)).await?,
+        over_ms: u64::try_from(over.as_millis()).unwrap_or(u64::MAX),
+    };
+    if is_client_side(session).await? {
+        return Box::pin(kafka::plan_traffic(session, request)).await;
+    }
+
+    let call = |client: Client| async move {
+        let mut placement = client.placement();
+        client
+            .with_timeout(placement.plan_traffic(request.clone()))
+            .await
+    };
+    let (_, plan) = session.query(call).await?;
+    session.check_cluster(&plan.cluster_id)?;
+    Ok(plan)
+}
+
+/// Fetches the current placement of a plan's partitions.
+pub(crate) async fn verify(
+    session: &Session,
+    plan: &PlacementPlan,
+) -> Result<Verification, Failure> {
+    if is_client_side(session).await? {
+        return Box::pin(kafka::verify(session, plan)).await;
+    }
+
+    let call = |client: Client| async move {
+        let mut placement = client.placement();
+        client
+            .with_timeout(placement.verify(VerifyRequest {
+                reassignments: plan.reassignments.clone(),
+            }))
+            .await
+    };
+    let (_, found) = session.query(call).await?;
+    session.check_cluster(&found.cluster_id)?;
+    Ok(found)
 }
 
 /// Fetches operations.
@@ -96,23 +174,18 @@ pub(crate) async fn operations(
     session: &Session,
     operation_id: Option<u64>,
 ) -> Result<OperationList, Failure> {
-    let (_, list) = operations_with_client(session, operation_id).await?;
-    Ok(list)
-}
+    if is_client_side(session).await? {
+        return Box::pin(kafka::operations(session, operation_id)).await;
+    }
 
-/// Fetches operations, and also returns the client of the responding node.
-pub(crate) async fn operations_with_client(
-    session: &Session,
-    operation_id: Option<u64>,
-) -> Result<(Client, OperationList), Failure> {
     let call = |client: Client| async move {
         let mut placement = client.placement();
         let request = OperationsRequest { operation_id };
         client.with_timeout(placement.operations(request)).await
     };
-    let (client, list) = session.query(call).await?;
+    let (_, list) = session.query(call).await?;
     session.check_cluster(&list.cluster_id)?;
-    Ok((client, list))
+    Ok(list)
 }
 
 /// Fetches the current state of one operation.
