@@ -84,6 +84,22 @@ fn serves_all_but_the_victim(damage: impl Fn(&Node)) {
         Ok((VICTIM + 1..RECORDS).map(value).collect())
     );
     assert_eq!(offset_at(&node, timestamp(VICTIM)), Err(STORAGE_ERROR));
+
+    let stale = chronikctl(
+        &node,
+        &dir,
+        &["consume", TOPIC, "--from-node", "1", "--stale"],
+    );
+    assert_eq!(
+        (stale.code, stale.stdout.lines().count() as i64),
+        (1, VICTIM),
+        "{stale:?}"
+    );
+    assert!(
+        stale.stderr.contains("cannot read stored/0 at offset 4"),
+        "{stale:?}"
+    );
+
     produce(&node, TOPIC, batch(b"the only replica keeps leading"));
     assert_damage_is_reported(&node, &dir, TOPIC);
 

@@ -97,6 +97,8 @@ fn a_node_that_is_cut_off_from_the_metadata_leader_gives_up_its_leaderships_and_
     let mut wire = connect(&three, VICTIM);
     let fetched = wire.fetch(11, &requests::fetch("deleted", [(0, 0)], 1 << 20));
     assert_eq!(fetched.error_code, NOT_LEADER_OR_FOLLOWER);
+    let stale = requests::fetch("deleted", [(0, 0)], 1 << 20).with_replica_id((-2).into());
+    assert_eq!(wire.fetch(11, &stale).error_code, NOT_LEADER_OR_FOLLOWER);
     assert!(!wire.gets_response(4, &ListGroupsRequest::default()));
 
     let all_topics = MetadataRequest::default().with_topics(None);

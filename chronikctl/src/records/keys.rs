@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_admin::Code;
 
-use super::{TopicReader, find_or_suggest, select_partitions};
+use super::{Side, TopicReader, find_or_suggest, select_partitions};
 use crate::clock;
 use crate::cluster::kafka::lookup::{LATEST, Offsets, require_offsets};
 use crate::exit::Failure;
@@ -26,8 +26,6 @@ const FETCH_BYTES: i32 = 128 << 10;
 const FIRST_SLICE_RECORDS: u64 = 1000;
 /// A smaller sample says too little, so it is extended even by a slice that cannot be read completely.
 const MIN_RECORDS: u64 = 100;
-/// Confluent's serializers may name the schema of a key in this header.
-const KEY_SCHEMA_HEADER: &str = "__key_schema_id";
 
 #[derive(Default)]
 pub(crate) struct KeySample {
@@ -222,9 +220,9 @@ impl KeySample {
         let mut bytes = fields.key.map_or(0, <[u8]>::len) + fields.value.map_or(0, <[u8]>::len);
         for (name, value) in fields.headers() {
             bytes += name.len() + value.map_or(0, <[u8]>::len);
-            if count.records == 0 && name == KEY_SCHEMA_HEADER.as_bytes() {
+            if count.records == 0 && name == Side::Key.schema_header() {
                 count.headers = vec![(
-                    KEY_SCHEMA_HEADER.to_owned(),
+                    String::from_utf8_lossy(name).into_owned(),
                     value.map(Bytes::copy_from_slice),
                 )];
             }

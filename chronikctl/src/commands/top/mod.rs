@@ -2,6 +2,7 @@
 
 mod clients;
 mod groups;
+mod keys;
 mod members;
 mod partitions;
 mod topics;
@@ -15,6 +16,7 @@ use crate::session::Session;
 
 pub(crate) use clients::TopClients;
 pub(crate) use groups::TopGroups;
+pub(crate) use keys::TopKeys;
 pub(crate) use partitions::TopPartitions;
 pub(crate) use topics::TopTopics;
 
@@ -54,6 +56,12 @@ enum Subject {
         after_help = "Examples:\n  chronikctl top groups -w\n  chronikctl top groups --topic orders --sort consumed"
     )]
     Groups(groups::Args),
+    /// Finds hot keys by reading a sample of a topic's recent records
+    #[command(
+        alias = "key",
+        after_help = "Examples:\n  chronikctl top keys orders\n  chronikctl top keys orders -p 3 --over 5m --sort bytes"
+    )]
+    Keys(keys::Args),
 }
 
 // The flags that all rankings have.
@@ -123,6 +131,7 @@ pub(crate) async fn run(session: &Session, top: &Top) -> Result<Report, Failure>
         Subject::Clients(args) => Box::pin(clients::run(session, args)).await,
         Subject::Topics(args) => Box::pin(topics::run(session, args)).await,
         Subject::Partitions(args) => Box::pin(partitions::run(session, args)).await,
+        Subject::Keys(args) => Box::pin(keys::run(session, args)).await,
         Subject::Groups(args) => Box::pin(groups::run(session, args)).await,
     }
 }

@@ -210,6 +210,24 @@ fn the_browser_follows_pauses_and_stays_bounded() {
 }
 
 #[test]
+fn marked_messages_are_resent_through_the_command_line() {
+    let mut state = with(data(4, true), Screen::Topics);
+    press(&mut state, "m");
+    deliver(
+        &mut state,
+        (0..5).map(|at| Message::sample(at, b"k", b"v")).collect(),
+    );
+    press(&mut state, "xkxkxxkx");
+    assert!(text(&state).contains("3 marked"), "{}", text(&state));
+
+    // An empty target is refused.
+    assert_eq!(press(&mut state, "a\n\n"), []);
+    let command = requested(&press(&mut state, "retries\n"));
+    assert!(command.contains("--records=0:1,0:3-4"), "{command}");
+    assert!(command.contains("--resend-to=retries"), "{command}");
+}
+
+#[test]
 fn names_and_records_cannot_control_the_terminal_or_break_the_image() {
     let hostile = "\x1b]0;owned\x07\x1b[2J\u{9b}</text>&";
     let mut state = with(data(4, true), Screen::Topics);

@@ -2,6 +2,7 @@
 //
 //   slow-resolver   "localhost" takes two seconds to resolve
 //   dead-resolver   it does not resolve
+//   slow-disk       fdatasync takes 300 ms longer
 //   hung-disk       fdatasync does not return
 //   frozen-THREAD   the thread with this name does not wake up from a timed wait, in which it holds no lock
 
@@ -35,6 +36,7 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
 
 int fdatasync(int file) {
     __typeof__(fdatasync) *real = dlsym(RTLD_NEXT, "fdatasync");
+    if (exists("slow-disk")) usleep(300000);
     wait_while_exists("hung-disk");
     return real(file);
 }

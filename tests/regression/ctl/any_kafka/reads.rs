@@ -168,6 +168,9 @@ fn check_further_rights(console: &mut Console<'_>) {
         ("quota list", "bulk"),
         ("export", "min.insync.replicas"),
         ("consume orders --partitions 0 --count 10", "record"),
+        ("consume orders --from-node 1 --stale", "record"),
+        ("consume orders --from-node 2 --stale --from 1d", "record"),
+        ("top keys orders --over 1d --for 1m", "10 records"),
     ] {
         if console.situation == Situation::DescribeOnly {
             console.deny(line);

@@ -50,6 +50,9 @@ fn change_topic(console: &mut Console<'_>) {
     console.succeed("group delete audit --yes");
     console.check_equal(console.referee.group_offsets("audit"), Value::Null);
 
+    let resent = console.data("consume orders --records 0:2-4 --resend-to scratch --yes");
+    console.check_equal(&resent["records"], &json!(3));
+
     console.succeed("topic delete scratch --checks=warn --yes");
     console.check_equal(
         partitions_of(&console.referee.topics(), "scratch"),
