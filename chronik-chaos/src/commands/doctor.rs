@@ -13,10 +13,10 @@ use crate::safety::describe_cluster;
 use crate::scenario::Parameters;
 
 pub(crate) fn doctor(target: &DeployedTarget) -> CommandResult {
-    match read_inventory(target)? {
-        Some(inventory) => check_cluster(&inventory),
-        None => check_this_machine(),
+    if target.target.is_none() && target.context.is_none() {
+        return check_this_machine();
     }
+    check_cluster(&read_inventory(target)?)
 }
 
 fn check_cluster(inventory: &Inventory) -> CommandResult {

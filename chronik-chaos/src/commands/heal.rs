@@ -19,10 +19,10 @@ pub(crate) fn heal(
     target: &DeployedTarget,
     consent: &Consent,
 ) -> CommandResult {
-    match read_inventory(target)? {
-        Some(inventory) => heal_cluster(&inventory, consent),
-        None => clean_up_runs(run),
+    if target.target.is_none() && target.context.is_none() {
+        return clean_up_runs(run);
     }
+    heal_cluster(&read_inventory(target)?, consent)
 }
 
 /// The hosts come first and need no consent, because a fault may be the reason why the cluster does not respond.

@@ -10,8 +10,8 @@ use std::time::Duration;
 use chronik_local::{find_server, kafka, wait};
 
 use super::CommandError;
-use crate::cli::{RunOptions, TargetName};
-use crate::cluster::{ATTACHED, Attachment, Inventory, TargetKind};
+use crate::cli::{DeployedTarget, RunOptions, TargetName};
+use crate::cluster::{ATTACHED, Attachment, TargetKind};
 use crate::contain::enter::{Janitor, start_stage};
 use crate::report;
 use crate::run::{Plan, run};
@@ -361,18 +361,12 @@ pub(super) fn target(options: &RunOptions) -> Result<TargetKind, CommandError> {
     match &options.target {
         TargetName::Attach(_) if options.secure => Err(CommandError::Usage(format!("this target {CANNOT_SECURE}"))),
         TargetName::Attach(text) => {
-            let mut found = Inventory::find(text).map_err(|error| CommandError::Usage(output::chain(&error)))?;
-            found.upload |= options.upload;
-            if let Some(path) = options.client_config.clone().or(found.client_config.take()) {
-                // `heal` and `replay` may run in another directory.
-                found.client_config = Some(std::path::absolute(&path).map_err(CommandError::file("find", &path))?);
-            }
-            if let Some(name) = &options.context
-                && *found.context.get_or_insert_with(|| name.clone()) != *name
-            {
-                return Err(CommandError::Usage(format!("{text} is for another context than {name}")));
-            }
-
+            let found = super::read_inventory(&DeployedTarget {
+                target: Some(text.clone()),
+                context: options.context.clone(),
+                client_config: options.client_config.clone(),
+                upload: options.upload,
+            })?;
             let attachment = Attachment::discover(&found).map_err(Refusal::from)?;
             Ok(TargetKind::Attached(Box::new(attachment)))
         }

@@ -103,16 +103,24 @@ impl CommandError {
 /// An exit code, or the error that prevented a verdict.
 pub(crate) type CommandResult = Result<u8, CommandError>;
 
-/// Returns the inventory with the flags applied, or `None` if they name no deployed cluster.
-fn read_inventory(flags: &DeployedTarget) -> Result<Option<Inventory>, CommandError> {
-    if flags.target.is_none() && flags.context.is_none() {
-        return Ok(None);
-    }
+/// Returns the inventory with the flags applied.
+fn read_inventory(flags: &DeployedTarget) -> Result<Inventory, CommandError> {
+    let text = flags.target.as_deref().unwrap_or_default();
+    let mut found =
+        Inventory::find(text).map_err(|error| CommandError::Usage(output::chain(&error)))?;
+    found.upload |= flags.upload;
 
-    let mut inventory = Inventory::find(flags.target.as_deref().unwrap_or_default())
-        .map_err(|error| CommandError::Usage(output::chain(&error)))?;
-    inventory.context = flags.context.clone().or(inventory.context);
-    inventory.client_config = flags.client_config.clone().or(inventory.client_config);
-    inventory.upload |= flags.upload;
-    Ok(Some(inventory))
+    if let Some(path) = flags.client_config.clone().or(found.client_config.take()) {
+        // `heal` and `replay` may run in another directory.
+        found.client_config =
+            Some(std::path::absolute(&path).map_err(CommandError::file("find", &path))?);
+    }
+    if let Some(name) = &flags.context
+        && *found.context.get_or_insert_with(|| name.clone()) != *name
+    {
+        return Err(CommandError::Usage(format!(
+            "{text} is for another context than {name}"
+        )));
+    }
+    Ok(found)
 }
