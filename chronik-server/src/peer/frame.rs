@@ -98,7 +98,7 @@ pub enum RequestBody {
 }
 
 /// The newest version that this program speaks. Until the first release, every change of a frame or a request raises it.
-pub const NEWEST_VERSION: u16 = 6;
+pub const NEWEST_VERSION: u16 = 7;
 /// The oldest version that this program understands.
 pub const OLDEST_VERSION: u16 = NEWEST_VERSION;
 

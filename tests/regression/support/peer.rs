@@ -46,7 +46,7 @@ pub(crate) fn contains(bytes: &[u8], text: &str) -> bool {
 pub(crate) fn hello(claimed: u64) -> Vec<u8> {
     let [to, from, incarnation, boot] = [1, claimed, 0, 7].map(u64::to_le_bytes);
     let frame = [
-        &b"\x01CHRK\x06\0\x06\0\0"[..],
+        &b"\x01CHRK\x07\0\x07\0\0"[..],
         &to,
         &from,
         &incarnation,

@@ -15,7 +15,7 @@ use super::part::{self, Part};
 use crate::config::SnapshotCompression;
 
 /// The only format that is read and written. Until the first release, raise it whenever the encoding of a part changes.
-pub const VERSION: u32 = 5;
+pub const VERSION: u32 = 6;
 
 const MAGIC: [u8; 8] = *b"CHRONSNP";
 /// Wraps these bytes as the one section of a file with valid checksums, which a fuzzer could not guess.
