@@ -151,6 +151,29 @@ pub(crate) fn quota_flags(row: &ClientRow, grouping: Grouping) -> Vec<String> {
     flags
 }
 
+/// Warns if the quota of the first row selects other rows too. Many applications keep their library's default client id.
+pub(crate) fn describe_shared_quota(
+    rows: &[ClientRow],
+    grouping: Grouping,
+) -> Option<(Tone, String)> {
+    let (first, others) = rows.split_first()?;
+    let entity = quota_flags(first, grouping);
+    let sharing = others
+        .iter()
+        .map(|row| quota_flags(row, grouping))
+        .filter(|flags| entity.iter().all(|flag| flags.contains(flag)))
+        .count();
+    if sharing == 0 {
+        return None;
+    }
+
+    let line = format!(
+        "{} of this list would share that quota, which goes by user and client id only",
+        plural(sharing as u64, "other row")
+    );
+    Some((Tone::Warn, line))
+}
+
 /// With `=`, a name that a client has chosen cannot be taken for another flag.
 pub(crate) fn entity_flag(flag: &str, name: &str) -> Option<String> {
     if name.is_empty() || name.ends_with(CUT_MARK) || escape(name, &[]) != name {
@@ -162,6 +185,19 @@ pub(crate) fn entity_flag(flag: &str, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_quota_for_a_client_id_that_others_use_comes_with_a_warning() {
+        let rows = ["rdkafka", "shop", "rdkafka"].map(|client_id| ClientRow {
+            principal: Some(ANONYMOUS.to_owned()),
+            client_id: Some(client_id.to_owned()),
+            ..ClientRow::default()
+        });
+
+        let (_, line) = describe_shared_quota(&rows, Grouping::Client).unwrap();
+        assert!(line.starts_with("1 other row "), "{line}");
+        assert!(describe_shared_quota(&rows[1..], Grouping::Client).is_none());
+    }
 
     #[test]
     fn a_quota_names_only_what_identifies_the_client() {

@@ -2,22 +2,18 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::process::Command;
 
 use chronik_client::requests;
-use chronik_local::foreign::maven::{self, Coordinate};
 use chronik_local::{Cluster, KafkaOptions, free_port, kafka};
 
 use super::harness::{Harness, Kind};
 use super::input::{FileInput, IN, Input, OUT, PARTITIONS, TopicInput, connect, read_committed};
+use super::jvm::{LOGGER, class_path, flink_job, java};
 use super::program::Program;
 use crate::support::connect::{await_rest, connector, create, worker, worker_command};
 use crate::support::topics::{alter_configs, describe_configs};
-use crate::support::{clients_dir, drive, test_dir};
+use crate::support::{drive, test_dir};
 
-const FLINK: &str = "2.2.0";
-const FLINK_CONNECTOR: &str = "5.0.0-2.2";
-const LOGGER: Coordinate<'static> = ("org.slf4j", "slf4j-simple", "1.7.36");
 /// Kafka's minimum: a killed instance leaves its group after this time.
 const SHORT_SESSION: &str = "session.timeout.ms=6000\nheartbeat.interval.ms=1000\n";
 
@@ -139,18 +135,8 @@ fn flink_restores_a_checkpoint_with_pooled_ids() {
 }
 
 fn check_flink(naming_strategy: &str) {
-    let artifacts = [
-        ("org.apache.flink", "flink-clients", FLINK),
-        ("org.apache.flink", "flink-connector-base", FLINK),
-        ("org.apache.flink", "flink-connector-kafka", FLINK_CONNECTOR),
-        LOGGER,
-    ];
-    let jars = class_path("flink", &artifacts);
-    let source = clients_dir().join("flink/CopyJob.java");
-    let classes = regression::javac::compile("flink-job", &[source], &jars);
-    let classes = classes.unwrap_or_else(|failed| panic!("{failed}"));
+    let mut command = flink_job();
     let mut harness = Harness::start(&[IN, OUT], &[]);
-    let mut command = java(&format!("{}:{jars}", classes.display()), "CopyJob");
     command
         .arg(harness.cluster().bootstrap())
         .arg(harness.dir().join("checkpoints"))
@@ -263,19 +249,4 @@ fn has_offset(cluster: &Cluster, topic: &str) -> bool {
     ids.flat_map(|id| connect(cluster, id).call(5, &request).topics)
         .flat_map(|topic| topic.partitions)
         .any(|partition| partition.committed_offset > 0)
-}
-
-fn class_path(name: &str, artifacts: &[Coordinate<'_>]) -> String {
-    maven::class_path(name, artifacts).unwrap_or_else(|failed| panic!("{failed}"))
-}
-
-fn java(class_path: &str, class: &str) -> Command {
-    let mut command = Command::new("java");
-    command
-        .args(["-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"])
-        // RocksDB and Flink unpack files that a killed process does not remove.
-        .arg("-Djava.io.tmpdir=.")
-        .arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
-        .args(["-cp", class_path, class]);
-    command
 }

@@ -10,6 +10,7 @@ mod drivers;
 mod harness;
 mod input;
 mod java;
+mod jvm;
 mod kafka_tools;
 mod program;
 mod top;

@@ -7,17 +7,18 @@ use chronik_local::wait;
 use serde_json::Value;
 
 use super::input::{IN, OUT};
+use super::jvm::flink_job;
 use super::program::Program;
 use crate::support::ctl::{run_ctl, run_json};
 use crate::support::partitions::try_produce;
 use crate::support::wire::Wire;
-use crate::support::{Broker, JAVA_CLIENTS, go, java, node, python};
+use crate::support::{Broker, JAVA_CLIENTS, go, java, node, python, python_with};
 
 const BOUND: Duration = Duration::from_mins(3);
 const BOTH: &[&str] = &["bytes_in", "bytes_out"];
 
 #[test]
-#[ignore = "full: starts two JVMs"]
+#[ignore = "nightly: starts two JVMs"]
 fn java_appears() {
     for version in JAVA_CLIENTS {
         let mut load = java(version, "Load");
@@ -28,43 +29,57 @@ fn java_appears() {
 }
 
 #[test]
-#[ignore = "full: another client library"]
+#[ignore = "nightly: another client library"]
 fn confluent_kafka_appears() {
     let row = find_client(python("copy_confluent.py"), &[], BOTH);
     assert_software(&row, "confluent-kafka-python ");
 }
 
 #[test]
-#[ignore = "full: another client library"]
+#[ignore = "nightly: another client library"]
 fn kafka_python_appears() {
     let row = find_client(python("copy_kafka_python.py"), &[], BOTH);
     assert_software(&row, "kafka-python ");
 }
 
 #[test]
-#[ignore = "full: needs Go"]
+#[ignore = "nightly: needs Go"]
 fn franz_go_appears() {
     assert_software(&find_client(go("franz-go"), &["classic"], BOTH), "kgo ");
 }
 
 #[test]
-#[ignore = "full: needs Go"]
+#[ignore = "nightly: needs Go"]
 fn sarama_appears() {
     assert_software(&find_client(go("sarama"), &[], BOTH), "sarama ");
 }
 
 #[test]
-#[ignore = "full: needs Go"]
+#[ignore = "nightly: needs Go"]
 fn kafka_go_appears_without_software() {
     let row = find_client(go("kafka-go"), &[IN, "1000000"], &["bytes_out"]);
     assert!(row["software"][0].is_null(), "{row}");
 }
 
 #[test]
-#[ignore = "full: needs Node.js"]
+#[ignore = "nightly: needs Node.js"]
 fn kafkajs_appears_without_software() {
     let row = find_client(node("copy.mjs"), &[], BOTH);
     assert!(row["software"][0].is_null(), "{row}");
+}
+
+#[test]
+#[ignore = "nightly: third-party application"]
+fn flink_appears() {
+    let row = find_client(flink_job(), &["checkpoints", "POOLING"], BOTH);
+    assert_software(&row, "apache-kafka-java ");
+}
+
+#[test]
+#[ignore = "nightly: third-party application"]
+fn quix_streams_appears() {
+    let command = python_with("quix-streams", "requirements-quix.txt", "copy_quix.py");
+    assert_software(&find_client(command, &[], BOTH), "confluent-kafka-python ");
 }
 
 fn assert_software(row: &Value, prefix: &str) {

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use chronik_client::{Connection, requests};
 use chronik_local::{Node, wait};
+use kafka_protocol::messages::HeartbeatRequest;
 use serde_json::{Value, json};
 
 use super::{ALL, RUN_BOUND, Three};
@@ -88,6 +89,29 @@ fn the_noisiest_client_is_found_through_any_node_and_throttled() {
         partial.stdout.contains(&format!("without node {leader}")),
         "{partial:?}"
     );
+}
+
+#[test]
+fn a_consumer_that_fails_before_it_fetches_has_its_errors() {
+    let broker = Broker::start_with(&[]);
+    let mut evicted = connect(&broker, "evicted");
+    let mut seeking = connect(&broker, "seeking");
+
+    poll(
+        &broker,
+        "top",
+        || {
+            evicted.call(3, &HeartbeatRequest::default());
+            seeking.call(5, &requests::list_offsets("missing", [0], -1));
+        },
+        |rows| {
+            ["evicted", "seeking"].iter().all(|id| {
+                rows.iter()
+                    .any(|row| row["client_id"] == *id && row["last_error"].is_string())
+            })
+        },
+    );
+    broker.finish();
 }
 
 /// A client names its software before its login, and gets its principal by it.

@@ -12,8 +12,17 @@ pub(in crate::kafka) async fn handle(
     context: &RequestContext,
     request: HeartbeatRequest,
 ) -> HeartbeatResponse {
+    let error = serve(context, request).await;
+    // This is how every member learns of a rebalance.
+    if error != ErrorCode::RebalanceInProgress {
+        context.meter().count_error(error.number());
+    }
+    HeartbeatResponse::default().with_error_code(error.number())
+}
+
+async fn serve(context: &RequestContext, request: HeartbeatRequest) -> ErrorCode {
     if let Err(denied) = Access::of(context).check(authorization::group(&request.group_id)) {
-        return HeartbeatResponse::default().with_error_code(ErrorCode::from(denied).number());
+        return ErrorCode::from(denied);
     }
 
     let heartbeat = GroupHeartbeat {
@@ -22,6 +31,5 @@ pub(in crate::kafka) async fn handle(
         generation: request.generation_id,
     };
     let error = context.coordinator().heartbeat(heartbeat).await.err();
-    HeartbeatResponse::default()
-        .with_error_code(error.map_or(ErrorCode::None, ErrorCode::from).number())
+    error.map_or(ErrorCode::None, ErrorCode::from)
 }

@@ -95,7 +95,10 @@ pub(in crate::kafka) async fn handle(
                 )
             })
             .buffered(CONCURRENT_PARTITIONS);
-        let partitions = partitions.collect().await;
+        let partitions: Vec<ListOffsetsPartitionResponse> = partitions.collect().await;
+        for partition in &partitions {
+            context.meter().count_error(partition.error_code);
+        }
 
         topics.push(
             ListOffsetsTopicResponse::default()

@@ -39,13 +39,17 @@ pub(in crate::kafka) async fn handle(
         Stability::Any
     };
     if context.version() < MANY_FROM {
-        return single(context, &access, request, stability).await;
+        let response = single(context, &access, request, stability).await;
+        context.meter().count_error(response.error_code);
+        return response;
     }
 
     let requested = deduplicate(request.groups, |group| group.group_id.clone());
     let mut groups = Vec::with_capacity(requested.len());
     for group in requested {
-        groups.push(one_of_many(context, &access, group, stability).await);
+        let response = one_of_many(context, &access, group, stability).await;
+        context.meter().count_error(response.error_code);
+        groups.push(response);
     }
     OffsetFetchResponse::default().with_groups(groups)
 }

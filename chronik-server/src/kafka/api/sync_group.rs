@@ -33,7 +33,10 @@ pub(in crate::kafka) async fn handle(
             .with_protocol_type(synced.protocol_type.as_deref().map(text))
             .with_protocol_name(synced.protocol_name.as_deref().map(text))
             .with_assignment(synced.assignment),
-        Err(error) => SyncGroupResponse::default().with_error_code(error.number()),
+        Err(error) => {
+            context.meter().count_error(error.number());
+            SyncGroupResponse::default().with_error_code(error.number())
+        }
     }
 }
 

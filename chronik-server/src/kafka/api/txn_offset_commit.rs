@@ -71,6 +71,7 @@ pub(in crate::kafka) async fn handle(
     });
 
     let partition = |(index, error): (i32, ErrorCode)| {
+        context.meter().count_error(error.number());
         TxnOffsetCommitResponsePartition::default()
             .with_partition_index(index)
             .with_error_code(error.number())

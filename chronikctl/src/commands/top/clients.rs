@@ -13,8 +13,8 @@ use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, listed, quoted};
 use crate::session::Session;
 use crate::views::clients::{
-    batch_bytes, bytes_text, describe_lack, describe_sum, describe_total, first_and_count,
-    has_principals, name_text, quota_flags, rate_text, topics_text,
+    batch_bytes, bytes_text, describe_lack, describe_shared_quota, describe_sum, describe_total,
+    first_and_count, has_principals, name_text, quota_flags, rate_text, topics_text,
 };
 use crate::views::reading::report_unavailable;
 
@@ -137,11 +137,16 @@ fn render(cluster: &Cluster, list: &ClientList, args: &Args) -> Report {
         report.footers.push((Tone::Dim, line));
     }
     report.footers.extend(describe_lack(list));
-    report.footers.extend(
-        list.clients
-            .first()
-            .and_then(|row| suggest_quota(row, args)),
-    );
+    if let Some(first) = list.clients.first()
+        && let Some(suggestion) = suggest_quota(first, args)
+    {
+        report.footers.push(suggestion);
+        if args.sort != Some(Order::Connects) {
+            report
+                .footers
+                .extend(describe_shared_quota(&list.clients, args.by));
+        }
+    }
     report_unavailable(&mut report, cluster);
     report
 }
