@@ -1,6 +1,7 @@
 //! A node that cannot follow the metadata log deletes nothing. It stops serving if its peers can follow the log, and
 //! goes on serving if no node can.
 
+use std::fs;
 use std::time::Duration;
 
 use chronik_client::requests;
@@ -9,6 +10,7 @@ use kafka_protocol::messages::{ListGroupsRequest, MetadataRequest};
 
 use crate::support::batches::{batch_at, now_ms};
 use crate::support::ctl::{Three, create_on};
+use crate::support::home::Home;
 use crate::support::links::Links;
 use crate::support::partitions::{fetch_records, try_append, try_produce};
 use crate::support::topics::{alter_configs, delete_topic};
@@ -142,6 +144,39 @@ fn without_a_metadata_quorum_a_partition_with_its_majority_serves_and_deletions_
     .unwrap();
     let mut wire = connect(&three, VICTIM);
     assert_eq!(try_produce(&mut wire, "orders", 0, "value"), 0);
+}
+
+#[test]
+#[ignore = "full: each command waits for the isolated node to give up on the metadata leader"]
+fn an_isolated_node_is_no_source_for_an_export_or_a_prune() {
+    let (three, links) = start();
+    create_led_by_victim(&three, "old", &[VICTIM]);
+    let home = Home::new();
+    home.succeed(&format!(
+        "context add local -b {}",
+        three.cluster.node(VICTIM).bootstrap()
+    ));
+    fs::write(home.path("all.toml"), home.succeed("export --match *")).unwrap();
+
+    links.cut(METADATA_LEADER, VICTIM);
+    links.cut(BRIDGE, VICTIM);
+    set_retention(&three, METADATA_LEADER, "old", HOUR_MS);
+    for line in [
+        "export",
+        "diff -f all.toml",
+        "apply -f all.toml --prune --yes",
+    ] {
+        home.fail(line, 3, "may be outdated");
+    }
+
+    links.heal();
+    wait::until("the report of the drift", BOUND, || {
+        home.finish(&mut home.command("diff -f all.toml"))
+            .stdout
+            .find("retention.ms")
+    })
+    .unwrap();
+    three.finish();
 }
 
 /// Starts three nodes, and waits until the preferred leader of the metadata log leads it, so that it stays there.

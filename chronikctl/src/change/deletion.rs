@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use chronik_admin::Code;
+use chronik_admin::v1::ClientRow;
 
 use super::items::Item;
 use super::retention::{describe_unread, unreachable_suffix};
@@ -11,12 +12,15 @@ use super::verify::{self, VERIFY_TIMEOUT};
 use super::{Change, Plan, Target, Value};
 use crate::args::{Checks, Consent};
 use crate::clock;
+use crate::cluster::clients;
 use crate::cluster::groups::readers::Readers;
 use crate::cluster::kafka::lookup::{self, EARLIEST, LATEST, Offsets};
+use crate::cluster::kafka::replication::require_current_metadata;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::plural;
 use crate::records::ResolvedOffset;
+use crate::session::Session;
 
 /// A topic with a record that is younger than this is in use.
 const IDLE_MINUTES: u64 = 10;
@@ -43,6 +47,7 @@ struct Activity {
 impl Deletion {
     /// Adds the checks and the lines to a plan, which has the ids of these topics. Fails if one does not exist.
     pub(crate) async fn plan(
+        session: &Session,
         plan: &mut Plan,
         kafka: &mut Kafka,
         names: &[String],
@@ -52,6 +57,7 @@ impl Deletion {
             ..Deletion::default()
         };
         let readers = Readers::load(kafka).await;
+        let mut can_list_clients = Box::pin(session.has_admin()).await;
         let mut uses = Vec::new();
 
         for name in names {
@@ -62,7 +68,16 @@ impl Deletion {
                 );
                 plan.check("INTERNAL_TOPIC", false, message);
             }
-            uses.extend(activity.find_use(name, &readers));
+
+            if let Some(cause) = activity.find_use(name, &readers) {
+                uses.push(cause);
+            } else if can_list_clients && activity.ends.values().any(|end| *end > 0) {
+                match clients::list_for_topic(session, name).await {
+                    Ok(rows) => uses.extend(find_active_client(name, &rows)),
+                    // The right to delete a topic does not come with a role in the admin API.
+                    Err(_) => can_list_clients = false,
+                }
+            }
             plan.changes.extend(activity.describe_loss(name, &readers));
 
             let target = Target::Topic {
@@ -115,6 +130,9 @@ impl Deletion {
     /// A client may have started while the operator was reading the plan. The end offsets also reveal a producer that
     /// sets old timestamps, as a mirror does.
     async fn check_still_unused(&self, kafka: &mut Kafka) -> Result<(), Failure> {
+        // An outdated list of partitions would hide the producers of the new ones.
+        require_current_metadata(kafka).await?;
+
         let readers = Readers::load(kafka).await;
         for (name, planned_ends) in &self.ends {
             let activity = Activity::read(kafka, name).await?;
@@ -202,6 +220,34 @@ impl Activity {
         lines.extend(describe_unread(readers, name, &deleted));
         lines
     }
+}
+
+/// Chronik counts by its own clock, so it also knows of a producer that sets old timestamps, and of a consumer that
+/// is receiving records without a group.
+fn find_active_client(name: &str, rows: &[ClientRow]) -> Option<String> {
+    for row in rows {
+        let Some(topic) = row.topics.iter().find(|topic| topic.topic == name) else {
+            continue;
+        };
+        let is_writing = topic
+            .last_write_ago_ms
+            .is_some_and(|ago_ms| ago_ms < IDLE_MINUTES * 60_000);
+        let is_reading = row.connections > 0
+            && topic
+                .per_second
+                .as_ref()
+                .is_some_and(|rates| rates.bytes_out > 0.0);
+
+        if is_writing || is_reading {
+            return Some(format!(
+                "topic {name} is being {} by the client {:?} on {}",
+                if is_writing { "written" } else { "read" },
+                row.client_id.as_deref().unwrap_or_default(),
+                row.host.as_deref().unwrap_or_default()
+            ));
+        }
+    }
+    None
 }
 
 /// What a pattern matches can change. The hash ensures that only what a dry run has listed is deleted.

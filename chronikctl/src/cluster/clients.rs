@@ -144,6 +144,17 @@ pub(crate) async fn open_connections(
     Ok(rows)
 }
 
+/// Returns the clients that Chronik's reachable nodes have counted for a topic.
+pub(crate) async fn list_for_topic(
+    session: &Session,
+    topic: &str,
+) -> Result<Vec<ClientRow>, Failure> {
+    let request = request_for_topic(topic);
+    let (_, list) = Box::pin(session.query(|client| fetch(client, &request))).await?;
+    session.check_cluster(&list.cluster_id)?;
+    Ok(list.clients)
+}
+
 async fn fetch(client: Client, request: &ClientListRequest) -> Result<ClientList, AdminError> {
     let mut service = client.clients();
     client.with_timeout(service.list(request.clone())).await

@@ -5,11 +5,14 @@ use std::process::Stdio;
 
 use chronik_local::{KafkaOptions, Node, wait};
 
+use crate::support::batches::{batch_at, now_ms};
 use crate::support::ctl::RUN_BOUND;
 use crate::support::home::Home;
+use crate::support::partitions::try_append;
 use crate::support::random::Random;
 use crate::support::security::secured_broker;
 use crate::support::tolerant_options;
+use crate::support::wire::Wire;
 
 const FILE: &str = r#"
 topics = [
@@ -47,7 +50,7 @@ const CHANGES: [&str; 12] = [
 
 /// One broker, and a home directory whose current context leads to it.
 struct Site {
-    _node: Node,
+    node: Node,
     home: Home,
 }
 
@@ -72,7 +75,7 @@ impl Site {
 
     fn connect(node: Node, home: Home) -> Site {
         home.succeed(&format!("context add local -b {}", node.bootstrap()));
-        Site { _node: node, home }
+        Site { node, home }
     }
 }
 
@@ -100,7 +103,26 @@ fn offsets_are_copied_and_restored_only_where_they_mean_the_same() {
 
 #[test]
 fn a_deletion_names_the_clients_that_it_would_hurt() {
-    check_deletions(&Site::start_chronik().home);
+    let site = Site::start_chronik();
+    check_deletions(&site.home);
+
+    // A mirror keeps the timestamps of old records.
+    site.home.succeed("topic create mirrored -p 1 -r 1 --yes");
+    let mut mirror = Wire::connect_to(site.node.kafka_address());
+    assert_eq!(
+        try_append(
+            &mut mirror,
+            "mirrored",
+            0,
+            batch_at(b"old", now_ms() - 3_600_000)
+        ),
+        0
+    );
+    site.home.fail(
+        "topic delete mirrored --yes",
+        11,
+        "is being written by the client",
+    );
 }
 
 #[test]

@@ -170,8 +170,13 @@ impl<'a> Batch<'a> {
             Request::CreateAcls(request) => _ = self.open_access().await?.preview(request).await?,
             Request::DeleteAcls(request) => _ = self.open_access().await?.preview(request).await?,
             Request::DeleteTopics(names) => {
-                self.deletion =
-                    Deletion::plan(&mut self.plan, connected(&mut self.kafka)?, names).await?;
+                self.deletion = Deletion::plan(
+                    self.session,
+                    &mut self.plan,
+                    connected(&mut self.kafka)?,
+                    names,
+                )
+                .await?;
             }
         }
         Ok(())

@@ -12,6 +12,7 @@ use crate::cluster::access::{self, acl_fields};
 use crate::cluster::configs::Resource;
 use crate::cluster::definitions::{TopicDefinitions, read_topics};
 use crate::cluster::groups::requests::{TopicOffsets, committed, find_and_describe};
+use crate::cluster::kafka::replication::require_current_metadata;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::session::Session;
@@ -67,6 +68,7 @@ impl Present {
         }
 
         if !topics.is_empty() {
+            require_current_metadata(connected(kafka)?).await?;
             present.topics = read_topics(connected(kafka)?, &Vec::from_iter(topics)).await?;
         }
         Ok(present)

@@ -6,7 +6,7 @@ pub(crate) mod lookup;
 pub(super) mod metadata;
 pub(super) mod offsets;
 pub(super) mod past;
-pub(super) mod replication;
+pub(crate) mod replication;
 pub(super) mod sizes;
 
 use super::NodeId;

@@ -12,7 +12,7 @@ use crate::cluster::{
     ReplicaLag, Sources, Why, placement,
 };
 use crate::exit::Failure;
-use crate::kafka::{check, topic_name};
+use crate::kafka::{Kafka, check, topic_name};
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 /// A healthy member of the quorum fetches twice a second.
@@ -20,15 +20,31 @@ const MAX_QUORUM_LAG_MS: u64 = 5_000;
 /// The limit for brokers that give no times.
 const MAX_QUORUM_LAG_OFFSETS: i64 = 100;
 
-pub(crate) async fn load_quorum(
-    sources: &mut Sources<'_>,
-    cluster: &mut Cluster,
-) -> Result<(), Failure> {
+/// Fails if the broker that answers our requests for metadata has lost contact with the controller quorum. Such a
+/// broker goes on answering from its own copy, which may lack topics, partitions and changes of settings.
+///
+/// There is no way to tell with ZooKeeper, or if the broker refuses the request to this user.
+pub(crate) async fn require_current_metadata(kafka: &mut Kafka) -> Result<(), Failure> {
+    match Box::pin(describe_quorum(kafka)).await {
+        Err(failure) if failure.error.retryable => {
+            let message = format!(
+                "the metadata of the broker at {} may be outdated: it has not confirmed its contact with the controller quorum",
+                kafka.connected_address()
+            );
+            Err(Failure::new(failure.error.code, message)
+                .hint("name another broker with -b, or see chronikctl health"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The broker forwards this request to the leader of the quorum.
+async fn describe_quorum(kafka: &mut Kafka) -> Result<PartitionData, Failure> {
     let topic = describe_quorum_request::TopicData::default()
         .with_topic_name(topic_name(METADATA_TOPIC))
         .with_partitions(vec![describe_quorum_request::PartitionData::default()]);
     let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
-    let response = sources.kafka().await?.send_any(&request).await?;
+    let response = kafka.send_any(&request).await?;
     check(response.error_code, "the metadata log", None)?;
 
     let log = response
@@ -38,11 +54,19 @@ pub(crate) async fn load_quorum(
     let log =
         log.ok_or_else(|| Failure::new(Code::Internal, "the response lacks the metadata log"))?;
     check(log.error_code, "the metadata log", None)?;
+    Ok(log.clone())
+}
+
+pub(crate) async fn load_quorum(
+    sources: &mut Sources<'_>,
+    cluster: &mut Cluster,
+) -> Result<(), Failure> {
+    let log = describe_quorum(sources.kafka().await?).await?;
 
     let read_members = |members: &[ReplicaState]| {
         let mut members: Vec<QuorumMember> = members
             .iter()
-            .filter_map(|member| read_member(cluster, log, member))
+            .filter_map(|member| read_member(cluster, &log, member))
             .collect();
         members.sort_by_key(|member| member.id);
         members

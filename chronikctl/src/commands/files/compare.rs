@@ -12,6 +12,7 @@ use crate::cluster::access::kafka::spell_host;
 use crate::cluster::access::{self, acl_fields, entity_key, sort_acls};
 use crate::cluster::configs::Resource;
 use crate::cluster::definitions::{TopicDefinition, read_topics};
+use crate::cluster::kafka::replication::require_current_metadata;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::{Warning, plural};
@@ -57,6 +58,8 @@ impl Comparison {
         wanted: &State,
         prune: bool,
     ) -> Result<Comparison, Failure> {
+        require_current_metadata(kafka).await?;
+
         let mut wanted = wanted.clone();
         spell_addresses(kafka, &mut wanted);
 

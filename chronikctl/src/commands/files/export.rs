@@ -9,6 +9,7 @@ use super::pattern::Pattern;
 use super::state::{State, list_matching_topics, why_unmanaged};
 use crate::cluster::access;
 use crate::cluster::definitions::read_topics;
+use crate::cluster::kafka::replication::require_current_metadata;
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
@@ -21,6 +22,9 @@ pub(crate) struct Args {
     /// Only these sections
     #[arg(long, value_name = "SECTION,..", value_delimiter = ',')]
     only: Vec<Section>,
+    /// Also from a broker that has lost the controller quorum. The file may be incomplete, so this excludes --match, which --prune needs
+    #[arg(long, conflicts_with = "pattern")]
+    stale: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -49,6 +53,14 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
 async fn export(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
+    if !args.stale {
+        require_current_metadata(&mut kafka)
+            .await
+            .map_err(|failure| {
+                failure.hint("name another broker with -b; --stale exports what this one knows")
+            })?;
+    }
+
     let pattern = args.pattern.clone().unwrap_or_else(Pattern::all);
     let mut state = State {
         pattern: args.pattern.clone(),

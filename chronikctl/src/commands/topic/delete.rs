@@ -38,7 +38,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let cluster_id = plan.cluster_id.clone();
     let planned = PlannedTopics::read(&mut kafka, &topics).await?;
     plan.topics = planned.clone();
-    let deletion = Box::pin(Deletion::plan(&mut plan, &mut kafka, &topics)).await?;
+    let deletion = Box::pin(Deletion::plan(session, &mut plan, &mut kafka, &topics)).await?;
     plan.writes.clone_from(&deletion.writes);
     if args.regex.is_some() {
         check_hash(
