@@ -17,6 +17,8 @@ pub(crate) enum Verdict {
     No,
     /// The action is not allowed now.
     Blocked,
+    /// A signal has ended the command early.
+    Interrupted,
     /// An exit code for monitoring systems: 0 ok, 1 warning, 2 critical, 3 unknown.
     Monitor(u8),
 }
@@ -75,6 +77,7 @@ impl Verdict {
             Verdict::SomeFailed => 1,
             Verdict::No => 10,
             Verdict::Blocked => BLOCKED,
+            Verdict::Interrupted => INTERRUPTED,
             Verdict::Monitor(code) => code,
         }
     }
@@ -114,6 +117,10 @@ impl Failure {
             is_not_offered: true,
             ..Failure::usage(message)
         }
+    }
+
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.exit == Some(INTERRUPTED)
     }
 
     pub(crate) fn is_not_offered(&self) -> bool {

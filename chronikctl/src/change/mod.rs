@@ -64,6 +64,9 @@ pub(crate) struct Plan {
     /// The request that this plan undoes.
     #[serde(skip)]
     pub(crate) undoes: Option<String>,
+    /// Whether the action listens for Ctrl-C itself, and must not be cancelled while it finishes a request.
+    #[serde(skip)]
+    pub(crate) handles_signals: bool,
 }
 
 /// A precondition and its result.
@@ -89,6 +92,7 @@ impl Plan {
             request_id: uuid::Uuid::new_v4().to_string(),
             topics: topics::PlannedTopics::default(),
             undoes: None,
+            handles_signals: false,
         }
     }
 
@@ -179,7 +183,7 @@ pub(crate) async fn execute(
         // Polled first: the action knows best how to resume after an interruption.
         outcome = act => outcome,
         // An error means that the signal handler is unavailable, so no interruption can occur.
-        Ok(()) = tokio::signal::ctrl_c() => Err(interrupted(&plan)),
+        Ok(()) = tokio::signal::ctrl_c(), if !plan.handles_signals => Err(interrupted(&plan)),
     };
 
     let summary = match &outcome {

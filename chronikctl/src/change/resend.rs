@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use chronik_admin::Code;
 use chronik_client::complete_batches;
+use chronik_records::batch::HEADER_LEN;
 use chronik_records::{BatchBuilder, Compression, Header, RecordsError};
 
 use crate::clock;
@@ -40,6 +41,7 @@ pub(crate) struct Copier<'a> {
     positions: Offsets,
     producer: Producer,
     produced: Produced,
+    is_sending: bool,
 }
 
 /// Copies that are sent together.
@@ -48,6 +50,16 @@ struct Chunk {
     /// Record counts and batches, by the partition of the destination.
     batches: BTreeMap<i32, (u64, BatchBuilder)>,
     bytes: usize,
+}
+
+/// An upper bound for what a batch with one copy has beside the original's key, value and headers.
+pub(crate) fn copy_overhead_bytes(source: &str) -> usize {
+    let longest_origin = format_origin(source, i32::MAX, i64::MAX);
+    HEADER_LEN + 2 * FRAMING_BYTES + ORIGIN_HEADER.len() + longest_origin.len()
+}
+
+fn format_origin(source: &str, partition: i32, offset: i64) -> String {
+    format!("{source}/{partition}@{offset}")
 }
 
 impl Destination {
@@ -132,11 +144,17 @@ impl<'a> Copier<'a> {
                 .collect(),
             producer,
             produced: Produced::new(&destination.topic),
+            is_sending: false,
         }
     }
 
     pub(crate) fn acknowledged(&self) -> u64 {
         self.produced.records
+    }
+
+    /// Whether it has stopped within a chunk, so that some of the remaining records may have copies already.
+    pub(crate) fn may_repeat(&self) -> bool {
+        self.is_sending
     }
 
     /// Returns offsets in which the same filters find the records that are not copied yet. It includes the gaps between
@@ -192,7 +210,7 @@ impl<'a> Copier<'a> {
                 "{}/{partition} no longer has offset {}",
                 self.source, span.start
             );
-            return Err(Failure::new(Code::Stale, message));
+            return Err(Failure::new(Code::NotFound, message));
         }
         Ok(true)
     }
@@ -240,7 +258,7 @@ impl<'a> Copier<'a> {
     /// Returns false if the chunk has no room for the record. An empty chunk takes a record of any size.
     fn add_copy(&self, chunk: &mut Chunk, partition: i32, record: &RecordRef<'_>) -> bool {
         let fields = &record.fields;
-        let origin = format!("{}/{partition}@{}", self.source, record.offset);
+        let origin = format_origin(self.source, partition, record.offset);
         let mut headers: Vec<Header<'_>> = fields.headers().collect();
         headers.push((ORIGIN_HEADER.as_bytes(), Some(origin.as_bytes())));
 
@@ -283,8 +301,11 @@ impl<'a> Copier<'a> {
         }
 
         self.produced.batches.clear();
+        self.is_sending = true;
         self.producer
             .send(kafka, &mut unsent, &mut self.produced)
-            .await
+            .await?;
+        self.is_sending = false;
+        Ok(())
     }
 }

@@ -4,17 +4,19 @@ mod reader;
 mod render;
 mod resend;
 mod selection;
+mod signals;
 mod stale;
 
 use chronik_admin::Code;
 use clap::builder::NonEmptyStringValueParser;
 use regex_lite::Regex;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
+use uuid::Uuid;
 
 use self::reader::{Reader, Sink};
 use self::render::{Renderer, Template};
 use self::selection::Selection;
+use self::signals::StopSignals;
 use super::CommandOutput;
 use crate::args::Consent;
 use crate::change;
@@ -90,6 +92,9 @@ pub(crate) struct Args {
     /// With --resend-to: send each record to the partition with the same number, instead of choosing one by its key
     #[arg(long, requires = "resend_to")]
     keep_partition: bool,
+    /// With --resend-to: exit 12 unless the source has this id. The dashboard passes that of the marked messages
+    #[arg(long, value_name = "UUID", requires = "resend_to", hide = true, value_parser = Uuid::parse_str)]
+    topic_id: Option<Uuid>,
     #[command(flatten)]
     formats: FormatArgs,
     #[command(flatten)]
@@ -169,25 +174,16 @@ async fn read_in_group(
     mut member: Member<'_>,
     reader: &mut Reader<'_>,
 ) -> Result<(), Failure> {
-    let listen = |kind| {
-        signal(kind).map_err(|error| {
-            Failure::new(Code::Internal, format!("cannot handle signals: {error}"))
-        })
-    };
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    let stopped = || {
-        if args.follow {
-            Ok(())
-        } else {
-            Err(Failure::interrupted("interrupted before the end"))
-        }
-    };
-
+    let mut signals = StopSignals::listen()?;
     let outcome = tokio::select! {
         outcome = read_assignments(&mut kafka, &mut member, reader) => outcome,
-        _ = interrupt.recv() => stopped(),
-        _ = terminate.recv() => stopped(),
+        () = signals.receive() => {
+            if args.follow {
+                Ok(())
+            } else {
+                Err(Failure::interrupted("interrupted before the end"))
+            }
+        }
     };
 
     // A cancelled request leaves its response on the old connections.

@@ -11,6 +11,7 @@ use kafka_protocol::messages::InitProducerIdRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
+use uuid::Uuid;
 
 use crate::cluster::kafka::lookup::{find, leaders};
 use crate::exit::Failure;
@@ -44,6 +45,8 @@ pub(crate) struct Producer {
     /// Without it, only the batches that cannot have been appended are retried.
     identity: Option<Identity>,
     next_sequences: BTreeMap<i32, i32>,
+    /// Known from the first request on.
+    topic_id: Option<Uuid>,
 }
 
 #[derive(Clone, Copy)]
@@ -60,6 +63,8 @@ struct Rejection {
 
 /// Kafka's error codes for a timeout, and for too few replicas after the leader appended the batch.
 const MAYBE_APPENDED: [i16; 2] = [7, 20];
+/// Apache Kafka also responds with this code if the leader has lost its leadership after it appended the batch.
+const NOT_LEADER: i16 = 6;
 /// Half of a broker's default limit for a batch.
 pub(crate) const CHUNK_BYTES: usize = 512 << 10;
 /// An upper bound for the lengths and deltas in front of a record or header.
@@ -95,6 +100,7 @@ impl Producer {
         Producer {
             identity: identity.ok(),
             next_sequences: BTreeMap::new(),
+            topic_id: None,
         }
     }
 
@@ -112,7 +118,8 @@ impl Producer {
         loop {
             // A silent leader uses up the whole timeout in one attempt, so always allow another one.
             let is_last = Instant::now() >= deadline;
-            let Err(rejection) = send_once(kafka, unsent, produced).await else {
+            let Err(rejection) = send_once(kafka, &mut self.topic_id, unsent, produced).await
+            else {
                 return Ok(());
             };
 
@@ -188,11 +195,27 @@ async fn request_identity(kafka: &mut Kafka) -> Result<Identity, Failure> {
 
 async fn send_once(
     kafka: &mut Kafka,
+    topic_id: &mut Option<Uuid>,
     unsent: &mut Unsent,
     produced: &mut Produced,
 ) -> Result<(), Rejection> {
-    let topic = find(kafka, &produced.topic).await;
-    let led = leaders(&topic.map_err(Rejection::before_sending)?);
+    let topic = find(kafka, &produced.topic)
+        .await
+        .map_err(Rejection::before_sending)?;
+    // Going on would count the deleted records as produced, and partition keys by the old number of partitions.
+    if *topic_id.get_or_insert(topic.topic_id) != topic.topic_id {
+        let message = format!(
+            "topic {} has been recreated meanwhile, which has deleted the earlier records",
+            produced.topic
+        );
+        return Err(Rejection {
+            failure: Failure::new(Code::Stale, message),
+            is_retriable: false,
+            may_be_appended: false,
+        });
+    }
+
+    let led = leaders(&topic);
     let mut by_leader: BTreeMap<i32, Vec<(i32, Bytes)>> = BTreeMap::new();
     for (partition, (_, batch)) in unsent.iter() {
         let Some(leader) = led.get(partition) else {
@@ -244,7 +267,8 @@ async fn send_to_leader(
                 failure = Some(rejected);
             }
             are_all_retriable &= is_retriable(code);
-            may_be_appended |= MAYBE_APPENDED.contains(&code);
+            may_be_appended |=
+                MAYBE_APPENDED.contains(&code) || (code == NOT_LEADER && !kafka.is_chronik());
         } else if let Some((records, _)) = unsent.remove(&partition) {
             produced.records += records;
             produced.batches.push(Batch {

@@ -3,7 +3,7 @@
 use chronik_admin::Code;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 
-use crate::cluster::kafka::lookup::find;
+use crate::cluster::kafka::lookup::find_with_reconnect;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 
@@ -13,7 +13,7 @@ pub(crate) async fn find_or_suggest(
     name: &str,
     next_step: &str,
 ) -> Result<MetadataResponseTopic, Failure> {
-    let failure = match find(kafka, name).await {
+    let failure = match find_with_reconnect(kafka, name).await {
         Err(failure) if failure.error.code == Code::NotFound => failure,
         found => return found,
     };

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::{Fetch, Fetched, Isolation};
-use crate::cluster::kafka::lookup::{Offsets, find, leaders, name_of};
+use crate::cluster::kafka::lookup::{Offsets, find_with_reconnect, leaders, name_of};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, is_retriable};
 
@@ -70,11 +70,7 @@ impl TopicReader {
 
     /// Looks up the leaders again. Fails if the name has passed to a new topic, in which the offsets mean other records.
     pub(crate) async fn refresh(&mut self, kafka: &mut Kafka) -> Result<(), Failure> {
-        let topic = match find(kafka, &self.topic).await {
-            // The second request goes to another broker if the connection has failed.
-            Err(failure) if failure.error.retryable => find(kafka, &self.topic).await?,
-            found => found?,
-        };
+        let topic = find_with_reconnect(kafka, &self.topic).await?;
         if topic.topic_id != self.topic_id {
             let message = format!("topic {} has been recreated meanwhile", self.topic);
             return Err(Failure::new(Code::Stale, message));

@@ -178,7 +178,11 @@ pub(super) fn available_actions(state: &State) -> Vec<Choice> {
         let records = browser.marked_records();
         if records.range_count() > 0 {
             let topic = browser.query().topic.clone();
-            choices.push(fill(Purpose::Resend { topic, records }));
+            choices.push(fill(Purpose::Resend {
+                topic,
+                topic_id: browser.topic_id(),
+                records,
+            }));
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use uuid::Uuid;
+
 use super::data::Status;
 use super::grid::{Cell, Grid, Row};
 use super::message::{Excerpt, Message, ValueFormat};
@@ -30,6 +32,7 @@ pub(crate) struct PageRequest {
 
 #[derive(Debug, Default)]
 pub(crate) struct MessagePage {
+    pub(crate) topic_id: Uuid,
     pub(crate) messages: Vec<Message>,
     pub(crate) scanned: u64,
     pub(crate) skipped: u64,
@@ -55,6 +58,8 @@ pub(crate) struct Browser {
     format: ValueFormat,
     /// The partitions and offsets that are marked for a resend. They outlast jumps and searches.
     marked: BTreeSet<(i32, i64)>,
+    /// The topic that has the marked records. In a later one with its name, their offsets mean other records.
+    topic_id: Uuid,
 }
 
 /// Bounds of the window; the oldest messages are dropped.
@@ -76,6 +81,7 @@ impl Browser {
             failure: None,
             format: ValueFormat::default(),
             marked: BTreeSet::new(),
+            topic_id: Uuid::nil(),
         }
     }
 
@@ -126,6 +132,10 @@ impl Browser {
         }
     }
 
+    pub(super) fn topic_id(&self) -> Uuid {
+        self.topic_id
+    }
+
     pub(super) fn marked_records(&self) -> OffsetSet {
         let mut records = OffsetSet::default();
         for &(partition, offset) in &self.marked {
@@ -144,6 +154,7 @@ impl Browser {
         *self = Browser {
             format: self.format,
             marked: std::mem::take(&mut self.marked),
+            topic_id: self.topic_id,
             ..Browser::new(query)
         };
     }
@@ -192,6 +203,11 @@ impl Browser {
         self.is_waiting = false;
         self.failure = outcome.as_ref().err().cloned();
         let Ok(mut page) = outcome else { return false };
+
+        if page.topic_id != self.topic_id {
+            self.topic_id = page.topic_id;
+            self.marked.clear();
+        }
 
         let has_messages = !page.messages.is_empty();
         for message in std::mem::take(&mut page.messages) {

@@ -1,6 +1,7 @@
 //! Forms: the input of an action, or where the message browser reads and what it shows.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use uuid::Uuid;
 
 use super::action::Action;
 use crate::cli::Cli;
@@ -27,6 +28,7 @@ pub(crate) enum Purpose {
     Seek(String),
     Resend {
         topic: String,
+        topic_id: Uuid,
         records: OffsetSet,
     },
     Jump,
@@ -172,9 +174,15 @@ impl Form {
                 ];
                 (parts.concat(), Some(group.as_str()))
             }
-            Purpose::Resend { topic, records } => {
+            Purpose::Resend {
+                topic,
+                topic_id,
+                records,
+            } => {
                 // Even an empty target is passed on: without that option, the command would print the records.
-                let mut all = words(&format!("consume --records={records}"));
+                let mut all = words(&format!(
+                    "consume --records={records} --topic-id={topic_id}"
+                ));
                 all.push(format!("--resend-to={}", value(0)));
                 (all, Some(topic.as_str()))
             }

@@ -9,6 +9,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+use uuid::Uuid;
 
 use super::browser::{MessagePage, PageRequest, Query};
 use super::message::Message;
@@ -36,6 +37,8 @@ const BACKOFF: Duration = Duration::from_secs(1);
 /// Where a query has got to.
 #[derive(Default)]
 struct Cursor {
+    /// The topic to which the positions refer; none before the first page.
+    topic_id: Option<Uuid>,
     next: Offsets,
     /// Partitions with a batch that cannot be decoded, and why.
     stopped: BTreeMap<i32, String>,
@@ -128,6 +131,11 @@ impl Cursor {
     ) -> Result<MessagePage, Failure> {
         let query = &request.query;
         let topic = find(kafka, &query.topic).await?;
+        if *self.topic_id.get_or_insert(topic.topic_id) != topic.topic_id {
+            let message = format!("{} has been recreated; g starts over", query.topic);
+            return Err(Failure::new(Code::Stale, message));
+        }
+
         let all = topic
             .partitions
             .iter()
@@ -147,7 +155,10 @@ impl Cursor {
         let share = (PAGE_MESSAGES / count).max(1);
         wanted.rotate_left(self.turn % count);
         self.turn += 1;
-        let mut page = MessagePage::default();
+        let mut page = MessagePage {
+            topic_id: topic.topic_id,
+            ..MessagePage::default()
+        };
         let (start, mut end) = offset_bounds(kafka, &query.topic).await;
         end.retain(|partition, _| wanted.contains(partition) && start.contains_key(partition));
         self.position(kafka, request, (&start, &end), &mut page)

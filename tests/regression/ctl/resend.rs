@@ -1,15 +1,19 @@
 //! `chronikctl produce` and `consume --resend-to` write each record once, and a copy has the bytes of its original.
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
 
-use chronik_local::{Listeners, Node};
+use chronik_local::{Cluster, Listeners, Node};
 use chronik_records::{BatchBuilder, Compression, Header};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
+use super::RUN_BOUND;
 use crate::support::batches::now_ms;
 use crate::support::home::Home;
 use crate::support::kcat::kcat;
@@ -56,6 +60,11 @@ fn a_selection_is_planned_and_copied_byte_for_byte() {
         1,
         "did you mean orders",
     );
+    home.fail(
+        &format!("{resend} --yes --topic-id {}", "7".repeat(32)),
+        12,
+        "dead has been recreated",
+    );
     assert_eq!(read_with_kcat(&node, "orders", "%o"), [""; 0]);
 
     assert_eq!(home.data(&format!("{resend} --yes"))["records"], 3);
@@ -84,6 +93,16 @@ fn a_selection_is_planned_and_copied_byte_for_byte() {
 
     home.succeed("topic create latest -p 1 -r 1 --config cleanup.policy=compact --yes");
     home.fail("consume dead --resend-to latest --yes", 11, "KEY_MISSING");
+
+    // The record itself would fit, but not with the header that names its origin.
+    home.succeed("topic create small -p 1 -r 1 --config max.message.bytes=2000 --yes");
+    fs::write(home.path("large"), [b'x'; 1920]).unwrap();
+    home.succeed("produce small --file large");
+    home.fail(
+        "consume small --resend-to small --yes",
+        11,
+        "RECORD_TOO_LARGE",
+    );
     node.stop().unwrap();
 }
 
@@ -110,17 +129,11 @@ fn a_resend_that_stops_halfway_says_how_to_continue() {
 #[test]
 fn a_batch_whose_response_is_lost_is_written_once() {
     let home = Home::new();
-    let listeners = Listeners::free().unwrap();
     let produce_requests = Arc::new(AtomicUsize::new(0));
-    let proxy = start_lossy_proxy(listeners.kafka, produce_requests.clone());
-    let mut cluster = tolerant_options(&home.dir)
-        .cluster_at(&[listeners])
-        .unwrap();
-    cluster
-        .node_mut(1)
-        .set("kafka.advertised", &proxy.to_string());
-    cluster.start().unwrap();
-    use_node(&home, cluster.node(1));
+    let counter = produce_requests.clone();
+    let mut cluster = start_behind_proxy(&home, move || {
+        counter.fetch_add(1, Ordering::SeqCst) % 2 == 1
+    });
     home.succeed("topic create numbers -p 1 -r 1 --yes");
     home.succeed("topic create copies -p 1 -r 1 --config max.message.bytes=100000 --yes");
 
@@ -133,6 +146,83 @@ fn a_batch_whose_response_is_lost_is_written_once() {
     assert_eq!(read_with_kcat(cluster.node(1), "numbers", "%s"), numbers);
     assert_eq!(read_with_kcat(cluster.node(1), "copies", "%s"), numbers);
     cluster.stop().unwrap();
+}
+
+#[test]
+fn an_interrupted_resend_continues_without_a_duplicate() {
+    let home = Home::new();
+    let (mut cluster, resent) = disturb_resend(&home, 130, |child| {
+        kill_process(Pid::from_child(child), Signal::INT).unwrap();
+        let mut notes = BufReader::new(child.stderr.as_mut().unwrap()).lines();
+        assert!(notes.any(|note| note.unwrap().contains("stopping after")));
+    });
+    assert_eq!(resent["remaining"], "1:0", "{resent}");
+    assert_eq!(resent["may_repeat"], false, "{resent}");
+
+    home.succeed("consume dead --records 1:0 --resend-to orders --yes");
+    assert_eq!(
+        read_with_kcat(cluster.node(1), "orders", "%h"),
+        [
+            "chronik.resent-from=dead/0@0",
+            "chronik.resent-from=dead/1@0"
+        ]
+    );
+    cluster.stop().unwrap();
+}
+
+#[test]
+fn a_resend_stops_if_either_topic_is_recreated() {
+    for topic in ["dead", "orders"] {
+        let home = Home::new();
+        let (mut cluster, resent) = disturb_resend(&home, 1, |_| {
+            home.succeed(&format!("topic delete {topic} --checks warn --yes"));
+            home.succeed(&format!("topic create {topic} -p 2 -r 1 --yes"));
+            home.succeed(&format!("produce {topic} -p 1 --file input"));
+        });
+        assert!(
+            resent["error"].to_string().contains("has been recreated"),
+            "{resent}"
+        );
+        assert_eq!(resent["remaining"], Value::Null, "{resent}");
+        cluster.stop().unwrap();
+    }
+}
+
+/// Resends two partitions with a record each, and calls `disturb` while the response for the first is held back.
+fn disturb_resend(
+    home: &Home,
+    exit_code: i32,
+    disturb: impl FnOnce(&mut Child),
+) -> (Cluster, Value) {
+    let (hold, held) = mpsc::sync_channel(1);
+    let produce_requests = AtomicUsize::new(0);
+    let cluster = start_behind_proxy(home, move || {
+        if produce_requests.fetch_add(1, Ordering::SeqCst) == 2 {
+            let (release, released) = mpsc::sync_channel::<()>(1);
+            hold.send(release).unwrap();
+            _ = released.recv();
+        }
+        true
+    });
+    home.succeed("topic create dead -p 2 -r 1 --yes");
+    home.succeed("topic create orders -p 1 -r 1 --yes");
+    home.succeed("produce dead -p 0 --file input");
+    home.succeed("produce dead -p 1 --file input");
+
+    let mut resend = home.command("consume dead --resend-to orders --yes -o json");
+    let mut child = resend
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let release = held.recv_timeout(RUN_BOUND).unwrap();
+    disturb(&mut child);
+    drop(release);
+
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
+    let json: Value = serde_json::from_slice(&output.stdout).unwrap();
+    (cluster, json["data"].clone())
 }
 
 fn use_node(home: &Home, node: &Node) {
@@ -148,24 +238,33 @@ fn read_with_kcat(node: &Node, topic: &str, format: &str) -> Vec<String> {
     printed.lines().map(str::to_owned).collect()
 }
 
-/// The proxy closes the connection in place of every other produce response, after the broker has sent that response.
-fn start_lossy_proxy(broker: SocketAddr, produce_requests: Arc<AtomicUsize>) -> SocketAddr {
+/// Starts a node behind a proxy, which asks `delivers` about each produce response that the node has sent. If that returns
+/// false, the proxy closes the connection instead.
+fn start_behind_proxy(home: &Home, delivers: impl Fn() -> bool + Send + Sync + 'static) -> Cluster {
+    let listeners = Listeners::free().unwrap();
+    let broker = listeners.kafka;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
+    let proxy = listener.local_addr().unwrap();
+    let delivers = Arc::new(delivers);
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            let produce_requests = produce_requests.clone();
-            thread::spawn(move || relay(client, broker, &produce_requests));
+            let delivers = delivers.clone();
+            thread::spawn(move || relay(client, broker, &*delivers));
         }
     });
-    address
+
+    let mut cluster = tolerant_options(&home.dir)
+        .cluster_at(&[listeners])
+        .unwrap();
+    cluster
+        .node_mut(1)
+        .set("kafka.advertised", &proxy.to_string());
+    cluster.start().unwrap();
+    use_node(home, cluster.node(1));
+    cluster
 }
 
-fn relay(
-    mut client: TcpStream,
-    broker: SocketAddr,
-    produce_requests: &AtomicUsize,
-) -> io::Result<()> {
+fn relay(mut client: TcpStream, broker: SocketAddr, delivers: &dyn Fn() -> bool) -> io::Result<()> {
     let mut broker = TcpStream::connect(broker)?;
     loop {
         let request = read_frame(&mut client)?;
@@ -173,11 +272,7 @@ fn relay(
         let response = read_frame(&mut broker)?;
 
         let is_produce = request[4..6] == [0, 0];
-        if is_produce
-            && produce_requests
-                .fetch_add(1, Ordering::SeqCst)
-                .is_multiple_of(2)
-        {
+        if is_produce && !delivers() {
             return Ok(());
         }
         client.write_all(&response)?;

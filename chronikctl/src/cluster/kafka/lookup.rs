@@ -30,6 +30,18 @@ pub(crate) async fn find(kafka: &mut Kafka, name: &str) -> Result<MetadataRespon
     Ok(topic)
 }
 
+/// Like [`find`], but asks again on a new connection if the first has failed. A node without a quorum closes a connection
+/// that is no longer new, so that its client looks for another node.
+pub(crate) async fn find_with_reconnect(
+    kafka: &mut Kafka,
+    name: &str,
+) -> Result<MetadataResponseTopic, Failure> {
+    match find(kafka, name).await {
+        Err(failure) if failure.error.retryable => find(kafka, name).await,
+        found => found,
+    }
+}
+
 /// Returns the leader of each partition that has one.
 pub(crate) fn leaders(topic: &MetadataResponseTopic) -> BTreeMap<i32, i32> {
     let led = topic
@@ -106,7 +118,7 @@ pub(crate) async fn offsets_with_retry(
     loop {
         // A single attempt can use up the whole timeout, so always allow another one.
         let is_last = Instant::now() >= deadline;
-        let mut leaders = leaders(&find(kafka, topic).await?);
+        let mut leaders = leaders(&find_with_reconnect(kafka, topic).await?);
         leaders.retain(|partition, _| partitions.contains(partition));
         let found = offsets(kafka, topic, &leaders, timestamp).await;
         if is_last

@@ -4,20 +4,23 @@
 //! copies the records at these offsets. So nothing is sent that the plan has not counted, even if a topic is resent to
 //! itself, or if a consumer puts the copies back into the source meanwhile.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use chronik_admin::Code;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::reader::{Reader, Sink};
 use super::selection::Selection;
+use super::signals::StopSignals;
 use super::{Args, select_partitions};
-use crate::change::resend::{Copier, Destination, FETCH_BYTES, ORIGIN_HEADER};
+use crate::change::resend::{Copier, Destination, FETCH_BYTES, ORIGIN_HEADER, copy_overhead_bytes};
 use crate::change::topics::PlannedTopics;
 use crate::change::{self, Plan};
 use crate::cluster::kafka::lookup::Offsets;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{FetchedRecord, Kafka};
-use crate::output::{Progress, Report, Tone, bytes, plural};
+use crate::output::{Progress, Report, Tone, bytes, note, plural};
 use crate::records::{OffsetSet, TopicReader, find_or_suggest};
 use crate::session::Session;
 
@@ -51,6 +54,8 @@ pub(crate) struct Resent {
     error: Option<String>,
     /// The value of `--records` with which the same filters select the rest.
     remaining: Option<String>,
+    /// Whether the first of the remaining records may have copies already.
+    may_repeat: bool,
 }
 
 impl Chosen {
@@ -76,6 +81,14 @@ impl Chosen {
 pub(super) async fn run(session: &Session, args: &Args, target: &str) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
     let source = find_or_suggest(&mut kafka, &args.topic, "chronikctl topic list").await?;
+    if args.topic_id.is_some_and(|id| id != source.topic_id) {
+        let message = format!(
+            "nothing was sent: topic {} has been recreated since the records were chosen",
+            args.topic
+        );
+        return Err(Failure::new(Code::Stale, message));
+    }
+
     let planned = PlannedTopics::read(&mut kafka, &[target.to_owned()]).await?;
     let destination = Destination::read(&mut kafka, target, args.keep_partition).await?;
 
@@ -99,27 +112,27 @@ pub(super) async fn run(session: &Session, args: &Args, target: &str) -> Result<
 
         let mut copier =
             Copier::start(&mut kafka, &args.topic, &chosen.offsets, &destination).await;
-        let mut progress = Progress::new();
-        let copy = async {
-            while copier.copy_next(&mut kafka, &mut reader).await? {
-                if session.dashboard.is_none() {
-                    progress.show_count(copier.acknowledged(), chosen.records, "record", None);
-                }
-            }
-            Ok::<(), Failure>(())
-        };
-        let outcome = tokio::select! {
-            outcome = copy => outcome,
-            Ok(()) = tokio::signal::ctrl_c() => Err(Failure::interrupted("interrupted")),
-        };
-        progress.end();
+        let outcome = copy_records(
+            session,
+            &mut kafka,
+            &mut reader,
+            &mut copier,
+            chosen.records,
+        )
+        .await;
+        let is_interrupted = outcome.as_ref().is_err_and(Failure::is_interrupted);
 
         resent.records = copier.acknowledged();
         match outcome {
             Err(failure) if resent.records == 0 && !failure.error.retryable => return Err(failure),
+            // Continuing would copy other records, or leave out those whose copies were deleted.
+            Err(failure) if failure.error.code == Code::Stale => {
+                resent.error = Some(failure.error.message);
+            }
             Err(failure) => {
                 resent.error = Some(failure.error.message);
                 resent.remaining = Some(copier.remaining(args.records.as_ref()).to_string());
+                resent.may_repeat = copier.may_repeat();
             }
             Ok(()) if resent.records < resent.selected => {
                 resent.error = Some(
@@ -128,7 +141,12 @@ pub(super) async fn run(session: &Session, args: &Args, target: &str) -> Result<
             }
             Ok(()) => {}
         }
-        Ok(render(&kafka.cluster_id, &resent))
+
+        let mut report = render(&kafka.cluster_id, &resent);
+        if is_interrupted {
+            report.verdict = Verdict::Interrupted;
+        }
+        Ok(report)
     };
     change::execute(session, &args.consent, plan, Box::pin(act)).await
 }
@@ -175,6 +193,44 @@ async fn choose_records(
     Ok(chosen)
 }
 
+/// The second pass. After a signal it still awaits the copies that are under way, so that it knows exactly what remains.
+async fn copy_records(
+    session: &Session,
+    kafka: &mut Kafka,
+    reader: &mut TopicReader,
+    copier: &mut Copier<'_>,
+    total: u64,
+) -> Result<(), Failure> {
+    let mut signals = StopSignals::listen()?;
+    let is_stopping = AtomicBool::new(false);
+    let second_signal = async {
+        signals.receive().await;
+        is_stopping.store(true, Ordering::Relaxed);
+        note("stopping after the copies that are under way; press Ctrl-C again to stop at once");
+        signals.receive().await;
+    };
+
+    let mut progress = Progress::new();
+    let copy = async {
+        while copier.copy_next(kafka, reader).await? {
+            if is_stopping.load(Ordering::Relaxed) && copier.remaining(None).range_count() > 0 {
+                return Err(Failure::interrupted("interrupted"));
+            }
+            if session.dashboard.is_none() {
+                progress.show_count(copier.acknowledged(), total, "record", None);
+            }
+        }
+        Ok::<(), Failure>(())
+    };
+
+    let outcome = tokio::select! {
+        outcome = copy => outcome,
+        () = second_signal => Err(Failure::interrupted("interrupted")),
+    };
+    progress.end();
+    outcome
+}
+
 fn build_plan(
     session: &Session,
     args: &Args,
@@ -191,6 +247,7 @@ fn build_plan(
         format!("resend {records} from {source} to {target}"),
     );
     plan.status_command = format!("chronikctl consume {target} --grep {ORIGIN_HEADER} -o wide");
+    plan.handles_signals = true;
 
     if chosen.is_incomplete {
         plan.check("INCOMPLETE", false, format!("some records of {source} could not be read or decoded, so the selection may lack matches"));
@@ -204,10 +261,10 @@ fn build_plan(
         );
     }
     if let Some(limit) = destination.max_batch_bytes
-        && chosen.largest_bytes > limit
+        && chosen.largest_bytes + copy_overhead_bytes(source) > limit
     {
         let message = format!(
-            "a record has {}, and {target} takes it only if it compresses to max.message.bytes={limit}",
+            "a record has {}, and {target} takes its copy only if it compresses to max.message.bytes={limit}",
             bytes(chosen.largest_bytes as u64)
         );
         plan.check("RECORD_TOO_LARGE", false, message);
@@ -264,6 +321,8 @@ fn render(cluster_id: &str, resent: &Resent) -> Report {
     if let Some(remaining) = &resent.remaining {
         let line = format!("to continue, use the same filters with --records {remaining}");
         report.headlines.push((Tone::Plain, line));
+    }
+    if resent.may_repeat {
         let line = format!(
             "that may repeat the last request; the header {ORIGIN_HEADER} identifies such copies"
         );

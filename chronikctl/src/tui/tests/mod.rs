@@ -225,6 +225,26 @@ fn marked_messages_are_resent_through_the_command_line() {
     let command = requested(&press(&mut state, "retries\n"));
     assert!(command.contains("--records=0:1,0:3-4"), "{command}");
     assert!(command.contains("--resend-to=retries"), "{command}");
+    assert!(command.contains("--topic-id="), "{command}");
+}
+
+#[test]
+fn marks_outlast_a_jump_but_not_their_topic() {
+    let mut state = with(data(4, true), Screen::Topics);
+    press(&mut state, "m");
+    deliver(&mut state, vec![Message::sample(0, b"k", b"v")]);
+    press(&mut state, "xg");
+    deliver(&mut state, vec![Message::sample(0, b"k", b"v")]);
+    assert!(text(&state).contains("1 marked"), "{}", text(&state));
+
+    press(&mut state, "g");
+    let browser = state.browser.as_mut().unwrap();
+    let page = super::browser::MessagePage {
+        topic_id: uuid::Uuid::from_u128(7),
+        ..Default::default()
+    };
+    browser.receive(browser.query().generation, Ok(page));
+    assert_eq!(browser.marked_records().range_count(), 0);
 }
 
 #[test]
