@@ -40,6 +40,7 @@ pub(crate) use write::{Change, Target, Value};
 
 /// What a command is about to do, determined before it acts.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
+#[cfg_attr(test, derive(Default))]
 pub(crate) struct Plan {
     pub(crate) context: String,
     /// Whether confirmation requires the context's name.

@@ -1,22 +1,18 @@
 //! Executes a placement plan: checks it, starts it as an operation, and follows that to its end.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use chronik_admin::v1::{DrainMark, Limit, Operation, OperationList};
+use chronik_admin::v1::{DrainMark, Limit, Operation, OperationList, Reassignment};
 use chronik_admin::{Code, WaitCode};
-use chronik_analysis::placement::MAX_DISK_PERCENT;
 use tokio::time::sleep;
 
 use crate::args::{Consent, Rate, duration, rate};
 use crate::change::mover::{self, KafkaMover, Mover, Request};
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
 use crate::change::{Plan, Target};
-use crate::cluster::placement::ledger::without;
 use crate::cluster::{self, Cluster, NodeId, Part, Want, placement};
-use crate::diagnosis::general::responds;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Progress, Report, Tone, listed, note, plural};
+use crate::output::{Progress, Report, Tone, note, plural};
 use crate::session::Session;
 use crate::views;
 use crate::views::operations::{describe_driving, format_limit};
@@ -100,6 +96,9 @@ pub(crate) async fn run(
         .throttle_bytes_per_second;
     let mut plan = Plan::new(session, &wanted.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
+    mover
+        .check_moves(session, &wanted.reassignments, &mut plan)
+        .await?;
     describe(&mut plan, &change, &mover.cluster, throttle);
     if is_chronik && let Some(mark) = change.mark {
         plan_mark(&mut plan, mark, &mover.cluster);
@@ -364,18 +363,6 @@ async fn watch(
 /// Adds what the operator needs to know before confirming to the plan.
 fn describe(plan: &mut Plan, request: &Request, cluster: &Cluster, throttle: Option<u64>) {
     let wanted = &request.wanted;
-    let mut targets = find_targets(
-        wanted
-            .reassignments
-            .iter()
-            .map(|planned| (&planned.from, &planned.to)),
-    );
-    for share in &wanted.nodes {
-        if let Some(bytes) = targets.get_mut(&share.node_id) {
-            *bytes = share.bytes_to_receive.unwrap_or(0);
-        }
-    }
-    check_targets(plan, &targets, cluster);
     plan.change(summary(wanted));
     plan.changes.extend(describe_copying(
         wanted,
@@ -397,21 +384,13 @@ fn describe(plan: &mut Plan, request: &Request, cluster: &Cluster, throttle: Opt
         plan.change("no partition drops below its current number of voters");
     }
 
-    let reassignments = wanted.reassignments.iter();
-    list(
-        plan,
-        reassignments
-            .map(|reassignment| (&reassignment.group, &reassignment.from, &reassignment.to)),
-    );
+    list(plan, &wanted.reassignments);
 }
 
 /// Lists partitions with their source and target replicas, truncated to a readable length.
-pub(crate) fn list<'a>(
-    plan: &mut Plan,
-    reassignments: impl ExactSizeIterator<Item = (&'a String, &'a Vec<u64>, &'a Vec<u64>)>,
-) {
+pub(crate) fn list(plan: &mut Plan, reassignments: &[Reassignment]) {
     let more = reassignments.len().saturating_sub(MAX_LINES);
-    for (position, (group, from, to)) in reassignments.enumerate() {
+    for (position, Reassignment { group, from, to }) in reassignments.iter().enumerate() {
         let target = Target::Replicas {
             partition: group.clone(),
         };
@@ -436,66 +415,6 @@ pub(crate) fn check_in_progress(plan: &mut Plan, present: &Operation) {
             count => format!("{} being reassigned", plural(count as u64, "partition")),
         },
     );
-}
-
-/// Checks that every node that gains replicas is reachable, and has space for the bytes that it receives if they are known.
-pub(crate) fn check_targets(plan: &mut Plan, targets: &BTreeMap<NodeId, u64>, cluster: &Cluster) {
-    let mut unreachable = Vec::new();
-    let mut full = Vec::new();
-    let mut unknown = Vec::new();
-    for node in &cluster.nodes {
-        let Some(bytes) = targets.get(&node.id) else {
-            continue;
-        };
-        match placement::fullest_disk(node) {
-            _ if !responds(node) => unreachable.push(node.id),
-            Some(disk) if !disk.has_room_for(*bytes) => full.push(node.id),
-            Some(_) => {}
-            None => unknown.push(node.id),
-        }
-    }
-
-    let render = |good: &str, nodes: &[u64], bad: &str| {
-        if nodes.is_empty() {
-            good.to_owned()
-        } else {
-            format!("node {} {bad}", listed(nodes))
-        }
-    };
-
-    plan.check(
-        "TARGET_UNREACHABLE",
-        unreachable.is_empty(),
-        render(
-            "all target nodes are reachable",
-            &unreachable,
-            "is unreachable",
-        ),
-    );
-
-    if full.is_empty() && !unknown.is_empty() {
-        plan.change(format!(
-            "node {} does not report its disk space: check it yourself",
-            listed(&unknown)
-        ));
-        return;
-    }
-    let too_full = format!("would have a disk that is at least {MAX_DISK_PERCENT} % full");
-    plan.check(
-        "DISK_TOO_FULL",
-        full.is_empty(),
-        render("all target nodes have disk space", &full, &too_full),
-    );
-}
-
-/// Returns the nodes that gain replicas when partitions move from one list to the other, each with zero bytes.
-pub(crate) fn find_targets<'a>(
-    moves: impl Iterator<Item = (&'a Vec<NodeId>, &'a Vec<NodeId>)>,
-) -> BTreeMap<NodeId, u64> {
-    moves
-        .flat_map(|(from, to)| without(to, from))
-        .map(|node| (node, 0))
-        .collect()
 }
 
 /// Builds the output for only these operations, possibly none, plus the state common to all reassignments.

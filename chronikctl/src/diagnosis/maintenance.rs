@@ -10,6 +10,8 @@ use crate::output::duration_ms;
 
 /// Work on a host rarely takes longer.
 const FORGOTTEN_AFTER_MS: u64 = 4 * 3_600_000;
+/// A broker may be last in fewer replica lists by chance.
+const MIN_LAST_PLACES: usize = 6;
 
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct NodeMaintenance {
@@ -59,6 +61,23 @@ pub(crate) fn assess(cluster: &Cluster, id: NodeId) -> NodeMaintenance {
             u64::from(!quorum.voters.iter().any(|voter| can_take_over(voter.id)));
     }
     assessed
+}
+
+pub(crate) fn find_other_in_maintenance(cluster: &Cluster, node: NodeId) -> Option<NodeId> {
+    cluster
+        .nodes
+        .iter()
+        .find(|other| other.id != node && other.maintenance_ms.is_some())
+        .map(|other| other.id)
+}
+
+/// On Kafka, this is the only trace of a maintenance that another user or machine has started.
+pub(crate) fn is_last_in_all_lists(cluster: &Cluster, node: NodeId) -> bool {
+    let mut lists = cluster
+        .partitions()
+        .map(|(_, partition)| &partition.replicas)
+        .filter(|replicas| replicas.len() > 1 && replicas.contains(&node));
+    lists.clone().count() >= MIN_LAST_PLACES && lists.all(|replicas| replicas.last() == Some(&node))
 }
 
 pub(super) fn report_mark(node: NodeId, maintenance_ms: Option<u64>) -> Option<Finding> {

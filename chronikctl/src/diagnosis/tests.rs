@@ -100,6 +100,17 @@ fn a_healthy_cluster_has_no_findings_and_can_lose_a_node() {
 }
 
 #[test]
+fn no_restart_counts_on_a_node_in_maintenance() {
+    let mut cluster = healthy();
+    cluster.nodes[2].maintenance_ms = Some(0);
+    assert_eq!(
+        failed_checks(&cluster, 2),
+        ["UNDER_MIN_ISR", "WOULD_LOSE_QUORUM"]
+    );
+    assert!(failed_checks(&cluster, 3).is_empty());
+}
+
+#[test]
 fn a_dead_broker_is_one_finding_and_hides_no_other_cause() {
     let mut cluster = healthy();
     lose_node_3(&mut cluster);

@@ -112,6 +112,26 @@ fn node_choices(node: u64) -> [Choice; 3] {
     ]
 }
 
+/// Starts or stops the maintenance of the node that is selected in the Nodes tab.
+fn maintenance_choice(state: &State) -> Option<Choice> {
+    let cluster = state.cluster();
+    let lacks_admin = cluster.is_chronik && cluster.admin.is_none();
+    if lacks_admin || !matches!(state.page().screen, Screen::Nodes | Screen::Node) {
+        return None;
+    }
+
+    let node = cluster.node(state.selected_node()?)?;
+    let verb = if node.maintenance_ms.is_some() {
+        "stop"
+    } else {
+        "start"
+    };
+    Some(command(
+        format!("{verb} the maintenance of node {}", node.id),
+        &format!("node maintenance {verb} {} --within 1m", node.id),
+    ))
+}
+
 pub(super) fn pause_or_resume(operation: &Operation) -> Choice {
     let id = operation.operation_id;
     let verb = if operation.paused { "resume" } else { "pause" };
@@ -214,6 +234,7 @@ pub(super) fn available_actions(state: &State) -> Vec<Choice> {
 
     // The other actions need Chronik's admin API.
     if state.cluster().admin.is_none() {
+        choices.extend(maintenance_choice(state));
         choices.push(fill(Purpose::CreateTopic));
         choices.push(command(
             "move leaders to their preferred replicas".to_owned(),
@@ -234,6 +255,7 @@ pub(super) fn available_actions(state: &State) -> Vec<Choice> {
         choices.extend(partition_choices(state, &name));
     }
     choices.extend(of_node);
+    choices.extend(maintenance_choice(state));
 
     if let Some(operation) = selected_operation(state) {
         let id = operation.operation_id;

@@ -69,6 +69,9 @@ fn a_node_in_maintenance_hands_off_the_metadata_log_and_leads_what_no_other_can(
 
     brokers.create_topic("later", "-p 6 -r 3");
     assert!(!brokers.leaders("later").contains(&(leader as i32)));
+
+    let refused = brokers.expect("topic set-replication-factor single -r 3 --yes", BLOCKED);
+    assert!(refused.stderr.contains("MAINTENANCE"), "{refused:?}");
 }
 
 #[test]
@@ -226,6 +229,15 @@ fn maintain_node_3(brokers: &mut Brokers) {
     brokers.succeed(&format!("{start} --yes"));
     assert!(!brokers.leaders("orders").contains(&3));
     brokers.expect("node maintenance start 2 --yes", BLOCKED);
+    brokers.expect("node restart-check 2", BLOCKED);
+    let stranger = test_dir();
+    let refused = run(
+        brokers
+            .command("node maintenance start 2 --yes")
+            .env("HOME", stranger.path()),
+        &brokers.dir,
+    );
+    assert_eq!(refused.code, BLOCKED, "{refused:?}");
     for line in ["doctor", "node list"] {
         let shown = brokers.run(line);
         assert!(shown.stdout.contains("MAINTENANCE"), "{shown:?}");

@@ -51,8 +51,6 @@ impl<'a> KafkaMover<'a> {
         let moves = read_moves(cluster, &request.wanted)?;
         let ledger = Ledger::read(self.session, &cluster.id)?;
         if let Some(operation) = find_resumable(&ledger, &moves) {
-            // The disks have part of the copies by now, which the checks of the whole plan would count twice.
-            plan.checks.clear();
             let left = plural(operation.unfinished_moves().count() as u64, "partition");
             plan.change(format!(
                 "this continues operation {}, which has {left} left",
@@ -83,7 +81,6 @@ impl<'a> KafkaMover<'a> {
             None => "no other reassignment is running".to_owned(),
         };
         plan.check("OPERATION_RUNNING", observed.targets.is_empty(), message);
-        check_min_isr(cluster, &moves, plan);
 
         plan.change("this command submits the reassignments in waves, and has to run until the last one is done");
         if request.wanted.goal == "drain" {
@@ -392,6 +389,10 @@ fn read_moves(cluster: &Cluster, plan: &PlacementPlan) -> Result<Vec<Move>, Fail
             bytes: cluster
                 .partition(&topic, partition)
                 .and_then(|found| found.size_bytes.get()),
+            topic_id: cluster
+                .topic(&topic)
+                .map(|found| found.id.clone())
+                .unwrap_or_default(),
             topic,
             partition,
             from: planned.from.clone(),
@@ -411,28 +412,4 @@ fn find_resumable<'a>(ledger: &'a Ledger, moves: &[Move]) -> Option<&'a LocalOpe
             .zip(moves)
             .all(|(begun, planned)| begun.name() == planned.name() && begun.to == planned.to);
     if is_same_plan { Some(operation) } else { None }
-}
-
-/// Kafka accepts fewer replicas than `min.insync.replicas`, and may then refuse every write with `acks=all`.
-fn check_min_isr(cluster: &Cluster, moves: &[Move], plan: &mut Plan) {
-    for planned in moves
-        .iter()
-        .filter(|planned| planned.to.len() < planned.from.len())
-    {
-        let config = cluster
-            .topic(&planned.topic)
-            .and_then(|topic| topic.config.known());
-        let message = match config.map(|config| config.min_insync_replicas) {
-            Some(minimum) if minimum <= planned.to.len() => continue,
-            Some(minimum) => format!(
-                "{} would have fewer replicas than its min.insync.replicas of {minimum}",
-                planned.name()
-            ),
-            None => format!(
-                "{} loses replicas, and its min.insync.replicas is unknown",
-                planned.name()
-            ),
-        };
-        return plan.check("UNDER_MIN_ISR", false, message);
-    }
 }

@@ -2,14 +2,15 @@
 //!
 //! Chronik runs an operation itself, and it outlives this program. On Kafka this program runs it.
 
+mod checks;
 mod kafka;
 mod throttle;
 mod waves;
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
-    ApplyRequest, DrainMark, Expect, Limit, Operation, OperationRequest, PlacementPlan, Throttle,
-    ThrottleRequest,
+    ApplyRequest, DrainMark, Expect, Limit, Operation, OperationRequest, PlacementPlan,
+    Reassignment, Throttle, ThrottleRequest,
 };
 
 use crate::change::{Plan, propagation};
@@ -19,6 +20,7 @@ use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Warning, plural};
 use crate::session::Session;
 
+pub(crate) use checks::find_targets;
 pub(crate) use kafka::KafkaMover;
 pub(crate) use waves::{MAX_WAVE, Revert};
 
@@ -74,6 +76,22 @@ impl<'a> Mover<'a> {
             Backend::Chronik(_) => None,
             Backend::Kafka(mover) => Some(mover.as_mut()),
         }
+    }
+
+    /// Adds the checks of the nodes and partitions that these reassignments concern.
+    pub(crate) async fn check_moves(
+        &mut self,
+        session: &Session,
+        moves: &[Reassignment],
+        plan: &mut Plan,
+    ) -> Result<(), Failure> {
+        if self.cluster.is_chronik && !find_targets(moves).is_empty() {
+            // The admin API gives the sizes of partitions together with their offsets.
+            let want = Want::of(&[Part::Topics, Part::Nodes, Part::Offsets]);
+            self.cluster.topics = Box::pin(cluster::load(session, &want)).await?.topics;
+        }
+        checks::check_all(plan, &self.cluster, moves);
+        Ok(())
     }
 
     /// Rejects a stale or invalid request without changing anything, and completes the plan.

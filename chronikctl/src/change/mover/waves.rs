@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::NodeId;
 use crate::cluster::placement::kafka::Observed;
 use crate::cluster::placement::ledger::{LocalOperation, Move, MoveState, without};
+use crate::cluster::{NodeId, Partition};
 use crate::output::listed;
 
 /// The replicas that one broker receives in a wave, and the partitions that it sends.
@@ -62,7 +62,7 @@ pub(super) fn next_step(operation: &mut LocalOperation, observed: &Observed, now
 
             // An operator who cancels a wave with another tool does not want the next one to begin.
             let is_skipped = matches!(planned.state, MoveState::Skipped { .. });
-            operation.is_paused |= is_skipped && observed.partitions.contains_key(&planned.name());
+            operation.is_paused |= is_skipped && find_partition(planned, observed).is_some();
         }
     }
     step
@@ -106,10 +106,18 @@ fn choose_wave(operation: &mut LocalOperation, observed: &Observed) {
     }
 }
 
+/// Returns nothing if the topic was deleted, even if another one has its name now.
+fn find_partition<'a>(planned: &Move, observed: &'a Observed) -> Option<&'a Partition> {
+    if *observed.topic_ids.get(&planned.topic)? != planned.topic_id {
+        return None;
+    }
+    observed.partitions.get(&planned.name())
+}
+
 /// Says why a move that has not begun no longer fits the cluster.
 pub(super) fn find_conflict(planned: &Move, observed: &Observed) -> Option<String> {
     let name = planned.name();
-    let Some(partition) = observed.partitions.get(&name) else {
+    let Some(partition) = find_partition(planned, observed) else {
         return Some("it no longer exists".to_owned());
     };
     if let Some(target) = observed.targets.get(&name) {
@@ -141,7 +149,7 @@ fn follow_move(
         reason: find_conflict(planned, observed)
             .unwrap_or_else(|| "another tool has cancelled it".to_owned()),
     };
-    let Some(partition) = observed.partitions.get(&name) else {
+    let Some(partition) = find_partition(planned, observed) else {
         return skip();
     };
 
@@ -215,12 +223,12 @@ pub(super) fn revert(operation: &mut LocalOperation, scope: Revert) -> Vec<Move>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Partition;
 
     /// Partitions on nodes 1 and 2 that are to go to nodes 3 and 2.
     fn start(partitions: i32) -> (LocalOperation, Observed) {
         let mut operation = LocalOperation::default();
         let mut observed = Observed {
+            topic_ids: [("t".to_owned(), String::new())].into(),
             live_nodes: [1, 2, 3].into(),
             ..Observed::default()
         };
@@ -273,6 +281,17 @@ mod tests {
         operation.moves = revert(&mut operation, Revert::All);
         observed.targets.insert("t/3".to_owned(), vec![4, 5]);
         assert_eq!(next_step(&mut operation, &observed, 0), Step::default());
+    }
+
+    #[test]
+    fn a_new_topic_with_the_same_name_is_left_alone() {
+        let (mut operation, mut observed) = start(2);
+        operation.moves[0].state = MoveState::Submitting;
+        observed.topic_ids.insert("t".to_owned(), "new".to_owned());
+        for _ in 0..2 {
+            assert_eq!(next_step(&mut operation, &observed, 0), Step::default());
+        }
+        assert_eq!(operation.unfinished_moves().count(), 0);
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub(crate) struct Observed {
     pub(crate) partitions: BTreeMap<String, Partition>,
     /// From the controller: the target replicas of every reassignment that adds or removes one.
     pub(crate) targets: BTreeMap<String, Vec<NodeId>>,
+    /// By the name of the topic.
+    pub(crate) topic_ids: BTreeMap<String, String>,
     pub(crate) live_nodes: BTreeSet<NodeId>,
 }
 
@@ -63,6 +65,7 @@ pub(crate) async fn observe(
                 .partitions
                 .insert(format!("{}/{}", topic.name, partition.index), partition);
         }
+        observed.topic_ids.insert(topic.name, topic.id);
     }
     observed.live_nodes = node_ids(kafka.nodes()).into_iter().collect();
     Ok(observed)

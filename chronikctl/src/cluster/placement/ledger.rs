@@ -51,6 +51,8 @@ pub(crate) struct LocalOperation {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Move {
     pub(crate) topic: String,
+    /// Tells the topic from a later one with the same name.
+    pub(crate) topic_id: String,
     pub(crate) partition: i32,
     pub(crate) from: Vec<NodeId>,
     pub(crate) to: Vec<NodeId>,

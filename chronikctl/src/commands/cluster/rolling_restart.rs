@@ -121,6 +121,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         format!("node {} is unreachable", row.node_id)
     });
     plan.check("NODE_UNREACHABLE", is_allowed, message);
+    if let Some(row) = view.nodes.iter().find(|row| row.maintenance_ms.is_some()) {
+        let message = format!(
+            "node {} is in maintenance, and counts as stopped",
+            row.node_id
+        );
+        plan.check("MAINTENANCE", false, message);
+    }
 
     let (_, groups) = admin::raft_status(session, "", true).await?;
     let mut refused = admin::fetch_refused_files(session).await?;
@@ -208,7 +215,7 @@ async fn restart_all(
             }
             let (_, view) = admin::view(session).await?;
             let (_, mut groups) = admin::raft_status(session, "", true).await?;
-            restart::raft::discount_stalled_nodes(id, &view, &mut groups);
+            restart::raft::discount_unreliable_nodes(id, &view, &mut groups);
             let risk = restart::raft::find_passing_risk(id, &groups);
             let lasting = restart::raft::find_lasting_risk(id, &groups);
             let risk = if args.consent.force_unsafe {

@@ -12,8 +12,10 @@ use crate::change::maintenance::{mark_on_chronik, reorder_on_kafka};
 use crate::change::verify::VERIFY_TIMEOUT;
 use crate::change::{self, Plan, Target, propagation};
 use crate::cluster::placement::ledger::Ledger;
-use crate::cluster::{Cluster, NodeId, NodeState, Part, Poller, Want, placement};
-use crate::diagnosis::maintenance::{NodeMaintenance, assess};
+use crate::cluster::{Cluster, NodeId, NodeState, Part, Poller, Want, admin, placement};
+use crate::diagnosis::maintenance::{
+    NodeMaintenance, assess, find_other_in_maintenance, is_last_in_all_lists,
+};
 use crate::diagnosis::restart;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Progress, Report, Rows, Table, Tone, duration_ms, plural};
@@ -85,7 +87,9 @@ async fn start(session: &Session, poller: &mut Poller<'_>, args: &Args) -> Resul
 
     let act = async {
         let is_chronik = poller.cluster().is_chronik;
-        let catalog_version = set_mark(session, &plan, is_chronik, node, true).await?;
+        // Two commands for different nodes may both have passed the plan's check. All that follows is read after the mark
+        // was set, so the later one sees both marks.
+        let verified = set_mark(session, &plan, is_chronik, node, true).await?;
 
         // Kafka's elections have been verified. Chronik's leaders move when their node has seen the mark.
         let within = if is_chronik {
@@ -107,14 +111,18 @@ async fn start(session: &Session, poller: &mut Poller<'_>, args: &Args) -> Resul
 
         // A new leader needs a moment to hear from its followers.
         want.parts.extend(restart::parts(is_chronik));
-        let obstacle = wait_while(poller, &want, VERIFY_TIMEOUT.min(args.within), |cluster| {
+        let mut obstacle = wait_while(poller, &want, VERIFY_TIMEOUT.min(args.within), |cluster| {
             let risk = restart::check(cluster, node).reasons.into_iter().next();
             risk.map(|risk| risk.message)
                 .or_else(|| find_remaining_leaders(cluster, node))
         })
         .await?;
+        if is_chronik && obstacle.is_none() {
+            // With a certificate that it has refused to reload, the node would not start again.
+            obstacle = admin::fetch_refused_files(session).await?.remove(&node);
+        }
 
-        let mut report = render_verified(session, poller, catalog_version).await?;
+        let mut report = render_verified(poller.cluster(), verified);
         let next = match obstacle {
             None => {
                 report.headlines.push((
@@ -167,18 +175,10 @@ fn plan_start(session: &Session, cluster: &Cluster, node: NodeId) -> Result<Plan
         true,
     );
 
-    let other = cluster
-        .nodes
-        .iter()
-        .find(|other| other.id != node && other.maintenance_ms.is_some());
-    let message = match other {
-        Some(other) => format!(
-            "node {} is in maintenance already, and may be stopped at any moment",
-            other.id
-        ),
-        None => "no other node is in maintenance".to_owned(),
-    };
-    plan.check("OTHER_MAINTENANCE", other.is_none(), message);
+    match describe_other_maintenance(cluster, node) {
+        Some(message) => plan.check("OTHER_MAINTENANCE", false, message),
+        None => plan.check("OTHER_MAINTENANCE", true, "no other node is in maintenance"),
+    }
 
     let moving = plural(assessed.leaders - assessed.immovable_leaders, "leadership");
     plan.change(format!(
@@ -197,6 +197,26 @@ fn plan_start(session: &Session, cluster: &Cluster, node: NodeId) -> Result<Plan
         plan.change("Kafka may still make it the leader of new topics; repeating this command moves those too");
     }
     Ok(plan)
+}
+
+fn describe_other_maintenance(cluster: &Cluster, node: NodeId) -> Option<String> {
+    if let Some(other) = find_other_in_maintenance(cluster, node) {
+        return Some(format!(
+            "node {other} is in maintenance already, and may be stopped at any moment"
+        ));
+    }
+    if cluster.is_chronik {
+        return None;
+    }
+
+    let other = cluster
+        .nodes
+        .iter()
+        .find(|other| other.id != node && is_last_in_all_lists(cluster, other.id))?;
+    Some(format!(
+        "node {} is last in all its replica lists, so another user or machine seems to have it in maintenance",
+        other.id
+    ))
 }
 
 async fn stop(session: &Session, poller: &mut Poller<'_>, args: &Args) -> Result<Report, Failure> {
@@ -242,8 +262,8 @@ async fn stop(session: &Session, poller: &mut Poller<'_>, args: &Args) -> Result
             return Ok(report);
         }
 
-        let catalog_version = set_mark(session, &plan, is_chronik, node, false).await?;
-        let mut report = render_verified(session, poller, catalog_version).await?;
+        let verified = set_mark(session, &plan, is_chronik, node, false).await?;
+        let mut report = render_verified(poller.refresh(&Want::of(&PARTS)).await?, verified);
         let leaders = if is_chronik {
             "gets its leaderships back within seconds"
         } else {
@@ -269,21 +289,20 @@ fn begin_plan(session: &Session, cluster: &Cluster, action: String) -> Result<Pl
     Ok(plan)
 }
 
-/// On Chronik, returns a catalog version that has the change.
+/// Waits until the nodes know of the change. On Chronik, the report says which of them do.
 async fn set_mark(
     session: &Session,
     plan: &Plan,
     is_chronik: bool,
     node: NodeId,
     in_maintenance: bool,
-) -> Result<Option<u64>, Failure> {
+) -> Result<Report, Failure> {
     if is_chronik {
-        return Box::pin(mark_on_chronik(session, plan, node, in_maintenance))
-            .await
-            .map(Some);
+        let version = Box::pin(mark_on_chronik(session, plan, node, in_maintenance)).await?;
+        return propagation::await_catalog_version(session, version, Report::default()).await;
     }
     Box::pin(reorder_on_kafka(session, node, in_maintenance)).await?;
-    Ok(None)
+    Ok(Report::default())
 }
 
 fn find_remaining_leaders(cluster: &Cluster, node: NodeId) -> Option<String> {
@@ -340,21 +359,11 @@ async fn wait_while(
     }
 }
 
-/// Renders the nodes once all of them know of the change.
-async fn render_verified(
-    session: &Session,
-    poller: &mut Poller<'_>,
-    catalog_version: Option<u64>,
-) -> Result<Report, Failure> {
-    let mut verified = Report::default();
-    if let Some(version) = catalog_version {
-        verified = propagation::await_catalog_version(session, version, verified).await?;
-    }
-
-    let mut report = render(poller.refresh(&Want::of(&PARTS)).await?);
+fn render_verified(cluster: &Cluster, verified: Report) -> Report {
+    let mut report = render(cluster);
     report.verdict = verified.verdict;
     report.footers.extend(verified.footers);
-    Ok(report)
+    report
 }
 
 fn render(cluster: &Cluster) -> Report {

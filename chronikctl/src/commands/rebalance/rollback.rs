@@ -1,9 +1,9 @@
 //! `chronikctl rebalance rollback`: starts a new operation that restores the placement from before an operation.
 
-use chronik_admin::v1::OperationRequest;
+use chronik_admin::v1::{OperationRequest, Reassignment};
 
 use super::{RevertArgs, operation_request};
-use crate::change::mover::Revert;
+use crate::change::mover::{Revert, find_targets};
 use crate::change::{self, Plan, operation};
 use crate::exit::Failure;
 use crate::output::{Report, listed, plural};
@@ -23,28 +23,28 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
 
     // The previous placement is on record, and an impossible request is rejected before the confirmation prompt.
     let wanted = mover.revert(dry, Revert::All).await?;
-    let targets = operation::find_targets(
-        wanted
-            .reassignments
-            .iter()
-            .map(|back| (&back.from, &back.to)),
-    );
-    operation::check_targets(&mut plan, &targets, &mover.cluster);
+    let moves: Vec<Reassignment> = wanted
+        .reassignments
+        .into_iter()
+        .map(|back| Reassignment {
+            group: back.group,
+            from: back.from,
+            to: back.to,
+        })
+        .collect();
+    mover.check_moves(session, &moves, &mut plan).await?;
 
     let count = plural(wanted.partitions, "partition");
     plan.change(format!("restore the previous replicas of {count}"));
-    let pairs = wanted.reassignments.iter();
-    operation::list(
-        &mut plan,
-        pairs.map(|reassignment| (&reassignment.group, &reassignment.from, &reassignment.to)),
-    );
+    operation::list(&mut plan, &moves);
     if let Some(mark) = wanted.mark {
         operation::plan_mark(&mut plan, mark, &mover.cluster);
     }
+    let targets = find_targets(&moves);
     if !targets.is_empty() {
         plan.change(format!(
             "node {} gets replicas back",
-            listed(&Vec::from_iter(targets.keys()))
+            listed(&Vec::from_iter(targets))
         ));
     }
 

@@ -38,11 +38,11 @@ pub(super) fn check(cluster: &Cluster, node: NodeId) -> RestartCheck {
 }
 
 /// A broker that was killed stays in the ISRs until its session expires, so one that does not respond is not counted.
-/// A controller that is no broker cannot be asked.
+/// Neither is one in maintenance, which may be stopped at any moment. A controller that is no broker cannot be asked.
 fn is_up(cluster: &Cluster, id: NodeId) -> bool {
     cluster
         .node(id)
-        .is_none_or(|node| node.state == NodeState::Up)
+        .is_none_or(|node| node.state == NodeState::Up && node.maintenance_ms.is_none())
 }
 
 fn find_risk_to_quorum(cluster: &Cluster, node: NodeId) -> Option<(&'static str, String)> {

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::MAX_EXAMPLES;
+use super::maintenance::find_other_in_maintenance;
 use crate::cluster::{Cluster, NodeId, Part};
 use crate::output::operand;
 
@@ -62,6 +63,18 @@ pub(crate) fn parts(has_admin: bool) -> &'static [Part] {
 }
 
 pub(crate) fn check(cluster: &Cluster, node: NodeId) -> RestartCheck {
+    let mut checked = check_availability(cluster, node);
+    if let Some(other) = find_other_in_maintenance(cluster, node) {
+        for reason in &mut checked.reasons {
+            reason.message.push_str(&format!(
+                " (node {other} is in maintenance, and counts as stopped)"
+            ));
+        }
+    }
+    checked
+}
+
+fn check_availability(cluster: &Cluster, node: NodeId) -> RestartCheck {
     let Some(admin) = &cluster.admin else {
         return general::check(cluster, node);
     };
@@ -77,7 +90,7 @@ pub(crate) fn check(cluster: &Cluster, node: NodeId) -> RestartCheck {
     }
 
     let mut groups = admin.raft.clone();
-    raft::discount_stalled_nodes(node, &admin.view, &mut groups);
+    raft::discount_unreliable_nodes(node, &admin.view, &mut groups);
     raft::check(node, &admin.view, &groups)
 }
 

@@ -9,24 +9,30 @@ use super::{LAST_REPLICA, RestartCheck, Risks, WOULD_LOSE_QUORUM};
 use crate::diagnosis::raft::leader;
 
 /// Marks the replicas on other nodes with a stalled disk or a frozen thread as unreachable, so that no check counts
-/// them. Such a node may respond, and stays in sync in an idle Raft group, but it cannot acknowledge a write.
-pub(crate) fn discount_stalled_nodes(node: u64, view: &ClusterView, groups: &mut RaftStatus) {
+/// them. Such a node may respond, and stays in sync in an idle Raft group, but it cannot acknowledge a write. A node in
+/// maintenance is not counted either, since it may be stopped at any moment.
+pub(crate) fn discount_unreliable_nodes(node: u64, view: &ClusterView, groups: &mut RaftStatus) {
     let causes = [FindingCode::DiskStalled, FindingCode::ThreadFrozen];
-    let mut stalled = BTreeSet::new();
+    let mut unreliable: BTreeSet<u64> = view
+        .nodes
+        .iter()
+        .filter(|row| row.maintenance_ms.is_some())
+        .map(|row| row.node_id)
+        .collect();
     for status in view.nodes.iter().filter_map(|row| row.status.as_ref()) {
         if status.disk_stalled {
-            stalled.insert(status.node_id);
+            unreliable.insert(status.node_id);
         }
         for peer in &status.peers {
             let cause = peer.cause.as_deref();
             if causes.iter().any(|code| cause == Some(code.name())) {
-                stalled.insert(peer.node_id);
+                unreliable.insert(peer.node_id);
             }
         }
     }
 
     for replica in groups.groups.iter_mut().flat_map(|group| &mut group.views) {
-        if replica.node_id != node && stalled.contains(&replica.node_id) {
+        if replica.node_id != node && unreliable.contains(&replica.node_id) {
             replica.reachable = false;
         }
     }

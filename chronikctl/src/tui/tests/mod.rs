@@ -743,6 +743,16 @@ fn nodes_are_drained_and_undrained_as_actions() {
 }
 
 #[test]
+fn maintenance_is_an_action_on_kafka_too() {
+    let mut state = page(Scenario::Kafka, Screen::Nodes);
+    press(&mut state, "A");
+    assert_eq!(
+        requested(&press(&mut state, "\n")),
+        "chronikctl node maintenance start 1 --within 1m"
+    );
+}
+
+#[test]
 fn a_replay_changes_speed_pauses_and_seeks() {
     let mut state = with(data(4, true), Screen::Raft);
     assert_eq!(press(&mut state, "p,>E"), []);
