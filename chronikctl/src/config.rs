@@ -224,6 +224,7 @@ impl Settings {
         let mut login =
             Login::new(context.access.clone()).skipping(context.skipped_context.clone());
         if given.command_config.is_some() {
+            context.given_properties = Some(properties.clone());
             login = login.with_properties(properties);
         }
 

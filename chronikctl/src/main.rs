@@ -15,6 +15,7 @@ mod golden;
 mod help;
 mod kafka;
 mod output;
+mod pattern;
 mod records;
 mod session;
 #[cfg(test)]

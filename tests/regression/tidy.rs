@@ -184,7 +184,7 @@ const CTL_LAYERS: Layers = Layers {
     crate_src: "chronikctl/src",
     parent: &[],
     layers: &[
-        &["clock", "exit", "help"],
+        &["clock", "exit", "help", "pattern"],
         &["output"],
         &["args"],
         &["config", "kafka"],

@@ -6,9 +6,9 @@ use std::fmt;
 use std::path::{self, PathBuf};
 
 use chronik_context::{Context, RegistryAccess};
-use regex_lite::Regex;
 
 use crate::exit::Failure;
+use crate::pattern::Pattern;
 
 const HEADING: &str = "Formats";
 const CHOICES: &str =
@@ -149,25 +149,27 @@ impl DataFormat {
             Side::Key => &context.key_as,
             Side::Value => &context.value_as,
         };
-        let chosen = formats
-            .iter()
-            .filter(|(pattern, _)| matches_pattern(pattern, topic))
-            .max_by_key(|(pattern, _)| (pattern.replace('*', "").len(), Reverse(pattern.len())));
-        let Some((pattern, format)) = chosen else {
-            return Ok(DataFormat::Auto);
-        };
-
-        DataFormat::parse(format).map_err(|problem| {
+        let invalid = |pattern: &str, problem: String| {
             let key = format!("contexts.{}.{}_as.{pattern:?}", context.name, side.name());
             Failure::usage(format!("{key}: {problem}")).hint("chronikctl context show --explain")
-        })
-    }
-}
+        };
 
-/// A `*` stands for any text.
-fn matches_pattern(pattern: &str, topic: &str) -> bool {
-    let literals: Vec<String> = pattern.split('*').map(regex_lite::escape).collect();
-    Regex::new(&format!("^{}$", literals.join(".*"))).is_ok_and(|regex| regex.is_match(topic))
+        let mut matching = Vec::new();
+        for text in formats.keys() {
+            let pattern = Pattern::parse(text).map_err(|problem| invalid(text, problem))?;
+            if pattern.matches(topic) {
+                matching.push(text.as_str());
+            }
+        }
+
+        let chosen = matching
+            .into_iter()
+            .max_by_key(|pattern| (pattern.replace('*', "").len(), Reverse(pattern.len())));
+        let Some(pattern) = chosen else {
+            return Ok(DataFormat::Auto);
+        };
+        DataFormat::parse(&formats[pattern]).map_err(|problem| invalid(pattern, problem))
+    }
 }
 
 impl fmt::Display for DataFormat {

@@ -69,7 +69,8 @@ struct Outage {
 }
 
 pub(super) struct Registry {
-    client: RegistryClient,
+    /// Client properties are shared with other programs, so a mistake in them matters only once a record needs a schema.
+    client: Result<RegistryClient, Failure>,
     schemas: HashMap<SchemaId, Schema>,
     cached_bytes: usize,
     /// The reason for each id that could not be used in this period.
@@ -84,8 +85,10 @@ impl Registry {
         timeout: Duration,
         interaction: Interaction,
     ) -> Result<Option<Registry>, Failure> {
-        let client = context.registry.client(timeout, interaction)?;
-        Ok(client.map(|client| Registry {
+        context.registry.check()?;
+        let client =
+            RegistryClient::of_context(context, timeout, interaction).map_err(Failure::from);
+        Ok(client.transpose().map(|client| Registry {
             client,
             schemas: HashMap::new(),
             cached_bytes: 0,
@@ -248,7 +251,11 @@ impl Registry {
             return Err(SchemaError::Registry(outage.failure.clone()));
         }
 
-        match self.client.get(segments) {
+        let client = match &mut self.client {
+            Ok(client) => client,
+            Err(failure) => return Err(SchemaError::Registry(failure.clone())),
+        };
+        match client.get(segments) {
             Ok(RegistryResponse::Found(body)) => serde_json::from_slice(&body).map_err(|error| {
                 Mismatch::new(format!("the registry's response is not a schema: {error}")).into()
             }),

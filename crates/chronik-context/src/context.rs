@@ -9,7 +9,7 @@ use chronik_security::certificate::write_private;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Access, Error, ErrorKind, RegistryAccess};
+use crate::{Access, Error, ErrorKind, Properties, RegistryAccess};
 
 /// In place of the admin addresses: use only the Kafka port.
 pub const NO_ADMIN: &str = "none";
@@ -63,6 +63,9 @@ pub struct Context {
     /// The current context, if its TLS and login settings were left out because it does not list those addresses.
     #[serde(skip)]
     pub skipped_context: Option<String>,
+    /// The content of `-F`, if it has been read already. It may be a pipe, which cannot be read again.
+    #[serde(skip)]
+    pub given_properties: Option<Properties>,
     /// Keys that another version may know: they cause a warning and are preserved.
     #[serde(flatten)]
     #[schemars(skip)]

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::make_absolute;
 use crate::grant::root_cause;
 use crate::source::Source;
-use crate::{Error, ErrorKind, Interaction, is_loopback};
+use crate::{Access, Context, Error, ErrorKind, Interaction, Properties, is_loopback};
 
 const HEADING: &str = "Schema registry";
 const MEDIA_TYPES: &str = "application/vnd.schemaregistry.v1+json, application/json";
@@ -65,19 +65,15 @@ impl RegistryAccess {
 
     /// Fails if the settings hold a secret, would send one without TLS, or contradict each other.
     pub fn check(&self) -> Result<(), Error> {
-        self.parse_source()?;
-        self.parse_url().map(drop)
+        self.endpoint().map(drop)
     }
 
-    /// Returns none if no registry is set. Nothing is read or sent before the first request.
-    pub fn client(
-        &self,
-        timeout: Duration,
-        interaction: Interaction,
-    ) -> Result<Option<RegistryClient>, Error> {
-        let Some(url) = self.parse_url()? else {
+    fn endpoint(&self) -> Result<Option<Endpoint>, Error> {
+        let source = self.parse_source()?;
+        let Some(text) = &self.registry else {
             return Ok(None);
         };
+        let url = parse_url(text, source.is_some())?;
 
         let mut tls = None;
         if url.scheme() == "https" {
@@ -88,45 +84,19 @@ impl RegistryAccess {
                 key: certificate,
                 ..TlsFiles::default()
             });
+        } else if self.registry_ca.is_some() || self.registry_cert.is_some() {
+            return Err(Error::usage(
+                "with certificates, the registry's URL must begin with https://",
+            ));
         }
 
-        Ok(Some(RegistryClient {
+        Ok(Some(Endpoint {
             url,
             tls,
             user: self.registry_user.clone(),
-            source: self.parse_source()?,
+            source,
             secret: None,
-            timeout,
-            interaction,
         }))
-    }
-
-    /// No error quotes the URL, since it may have a password in it.
-    fn parse_url(&self) -> Result<Option<Url>, Error> {
-        let Some(text) = &self.registry else {
-            return Ok(None);
-        };
-        let url = match Url::parse(text) {
-            Ok(url) if matches!(url.scheme(), "http" | "https") => url,
-            _ => {
-                return Err(Error::usage("the registry's address is not an HTTP URL")
-                    .hint("write it as http://HOST:8081 or https://HOST"));
-            }
-        };
-        if !url.username().is_empty() || url.password().is_some() {
-            return Err(Error::usage("the registry's URL must not hold credentials")
-                .hint("use --registry-user NAME --registry-password-from env:NAME"));
-        }
-
-        let is_local = is_loopback(&format!("{}:80", url.host_str().unwrap_or_default()));
-        let exposes_secret = self.parse_source()?.is_some() && !is_local;
-        let has_tls_files = self.registry_ca.is_some() || self.registry_cert.is_some();
-        if url.scheme() == "http" && (exposes_secret || has_tls_files) {
-            return Err(Error::usage(
-                "with credentials or certificates, the registry's URL must begin with https://",
-            ));
-        }
-        Ok(Some(url))
     }
 
     fn parse_source(&self) -> Result<Option<Source>, Error> {
@@ -153,14 +123,89 @@ impl RegistryAccess {
     }
 }
 
-/// Sends only GET requests, so it cannot change a registry.
+/// The address of a registry, and the login there.
 #[derive(Debug)]
-pub struct RegistryClient {
+struct Endpoint {
     url: Url,
     tls: Option<TlsFiles>,
+    /// Without a user, the secret is a bearer token.
     user: Option<String>,
     source: Option<Source>,
     secret: Option<Secret>,
+}
+
+impl Endpoint {
+    fn of_properties(properties: &Properties) -> Result<Option<Endpoint>, Error> {
+        let properties = properties.of_registry();
+        let Some(urls) = properties.get("url") else {
+            return Ok(None);
+        };
+
+        let mut user = None;
+        let mut secret = properties.get("bearer.auth.token").map(Secret::new);
+        if let Some(login) = properties.get("basic.auth.user.info") {
+            let (name, password) = login
+                .split_once(':')
+                .ok_or_else(|| Error::usage("basic.auth.user.info is not USER:PASSWORD"))?;
+            user = Some(name.to_owned());
+            secret = Some(Secret::new(password));
+        }
+
+        let first = urls.split(',').next().unwrap_or_default();
+        let url = parse_url(first, secret.is_some()).map_err(|mut error| {
+            error.message = format!("schema.registry.url: {}", error.message);
+            error
+        })?;
+        let mut tls = None;
+        if url.scheme() == "https" {
+            let with_tls = Access {
+                tls: true,
+                ..Access::default()
+            };
+            tls = properties.tls(&with_tls).map_err(|error| {
+                error.hint(
+                    "for the registry, use --registry URL with --registry-ca or --registry-cert",
+                )
+            })?;
+        }
+
+        Ok(Some(Endpoint {
+            url,
+            tls,
+            user,
+            source: None,
+            secret,
+        }))
+    }
+}
+
+/// No error quotes the URL, since it may have a password in it.
+fn parse_url(text: &str, has_secret: bool) -> Result<Url, Error> {
+    let url = match Url::parse(text) {
+        Ok(url) if matches!(url.scheme(), "http" | "https") => url,
+        _ => {
+            return Err(Error::usage("the registry's address is not an HTTP URL")
+                .hint("write it as http://HOST:8081 or https://HOST"));
+        }
+    };
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(Error::usage("the registry's URL must not hold credentials")
+            .hint("use --registry URL --registry-user NAME --registry-password-from env:NAME"));
+    }
+
+    let is_local = is_loopback(&format!("{}:80", url.host_str().unwrap_or_default()));
+    if url.scheme() == "http" && has_secret && !is_local {
+        return Err(Error::usage(
+            "with credentials, the registry's URL must begin with https://",
+        ));
+    }
+    Ok(url)
+}
+
+/// Sends only GET requests, so it cannot change a registry.
+#[derive(Debug)]
+pub struct RegistryClient {
+    endpoint: Endpoint,
     timeout: Duration,
     interaction: Interaction,
 }
@@ -174,18 +219,39 @@ pub enum RegistryResponse {
 }
 
 impl RegistryClient {
+    /// Returns a client for the context's own registry, or else for that of its client properties. It sends nothing yet.
+    pub fn of_context(
+        context: &Context,
+        timeout: Duration,
+        interaction: Interaction,
+    ) -> Result<Option<RegistryClient>, Error> {
+        let endpoint = if context.registry.registry.is_some() {
+            context.registry.endpoint()?
+        } else if let Some(properties) = &context.given_properties {
+            Endpoint::of_properties(properties)?
+        } else {
+            Endpoint::of_properties(&Properties::read(&context.access)?)?
+        };
+
+        Ok(endpoint.map(|endpoint| RegistryClient {
+            endpoint,
+            timeout,
+            interaction,
+        }))
+    }
+
     /// Requests the resource with these path segments. It blocks for at most the timeout per request.
     pub fn get(&mut self, segments: &[&str]) -> Result<RegistryResponse, Error> {
         // A token from an earlier request may have expired, in which case it is read again.
-        if self.secret.is_some() {
+        if self.endpoint.secret.is_some() && self.endpoint.source.is_some() {
             match self.send_on_own_thread(segments) {
                 Err(error) if error.kind == ErrorKind::Unauthenticated => {}
                 outcome => return outcome,
             }
         }
 
-        if let Some(source) = &self.source {
-            self.secret = Some(source.read("secret for the registry", self.interaction)?);
+        if let Some(source) = &self.endpoint.source {
+            self.endpoint.secret = Some(source.read("secret for the registry", self.interaction)?);
         }
         self.send_on_own_thread(segments)
     }
@@ -197,13 +263,13 @@ impl RegistryClient {
     }
 
     fn send(&self, segments: &[&str]) -> Result<RegistryResponse, Error> {
-        let mut url = self.url.clone();
+        let mut url = self.endpoint.url.clone();
         url.path_segments_mut()
             .expect("an HTTP URL has a path")
             .pop_if_empty()
             .extend(segments);
 
-        let client = http::client_builder(self.tls.as_ref())
+        let client = http::client_builder(self.endpoint.tls.as_ref())
             .map_err(|error| Error::usage(format!("TLS for the registry: {error}")))?
             .redirect(Policy::none())
             .build()
@@ -212,8 +278,8 @@ impl RegistryClient {
             .get(url)
             .timeout(self.timeout)
             .header(ACCEPT, MEDIA_TYPES);
-        if let Some(secret) = &self.secret {
-            request = match &self.user {
+        if let Some(secret) = &self.endpoint.secret {
+            request = match &self.endpoint.user {
                 Some(user) => request.basic_auth(user, Some(secret.expose())),
                 None => request.bearer_auth(secret.expose()),
             };
@@ -224,9 +290,12 @@ impl RegistryClient {
 
         let status = response.status();
         if status == StatusCode::UNAUTHORIZED {
-            let message = format!("the schema registry at {} refuses the login", self.url);
+            let message = format!(
+                "the schema registry at {} refuses the login",
+                self.endpoint.url
+            );
             return Err(Error::new(ErrorKind::Unauthenticated, message).hint(
-                "check --registry-user and --registry-password-from, or --registry-token-from",
+                "check --registry-user and --registry-password-from, --registry-token-from, or basic.auth.user.info in the file of -F",
             ));
         }
         if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS {
@@ -252,7 +321,7 @@ impl RegistryClient {
     fn unavailable(&self, cause: &str) -> Error {
         let message = format!(
             "the schema registry at {} is unavailable: {cause}",
-            self.url
+            self.endpoint.url
         );
         Error::new(ErrorKind::Unreachable, message).hint(
             "check --registry, and --registry-ca for a private CA; --key-as text --value-as text needs no registry",

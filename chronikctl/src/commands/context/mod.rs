@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::config::Sources;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
+use crate::pattern::Pattern;
 use crate::records::DataFormat;
 use crate::session::Session;
 
@@ -85,6 +86,7 @@ fn parse_topic_format(text: &str) -> Result<(String, String), String> {
     let (pattern, format) = text
         .split_once('=')
         .ok_or("expected PATTERN=FORMAT, such as 'orders*=registry'")?;
+    Pattern::parse(pattern)?;
     Ok((pattern.to_owned(), DataFormat::parse(format)?.to_string()))
 }
 

@@ -5,13 +5,13 @@ use chronik_admin::v1::AclFilter;
 
 use super::compare::warning;
 use super::format::ClusterFile;
-use super::pattern::Pattern;
 use super::state::{State, list_matching_topics, why_unmanaged};
 use crate::cluster::access;
 use crate::cluster::definitions::read_topics;
 use crate::cluster::kafka::replication::require_current_metadata;
 use crate::exit::Failure;
 use crate::output::Report;
+use crate::pattern::Pattern;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]

@@ -8,7 +8,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::pattern::Pattern;
 use super::state::{State, why_unmanaged};
 use crate::args::{Rate, rate};
 use crate::change::units::plain_value;
@@ -16,6 +15,7 @@ use crate::cluster::access::kafka::{OPERATIONS, PERMISSIONS, RESOURCE_TYPES};
 use crate::cluster::access::{QUOTA_KEYS, entity_key, sort_acls};
 use crate::cluster::definitions::{TopicDefinition, TopicDefinitions, has_internal_name};
 use crate::output::readable_value;
+use crate::pattern::Pattern;
 use crate::views::access::describe_entity;
 
 const CLUSTER_NAME: &str = "kafka-cluster";

@@ -5,7 +5,6 @@ mod compare;
 pub(crate) mod diff;
 pub(crate) mod export;
 mod format;
-mod pattern;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -2,12 +2,12 @@
 
 use chronik_admin::v1::{Acl, Quota};
 
-use super::pattern::Pattern;
 use crate::cluster::configs::{SECRET, is_secret};
 use crate::cluster::definitions::{TopicDefinitions, has_internal_name, list_topics};
 use crate::cluster::visibility::require_topics_with_prefix;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
+use crate::pattern::Pattern;
 
 /// A section that is `None` is neither read nor changed, which is not the same as an empty one.
 #[derive(Clone, Debug, Default)]

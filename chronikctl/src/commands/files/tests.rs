@@ -8,10 +8,10 @@ use proptest::prelude::*;
 use super::apply::LONG_ABOUT;
 use super::compare::Comparison;
 use super::format::ClusterFile;
-use super::pattern::Pattern;
 use super::state::State;
 use crate::change::{Change, document};
 use crate::cluster::configs::SECRET;
+use crate::pattern::Pattern;
 
 fn example() -> &'static str {
     &LONG_ABOUT[LONG_ABOUT.find("match =").unwrap()..]

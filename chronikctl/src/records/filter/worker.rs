@@ -162,6 +162,7 @@ fn check_condition(term: &Term<&str>) -> Result<(), String> {
             check_condition(left)?;
             check_condition(right)
         }
+        Term::TryCatch(body, _) => check_condition(body),
         Term::Call("select", arguments) => arguments.iter().try_for_each(check_condition),
         Term::Path(start, path) => {
             if matches!(**start, Term::Id)
@@ -230,6 +231,7 @@ mod tests {
             (".value.total >", "at the end"),
             (".value.state == PAID", "PAID is not defined"),
             (".offset > 1 and .total < 100", "try .value.total"),
+            ("try (.total < 100)", "try .value.total"),
             (".value.id = 7", "compare with =="),
             (".value | .id = 7", "compare with =="),
         ] {

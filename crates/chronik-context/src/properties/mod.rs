@@ -80,10 +80,15 @@ const WITHOUT_EFFECT: &[&str] = &[
 /// An unknown property with one of these beginnings is an error, because ignoring it might weaken the connection.
 const OF_SECURITY: &[&str] = &["config.providers", "https.", "sasl.", "security.", "ssl."];
 
+/// The beginnings of the properties with which Confluent's serializers reach a schema registry.
+const OF_REGISTRY: &[&str] = &["basic.auth.", "bearer.auth.", "schema.registry."];
+
 /// The content of `-F`, overridden by `-X`.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Properties {
     values: BTreeMap<String, Secret>,
+    /// Those of the schema registry, without the prefix `schema.registry.`.
+    registry_values: BTreeMap<String, Secret>,
 }
 
 impl Properties {
@@ -114,6 +119,9 @@ impl Properties {
                 properties.set_from_jaas(value.expose())?;
             } else if SETTINGS.contains(&name) || SECRETS.contains(&name) {
                 properties.set(name, value);
+            } else if starts_with_any(OF_REGISTRY) {
+                let name = librdkafka_name(name.trim_start_matches("schema.registry."));
+                properties.registry_values.insert(name.to_owned(), value);
             } else if starts_with_any(OF_SECURITY) && !starts_with_any(WITHOUT_EFFECT) {
                 return Err(format!(
                     "the security property {name} is unknown or not supported; correct or remove it"
@@ -187,6 +195,15 @@ impl Properties {
     /// The Kafka addresses, separated by commas.
     pub fn bootstrap_servers(&self) -> Option<&str> {
         self.get("bootstrap.servers")
+    }
+
+    /// The properties of the schema registry. Those for TLS have the same names as a broker's.
+    pub(crate) fn of_registry(&self) -> Properties {
+        let mut properties = Properties::default();
+        for (name, value) in &self.registry_values {
+            properties.set(name, value.clone());
+        }
+        properties
     }
 
     /// `security.protocol` in lower case.

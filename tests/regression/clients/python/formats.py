@@ -3,8 +3,11 @@
 The registry here only serves fixed responses, among them some that a real one would not store. formats_confluent.py has the real ones.
 """
 
+import base64
 import json
+import ssl
 import struct
+import subprocess
 import threading
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -22,9 +25,11 @@ class Responder(BaseHTTPRequestHandler):
         requests.append((self.path, self.headers["Authorization"]))
         response = responses.get(self.path, 404)
         self.send_response(response if isinstance(response, int) else 200)
+        body = json.dumps(response).encode()
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         try:
-            self.wfile.write(json.dumps(response).encode())
+            self.wfile.write(body)
         except ConnectionError:
             pass  # The client stops reading a response that is too large.
 
@@ -117,7 +122,56 @@ def a_context_keeps_its_credentials_to_itself():
     equal(9, consume("orders", REGISTRY)[3]["key"], "the key")
     equal(None, requests[-1][1], "the login beside --registry")
     ctl("context", "delete", "shop")
+    ctl("context", "add", "bad", "--value-as", ".*=json", code=2, says="is not a pattern")
     ctl("context", "add", "bad", f"--registry=https://a:{PASSWORD}@host", code=2, says="must not hold credentials")
+
+
+def start_tls_registry():
+    """Writes ca.crt and client.pem, and returns the URL of a registry that requires that client certificate."""
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    leaf = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+    for name, options in [("ca", ""), ("server", leaf), ("client", leaf)]:
+        line = f"{request} -subj /CN={name} -keyout {name}.key -out {name}.crt {options} && cat {name}.crt {name}.key > {name}.pem"
+        subprocess.run(line, shell=True, check=True, capture_output=True, cwd=DIRECTORY)
+
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=DIRECTORY / "ca.crt")
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    tls.verify_mode = ssl.CERT_REQUIRED
+    tls.load_cert_chain(DIRECTORY / "server.pem")
+    secured = ThreadingHTTPServer(("127.0.0.1", 0), Responder)
+    secured.socket = tls.wrap_socket(secured.socket, server_side=True)
+    threading.Thread(target=secured.serve_forever, daemon=True).start()
+    return f"https://127.0.0.1:{secured.server_port}"
+
+
+def a_registry_with_tls_is_named_by_flags_or_properties():
+    url = start_tls_registry()
+    search = ["consume", "orders", "-n1", "--where", '.value.item == "tea"']
+    ctl(*search, f"--registry={url}", "--registry-ca=ca.crt", "--registry-cert=client.pem")
+    ctl(*search, f"--registry={url}", "--registry-ca=ca.crt", code=3, says="is unavailable")
+    ctl(*search, f"--registry={url}", "--registry-cert=client.pem", code=3, says="certificate")
+
+    properties = f"""
+        schema.registry.url={url}
+        basic.auth.credentials.source=USER_INFO
+        basic.auth.user.info=reader:{PASSWORD}
+        schema.registry.ssl.ca.location=ca.crt
+        schema.registry.ssl.keystore.type=PEM
+        schema.registry.ssl.keystore.location=client.pem
+    """
+    ctl(*search, "-F/dev/stdin", stdin=properties)
+    equal("Basic " + base64.b64encode(f"reader:{PASSWORD}".encode()).decode(), requests[-1][1], "the file's login")
+    ctl(*search, "-F/dev/stdin", REGISTRY, stdin=properties)
+    equal(None, requests[-1][1], "the login beside --registry")
+
+    (DIRECTORY / "client.properties").write_text(properties)
+    ctl("context", "add", "hosted", "-Fclient.properties")
+    ctl(*search)
+    ctl("context", "delete", "hosted")
+
+    in_the_clear = properties.replace(url, "http://registry.invalid")
+    ctl(*search, "-F/dev/stdin", stdin=in_the_clear, code=2, says="must begin with https://")
+    ctl("consume", "local", "--key-as=hex", "-F/dev/stdin", stdin=in_the_clear)
 
 
 def a_failing_registry_stops_a_group_before_the_record():
@@ -214,6 +268,7 @@ SUITES = {
         exports_are_loaded_exactly_or_refused,
         schemas_come_from_files,
         a_context_keeps_its_credentials_to_itself,
+        a_registry_with_tls_is_named_by_flags_or_properties,
         a_failing_registry_stops_a_group_before_the_record,
     ],
     "internal": [internal_topics_are_decoded],

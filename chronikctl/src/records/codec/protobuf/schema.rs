@@ -38,7 +38,7 @@ impl Imports {
                 Ok(bytes) => {
                     File::decode_file_descriptor_proto(bytes.as_slice()).map_err(Error::new)
                 }
-                Err(_) => File::from_source(name, text),
+                Err(_) => parse_source(name, text),
             };
         }
 
@@ -51,6 +51,28 @@ impl Imports {
             Some(source) => File::from_source(name, &source),
             None => GoogleFileResolver::new().open_file(name),
         }
+    }
+}
+
+fn parse_source(name: &str, source: &str) -> Result<File, Error> {
+    let mut file = File::from_source(name, source)?
+        .file_descriptor_proto()
+        .clone();
+    move_map_entries_last(&mut file.message_type);
+    Ok(File::from_file_descriptor_proto(file))
+}
+
+/// The parser adds a nested message for each `map` field. The message indexes of Confluent's Java serializer count only
+/// the messages that the source spells out, so the added ones must not come before them.
+fn move_map_entries_last(messages: &mut [DescriptorProto]) {
+    messages.sort_by_key(|message| {
+        message
+            .options
+            .as_ref()
+            .is_some_and(|options| options.map_entry())
+    });
+    for message in messages {
+        move_map_entries_last(&mut message.nested_type);
     }
 }
 
@@ -242,6 +264,10 @@ pub(crate) fn message_at(
     for index in indexes.iter().skip(1) {
         let nested = message.child_messages().nth(*index);
         message = nested.ok_or_else(missing)?;
+    }
+
+    if message.is_map_entry() {
+        return Err(missing());
     }
     Ok(message)
 }

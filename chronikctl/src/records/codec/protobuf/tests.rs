@@ -68,7 +68,7 @@ fn values_stay_exact_and_nothing_is_dropped_silently() {
 #[test]
 fn message_indexes_lead_back_to_the_message() {
     let file = compile_text(SHOP).unwrap();
-    for (name, expected) in [("Order", vec![0_u8]), ("shop.Order.Note", vec![4, 0, 2])] {
+    for (name, expected) in [("Order", vec![0_u8]), ("shop.Order.Note", vec![4, 0, 0])] {
         let message = find_message(&file, Some(name)).unwrap();
         let mut bytes = Vec::new();
         write_indexes(&mut bytes, &message);
@@ -77,6 +77,7 @@ fn message_indexes_lead_back_to_the_message() {
         let indexes = read_indexes(&mut Cursor::new(&bytes)).unwrap();
         assert_eq!(message_at(&file, &indexes).unwrap(), message);
     }
+    assert!(message_at(&file, &[0, 1]).is_err(), "it is the map's entry");
 }
 
 #[test]

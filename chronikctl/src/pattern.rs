@@ -1,17 +1,17 @@
-//! The pattern that says which topics, ACLs and quotas belong to a file.
+//! A pattern of names: it says which topics, ACLs and quotas belong to a file, and which topics have a format.
 
 use chronik_admin::v1::{Acl, Quota};
 use regex_lite::Regex;
 
 /// A name in which `*` stands for any text. A dot is only a dot, so `shop.*` does not match `shopping`.
 #[derive(Clone, Debug)]
-pub(super) struct Pattern {
+pub(crate) struct Pattern {
     text: String,
     regex: Regex,
 }
 
 impl Pattern {
-    pub(super) fn parse(text: &str) -> Result<Pattern, String> {
+    pub(crate) fn parse(text: &str) -> Result<Pattern, String> {
         let is_valid = text
             .chars()
             .all(|letter| letter.is_ascii_alphanumeric() || "._-*".contains(letter));
@@ -30,26 +30,26 @@ impl Pattern {
         })
     }
 
-    pub(super) fn all() -> Pattern {
+    pub(crate) fn all() -> Pattern {
         Pattern::parse("*").expect("the pattern is valid")
     }
 
-    pub(super) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
     /// The text before the first `*`, unless the pattern is a plain name.
-    pub(super) fn prefix(&self) -> Option<&str> {
+    pub(crate) fn prefix(&self) -> Option<&str> {
         let (prefix, _) = self.text.split_once('*')?;
         Some(prefix)
     }
 
-    pub(super) fn matches(&self, name: &str) -> bool {
+    pub(crate) fn matches(&self, name: &str) -> bool {
         self.regex.is_match(name)
     }
 
     /// An ACL belongs to the pattern only if every name that it applies to does.
-    pub(super) fn matches_acl(&self, acl: &Acl) -> bool {
+    pub(crate) fn matches_acl(&self, acl: &Acl) -> bool {
         if acl.resource_type == "cluster" {
             return self.text == "*";
         }
@@ -58,7 +58,7 @@ impl Pattern {
     }
 
     /// A quota goes by its user, or else by its client id or address. A default applies to all names.
-    pub(super) fn matches_quota(&self, quota: &Quota) -> bool {
+    pub(crate) fn matches_quota(&self, quota: &Quota) -> bool {
         match quota.entity.first().and_then(|part| part.name.as_deref()) {
             Some(name) => self.matches(name),
             None => self.text == "*",
