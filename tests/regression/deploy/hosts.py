@@ -198,6 +198,7 @@ class Hosts:
         if self.systemd:
             machine.write(f"/etc/systemd/system/{self.broker}.service", unit)
         else:
+            start += "mkdir -p /sys/fs/cgroup/broker\necho $$ > /sys/fs/cgroup/broker/cgroup.procs\n"
             user = f"setpriv --reuid={self.broker} --regid={self.broker} --clear-groups"
             machine.write(START_COMMAND, f"{start}cd /\nsetsid --fork systemd-cat {user} {command} </dev/null\n")
             machine.shell(f"chmod +x {START_COMMAND}; rm -rf /run/systemd/system $(which systemctl systemd-run)")
@@ -208,7 +209,11 @@ class Hosts:
         return min((int(owner.split(",")[0]) for owner in listener.split("pid=")[1:]), default=None)
 
     def start(self, id):
-        self.nodes[id].shell(f"systemctl start {self.broker}" if self.systemd else START_COMMAND)
+        if self.systemd:
+            self.nodes[id].shell(f"systemctl start {self.broker}")
+        else:
+            # What `shell` starts stays in the cgroup of this script, outside the host.
+            run("ssh", f"node-{id}", "sudo", START_COMMAND, host=self.operator)
 
     def stop(self, id):
         pid = self.pid(id)

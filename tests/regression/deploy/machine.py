@@ -24,6 +24,8 @@ cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
 mkdir dev/pts dev/net etc/systemd/system
 mknod -m 666 dev/net/tun c 10 200
 chmod 1777 tmp
+hostname > etc/hostname.new
+mv etc/hostname.new etc/hostname
 mount -t devpts -o newinstance devpts dev/pts
 ln -s pts/ptmx dev/ptmx
 cp /lib/systemd/system/systemd-journald.service /lib/systemd/system/systemd-journald*.socket lib/systemd/system
