@@ -217,6 +217,16 @@ pub(crate) fn set_socket_mark(socket: &OwnedFd, mark: u32) -> io::Result<()> {
     .map(drop)
 }
 
+/// Makes SIGTERM and SIGHUP do nothing. Unlike `SIG_IGN`, a handler is not inherited by the programs that we start.
+pub(crate) fn survive_termination_signals() {
+    extern "C" fn do_nothing(_signal: libc::c_int) {}
+
+    for signal in [libc::SIGTERM, libc::SIGHUP] {
+        // SAFETY: an empty function is safe to call at any moment.
+        unsafe { libc::signal(signal, do_nothing as *const () as libc::sighandler_t) };
+    }
+}
+
 pub(crate) fn send_signal(pid: u32, signal: Signal) -> io::Result<()> {
     let target = i32::try_from(pid).ok().and_then(Pid::from_raw);
     Ok(kill_process(

@@ -205,3 +205,24 @@ fn a_fault_ends_at_its_deadline_and_heal_frees_the_node_for_another_run() {
     assert!(deployment.run_tool("doctor").contains("yes  kill"));
     deployment.cluster.stop().unwrap();
 }
+
+#[test]
+fn heal_resumes_a_cluster_in_which_no_broker_responds() {
+    let dir = test_dir();
+    let mut deployment = Deployment::start(dir.path());
+    let mut agent = Agent::start();
+    let pause = json!({ "pause": { "whole": true } });
+    let response = agent.inject(&deployment.broker, pause, "1h");
+    if response.contains("may not trace") {
+        // Yama lets only root trace a process that is not its child.
+        return;
+    }
+    assert_eq!(response, r#"{"injected":1}"#);
+
+    let response = agent.inject(&deployment.broker, json!("stop"), "1h");
+    assert!(response.contains("a paused broker"), "{response}");
+
+    let report = deployment.run_tool("heal");
+    assert!(report.contains("ended the agent of a run"), "{report}");
+    deployment.cluster.stop().unwrap();
+}

@@ -58,6 +58,12 @@ pub(crate) enum Request {
         cluster_id: Option<String>,
         node_id: i32,
         is_pod: bool,
+        /// The cluster lists the broker as running, so a host without a trace of it is the wrong one.
+        is_listed: bool,
+    },
+    /// Asks which node with this advertised port has an undo file. A broker that is down cannot say so itself.
+    Identify {
+        port: u16,
     },
 }
 
@@ -77,6 +83,7 @@ pub(crate) enum Response {
     Healed(String),
     /// One line for each thing that was undone.
     HealedHost(Vec<String>),
+    Identified(Option<BrokerSpec>),
     Failed(String),
 }
 

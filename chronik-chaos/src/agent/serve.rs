@@ -15,7 +15,7 @@ use super::process::list_pids;
 use super::protocol::{
     BrokerSpec, FAULTS, LastHeard, Request, Response, VERSION, encode, read_line,
 };
-use super::undo::heal_host;
+use super::undo::{heal_host, identify_node};
 use crate::output;
 use crate::soak::Usage;
 
@@ -120,7 +120,12 @@ impl Agent {
                 cluster_id,
                 node_id,
                 is_pod,
-            } => Response::HealedHost(heal_host(cluster_id.as_deref(), node_id, is_pod)?),
+                is_listed,
+            } => {
+                let done = heal_host(cluster_id.as_deref(), node_id, is_pod, is_listed)?;
+                Response::HealedHost(done)
+            }
+            Request::Identify { port } => Response::Identified(identify_node(port)),
         })
     }
 

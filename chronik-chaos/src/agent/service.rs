@@ -33,17 +33,13 @@ pub(super) fn check(broker: &Broker, supervisor: &Supervisor) -> Result<(), Stri
 
 fn check_unit(broker: &Broker, unit: &str) -> Result<(), String> {
     require_root()?;
-    let shown = run(
-        "systemctl",
-        &["show", "--value", "--property=ControlGroup", "--", unit],
-    )?;
-    let of_unit = shown.trim();
+    let of_unit = read_property(unit, "ControlGroup")?;
 
     let cgroups = read_proc_file(broker.pid(), "cgroup");
     let mut paths = cgroups
         .lines()
         .filter_map(|line| line.splitn(3, ':').nth(2));
-    if !of_unit.ends_with(".service") || !paths.any(|path| Path::new(path).starts_with(of_unit)) {
+    if !of_unit.ends_with(".service") || !paths.any(|path| Path::new(path).starts_with(&of_unit)) {
         return Err(format!(
             "the broker does not run in the service `{unit}`; correct `unit` in the inventory"
         ));
@@ -51,29 +47,52 @@ fn check_unit(broker: &Broker, unit: &str) -> Result<(), String> {
 
     // Stopping the unit must not take a second node with it.
     for neighbor in broker.list_neighbors() {
-        if read_proc_file(neighbor.pid(), "cgroup").contains(of_unit) {
+        if read_proc_file(neighbor.pid(), "cgroup").contains(&of_unit) {
             return Err(format!("the service `{unit}` runs another broker too"));
         }
     }
 
     // systemd forgets a transient unit as soon as it has stopped.
-    let transient = run(
-        "systemctl",
-        &["show", "--value", "--property=Transient", "--", unit],
-    )?;
-    if transient.trim() == "yes" {
+    if read_property(unit, "Transient")? == "yes" {
         return Err(format!(
             "the service `{unit}` is transient, so it could not be started again"
         ));
     }
+
+    // systemd stops a unit with `BindsTo=` whenever the broker stops, and starts it again only if the broker wants it.
+    let wanted = read_property(unit, "Wants")?;
+    for bound in read_property(unit, "BoundBy")?.split_whitespace() {
+        if !wanted.split_whitespace().any(|name| name == bound) {
+            return Err(format!(
+                "`{bound}` would stop with the broker and not start again; add `Wants={bound}` to the service `{unit}`"
+            ));
+        }
+    }
     Ok(())
+}
+
+fn read_property(unit: &str, name: &str) -> Result<String, String> {
+    let shown = run(
+        "systemctl",
+        &["show", "--value", "--property", name, "--", unit],
+    )?;
+    Ok(shown.trim().to_owned())
+}
+
+/// A plain `systemctl stop` also stops the services that require the broker, and `start` does not bring them back.
+fn stop_unit(unit: &str) -> Result<(), String> {
+    run(
+        "systemctl",
+        &["stop", "--job-mode=ignore-requirements", "--", unit],
+    )
+    .map(drop)
 }
 
 pub(super) fn kill(process: ProcessId, supervisor: &Supervisor) -> Result<String, String> {
     process.send(Signal::KILL)?;
     if let Supervisor::Systemd { unit } = supervisor {
         // Otherwise `Restart=` would end the fault early.
-        run("systemctl", &["stop", "--", unit])?;
+        stop_unit(unit)?;
     }
     process.await_exit(STOP_TIMEOUT)?;
     Ok(format!("process {} is gone after SIGKILL", process.pid))
@@ -82,7 +101,7 @@ pub(super) fn kill(process: ProcessId, supervisor: &Supervisor) -> Result<String
 pub(super) fn stop(process: ProcessId, supervisor: &Supervisor) -> Result<String, String> {
     let begun = Instant::now();
     let method = if let Supervisor::Systemd { unit } = supervisor {
-        run("systemctl", &["stop", "--", unit])?;
+        stop_unit(unit)?;
         "systemctl stop"
     } else {
         process.send(Signal::TERM)?;

@@ -25,8 +25,13 @@ use super::host::{NetworkNamespace, cannot};
 use super::protocol::{BrokerSpec, FaultId, ProcessId};
 use super::service::Start;
 use super::throttle::WriteLimit;
-use crate::output;
+use crate::{output, sys};
 
+/// The host's directory, which outlives the agent's pod.
+const POD_ROOT: &str = "/proc/1/root/run";
+const SYSTEM_ROOT: &str = "/run";
+const USER_ROOT: &str = "/tmp";
+const DIR_PREFIX: &str = "chronik-chaos-";
 const FILE: &str = "undo.json";
 /// The agent passes each of the tool's heartbeats on. After this long without one, it should have healed and exited.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -71,6 +76,7 @@ impl Undo {
 #[derive(Debug, Serialize, Deserialize)]
 struct Content {
     agent: ProcessId,
+    broker: BrokerSpec,
     actions: BTreeMap<FaultId, Vec<Undo>>,
 }
 
@@ -97,6 +103,7 @@ impl UndoFile {
     pub(super) fn create(spec: &BrokerSpec) -> Result<UndoFile, String> {
         let content = Content {
             agent: ProcessId::of(std::process::id()).ok_or("cannot read /proc")?,
+            broker: spec.clone(),
             actions: BTreeMap::new(),
         };
         let dir = locate_dir(spec);
@@ -152,12 +159,11 @@ impl UndoFile {
 
 fn locate_root(is_pod: bool) -> &'static Path {
     Path::new(if is_pod {
-        // The host's directory, which outlives the agent's pod.
-        "/proc/1/root/run"
+        POD_ROOT
     } else if geteuid().is_root() {
-        "/run"
+        SYSTEM_ROOT
     } else {
-        "/tmp"
+        USER_ROOT
     })
 }
 
@@ -167,7 +173,7 @@ fn locate_dir(spec: &BrokerSpec) -> PathBuf {
 
 fn format_dir_name(cluster_id: &str, node_id: i32) -> String {
     let cluster = cluster_id.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-    format!("chronik-chaos-{node_id}-{cluster}")
+    format!("{DIR_PREFIX}{node_id}-{cluster}")
 }
 
 fn write_content(dir: &Path, content: &Content) -> io::Result<()> {
@@ -209,6 +215,8 @@ fn spawn_timer(dir: &Path) -> io::Result<Child> {
 /// The main function of the timer process.
 pub(crate) fn run_timer(dir: &Path) -> Result<(), String> {
     setsid().map_err(cannot("leave the agent's session"))?;
+    // An operator's `pkill`, or logind at the end of the session, sends SIGTERM to the agent and to this process at once.
+    sys::survive_termination_signals();
     let agent = read_content(dir)?.ok_or("there is no undo file")?.agent;
     output::line("armed");
 
@@ -221,12 +229,14 @@ pub(crate) fn run_timer(dir: &Path) -> Result<(), String> {
     take_over(dir, Some(agent)).map(drop)
 }
 
+/// An undo file holds commands, and any user can create a directory in /tmp.
+fn is_ours(dir: &Path) -> bool {
+    fs::symlink_metadata(dir).is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
+}
+
 /// Ends the agent that owns an undo file, and executes the file. With `only`, the file of any other agent is left alone.
 fn take_over(dir: &Path, only: Option<ProcessId>) -> Result<Vec<String>, String> {
-    // The file holds commands, and any user can create a directory in /tmp.
-    let is_ours = fs::symlink_metadata(dir)
-        .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw());
-    if !is_ours {
+    if !is_ours(dir) {
         return Ok(Vec::new());
     }
     let Ok(lock) = File::open(dir) else {
@@ -286,26 +296,67 @@ fn remove_dir(dir: &Path) -> Result<(), String> {
     }
 }
 
+/// Returns the directories of undo files whose names match, including those of other users.
+fn list_dirs(is_pod: bool, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let roots: &[&str] = if is_pod {
+        &[POD_ROOT]
+    } else {
+        &[SYSTEM_ROOT, USER_ROOT]
+    };
+    let mut dirs = Vec::new();
+    for root in roots {
+        for entry in fs::read_dir(root).into_iter().flatten().flatten() {
+            if matches(&entry.file_name().to_string_lossy()) {
+                dirs.push(entry.path());
+            }
+        }
+    }
+    dirs
+}
+
+/// Returns the node that has an undo file and this advertised port.
+pub(super) fn identify_node(port: u16) -> Option<BrokerSpec> {
+    for dir in list_dirs(false, |name| name.starts_with(DIR_PREFIX)) {
+        if is_ours(&dir)
+            && let Ok(Some(content)) = read_content(&dir)
+            && content.broker.port == port
+        {
+            return Some(content.broker);
+        }
+    }
+    None
+}
+
 /// Executes the undo files of a node, and then removes whatever else has one of our names.
 pub(super) fn heal_host(
     cluster_id: Option<&str>,
     node_id: i32,
     is_pod: bool,
+    is_listed: bool,
 ) -> Result<Vec<String>, String> {
     let mut done = Vec::new();
     let wanted = format_dir_name(cluster_id.unwrap_or_default(), node_id);
-    let entries = fs::read_dir(locate_root(is_pod)).map_err(cannot("list the undo files"))?;
-    for entry in entries.flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if name == wanted || (cluster_id.is_none() && name.starts_with(&wanted)) {
-            done.extend(take_over(&entry.path(), None)?);
-        }
+    let dirs = list_dirs(is_pod, |name| {
+        name == wanted || (cluster_id.is_none() && name.starts_with(&wanted))
+    });
+    for dir in &dirs {
+        done.extend(take_over(dir, None)?);
+    }
+    if let Some(dir) = dirs.iter().find(|dir| !is_ours(dir) && dir.exists()) {
+        return Err(format!(
+            "{} belongs to another user; log in as the run did, with the same `sudo` in the inventory",
+            dir.display()
+        ));
     }
 
-    for broker in Broker::list() {
-        if !broker.is_node(cluster_id, node_id) {
-            continue;
-        }
+    let mut brokers = Broker::list();
+    brokers.retain(|broker| broker.is_node(cluster_id, node_id));
+    // The host of a pod comes from Kubernetes, so it cannot be the wrong one.
+    if is_listed && !is_pod && dirs.is_empty() && brokers.is_empty() {
+        return Err("the agent finds neither the broker nor an undo file; check that the broker runs, and `host` and `sudo` in the inventory".into());
+    }
+
+    for broker in brokers {
         let namespace = NetworkNamespace::of(broker.pid())?;
         // An agent that cannot list tables could not have created one.
         for table in Table::list(namespace, node_id).unwrap_or_default() {

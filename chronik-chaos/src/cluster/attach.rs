@@ -164,7 +164,7 @@ impl Attachment {
     }
 }
 
-fn read_context(inventory: &Inventory) -> Result<Context, AttachError> {
+pub(crate) fn read_context(inventory: &Inventory) -> Result<Context, AttachError> {
     let has_address = !inventory.bootstrap.is_empty();
     match &inventory.context {
         Some(name) if !has_address && inventory.client_config.is_none() => {

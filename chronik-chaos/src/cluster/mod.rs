@@ -21,7 +21,7 @@ use chronik_local::{LocalError, free_port};
 use chronik_security::credentials::Connector;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use attach::{AttachError, Attachment, Member};
+pub(crate) use attach::{AttachError, Attachment, Member, read_context};
 pub(crate) use formation::configure_join;
 pub(crate) use inventory::{HostSettings, Inventory, Kubernetes};
 pub(crate) use kafka::NO_DNS;

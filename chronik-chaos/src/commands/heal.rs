@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chronik_local::wait;
 
 use super::{CommandError, CommandResult, read_inventory};
 use crate::cli::DeployedTarget;
-use crate::cluster::{AttachError, Attachment, Inventory, Member};
+use crate::cluster::{AttachError, Attachment, Inventory, read_context};
 use crate::contain::UndoLog;
 use crate::contain::enter::{lock_run_dir, remove_temporary_dirs};
 use crate::output;
@@ -13,6 +16,25 @@ use crate::remote::{RemoteNode, in_parallel};
 use crate::safety::{Consent, remove_leftovers};
 
 const RUNS: &str = ".chronik/chaos";
+/// How long a cluster that was down may take to respond once its faults have ended.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A node that may have a fault.
+#[derive(Default)]
+struct Candidate {
+    id: i32,
+    cluster_id: Option<String>,
+    host: Option<String>,
+    /// The address under which the cluster lists it as running.
+    address: Option<String>,
+}
+
+/// What `heal` has achieved on a deployed cluster.
+#[derive(Default)]
+struct Outcome {
+    has_undone: bool,
+    failures: Vec<String>,
+}
 
 pub(crate) fn heal(
     run: Option<&Path>,
@@ -27,116 +49,138 @@ pub(crate) fn heal(
 
 /// The hosts come first and need no consent, because a fault may be the reason why the cluster does not respond.
 fn heal_cluster(inventory: &Inventory, consent: &Consent) -> CommandResult {
-    let mut failures = Vec::new();
-    let attachment = match Attachment::discover(inventory) {
-        Ok(attachment) => Some(attachment),
-        Err(error @ AttachError::Unreachable(_)) => {
-            failures.push(format!(
-                "{error}\n  Only the nodes that the inventory lists, as in `node.7 = {{ host = \"...\" }}`, were tried."
-            ));
-            None
-        }
-        Err(error) => return Err(CommandError::remote(error)),
-    };
-    let mut members: Vec<Member> = match &attachment {
-        Some(attachment) => attachment.brokers.clone(),
-        None => inventory
-            .listed_ids()
-            .map(|id| Member {
-                id,
-                host: None,
-                address: None,
-            })
-            .collect(),
-    };
-    members.retain(|member| !inventory.is_protected(member.id));
-
-    let mut undone = 0;
-    for result in in_parallel(&members, |member| {
-        heal_member(inventory, attachment.as_ref(), member)
-    }) {
-        match result {
-            Ok(count) => undone += count,
-            Err(failure) => failures.push(failure),
-        }
-    }
-
-    if let Some(attachment) = &attachment {
-        match remove_leftovers(attachment, consent) {
-            Ok(done) => {
-                undone += done.len();
-                done.into_iter().for_each(output::line);
+    let mut outcome = Outcome::default();
+    let mut discovered = Attachment::discover(inventory);
+    if matches!(discovered, Err(AttachError::Unreachable(_))) {
+        heal_hosts(inventory, None, &mut outcome);
+        if outcome.has_undone {
+            output::line("waiting for the cluster to respond");
+            let discover = || Attachment::discover(inventory).ok();
+            if let Ok(attachment) = wait::until("a broker", RECOVERY_TIMEOUT, discover) {
+                // All hosts are tried again, now that the cluster names them.
+                outcome.failures.clear();
+                discovered = Ok(attachment);
             }
-            Err(refusal) => failures.push(format!("the topics: {}", output::chain(&refusal))),
         }
     }
 
-    if !failures.is_empty() {
+    match discovered {
+        Ok(attachment) => {
+            heal_hosts(inventory, Some(&attachment), &mut outcome);
+            match remove_leftovers(&attachment, consent) {
+                Ok(done) => {
+                    outcome.has_undone |= !done.is_empty();
+                    done.into_iter().for_each(output::line);
+                }
+                Err(refusal) => outcome.failures.push(format!("the topics: {}", output::chain(&refusal))),
+            }
+        }
+        Err(error @ AttachError::Unreachable(_)) => outcome.failures.push(format!(
+            "{error}\n  If a node still has a fault, list it in the inventory, as in `node.7 = {{ host = \"...\" }}`."
+        )),
+        Err(error) => return Err(CommandError::remote(error)),
+    }
+
+    if !outcome.failures.is_empty() {
         return Err(CommandError::Remote(format!(
             "not everything was healed; repeat the command once this is resolved:\n  {}",
-            failures.join("\n  ")
+            outcome.failures.join("\n  ")
         )));
     }
-    if undone == 0 {
+    if !has_transport(inventory) {
+        output::line(
+            "only the topics were checked; to end faults on the hosts, give --target the run's inventory file",
+        );
+    } else if !outcome.has_undone {
         output::line("nothing was left behind");
     }
     Ok(0)
 }
 
-/// Prints what it has undone, and returns the number of lines.
-fn heal_member(
-    inventory: &Inventory,
-    attachment: Option<&Attachment>,
-    member: &Member,
-) -> Result<usize, String> {
-    let cluster_id = attachment.map(|attachment| attachment.cluster_id.as_str());
-    let heal_at = |host: Option<&str>| -> Result<usize, String> {
-        let mut node = RemoteNode::new(inventory, member.id, host, None);
-        let name = node.describe();
-        let done = node
-            .heal_host(cluster_id)
-            .map_err(|error| format!("{name}: {error}"))?;
-        for line in &done {
-            output::line(format!("{name}: {line}"));
-        }
-        Ok(done.len())
-    };
+fn has_transport(inventory: &Inventory) -> bool {
+    inventory.ssh.is_some() || inventory.local.is_some() || inventory.kubernetes.is_some()
+}
 
-    // A broker that is down advertises no host. The right one is recognised by having something to undo for it.
-    let is_host_unknown = inventory
-        .settings_of(member.id, member.host.as_deref())
-        .host
-        .is_none();
-    if is_host_unknown
-        && inventory.ssh.is_some()
-        && let Some(attachment) = attachment
-    {
-        for host in list_unclaimed_hosts(attachment) {
-            if let Ok(count @ 1..) = heal_at(Some(host.as_str())) {
-                return Ok(count);
+/// Prints what it undoes. There is no attachment if no broker responds.
+fn heal_hosts(inventory: &Inventory, attachment: Option<&Attachment>, outcome: &mut Outcome) {
+    if !has_transport(inventory) {
+        return;
+    }
+
+    let candidates = list_candidates(inventory, attachment);
+    for result in in_parallel(&candidates, |candidate| heal_node(inventory, candidate)) {
+        match result {
+            Ok(has_undone) => outcome.has_undone |= has_undone,
+            Err(failure) => outcome.failures.push(failure),
+        }
+    }
+}
+
+/// Returns whether there was anything to undo.
+fn heal_node(inventory: &Inventory, candidate: &Candidate) -> Result<bool, String> {
+    let mut node = RemoteNode::new(inventory, candidate.id, candidate.host.as_deref(), None);
+    let name = node.describe();
+    let done = node
+        .heal_host(candidate.cluster_id.as_deref(), candidate.address.is_some())
+        .map_err(|error| format!("{name}: {error}"))?;
+
+    for line in &done {
+        output::line(format!("{name}: {line}"));
+    }
+    Ok(!done.is_empty())
+}
+
+fn list_candidates(inventory: &Inventory, attachment: Option<&Attachment>) -> Vec<Candidate> {
+    let cluster_id = attachment.map(|attachment| attachment.cluster_id.clone());
+    let mut nodes: Vec<Candidate> = Vec::new();
+    if let Some(attachment) = attachment {
+        nodes.extend(attachment.brokers.iter().map(|member| Candidate {
+            id: member.id,
+            cluster_id: cluster_id.clone(),
+            host: member.host.clone(),
+            address: member.address.clone(),
+        }));
+    } else {
+        nodes.extend(inventory.listed_ids().map(|id| Candidate {
+            id,
+            ..Candidate::default()
+        }));
+    }
+
+    // A broker that is down advertises no host, but it may be behind one of the bootstrap addresses.
+    if attachment.is_none() || nodes.iter().any(|node| node.host.is_none()) {
+        let mut addresses = read_context(inventory)
+            .map(|context| context.bootstrap)
+            .unwrap_or_default();
+        addresses.retain(|address| {
+            nodes
+                .iter()
+                .all(|node| node.address.as_ref() != Some(address))
+        });
+
+        let identified = in_parallel(&addresses, |address| identify_node(inventory, address));
+        for found in identified.into_iter().flatten() {
+            if cluster_id.is_none() || found.cluster_id == cluster_id {
+                nodes.retain(|node| node.id != found.id);
+                nodes.push(found);
             }
         }
     }
-    heal_at(member.host.as_deref())
+
+    nodes.retain(|node| !inventory.is_protected(node.id));
+    nodes
 }
 
-/// The hosts of the bootstrap addresses that no running broker advertises.
-fn list_unclaimed_hosts(attachment: &Attachment) -> Vec<String> {
-    let bootstrap = attachment
-        .context()
-        .map(|context| context.bootstrap)
-        .unwrap_or_default();
-    bootstrap
-        .iter()
-        .filter_map(|address| address.rsplit_once(':'))
-        .map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
-        .filter(|host| {
-            attachment
-                .brokers
-                .iter()
-                .all(|member| member.host.as_ref() != Some(host))
-        })
-        .collect()
+fn identify_node(inventory: &Inventory, address: &str) -> Option<Candidate> {
+    let (host, _) = address.rsplit_once(':')?;
+    let host = host.trim_matches(['[', ']']);
+    let broker = RemoteNode::identify(inventory, host, address)?;
+    Some(Candidate {
+        id: broker.node_id,
+        cluster_id: Some(broker.cluster_id),
+        host: Some(host.to_owned()),
+        address: None,
+    })
 }
 
 fn clean_up_runs(run: Option<&Path>) -> CommandResult {

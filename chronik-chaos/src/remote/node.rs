@@ -240,17 +240,37 @@ impl RemoteNode {
         }
     }
 
-    /// Ends the faults of any run on this node, and removes what runs have left. Returns a line for each thing.
-    pub(crate) fn heal_host(&mut self, cluster_id: Option<&str>) -> Result<Vec<String>, String> {
-        if self.transport.is_none() {
-            return Ok(Vec::new());
+    /// Asks the host of an address which broker it has. It knows that if a run has injected a fault there.
+    pub(crate) fn identify(inventory: &Inventory, host: &str, address: &str) -> Option<BrokerSpec> {
+        const UNKNOWN_ID: i32 = -1;
+
+        let destination = inventory.ssh.as_ref().and_then(|ssh| ssh.host.as_deref());
+        if inventory.kubernetes.is_some() || destination.is_some_and(|text| text.contains("{id}")) {
+            return None;
         }
 
+        let mut node = RemoteNode::new(inventory, UNKNOWN_ID, Some(host), Some(address));
+        node.follow_broker().ok()?;
+        match node.call(Request::Identify {
+            port: node.spec.port,
+        }) {
+            Ok(Response::Identified(broker)) => broker,
+            _ => None,
+        }
+    }
+
+    /// Ends the faults of any run on this node, and removes what runs have left. Returns a line for each thing.
+    pub(crate) fn heal_host(
+        &mut self,
+        cluster_id: Option<&str>,
+        is_listed: bool,
+    ) -> Result<Vec<String>, String> {
         self.follow_broker()?;
         let request = Request::HealHost {
             cluster_id: cluster_id.map(str::to_owned),
             node_id: self.spec.node_id,
             is_pod: self.spec.supervisor.is_kubelet(),
+            is_listed,
         };
         let Response::HealedHost(mut done) = self.call(request)? else {
             return Err(UNEXPECTED.into());

@@ -9,6 +9,15 @@ import faults
 from common import check, step
 from hosts import Hosts
 
+# Another service of the host, such as Kafka Connect.
+DEPENDENT_UNIT = "[Unit]\n{dependency}={broker}.service\nAfter={broker}.service\n[Service]\nExecStart=sleep infinity\n"
+
+
+def start_dependents(hosts, dependency):
+    for machine in hosts.nodes.values():
+        machine.write("/etc/systemd/system/dependent.service", DEPENDENT_UNIT.format(dependency=dependency, broker=hosts.broker))
+        machine.shell("systemctl daemon-reload; systemctl start dependent")
+
 
 def inject(hosts, target, name, node):
     case = faults.CASES[name]
@@ -29,6 +38,8 @@ def inject(hosts, target, name, node):
     proof = json.loads(schedule.read_text())["proof"]
     step(f"{name}: {proof}")
     check(re.search(case.proof, proof), f"the proof does not match `{case.proof}`")
+    if hosts.systemd:
+        check(hosts.nodes[node].succeeds("systemctl is-active dependent"), "a service that requires the broker was left stopped")
     hosts.wait_healthy()
     faults.wait_clean(hosts)
 
@@ -52,6 +63,9 @@ def body(args):
     expect_refusal(hosts, target, 'node.1.host = "node-2"', "is node 1 of the cluster")
     if hosts.systemd:
         expect_refusal(hosts, target, 'node.1.unit = "sshd"', "does not run in the service `sshd`")
+        start_dependents(hosts, "BindsTo")
+        expect_refusal(hosts, target, "", "`dependent.service` would stop")
+        start_dependents(hosts, "Requires")
     faults.wait_clean(hosts)
 
     for name, node in zip(args.faults, itertools.cycle(hosts.nodes)):

@@ -12,6 +12,7 @@ NODE = 2
 # The hosts have their own process namespaces, so these patterns cannot match a process of this machine.
 SIGNALS = {
     "agent": "kill -KILL $(pgrep --full '^[^ ]*chronik-chaos agent$')",
+    "sigterm": "kill -TERM $(pgrep --full '^chronik-chaos agent --timer') $(pgrep --full '^[^ ]*chronik-chaos agent$')",
     "frozen-agent": "kill -STOP $(pgrep --full '^[^ ]*chronik-chaos agent$')",
     "agent-and-timer": "kill -KILL $(pgrep --full '^chronik-chaos agent --timer') $(pgrep --full '^[^ ]*chronik-chaos agent$')",
 }
@@ -21,6 +22,7 @@ ACCIDENTS = {
     "tool": faults.CASES,
     "agent": faults.CASES,
     "link": faults.CASES,
+    "sigterm": ["kill", "slow_disk"],
     "frozen-agent": ["pause"],
     "agent-and-timer": ["kill", "partition", "delay"],
     "heal": ["kill", "pause", "partition"],
@@ -73,7 +75,12 @@ def interrupt(hosts, name, accident):
     step(f"{name}, {accident}: the fault ended after {seconds:.0f} s")
 
 
-def check_unreachable_host(hosts):
+def check_missed_hosts(hosts):
+    wrong = hosts.dir / "wrong-host.toml"
+    wrong.write_text(f'{hosts.inventory.read_text()}node.{NODE}.host = "node-1"\n')
+    done = hosts.chaos("heal", "--target", wrong, "--yes")
+    check(done.returncode == 3 and "neither the broker nor" in done.stderr, f"heal accepts a wrong host:\n{done.stdout}{done.stderr}")
+
     hosts.nodes[NODE].shell("systemctl stop sshd")
     done = hosts.chaos("heal", "--target", hosts.inventory, "--yes")
     check(done.returncode == 3 and f"node-{NODE}" in done.stderr, f"heal does not name the host that it missed:\n{done.stderr}")
@@ -92,7 +99,7 @@ def body(args):
                 interrupt(hosts, name, accident)
 
     if hosts.systemd:
-        check_unreachable_host(hosts)
+        check_missed_hosts(hosts)
 
 
 def add_options(parser):
