@@ -223,6 +223,10 @@ impl Writer {
             bytes.clear();
             write_line(&event, &mut bytes);
             self.file.write_all(&bytes)?;
+            // Notes are rare. They tell why a run hangs or has aborted, even if it is killed then.
+            if matches!(event.action, Action::Note { .. }) {
+                self.file.flush()?;
+            }
             self.rotate(bytes.len() as u64)?;
         }
 

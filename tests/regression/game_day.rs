@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 
-use chronik_local::{probe, wait};
-use serde_json::Value;
+use chronik_local::{Security, probe, wait};
+use chronik_security::certificate;
+use chronik_security::jwt::TestSigner;
+use serde_json::{Value, json};
 
 use crate::support::ctl::{Ended, RUN_BOUND, Three, command, create_on, run};
 use crate::support::disks::can_inject_disk_faults;
@@ -42,6 +44,13 @@ fn nothing_happens_without_consent_or_beyond_what_the_cluster_tolerates() {
         &run_scenario(dir, KILL_ONE, &["--yes", "--abort-if=true"]),
         REFUSED,
         "command succeeded",
+    );
+
+    let soak = run_tool(dir, &["run", "soak", "--duration=1m", "--out=runs"]);
+    expect(&soak, USAGE, "needs your consent");
+    assert!(
+        !dir.path().join("runs/soak").exists(),
+        "--resume would choose the refused soak"
     );
 
     let flood = run_scenario(
@@ -183,11 +192,7 @@ fn a_run_aborts_on_request_and_when_another_node_fails() {
 
     thread::scope(|scope| {
         let first = scope.spawn(|| run_scenario(dir, LONG_STORM, &["--yes"]));
-        let schedule = dir.path().join("runs/day-1-2/schedule.jsonl");
-        wait::until("the fault", RUN_BOUND, || {
-            (schedule.exists() || first.is_finished()).then_some(())
-        })
-        .unwrap();
+        await_file(dir, "runs/day-1-2/schedule.jsonl", &first);
         expect(
             &run_scenario(dir, KILL_ONE, &["--dry-run"]),
             REFUSED,
@@ -294,6 +299,95 @@ fn the_gate_refuses_if_acls_hide_a_topic() {
         REFUSED,
         "ACLs hide secret",
     );
+}
+
+/// The second token has all rights on the Kafka port and none on the admin port, which shows which one is used there.
+#[test]
+fn the_admin_port_gets_a_renewed_token_and_its_refusal_aborts_the_run() {
+    let home = Home::new();
+    let signer = TestSigner::new("key");
+    fs::write(home.path("jwks"), signer.jwks()).unwrap();
+    let (broker, security) = secured_broker(|options| {
+        options
+            .with("kafka.mechanisms", "SCRAM-SHA-256,OAUTHBEARER")
+            .with("oauth.jwks", &home.path("jwks").to_string_lossy())
+            .with("oauth.issuer", "issuer")
+            .with("oauth.audience", "chronik")
+    });
+    let write_token = |user: &str| {
+        let claims = json!({ "iss": "issuer", "aud": "chronik", "sub": user, "exp": certificate::now() + 3600 });
+        fs::write(home.path("token.new"), signer.sign(&claims)).unwrap();
+        fs::rename(home.path("token.new"), home.path("token")).unwrap();
+    };
+
+    write_token(Security::ADMIN);
+    home.succeed(&format!(
+        "context add staging -b {} --tls-ca {} --token-from file:token",
+        broker.bootstrap(),
+        security.ca().display()
+    ));
+    home.succeed("acl create --allow chaos --operation all --topic * --group * --cluster --yes");
+    fs::write(home.path("inventory.toml"), "context = 'staging'").unwrap();
+
+    let dir = &home.dir;
+    let storms = "random = [{ from = '0s', every = '3s', pick = [{ fault = 'storm', target = 'one', for = '2s', with = { count = 1 } }] }]";
+    thread::scope(|scope| {
+        let running = scope
+            .spawn(|| run_scenario(dir, storms, &["--yes", "--allow-outage", "--duration=1m"]));
+        await_file(dir, "runs/day-1/history.jsonl", &running);
+        write_token("chaos");
+        expect(
+            &running.join().unwrap(),
+            INCONCLUSIVE,
+            "aborted: the admin API no longer accepts this user",
+        );
+    });
+}
+
+#[test]
+#[ignore = "full: installs librdkafka and kafka-python"]
+fn other_client_libraries_do_not_follow_an_address_into_another_cluster() {
+    let mut broker = Broker::start();
+    let address = broker.bootstrap();
+    let dir = test_dir();
+    write_inventory(&dir, &address, "");
+
+    let workload = "workload.black_box = ['librdkafka', 'kafka-python']";
+    thread::scope(|scope| {
+        let running = scope.spawn(|| run_scenario(&dir, workload, &["--yes", "--duration=5m"]));
+        await_file(&dir, "runs/day-1/history.jsonl", &running);
+
+        broker.kill().unwrap();
+        // Without its data, the node founds a new cluster.
+        let kept = broker.dir().join("kept");
+        fs::rename(broker.data_dir(), &kept).unwrap();
+        broker.start().unwrap();
+        wait::until("the abort", RUN_BOUND, || {
+            let history = fs::read_to_string(dir.path().join("runs/day-1/history.jsonl")).unwrap();
+            history.contains("belongs to cluster").then_some(())
+        })
+        .unwrap();
+        let metadata = probe::metadata(broker.kafka_endpoint(), None).unwrap();
+        assert!(metadata.partitions("chaos").is_empty());
+
+        broker.kill().unwrap();
+        fs::remove_dir_all(broker.data_dir()).unwrap();
+        fs::rename(&kept, broker.data_dir()).unwrap();
+        broker.start().unwrap();
+        expect(
+            &running.join().unwrap(),
+            INCONCLUSIVE,
+            "ended the producer with librdkafka",
+        );
+    });
+}
+
+fn await_file(dir: &TestDir, name: &str, running: &ScopedJoinHandle<'_, Ended>) {
+    let path = dir.path().join(name);
+    wait::until("the run's file", RUN_BOUND, || {
+        (path.exists() || running.is_finished()).then_some(())
+    })
+    .unwrap();
 }
 
 /// The nodes belong to the test, so no fault that would need the `start_cmd` may ever get through.

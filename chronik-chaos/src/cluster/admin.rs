@@ -3,6 +3,8 @@
 use chronik_local::probe;
 use serde_json::{Value, json};
 
+pub(super) const HEALTH_PATH: &str = "/v1/cluster/health";
+
 /// An admin port, with the super user's certificate if the run is secured.
 pub(crate) type AdminEndpoint = probe::Endpoint;
 
@@ -21,8 +23,11 @@ pub(crate) fn is_ready(admin: &AdminEndpoint) -> bool {
 
 /// The codes of the reasons why the cluster is not healthy; empty if it is.
 pub(crate) fn health_reasons(admin: &AdminEndpoint) -> Option<Vec<String>> {
-    let body = probe::http_ok(admin, "/v1/cluster/health")?;
-    let health: Value = serde_json::from_str(&body).ok()?;
+    parse_health_reasons(&probe::http_ok(admin, HEALTH_PATH)?)
+}
+
+pub(super) fn parse_health_reasons(body: &str) -> Option<Vec<String>> {
+    let health: Value = serde_json::from_str(body).ok()?;
     if health["healthy"].as_bool()? {
         return Some(Vec::new());
     }

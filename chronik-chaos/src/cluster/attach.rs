@@ -5,13 +5,11 @@ use std::net::ToSocketAddrs;
 
 use chronik_admin::ADMIN_ADDRESS_TAG;
 use chronik_client::Metadata;
-use chronik_context::{
-    Access, Context, ContextFile, Login, Port, UNATTENDED, contexts_path, is_loopback,
-};
+use chronik_context::{Access, Context, ContextFile, Login, contexts_path, is_loopback};
 use serde::{Deserialize, Serialize};
 
 use super::admin::{AdminEndpoint, read_cluster_id};
-use super::{Inventory, Node};
+use super::{HealthSource, Inventory, Node};
 use crate::kafka::{AdminClient, Endpoint, User};
 
 /// Any node answers for the whole cluster, so a few admin ports are enough.
@@ -112,10 +110,10 @@ impl Attachment {
     }
 
     /// Returns the admin ports of Chronik that answer with this cluster's id.
-    pub(crate) fn find_admin_ports(&self, user: &User) -> Result<Vec<AdminEndpoint>, AttachError> {
+    pub(crate) fn find_admin_ports(&self, user: &User) -> Result<HealthSource, AttachError> {
         let context = self.context()?;
         if !self.is_chronik || context.is_admin_off {
-            return Ok(Vec::new());
+            return Ok(HealthSource::default());
         }
 
         // Without TLS the admin port would ignore the user's login, so then it must be named to be used.
@@ -132,12 +130,12 @@ impl Attachment {
             );
         }
 
-        let connector = load_login(&context.access)?.connector(Port::Admin)?;
+        let connector = user.admin_connector();
         let ports = addresses
             .iter()
             .filter_map(|address| AdminEndpoint::named(address, &connector))
             .filter(|admin| read_cluster_id(admin).as_ref() == Some(&self.cluster_id));
-        Ok(ports.collect())
+        Ok(HealthSource::new(ports.collect(), Some(user.clone())))
     }
 
     /// Numbers the members from 1, in the order of their ids.
@@ -196,15 +194,8 @@ pub(crate) fn read_context(inventory: &Inventory) -> Result<Context, AttachError
     }
 }
 
-/// The janitor of a run logs in after the terminal may have gone, so a password cannot come from a prompt.
-fn load_login(access: &Access) -> Result<Login, chronik_context::Error> {
-    let login = Login::new(access.clone());
-    login.load(UNATTENDED)?;
-    Ok(login)
-}
-
 fn log_in(access: &Access) -> Result<User, AttachError> {
-    let user = User::with_connector(load_login(access)?.connector(Port::Kafka)?);
+    let user = User::with_login(&Login::new(access.clone()))?;
     user.renew_token_from(access.clone())
         .map_err(AttachError::Thread)?;
     Ok(user)

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 mod attach;
 mod chronik;
 mod formation;
+mod health;
 mod inventory;
 mod kafka;
 mod mutant;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use attach::{AttachError, Attachment, Member, read_context};
 pub(crate) use formation::configure_join;
+pub(crate) use health::HealthSource;
 pub(crate) use inventory::{HostSettings, Inventory, Kubernetes};
 pub(crate) use kafka::NO_DNS;
 pub(crate) use mutant::{Mutant, exec_mutant};
@@ -164,7 +166,7 @@ pub(crate) struct Target {
     /// The user that produces and consumes.
     pub(crate) workload: User,
     /// Some admin ports of a deployed Chronik cluster, if they can be reached.
-    attached_admin: Vec<AdminEndpoint>,
+    attached_health: HealthSource,
     mutant: Option<Mutant>,
 }
 
@@ -200,7 +202,7 @@ impl Target {
     pub(crate) fn attach(
         attachment: &Attachment,
         user: User,
-        admin: Vec<AdminEndpoint>,
+        health: HealthSource,
     ) -> Result<Target, AttachError> {
         Ok(Target {
             kind: TargetKind::Attached(Box::new(attachment.clone())),
@@ -208,7 +210,7 @@ impl Target {
             secrets: None,
             operator: user.clone(),
             workload: user,
-            attached_admin: admin,
+            attached_health: health,
             mutant: None,
         })
     }
@@ -304,7 +306,7 @@ impl Target {
             secrets,
             operator,
             workload,
-            attached_admin: Vec::new(),
+            attached_health: HealthSource::default(),
             mutant: features.mutant,
         })
     }
@@ -354,10 +356,17 @@ impl Target {
             .collect()
     }
 
-    /// The admin ports of Chronik nodes; Kafka has none.
+    pub(crate) fn health_source(&self) -> HealthSource {
+        if self.kind.attachment().is_some() {
+            return self.attached_health.clone();
+        }
+        HealthSource::new(self.admin_endpoints(), None)
+    }
+
+    /// The admin ports of the Chronik nodes that this tool has started.
     pub(crate) fn admin_endpoints(&self) -> Vec<AdminEndpoint> {
         if !self.kind.is_chronik() {
-            return self.attached_admin.clone();
+            return Vec::new();
         }
         self.nodes.iter().map(|node| node.admin.clone()).collect()
     }

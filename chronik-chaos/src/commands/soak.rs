@@ -25,6 +25,7 @@ use crate::span::Span;
 
 /// Maximum time for the janitor of an interrupted part to finish.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
+const FINGERPRINT: &str = "fingerprint.json";
 
 pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -> CommandResult {
     let options = &arguments.options;
@@ -82,7 +83,13 @@ pub(super) fn soak(scenario: &Scenario, spec: &Soak, arguments: &RunArguments) -
             output::stderr_line(format!("{name}, part {number}, seed {}", plan.seed));
         }
 
-        let admission = admit(&plan)?;
+        let admission = admit(&plan).inspect_err(|_| {
+            // Otherwise `--resume` would take this directory for the latest soak.
+            if parts.is_empty() {
+                _ = fs::remove_file(dir.join(FINGERPRINT));
+                _ = fs::remove_dir(&dir);
+            }
+        })?;
         let part_dir = create_run_dir(&dir, "part")?;
         ran = execute(&plan, &part_dir, admission);
         let mut part = read_part(&part_dir)?;
@@ -133,7 +140,7 @@ fn check_fingerprint(
         ..scenario.clone()
     };
     let fingerprint = [target_hash, body_hash(scenario.to_toml().as_bytes())];
-    let path = dir.join("fingerprint.json");
+    let path = dir.join(FINGERPRINT);
 
     match read_or_default::<Option<[u64; 2]>>(&path)? {
         None => write_json(&path, &fingerprint).map_err(CommandError::file("write", &path)),

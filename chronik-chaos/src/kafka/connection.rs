@@ -30,9 +30,16 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct User {
     /// Replaced when a token is renewed.
-    connector: Arc<Mutex<Connector>>,
+    connectors: Arc<Mutex<Connectors>>,
     refusal: Arc<Refusal>,
     pinned: Option<Arc<PinnedCluster>>,
+}
+
+/// The ports take different parts of a login: an API token is valid only on Chronik's admin port.
+#[derive(Debug, Default)]
+struct Connectors {
+    kafka: Connector,
+    admin: Connector,
 }
 
 /// The only cluster that a user may talk to.
@@ -63,14 +70,36 @@ pub(crate) struct Connection {
     endpoint: Endpoint,
 }
 
+impl Connectors {
+    /// The janitor of a run logs in after the terminal may have gone, so a password cannot come from a prompt.
+    fn read(login: &Login) -> Result<Connectors, chronik_context::Error> {
+        login.load(UNATTENDED)?;
+        Ok(Connectors {
+            kafka: login.connector(Port::Kafka)?,
+            admin: login.connector(Port::Admin)?,
+        })
+    }
+}
+
 impl User {
     pub(crate) fn new(credentials: Credentials) -> Result<User, TlsError> {
         Connector::new(credentials).map(User::with_connector)
     }
 
-    pub(crate) fn with_connector(connector: Connector) -> User {
+    pub(crate) fn with_login(login: &Login) -> Result<User, chronik_context::Error> {
+        Connectors::read(login).map(User::with_connectors)
+    }
+
+    fn with_connector(connector: Connector) -> User {
+        User::with_connectors(Connectors {
+            kafka: connector.clone(),
+            admin: connector,
+        })
+    }
+
+    fn with_connectors(connectors: Connectors) -> User {
         User {
-            connector: Arc::new(Mutex::new(connector)),
+            connectors: Arc::new(Mutex::new(connectors)),
             ..User::default()
         }
     }
@@ -94,18 +123,18 @@ impl User {
 
     /// If the user logs in with a token, reads its source again before it expires, for as long as the user exists.
     pub(crate) fn renew_token_from(&self, access: Access) -> io::Result<()> {
-        if !matches!(self.credentials().sasl, Some(Sasl::Token(_))) {
+        if !matches!(
+            self.admin_connector().credentials().sasl,
+            Some(Sasl::Token(_))
+        ) {
             return Ok(());
         }
 
-        let shared = Arc::downgrade(&self.connector);
+        let shared = Arc::downgrade(&self.connectors);
         thread::Builder::new().name("token".into()).spawn(move || {
             let mut login = Login::new(access.clone());
             while let Some(current) = shared.upgrade() {
-                match login
-                    .load(UNATTENDED)
-                    .and_then(|()| login.connector(Port::Kafka))
-                {
+                match Connectors::read(&login) {
                     Ok(renewed) => *current.lock().expect("no holder panics") = renewed,
                     // A login remembers that its first read has failed.
                     Err(_) => login = Login::new(access.clone()),
@@ -117,7 +146,13 @@ impl User {
     }
 
     fn connector(&self) -> Connector {
-        self.connector.lock().expect("no holder panics").clone()
+        let connectors = self.connectors.lock().expect("no holder panics");
+        connectors.kafka.clone()
+    }
+
+    pub(crate) fn admin_connector(&self) -> Connector {
+        let connectors = self.connectors.lock().expect("no holder panics");
+        connectors.admin.clone()
     }
 
     pub(crate) fn credentials(&self) -> Credentials {
@@ -277,7 +312,7 @@ mod tests {
             token_from: Some(format!("file:{}", path.display())),
             ..Access::default()
         };
-        let user = User::with_connector(Login::new(access.clone()).connector(Port::Kafka).unwrap());
+        let user = User::with_login(&Login::new(access.clone())).unwrap();
         user.renew_token_from(access).unwrap();
 
         for token in ["second", "third"] {
@@ -286,6 +321,7 @@ mod tests {
                 || (user.credentials().sasl == Some(Sasl::Token(token.into()))).then_some(());
             chronik_local::wait::until("the new token", Duration::from_secs(60), is_renewed)
                 .unwrap();
+            assert_eq!(*user.admin_connector().credentials(), user.credentials());
         }
     }
 

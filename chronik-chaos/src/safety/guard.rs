@@ -71,6 +71,9 @@ impl Guard {
         if let Some(text) = target.operator.wrong_cluster() {
             self.watchdog.abort(text.to_owned());
         }
+        if let Some(text) = self.surveyor.health().refusal() {
+            self.watchdog.abort(text.to_owned());
+        }
         for node in &target.nodes {
             if let Some(failure) = node.agent_failure() {
                 self.watchdog

@@ -85,8 +85,8 @@ pub(crate) fn review(
     let steps = steps::fix_times(planned, scenario, plan.schedule.is_some());
 
     let user = attachment.log_in()?;
-    let admin = attachment.find_admin_ports(&user)?;
-    let surveyor = Surveyor::new(attachment, &user, admin.clone());
+    let health = attachment.find_admin_ports(&user)?;
+    let surveyor = Surveyor::new(attachment, &user, health.clone());
     let (baseline, problems) = survey_settled(&surveyor, !steps.is_empty());
     if let Some(name) = baseline.topics.keys().find(|name| is_run_topic(name)) {
         return Err(Refusal::Occupied(format!("the topic `{name}`")));
@@ -105,7 +105,7 @@ pub(crate) fn review(
         });
     }
 
-    let mut target = Target::attach(attachment, user, admin)?;
+    let mut target = Target::attach(attachment, user, health)?;
     if scenario.uses_group() && is_group_taken(&target.bootstrap()).map_err(Refusal::Unhealthy)? {
         return Err(Refusal::GroupTaken(GROUP));
     }

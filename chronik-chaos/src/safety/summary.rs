@@ -70,6 +70,15 @@ pub(super) fn describe_plan(
     }
 
     add("Note", caveats.iter().cloned().collect());
+    if attachment.is_chronik && !rules.surveyor.health().has_ports() {
+        add(
+            "Note",
+            vec![
+                "`chronikctl health` is not checked: that needs the admin port and the role viewer"
+                    .to_owned(),
+            ],
+        );
+    }
     if !scenario.cluster.settings.is_empty() {
         add(
             "Note",

@@ -12,12 +12,12 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, ListPartitionReassignment
 
 use super::list_some;
 use super::survey::{Answer, Nodes, Survey};
-use crate::cluster::Attachment;
-use crate::cluster::admin::{AdminEndpoint, health_reasons};
+use crate::cluster::{Attachment, HealthSource};
 use crate::kafka::{AdminClient, CALL_TIMEOUT, Endpoint, User, check_code, error_code, name_of};
 
 /// A victim is expected to be silent, and should not hold up the survey.
 const VICTIM_TIMEOUT: Duration = Duration::from_secs(1);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(15);
 /// A healthy member of Kafka's quorum fetches twice a second.
 const QUORUM_LAG_MAX_MS: i64 = 5_000;
 /// The limit for Chronik, which gives no times.
@@ -28,7 +28,7 @@ pub(super) struct Surveyor {
     is_chronik: bool,
     members: Nodes,
     endpoints: BTreeMap<i32, Endpoint>,
-    admin: Vec<AdminEndpoint>,
+    health: HealthSource,
 }
 
 /// What a survey is to cover.
@@ -43,13 +43,17 @@ pub(super) struct Scope {
 }
 
 impl Surveyor {
-    pub(super) fn new(attachment: &Attachment, user: &User, admin: Vec<AdminEndpoint>) -> Surveyor {
+    pub(super) fn new(attachment: &Attachment, user: &User, health: HealthSource) -> Surveyor {
         Surveyor {
             is_chronik: attachment.is_chronik,
             members: attachment.brokers.iter().map(|member| member.id).collect(),
             endpoints: attachment.endpoints(user),
-            admin,
+            health,
         }
+    }
+
+    pub(super) fn health(&self) -> &HealthSource {
+        &self.health
     }
 
     pub(super) fn survey(&self, scope: &Scope) -> Survey {
@@ -179,10 +183,16 @@ impl Surveyor {
         }
 
         // Chronik also knows of damaged files and full disks. During a fault its verdict would only reflect that fault.
-        if scope.excused.is_empty()
-            && let Some(reasons) = self.admin.iter().find_map(health_reasons)
-            && !reasons.is_empty()
+        // A refusal aborts the run, which then only has to see its victims recover.
+        if !scope.excused.is_empty() || !self.health.has_ports() || self.health.refusal().is_some()
         {
+            return Ok(());
+        }
+        let reasons = self
+            .health
+            .read_reasons(HEALTH_TIMEOUT)
+            .map_err(cannot_read("the cluster's health"))?;
+        if !reasons.is_empty() {
             return Err(format!(
                 "`chronikctl health` reports {}",
                 list_some(reasons, ", ")

@@ -34,7 +34,8 @@ def librdkafka(bootstrap, topic, security, defaults=False):
     from confluent_kafka import Producer
 
     tuning = {} if defaults else {"message.timeout.ms": DELIVERY_MS, "linger.ms": 2}
-    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **tuning, **security})
+    safety = {"enable.idempotence": True, "allow.auto.create.topics": False}
+    producer = Producer({"bootstrap.servers": bootstrap, **safety, **tuning, **security})
 
     def send(op, partition, payload):
         def on_delivery(error, message):
@@ -71,6 +72,7 @@ def kafka_python(bootstrap, topic, security):
         bootstrap_servers=bootstrap.split(","),
         acks="all",
         enable_idempotence=True,
+        allow_auto_create_topics=False,
         delivery_timeout_ms=DELIVERY_MS,
         request_timeout_ms=5_000,
         linger_ms=2,

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::producer::payload;
 use super::{Clients, Progress, TOPIC, sleep_until};
 use crate::cluster::NO_DNS;
+use crate::output::stderr_line;
 use crate::seed::Rng;
 
 const PYTHON_PROGRAM: &str = include_str!("black_box.py");
@@ -24,6 +25,7 @@ const JAVA_PROGRAM: &str = include_str!("BlackBox.java");
 const PACKAGES: &str = "confluent-kafka==2.16.1\nkafka-python==3.0.12\n";
 /// Maximum number of records in flight.
 const IN_FLIGHT_MAX: usize = 1 << 14;
+const CLUSTER_CHECK_EVERY: Duration = Duration::from_millis(10);
 /// Far above the numbers of our own producers.
 pub(crate) const FIRST_BLACK_BOX_PRODUCER: u32 = 10_000;
 
@@ -166,11 +168,27 @@ impl BlackBox {
         };
 
         std::thread::scope(|scope| {
-            scope.spawn(|| reader.read_outcomes(output));
-            // A process that has exited accepts no more input; its in-flight records stay open, which the checker
-            // allows.
-            let _ = send_all(&clients, (proc, producer), input, &open);
-            drop(open);
+            let outcomes = scope.spawn(|| reader.read_outcomes(output));
+            scope.spawn(|| {
+                // A process that has exited accepts no more input; its in-flight records stay open, which the checker
+                // allows.
+                let _ = send_all(&clients, (proc, producer), input, &open);
+                drop(open);
+            });
+
+            // No library lets us check the cluster id of each connection, and all would keep retrying their records.
+            // The run's watchers poll the same addresses, and notice when one leads to another cluster.
+            while !outcomes.is_finished() {
+                if let Some(text) = clients.bootstrap[0].user.wrong_cluster() {
+                    _ = child.kill();
+                    stderr_line(format!(
+                        "ended the producer with {}: {text}",
+                        library.name()
+                    ));
+                    break;
+                }
+                std::thread::sleep(CLUSTER_CHECK_EVERY);
+            }
         });
 
         // Its output is closed, so it is about to exit.

@@ -13,7 +13,6 @@ use chronik_check::history::{Action, Invariant};
 use super::auditor::{FETCH_TIMEOUT, FETCH_WAIT};
 use super::router::Router;
 use super::{Clients, TOPIC};
-use crate::cluster::admin::{AdminEndpoint, health_reasons};
 use crate::kafka::{Connection, error_code, fetch};
 use crate::seed::Rng;
 
@@ -22,6 +21,7 @@ pub(crate) const HEALTHY_BUT_UNREADABLE: &str = "healthy-but-unreadable";
 /// Longer than a leader change takes.
 const DURATION_MIN: Duration = Duration::from_secs(3);
 const SAMPLES_MIN: u32 = 3;
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Together they keep the check from becoming the load.
 const PAUSE: Duration = Duration::from_millis(100);
 const FETCH_BYTES: i32 = 256 << 10;
@@ -138,7 +138,8 @@ fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
         let fault_changes = progress.fault_changes();
         let acked_end = &progress.of(sweep.partition).acked_end;
         let failure = sweep.read_next(acked_end.load(Ordering::Relaxed))?;
-        if !is_healthy(&clients.admin) {
+        let reasons = clients.health.read_reasons(HEALTH_TIMEOUT).ok()?;
+        if !reasons.is_empty() {
             return None;
         }
         if streak.extend(clients.journal.clock.elapsed(), fault_changes) {
@@ -151,12 +152,6 @@ fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
     }
 
     None
-}
-
-/// Returns the health reported by the first node that responds.
-fn is_healthy(admin: &[AdminEndpoint]) -> bool {
-    let reasons = admin.iter().find_map(health_reasons);
-    reasons.is_some_and(|reasons| reasons.is_empty())
 }
 
 impl Sweep {

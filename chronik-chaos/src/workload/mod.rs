@@ -42,7 +42,7 @@ pub(crate) use router::{cluster_view, coordinator_of, replicas_on};
 use self::black_box::BlackBox;
 use self::member::{Behavior, Member};
 use self::router::{Destination, Router};
-use crate::cluster::admin::AdminEndpoint;
+use crate::cluster::HealthSource;
 use crate::history::Journal;
 use crate::kafka::Endpoint;
 use crate::net::Network;
@@ -63,8 +63,7 @@ pub(crate) struct Clients {
     pub(crate) bootstrap: Arc<Vec<Endpoint>>,
     /// The broker id of each entry of `bootstrap`. The history names nodes by these.
     pub(crate) ids: NodeIds,
-    /// Admin ports for health checks; empty unless the nodes are Chronik's.
-    pub(crate) admin: Vec<AdminEndpoint>,
+    pub(crate) health: HealthSource,
     pub(crate) contract: Contract,
     pub(crate) run: u64,
     pub(crate) seed: u64,
@@ -226,7 +225,7 @@ impl Load {
             }
         }
 
-        if !load.clients.admin.is_empty() {
+        if load.clients.health.has_ports() {
             let work = health::HealthCheck::new(load.clients.clone());
             load.readers
                 .push(spawn("health", network, move || work.run())?);
