@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -217,14 +218,18 @@ pub(crate) fn set_socket_mark(socket: &OwnedFd, mark: u32) -> io::Result<()> {
     .map(drop)
 }
 
-/// Makes SIGTERM and SIGHUP do nothing. Unlike `SIG_IGN`, a handler is not inherited by the programs that we start.
-pub(crate) fn survive_termination_signals() {
-    extern "C" fn do_nothing(_signal: libc::c_int) {}
+/// Makes SIGTERM and SIGHUP only set the returned flag. Unlike `SIG_IGN`, a handler is not inherited by the programs that we start.
+pub(crate) fn survive_termination_signals() -> &'static AtomicBool {
+    static RECEIVED: AtomicBool = AtomicBool::new(false);
+    extern "C" fn note_signal(_signal: libc::c_int) {
+        RECEIVED.store(true, Ordering::Relaxed);
+    }
 
     for signal in [libc::SIGTERM, libc::SIGHUP] {
-        // SAFETY: an empty function is safe to call at any moment.
-        unsafe { libc::signal(signal, do_nothing as *const () as libc::sighandler_t) };
+        // SAFETY: the handler only stores to an atomic, which is safe at any moment.
+        unsafe { libc::signal(signal, note_signal as *const () as libc::sighandler_t) };
     }
+    &RECEIVED
 }
 
 pub(crate) fn send_signal(pid: u32, signal: Signal) -> io::Result<()> {

@@ -11,6 +11,7 @@ mod faults;
 mod firewall;
 mod host;
 mod pause;
+mod pod;
 mod process;
 pub(crate) mod protocol;
 mod serve;
@@ -18,5 +19,6 @@ mod service;
 mod throttle;
 mod undo;
 
-pub(crate) use serve::{idle, serve};
+pub(crate) use pod::idle;
+pub(crate) use serve::serve;
 pub(crate) use undo::run_timer;

@@ -1,17 +1,15 @@
 //! The agent's main loop: answers the tool's requests, and heals everything once the tool is gone.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{self, Write};
 use std::process::ChildStdin;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::broker::Broker;
 use super::faults::Faults;
-use super::process::list_pids;
 use super::protocol::{
     BrokerSpec, FAULTS, LastHeard, Request, Response, VERSION, encode, read_line,
 };
@@ -21,8 +19,6 @@ use crate::soak::Usage;
 
 /// How often the deadlines are checked.
 const TICK: Duration = Duration::from_millis(200);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 struct Agent {
     faults: Faults,
@@ -137,21 +133,5 @@ impl Agent {
         let usage = Usage::measure(broker.pid(), &broker.resolve_path(&broker.data_dirs[0]));
         self.measured = Some(broker);
         usage.ok_or_else(|| "the broker has exited".to_owned())
-    }
-}
-
-/// The main process of an agent's pod. It keeps the container alive as long as an agent or a timer process runs in it.
-pub(crate) fn idle() {
-    let container = fs::read_link("/proc/self/ns/mnt").ok();
-    let mut last_used = Instant::now();
-    while last_used.elapsed() < IDLE_TIMEOUT {
-        thread::sleep(IDLE_POLL_INTERVAL);
-        let is_used = list_pids().into_iter().any(|pid| {
-            pid != std::process::id()
-                && fs::read_link(format!("/proc/{pid}/ns/mnt")).ok() == container
-        });
-        if is_used {
-            last_used = Instant::now();
-        }
     }
 }

@@ -127,8 +127,12 @@ impl Node {
     }
 
     /// Starts the agent of a deployed broker, if the inventory says how. It ends when the node is dropped.
-    pub(crate) fn connect_agent(&mut self, cluster_id: &str) -> Result<(), String> {
-        self.remote_mut().connect(cluster_id)
+    pub(crate) fn connect_agent(
+        &mut self,
+        cluster_id: &str,
+        run_time: Duration,
+    ) -> Result<(), String> {
+        self.remote_mut().connect(cluster_id, run_time)
     }
 
     /// Returns why the host of a deployed broker does not allow this fault.

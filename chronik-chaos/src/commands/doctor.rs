@@ -1,6 +1,7 @@
 //! `doctor`: reports which faults work on this machine, or on each node of a deployed cluster.
 
 use std::path::Path;
+use std::time::Duration;
 
 use super::{CommandError, CommandResult, read_inventory};
 use crate::agent::protocol::FAULTS;
@@ -57,7 +58,7 @@ fn check_node(attachment: &Attachment, member: &Member) -> Result<String, String
         member.address.as_deref(),
     );
     let mut report = node.describe();
-    node.connect(&attachment.cluster_id)
+    node.connect(&attachment.cluster_id, Duration::ZERO)
         .map_err(|error| format!("{report}: {error}"))?;
     if let Some(location) = node.last_location() {
         let ports: Vec<String> = location.ports.iter().map(u16::to_string).collect();

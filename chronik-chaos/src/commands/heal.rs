@@ -1,5 +1,6 @@
 //! `heal`: cleans up after a killed run, which its janitor normally does, or ends all faults on a deployed cluster.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::cluster::{AttachError, Attachment, Inventory, read_context};
 use crate::contain::UndoLog;
 use crate::contain::enter::{lock_run_dir, remove_temporary_dirs};
 use crate::output;
-use crate::remote::{RemoteNode, in_parallel};
+use crate::remote::{RemoteNode, in_parallel, list_ids_with_agents};
 use crate::safety::{Consent, remove_leftovers};
 
 const RUNS: &str = ".chronik/chaos";
@@ -107,7 +108,7 @@ fn heal_hosts(inventory: &Inventory, attachment: Option<&Attachment>, outcome: &
         return;
     }
 
-    let candidates = list_candidates(inventory, attachment);
+    let candidates = list_candidates(inventory, attachment, outcome);
     for result in in_parallel(&candidates, |candidate| heal_node(inventory, candidate)) {
         match result {
             Ok(has_undone) => outcome.has_undone |= has_undone,
@@ -130,7 +131,11 @@ fn heal_node(inventory: &Inventory, candidate: &Candidate) -> Result<bool, Strin
     Ok(!done.is_empty())
 }
 
-fn list_candidates(inventory: &Inventory, attachment: Option<&Attachment>) -> Vec<Candidate> {
+fn list_candidates(
+    inventory: &Inventory,
+    attachment: Option<&Attachment>,
+    outcome: &mut Outcome,
+) -> Vec<Candidate> {
     let cluster_id = attachment.map(|attachment| attachment.cluster_id.clone());
     let mut nodes: Vec<Candidate> = Vec::new();
     if let Some(attachment) = attachment {
@@ -141,7 +146,14 @@ fn list_candidates(inventory: &Inventory, attachment: Option<&Attachment>) -> Ve
             address: member.address.clone(),
         }));
     } else {
-        nodes.extend(inventory.listed_ids().map(|id| Candidate {
+        let mut ids: BTreeSet<i32> = inventory.listed_ids().collect();
+        if let Some(kubernetes) = &inventory.kubernetes {
+            match list_ids_with_agents(kubernetes) {
+                Ok(found) => ids.extend(found),
+                Err(error) => outcome.failures.push(error),
+            }
+        }
+        nodes.extend(ids.into_iter().map(|id| Candidate {
             id,
             ..Candidate::default()
         }));

@@ -19,8 +19,6 @@ use crate::output;
 const NAMESPACE_LABEL: &str = "chronik-chaos/namespace";
 const POD_LABEL: &str = "chronik-chaos/pod";
 
-/// The pod ends by itself a minute after its agent. This is Kubernetes' own bound in case it hangs, and must outlast a soak.
-const ACTIVE_DEADLINE_SECONDS: u32 = 7 * 24 * 3600;
 /// Allows for pulling the image.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// A disruption budget learns from readiness probes that the previous fault is over, and so later than the health gate.
@@ -103,6 +101,21 @@ impl PodTransport {
             .map_err(|error| format!("kubectl did not describe the pod {name}: {error}"))
     }
 
+    fn list_pods(&self, namespace: &str, selector: &str) -> Result<Vec<Value>, String> {
+        let text = self.run_kubectl(namespace, &["get", "pods", "--output=json", selector], "")?;
+        let list: Value = serde_json::from_str(&text)
+            .map_err(|error| format!("kubectl did not list the pods: {error}"))?;
+        Ok(list["items"].as_array().cloned().unwrap_or_default())
+    }
+
+    /// Selects the pods of this broker's agents, of any run.
+    fn format_agent_selector(&self) -> String {
+        format!(
+            "--selector={NAMESPACE_LABEL}={},{POD_LABEL}={}",
+            self.settings.namespace, self.broker_pod
+        )
+    }
+
     fn find_broker_pod(&self) -> Result<Pod, String> {
         let pod = self.fetch_pod(&self.settings.namespace, &self.broker_pod)?;
         let uid = pod["metadata"]["uid"]
@@ -117,7 +130,8 @@ impl PodTransport {
         })
     }
 
-    fn build_manifest(&self, host: &str) -> Value {
+    fn build_manifest(&self, host: &str, lifetime: Duration) -> Value {
+        let deadline_seconds = i32::try_from(lifetime.as_secs()).unwrap_or(i32::MAX);
         let container = json!({
             "name": "agent",
             "image": self.settings.image,
@@ -140,7 +154,8 @@ impl PodTransport {
                 // Brokers often have hosts of their own, which are tainted.
                 "tolerations": [{ "operator": "Exists" }],
                 "restartPolicy": "Never",
-                "activeDeadlineSeconds": ACTIVE_DEADLINE_SECONDS,
+                // The pod ends by itself a minute after its agent. This bound is for a tool or an agent that hangs.
+                "activeDeadlineSeconds": deadline_seconds,
                 "automountServiceAccountToken": false,
                 "enableServiceLinks": false,
                 "containers": [container],
@@ -149,7 +164,7 @@ impl PodTransport {
     }
 
     /// Returns the name that Kubernetes has given the pod.
-    fn create_agent_pod(&self, host: &str) -> Result<String, String> {
+    fn create_agent_pod(&self, host: &str, lifetime: Duration) -> Result<String, String> {
         let namespace = &self.settings.agent_namespace;
         let arguments = [
             "create",
@@ -157,7 +172,7 @@ impl PodTransport {
             "--validate=false",
             "--output=jsonpath={.metadata.name}",
         ];
-        self.run_kubectl(namespace, &arguments, &self.build_manifest(host).to_string())
+        self.run_kubectl(namespace, &arguments, &self.build_manifest(host, lifetime).to_string())
             .map_err(|error| {
                 format!(
                     "cannot create the agent's pod: {error}; the namespace {namespace} must exist and allow privileged pods \
@@ -208,9 +223,28 @@ impl Transport for PodTransport {
         self.find_broker_pod().map(Some)
     }
 
-    fn prepare(&self) -> Result<Command, String> {
-        let broker = self.find_broker_pod()?;
-        let name = self.create_agent_pod(&broker.host)?;
+    /// The broker's pod may have moved since the run, or be missing. The pods of the run's agents show where it was.
+    fn list_hosts_to_heal(&self) -> Result<Option<Vec<String>>, String> {
+        let mut pods = self.list_pods(
+            &self.settings.agent_namespace,
+            &self.format_agent_selector(),
+        )?;
+        let by_name = format!("--field-selector=metadata.name={}", self.broker_pod);
+        pods.extend(self.list_pods(&self.settings.namespace, &by_name)?);
+
+        let mut hosts: Vec<String> = pods
+            .iter()
+            .filter_map(|pod| pod["spec"]["nodeName"].as_str())
+            .map(str::to_owned)
+            .collect();
+        hosts.sort();
+        hosts.dedup();
+        Ok(Some(hosts))
+    }
+
+    fn prepare(&self, host: Option<&str>, lifetime: Duration) -> Result<Command, String> {
+        let host = host.ok_or("the host of the broker's pod is unknown")?;
+        let name = self.create_agent_pod(host, lifetime)?;
         *self.lock_agent_pod() = Some(name.clone());
         self.await_agent_pod(&name)?;
 
@@ -269,11 +303,28 @@ impl Transport for PodTransport {
     }
 
     fn remove_leftovers(&self) -> Result<Vec<String>, String> {
-        self.delete_agent_pods(&format!(
-            "--selector={NAMESPACE_LABEL}={},{POD_LABEL}={}",
-            self.settings.namespace, self.broker_pod
-        ))
+        self.delete_agent_pods(&self.format_agent_selector())
     }
+}
+
+/// The ids of the brokers for which a run has left an agent's pod. `heal` needs them if no broker responds.
+pub(crate) fn list_ids_with_agents(settings: &Kubernetes) -> Result<Vec<i32>, String> {
+    let selector = format!("--selector={NAMESPACE_LABEL}={}", settings.namespace);
+    let agents = PodTransport::new(settings, 0).list_pods(&settings.agent_namespace, &selector)?;
+    Ok(agents
+        .iter()
+        .filter_map(|agent| agent["metadata"]["labels"][POD_LABEL].as_str())
+        .filter_map(|name| parse_pod_name(&settings.pod, name))
+        .collect())
+}
+
+/// Returns the broker's id, or `None` for a pod of another cluster.
+fn parse_pod_name(pattern: &str, name: &str) -> Option<i32> {
+    let (prefix, suffix) = pattern.split_once("{id}")?;
+    name.strip_prefix(prefix)?
+        .strip_suffix(suffix)?
+        .parse()
+        .ok()
 }
 
 /// Returns whether an agent's pod with this status runs, or an error if waiting will not help.
@@ -335,6 +386,13 @@ mod tests {
                 .unwrap_err()
                 .contains("too many pods")
         );
+    }
+
+    #[test]
+    fn the_pods_of_another_release_have_no_id() {
+        assert_eq!(parse_pod_name("chronik-{id}", "chronik-12"), Some(12));
+        assert_eq!(parse_pod_name("chronik-{id}", "chronik-eu-1"), None);
+        assert_eq!(parse_pod_name("chronik-{id}", "chronik-2-1"), None);
     }
 
     #[test]

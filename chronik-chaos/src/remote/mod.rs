@@ -5,4 +5,5 @@ mod link;
 mod node;
 mod transport;
 
+pub(crate) use kubernetes::list_ids_with_agents;
 pub(crate) use node::{DEADLINE_MARGIN, RemoteFault, RemoteNode, in_parallel};

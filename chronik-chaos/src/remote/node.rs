@@ -20,6 +20,8 @@ pub(crate) const DEADLINE_MARGIN: Duration = Duration::from_secs(10);
 /// The kubelet waits up to five minutes before it restarts a container that has failed repeatedly.
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(420);
 const KUBELET_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How much longer than its run an agent's pod may live. It covers the prompt for consent, and all of `doctor` and `heal`.
+const LIFETIME_MARGIN: Duration = Duration::from_secs(3600);
 
 const NO_TRANSPORT: &str =
     "it needs an agent; give --target an inventory file with `ssh`, `kubernetes` or `local`";
@@ -32,6 +34,8 @@ pub(crate) struct RemoteNode {
     link: Option<Link>,
     /// The Kubernetes node on which the agent runs.
     agent_host: Option<String>,
+    /// The longest time for which a run needs the agent.
+    run_time: Duration,
     refusals: BTreeMap<Fault, String>,
     location: Option<Location>,
 }
@@ -90,6 +94,7 @@ impl RemoteNode {
             transport,
             link: None,
             agent_host: None,
+            run_time: Duration::ZERO,
             refusals: BTreeMap::new(),
             location: None,
         }
@@ -105,12 +110,13 @@ impl RemoteNode {
     }
 
     /// Starts the agent, if the inventory says how, and asks what the host allows.
-    pub(crate) fn connect(&mut self, cluster_id: &str) -> Result<(), String> {
+    pub(crate) fn connect(&mut self, cluster_id: &str, run_time: Duration) -> Result<(), String> {
         if self.transport.is_none() {
             return Ok(());
         }
 
         self.spec.cluster_id = cluster_id.to_owned();
+        self.run_time = run_time;
         self.locate()?;
         let Response::Checked(refusals) = self.call(Request::Check(self.spec.clone()))? else {
             return Err(UNEXPECTED.into());
@@ -265,19 +271,40 @@ impl RemoteNode {
         cluster_id: Option<&str>,
         is_listed: bool,
     ) -> Result<Vec<String>, String> {
-        self.follow_broker()?;
+        let mut done = Vec::new();
+        if let Some(hosts) = self.transport()?.list_hosts_to_heal()? {
+            if hosts.is_empty() && is_listed {
+                return Err("the broker runs, but not in this pod; check `context`, `namespace` and `pod` in the inventory".into());
+            }
+            for host in hosts {
+                self.agent_host = Some(host);
+                done.extend(self.heal_with_agent(cluster_id, is_listed)?);
+            }
+        } else {
+            done.extend(self.heal_with_agent(cluster_id, is_listed)?);
+        }
+
+        done.extend(self.transport()?.remove_leftovers()?);
+        Ok(done)
+    }
+
+    fn heal_with_agent(
+        &mut self,
+        cluster_id: Option<&str>,
+        is_listed: bool,
+    ) -> Result<Vec<String>, String> {
+        self.start_agent()?;
         let request = Request::HealHost {
             cluster_id: cluster_id.map(str::to_owned),
             node_id: self.spec.node_id,
-            is_pod: self.spec.supervisor.is_kubelet(),
+            is_pod: self.agent_host.is_some(),
             is_listed,
         };
-        let Response::HealedHost(mut done) = self.call(request)? else {
+        let Response::HealedHost(done) = self.call(request)? else {
             return Err(UNEXPECTED.into());
         };
 
         self.disconnect();
-        done.extend(self.transport()?.remove_leftovers()?);
         Ok(done)
     }
 
@@ -290,11 +317,18 @@ impl RemoteNode {
             self.agent_host = Some(pod.host);
             self.spec.supervisor = Supervisor::Kubelet { pod_uid: pod.uid };
         }
+        self.start_agent()
+    }
 
+    /// Does nothing if there is one already.
+    fn start_agent(&mut self) -> Result<(), String> {
         if self.link.is_none() {
             let transport = self.transport()?;
             let link = transport
-                .prepare()
+                .prepare(
+                    self.agent_host.as_deref(),
+                    self.run_time.saturating_add(LIFETIME_MARGIN),
+                )
                 .and_then(Link::open)
                 .inspect_err(|_| transport.release())?;
             self.link = Some(link);

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use crate::cluster::HostSettings;
 use crate::sys;
@@ -34,7 +35,14 @@ pub(super) trait Transport: Debug + Send + Sync {
     }
 
     /// Returns a command whose standard input and output reach a new agent.
-    fn prepare(&self) -> Result<Command, String>;
+    ///
+    /// On Kubernetes, the agent gets a pod on `host`, which Kubernetes ends after `lifetime`.
+    fn prepare(&self, host: Option<&str>, lifetime: Duration) -> Result<Command, String>;
+
+    /// The Kubernetes nodes on which a run may have left something for this broker. `None` if it does not run in a pod.
+    fn list_hosts_to_heal(&self) -> Result<Option<Vec<String>>, String> {
+        Ok(None)
+    }
 
     /// Requests the eviction of the broker's pod.
     fn evict(&self) -> Result<(), String> {
@@ -60,7 +68,7 @@ impl Transport for Local {
         "this machine".into()
     }
 
-    fn prepare(&self) -> Result<Command, String> {
+    fn prepare(&self, _host: Option<&str>, _lifetime: Duration) -> Result<Command, String> {
         let program = match &self.settings.agent {
             Some(path) => PathBuf::from(path),
             None => std::env::current_exe()
@@ -125,7 +133,7 @@ impl Transport for Ssh {
         }
     }
 
-    fn prepare(&self) -> Result<Command, String> {
+    fn prepare(&self, _host: Option<&str>, _lifetime: Duration) -> Result<Command, String> {
         let sudo = if self.settings.sudo == Some(true) {
             "sudo -n "
         } else {

@@ -156,7 +156,8 @@ pub(crate) fn review(
         abort_if: options.abort_if.clone(),
         surveyor,
     };
-    connect_agents(&mut target, attachment, &rules, &forecast)?;
+    let run_time = bound_run_time(plan, &forecast);
+    connect_agents(&mut target, attachment, &rules, &forecast, run_time)?;
     let caveats = check_steps(&mut target, &rules.steps, &forecast)?;
     let summary = summary::describe_plan(plan, attachment, &rules, &caveats);
     Ok(Admission {
@@ -215,11 +216,20 @@ fn list_protected(attachment: &Attachment, target: &Target) -> Result<Vec<u32>, 
     Ok(protected.map(|node| node.number).collect())
 }
 
+/// The health gate can prolong a run by `recover_max` for each node that a step hits, and once more at the end.
+fn bound_run_time(plan: &Plan, forecast: &Forecast) -> Duration {
+    let scenario = &plan.scenario;
+    let injections = forecast.candidates.iter().flatten().count() as u32;
+    let waiting = scenario.expect.recover_max.0.saturating_mul(injections + 1);
+    scenario.duration.0.saturating_add(waiting)
+}
+
 fn connect_agents(
     target: &mut Target,
     attachment: &Attachment,
     rules: &Rules,
     forecast: &Forecast,
+    run_time: Duration,
 ) -> Result<(), Refusal> {
     let mut needed: BTreeSet<u32> = rules.steady_node.into_iter().collect();
     for (step, candidates) in rules.steps.iter().zip(&forecast.candidates) {
@@ -233,7 +243,7 @@ fn connect_agents(
         .iter_mut()
         .filter(|node| needed.contains(&node.number));
     let failures = in_parallel(nodes, |node| {
-        let failure = node.connect_agent(&attachment.cluster_id).err()?;
+        let failure = node.connect_agent(&attachment.cluster_id, run_time).err()?;
         Some(format!("node {} has no agent: {failure}", node.id))
     });
 

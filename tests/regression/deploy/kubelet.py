@@ -26,6 +26,7 @@ SMALL = [
 ]
 # Three for the install, and three that the runbooks replace.
 VOLUMES = 6
+HEAL = "chronik-chaos heal --target staging.toml --yes"
 WATCH = """name = "watch"
 duration = "{seconds}s"
 cluster.partitions = 3
@@ -66,8 +67,8 @@ class Operator:
     def pod(self, id):
         return self.cluster.request(f"/api/v1/namespaces/{NAMESPACE}/pods/chronik-{id}")
 
-    def count_agent_pods(self):
-        return len(self.cluster.request("/api/v1/namespaces/chaos/pods")["items"])
+    def list_agent_pods(self):
+        return self.cluster.request("/api/v1/namespaces/chaos/pods")["items"]
 
     def wait_budget(self, disruptions):
         path = f"/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/chronik"
@@ -90,7 +91,7 @@ class Operator:
         wait_for(f"{tool.name} to end", lambda: tool.popen.poll() is not None, 2 * TIMEOUT)
         tool.wait()
         check("Chronik's contract" in tool.log.read_text(), "the run did not recognise Chronik")
-        check(self.count_agent_pods() == 0, "the run has left an agent's pod")
+        check(not self.list_agent_pods(), "the run has left an agent's pod")
         self.wait_healthy()
 
     def print_pods(self, failure, *_):
@@ -145,7 +146,7 @@ def check_doctor(operator):
     for inventory, advice in {"restricted": "allow privileged pods", "wrong-pod": "does not belong to the pod"}.items():
         printed = operator.run(f"chronik-chaos doctor --target {inventory}.toml", code=3)
         check(advice in printed, f"doctor does not say `{advice}`:\n{printed}")
-    check(operator.count_agent_pods() == 0, "doctor has left an agent's pod")
+    check(not operator.list_agent_pods(), "doctor has left an agent's pod")
 
 
 def check_fault(operator, name):
@@ -164,14 +165,25 @@ def check_fault(operator, name):
         check(ended.get("terminated", {}).get("exitCode") == 137, f"the kubelet saw no SIGKILL: {ended}")
 
 
+def cut_off(operator, id):
+    """Starts a run that isolates a node for an hour, and returns it once Kubernetes has noticed."""
+    tool = operator.start_run(faults.write_scenario(operator, "partition", id, 3600))
+
+    def is_unready():
+        tool.check_running()
+        return not has_condition(operator.pod(id), "Ready")
+
+    wait_for(f"node {id} to be unready", is_unready, TIMEOUT, interval=1)
+    return tool
+
+
 def check_budget(operator):
     """While a node is cut off, no other pod can be evicted. Then the tool dies, and the fault must end by itself."""
     eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "chronik-2"}})
     evict = f"echo '{eviction}' | kubectl create -f - --raw /api/v1/namespaces/{NAMESPACE}/pods/chronik-2/eviction"
     operator.run(f"{evict}?dryRun=All")
 
-    tool = operator.start_run(faults.write_scenario(operator, "partition", 1, 3600))
-    wait_for("node 1 to be unready", lambda: tool.check_running() or not has_condition(operator.pod(1), "Ready"), TIMEOUT, interval=1)
+    tool = cut_off(operator, 1)
     operator.wait_budget(0)
     refusal = operator.run(evict, code=1)
     check("disruption budget" in refusal, refusal)
@@ -179,9 +191,33 @@ def check_budget(operator):
 
     tool.kill()
     operator.wait_healthy()
-    check(operator.count_agent_pods() == 3, "the killed run had no agents")
-    operator.run("chronik-chaos heal --target staging.toml --yes")
-    check(operator.count_agent_pods() == 0, "heal has left an agent's pod")
+    deadlines = [pod["spec"]["activeDeadlineSeconds"] for pod in operator.list_agent_pods()]
+    check(deadlines and all(3600 < seconds < 3 * 3600 for seconds in deadlines), f"the agents' deadlines are {deadlines}")
+    operator.run(HEAL)
+    check(not operator.list_agent_pods(), "heal has left an agent's pod")
+
+
+def check_deleted_agent(operator):
+    """The firewall rules are in the broker's pod, but must go with the agent's."""
+    tool = cut_off(operator, 1)
+    operator.run("kubectl delete pods --all --namespace chaos")
+    operator.wait_healthy()
+
+    wait_for("the run to end", lambda: tool.popen.poll() is not None, TIMEOUT)
+    check(tool.popen.returncode != 0 and "aborted" in tool.log.read_text(), "the run did not abort")
+    printed = operator.run(HEAL)
+    check("nothing was left behind" in printed, printed)
+
+
+def check_missing_pod(operator):
+    """`heal` cleans up after a killed run, although the pod of its victim no longer exists."""
+    cut_off(operator, 2).kill()
+    operator.run("kubectl scale statefulset/chronik --replicas=2; kubectl wait --for=delete pod/chronik-2 --timeout=5m")
+    operator.run(HEAL)
+    check(not operator.list_agent_pods(), "heal has left an agent's pod")
+
+    operator.run("kubectl scale statefulset/chronik --replicas=3")
+    operator.wait_healthy()
 
 
 def check_update(operator):
@@ -219,7 +255,14 @@ def check_runbooks(operator):
 
 
 FAULTS = ["kill", "restart", "partition", "pause", "loss", "delay", "disk_full"]
-OTHER_PARTS = {"doctor": check_doctor, "budget": check_budget, "update": check_update, "runbooks": check_runbooks}
+OTHER_PARTS = {
+    "doctor": check_doctor,
+    "budget": check_budget,
+    "deleted-agent": check_deleted_agent,
+    "missing-pod": check_missing_pod,
+    "update": check_update,
+    "runbooks": check_runbooks,
+}
 
 
 def body(args):
