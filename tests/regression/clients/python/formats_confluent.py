@@ -34,6 +34,13 @@ CREATED_AT = datetime(2026, 11, 21, 18, 55, 40, 123000, timezone.utc)
 BY_TOPIC = {"subject.name.strategy.type": "TOPIC"}
 
 
+class Client(SchemaRegistryClient):
+    def register_schema_full_response(self, subject, schema, *arguments, **options):
+        """srfake leaves the GUID out of its response to a registration, so a client without a cache asks for it."""
+        super().register_schema_full_response(subject, schema, *arguments, **options)
+        return SchemaRegistryClient(registry.settings).get_latest_version(subject)
+
+
 class Registry:
     def __init__(self, process, url, user=None):
         self.process = process
@@ -45,7 +52,7 @@ class Registry:
             self.flags += [f"--registry-user={user}", "--registry-password-from=env:PASSWORD"]
 
     def client(self):
-        return SchemaRegistryClient(self.settings)
+        return Client(self.settings)
 
     def reference(self, name, schema):
         self.client().register_schema(name, schema)
