@@ -2,12 +2,13 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::interval;
 
-use super::{duration_ms, escape, note, plural};
+use super::{IS_MUTED, duration_ms, escape, note, plural};
 
 /// A progress line, which is cleared when it is dropped.
 #[derive(Debug)]
@@ -45,6 +46,10 @@ impl Progress {
     }
 
     pub(crate) fn show(&mut self, line: &str) {
+        if IS_MUTED.load(Ordering::Relaxed) {
+            return;
+        }
+
         if !self.bar.is_hidden() {
             if self.bar.is_finished() {
                 self.bar.reset();
