@@ -31,6 +31,8 @@ jobs:
           - { name: librdkafka, only: "librdkafka-1,librdkafka-3,librdkafka-consumer,schemathesis" }
           - { name: packages, only: "dist,verify-image,verify-package,verify-systemd,cargo-install" }
           - { name: kubelet, only: "verify-kubelet,verify-kubelet-secure" }
+          - { name: agent, only: "remote-faults,remote-faults-kafka,self-healing,self-healing-script" }
+          - { name: game-day, only: "game-day,game-day-kafka,attached-soak" }
           - { name: deployment, only: "verify-compose,verify-helm,verify-workflows,verify-site" }
           - { name: sustained, only: sustained }
           - { name: coverage, only: coverage }
