@@ -48,9 +48,10 @@ fn maintenance_moves_only_leadership_on_chronik() {
 fn a_node_in_maintenance_hands_off_the_metadata_log_and_leads_what_no_other_can() {
     let brokers = Brokers::chronik();
     brokers.create_topic("single", "-p 3 -r 1");
-    let leader = brokers.data("status")["metadata_leader"]["node_id"]
-        .as_u64()
-        .unwrap();
+    let leader = wait::until("a metadata leader", RUN_BOUND, || {
+        brokers.data("status")["metadata_leader"]["node_id"].as_u64()
+    })
+    .unwrap();
 
     let started = brokers.expect(
         &format!("node maintenance start {leader} --yes --within 2s"),
