@@ -39,6 +39,8 @@ pub(crate) struct KeySample {
     pub(crate) span_ms: u64,
     /// It also has some records of another slice, which may favour some partitions.
     pub(crate) is_uneven: bool,
+    /// The share of the budget that went to records which were too old to be counted.
+    skipped_cost: u64,
 }
 
 #[derive(Default)]
@@ -57,6 +59,8 @@ struct Sampler<'a> {
     /// The sample has the records from these offsets on.
     covered_from: Offsets,
     sample: KeySample,
+    now_ms: u64,
+    max_span_ms: u64,
     deadline: Instant,
 }
 
@@ -77,17 +81,17 @@ pub(crate) async fn sample_keys(
         reader: TopicReader::new(&found, FETCH_BYTES),
         covered_from,
         sample: KeySample::default(),
+        now_ms: clock::wall_ms(),
+        max_span_ms: max_span.as_millis() as u64,
         deadline: Instant::now() + time_limit,
     };
-    sampler
-        .read_slices(kafka, max_span.as_millis() as u64)
-        .await?;
+    sampler.read_slices(kafka).await?;
     Ok(sampler.sample)
 }
 
 impl Sampler<'_> {
-    async fn read_slices(&mut self, kafka: &mut Kafka, max_span_ms: u64) -> Result<(), Failure> {
-        let now_ms = clock::wall_ms();
+    async fn read_slices(&mut self, kafka: &mut Kafka) -> Result<(), Failure> {
+        let max_span_ms = self.max_span_ms;
         let started_at = Instant::now();
         let mut progress = Progress::new();
         let mut slice_ms = max_span_ms;
@@ -101,7 +105,7 @@ impl Sampler<'_> {
 
             let span_ms = max_span_ms.min(self.sample.span_ms + slice_ms);
             let starts = self
-                .find_slice(kafka, now_ms.saturating_sub(span_ms))
+                .find_slice(kafka, self.now_ms.saturating_sub(span_ms))
                 .await?;
             let lengths = starts
                 .iter()
@@ -154,6 +158,7 @@ impl Sampler<'_> {
         mut positions: Offsets,
     ) -> Result<KeySample, Failure> {
         let budget = MAX_BYTES.saturating_sub(self.sample.cost());
+        let oldest_ms = self.now_ms.saturating_sub(self.max_span_ms).cast_signed();
         let mut slice = KeySample::default();
         while !positions.is_empty() && slice.cost() < budget && Instant::now() < self.deadline {
             for data in self.reader.fetch(kafka, &positions).await? {
@@ -175,7 +180,13 @@ impl Sampler<'_> {
                     if is_past_end || slice.cost() >= budget {
                         return false;
                     }
-                    slice.add_record(partition, record);
+
+                    // One record from a producer whose clock is ahead makes a slice begin far too early.
+                    if record.timestamp_ms < oldest_ms {
+                        slice.skipped_cost += record_bytes(record) + RECORD_OVERHEAD_BYTES;
+                    } else {
+                        slice.add_record(partition, record);
+                    }
                     true
                 })
                 .map_err(|error| {
@@ -198,7 +209,7 @@ impl Sampler<'_> {
 
 impl KeySample {
     fn cost(&self) -> u64 {
-        self.bytes + self.records * RECORD_OVERHEAD_BYTES
+        self.bytes + self.records * RECORD_OVERHEAD_BYTES + self.skipped_cost
     }
 
     /// A slice that turns out too large is lost, so the sample grows by a limited factor at a time.
@@ -217,9 +228,7 @@ impl KeySample {
             .entry(fields.key.map(Bytes::copy_from_slice))
             .or_default();
 
-        let mut bytes = fields.key.map_or(0, <[u8]>::len) + fields.value.map_or(0, <[u8]>::len);
         for (name, value) in fields.headers() {
-            bytes += name.len() + value.map_or(0, <[u8]>::len);
             if count.records == 0 && name == Side::Key.schema_header() {
                 count.headers = vec![(
                     String::from_utf8_lossy(name).into_owned(),
@@ -228,11 +237,12 @@ impl KeySample {
             }
         }
 
+        let bytes = record_bytes(record);
         count.records += 1;
-        count.bytes += bytes as u64;
+        count.bytes += bytes;
         count.add_partition(partition);
         self.records += 1;
-        self.bytes += bytes as u64;
+        self.bytes += bytes;
         *self.records_by_partition.entry(partition).or_default() += 1;
     }
 
@@ -252,6 +262,7 @@ impl KeySample {
 
         self.records += slice.records;
         self.bytes += slice.bytes;
+        self.skipped_cost += slice.skipped_cost;
         self.is_uneven |= slice.is_uneven;
     }
 }
@@ -262,4 +273,13 @@ impl KeyCount {
             self.partitions.insert(position, partition);
         }
     }
+}
+
+fn record_bytes(record: &RecordRef<'_>) -> u64 {
+    let fields = &record.fields;
+    let mut bytes = fields.key.map_or(0, <[u8]>::len) + fields.value.map_or(0, <[u8]>::len);
+    for (name, value) in fields.headers() {
+        bytes += name.len() + value.map_or(0, <[u8]>::len);
+    }
+    bytes as u64
 }

@@ -49,6 +49,13 @@ impl OffsetSet {
         self.range_count
     }
 
+    pub(crate) fn offset_count(&self) -> u64 {
+        let ranges = self.by_partition.values().flatten();
+        ranges
+            .map(|range| range.end.abs_diff(range.start))
+            .fold(0, u64::saturating_add)
+    }
+
     pub(crate) fn partitions(&self) -> Vec<i32> {
         self.by_partition.keys().copied().collect()
     }

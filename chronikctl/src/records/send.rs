@@ -128,7 +128,7 @@ impl Producer {
             if is_last || !rejection.is_retriable || could_duplicate {
                 let mut failure = rejection.failure;
                 if is_in_doubt {
-                    failure.error.message += "; the last records may have been written anyway";
+                    mark_in_doubt(&mut failure);
                 }
                 return Err(failure);
             }
@@ -173,6 +173,15 @@ impl Rejection {
             may_be_appended: true,
             failure,
         }
+    }
+}
+
+/// If the cluster turns out to have no quorum, that replaces the message of every unavailability but a timeout. So the
+/// failure is reported as the timeout that it is for these batches.
+fn mark_in_doubt(failure: &mut Failure) {
+    failure.error.message += "; the last records may have been written anyway";
+    if failure.code() == Code::Deadline.exit() {
+        failure.error.code = Code::Deadline;
     }
 }
 
@@ -286,5 +295,17 @@ async fn send_to_leader(
             is_retriable: are_all_retriable,
             may_be_appended,
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_in_doubt_that_ends_without_a_leader_is_a_timeout() {
+        let mut failure = Failure::new(Code::NoLeader, "orders/0 has no leader");
+        mark_in_doubt(&mut failure);
+        assert_eq!(failure.error.code, Code::Deadline);
     }
 }

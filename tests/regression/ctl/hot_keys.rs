@@ -47,6 +47,8 @@ fn the_sample_covers_one_span_of_time_and_stays_within_its_budget() {
         write(1, minutes_ago, Some("old"), 100, 20_000);
     }
     write(0, 20, Some("hot"), 1500, 1);
+    // Its timestamp is out of order, so the search by time does not exclude it.
+    write(0, 70, Some("late"), 1, 1);
     write(0, 10, None, 400, 1);
     write(1, 10, Some("calm"), 100, 1);
 

@@ -16,7 +16,9 @@ use crate::support::libc_faults::{LibcFault, preload};
 use crate::support::wire::Wire;
 use crate::support::{chaos, chronikctl, server, test_dir, tolerant_options};
 
-const EXPLAIN: [&str; 4] = ["explain", "latency", "-o", "json"];
+const EXPLAIN: [&str; 6] = ["explain", "latency", "-o", "json", "--timeout", "30s"];
+/// Every injected fault adds more than this to its phase, so a phase that is the longest by chance does not pass.
+const MIN_BLAMED_MS: f64 = 150.0;
 
 #[test]
 fn a_slow_disk_and_a_quota_are_blamed_on_their_phases() {
@@ -47,7 +49,7 @@ fn a_slow_disk_and_a_quota_are_blamed_on_their_phases() {
         produce_and_explain(2, 1)
     });
     assert_eq!(three.data(&EXPLAIN)["slowest_node"], 2);
-    let node = three.run(&["explain", "node", "2"]);
+    let node = three.run(&["explain", "node", "2", "--timeout", "30s"]);
     assert!(node.stdout.contains("PRODUCE_SLOW"), "{node:?}");
 
     let third = LibcFault::inject(three.cluster.node(3), "slow-disk");
@@ -76,7 +78,7 @@ fn a_slow_disk_and_a_quota_are_blamed_on_their_phases() {
 #[test]
 #[ignore = "full: runs chronik-chaos with disk faults"]
 fn slow_disks_from_the_chaos_tool_are_blamed_on_the_fsync() {
-    let fault = r#"fault = "slow_disk", target = "all", with = { operations_per_second = 10 }"#;
+    let fault = r#"fault = "slow_disk", target = "all", with = { operations_per_second = 3 }"#;
     explain_chaos(fault, "fsync", "check the disk of node");
 }
 
@@ -94,9 +96,11 @@ fn a_delayed_link_from_the_chaos_tool_is_blamed_on_the_followers() {
 /// The figures also cover the time before a fault, so it takes a few slow requests until they show it.
 fn await_blame(phase: &str, cause: &str, explain: impl Fn() -> Value) {
     let mut last = Value::Null;
-    let blamed = wait::until("the cause to be named", RUN_BOUND, || {
+    let blamed = wait::until("the cause to be named", RUN_BOUND * 2, || {
         last = explain();
-        (last["phase"] == phase && last["causes"].to_string().contains(cause)).then_some(())
+        let phase_ms = last["nodes"][0]["produce"][format!("{phase}_ms")].as_f64()?;
+        let names_cause = last["causes"].to_string().contains(cause);
+        (last["phase"] == phase && phase_ms >= MIN_BLAMED_MS && names_cause).then_some(())
     });
     assert!(blamed.is_ok(), "{phase}, {cause}: {last:#}");
 }

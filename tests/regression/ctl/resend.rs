@@ -81,6 +81,12 @@ fn a_selection_is_planned_and_copied_byte_for_byte() {
         assert!(time.parse::<i64>().unwrap() > written_ms);
     }
 
+    home.fail(
+        "consume dead --records 0:3-5 --resend-to orders --dry-run",
+        0,
+        "leave out 2 listed offsets",
+    );
+
     // The ends are fixed first, so the copies are not copied again.
     assert_eq!(
         home.data("consume dead --resend-to dead --yes")["records"],

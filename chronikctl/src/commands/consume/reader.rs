@@ -422,7 +422,7 @@ impl<'a> Reader<'a> {
     /// A stale read has no other replica to turn to.
     fn stop_at_damage(&mut self, partition: i32, node: i32) {
         note(&format!(
-            "warning: node {node} cannot read {}/{partition} at offset {}: skipping the rest of the partition; see `chronikctl doctor`, and continue with a later --from",
+            "warning: node {node} cannot read {}/{partition} at offset {}: skipping the rest of the partition; `chronikctl doctor` lists the damaged offsets, and -p {partition} --from OFFSET continues after them",
             self.args.topic, self.next[&partition]
         ));
         self.ends.remove(&partition);

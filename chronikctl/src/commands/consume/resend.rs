@@ -275,6 +275,13 @@ fn build_plan(
         bytes(chosen.bytes),
         chosen.scanned
     ));
+    if let Some(listed) = &args.records
+        && args.count.is_none()
+        && listed.offset_count() > chosen.scanned
+    {
+        let absent = plural(listed.offset_count() - chosen.scanned, "listed offset");
+        plan.change(format!("leave out {absent} without a record: deleted, not written yet, or of an aborted or open transaction"));
+    }
     plan.change(format!(
         "each copy gets the current time and the header {ORIGIN_HEADER}"
     ));

@@ -18,6 +18,8 @@ const MIN_THROTTLED_MS: u64 = 1000;
 /// A link or a disk explains the wait for followers if it takes at least this share of that wait. A batch may have to
 /// wait for the write before its own, so even the only cause need not reach a half.
 const MIN_EXPLAINING_SHARE: f64 = 0.2;
+/// From this CPU pressure on, much of a measured round trip or fsync may be the wait of a thread to run again.
+const STARVED_CPU_PERCENT: f64 = 50.0;
 
 /// Returns everything that slows down the clients of `node`. `all` has the nodes that may be its followers.
 pub(crate) fn causes(node: &NodeLatency, all: &[NodeLatency]) -> Vec<Finding> {
@@ -113,7 +115,7 @@ fn blame_local_write(finding: Finding, node: &NodeLatency, wait_ms: f64) -> Find
         format_ms(write_ms)
     )]);
     if write_ms >= wait_ms * MIN_EXPLAINING_SHARE {
-        return finding.advise(advice);
+        return finding.advise(suspect_cpu_first(advice, std::slice::from_ref(node)));
     }
     finding
         .advise("most of the time passes before the write begins: the disk stalls at times, or the load is too high for its bandwidth or for the CPUs")
@@ -167,7 +169,22 @@ fn blame_followers(
             .advise("neither round trips nor disks explain it: look for lagging replicas, a saturated network, or a lack of CPU")
             .next("chronikctl doctor");
     }
-    finding.advise(format!("check {}", suspects.join(", and ")))
+    let advice = format!("check {}", suspects.join(", and "));
+    finding.advise(suspect_cpu_first(advice, all))
+}
+
+fn suspect_cpu_first(advice: String, involved: &[NodeLatency]) -> String {
+    let starved = involved.iter().find(|node| {
+        node.pressure
+            .is_some_and(|pressure| pressure.cpu_percent >= STARVED_CPU_PERCENT)
+    });
+    match starved {
+        Some(node) => format!(
+            "the host of node {} is short of CPU, which lengthens all of these times; if that is not the cause, {advice}",
+            node.node_id
+        ),
+        None => advice,
+    }
 }
 
 fn describe_pressure(node: &NodeLatency) -> Vec<String> {
@@ -252,6 +269,23 @@ mod tests {
             );
             assert!(finding.advice.starts_with(advice), "{finding:?}");
         }
+    }
+
+    #[test]
+    fn a_host_without_spare_cpu_is_named_before_the_network() {
+        let mut nodes = nodes(190.0, 2.0);
+        nodes[1].pressure = Some(Pressure {
+            cpu_percent: 99.0,
+            io_percent: 0.0,
+            memory_percent: 0.0,
+        });
+        let finding = find_slow_produce(&nodes[0], &nodes).unwrap();
+        assert!(
+            finding
+                .advice
+                .starts_with("the host of node 2 is short of CPU"),
+            "{finding:?}"
+        );
     }
 
     #[test]
