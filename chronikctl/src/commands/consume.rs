@@ -123,7 +123,15 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
         change::confirm_stream(session, args.consent.confirm.as_deref(), &action)?;
     }
 
-    let mut kafka = session.verified_kafka().await?;
+    let mut kafka = match session.verified_kafka().await {
+        Err(failure) if args.stale && failure.error.retryable => {
+            note(
+                "a secured node that has restarted without a quorum admits only a super user's certificate; see docs/recovery.md",
+            );
+            return Err(failure);
+        }
+        connected => connected?,
+    };
     let topic = find_or_suggest(&mut kafka, &args.topic, "chronikctl topic list").await?;
     let mut wanted = select_partitions(args, topic.partitions.len())?;
     let mut reader = Reader::new(

@@ -73,6 +73,10 @@ impl Action {
         format!("{program} {}", words.join(" "))
     }
 
+    pub(super) fn is_resend(&self) -> bool {
+        matches!(self, Action::Command { words, .. } if words.iter().any(|word| word.starts_with("--resend-to=")))
+    }
+
     pub(crate) fn title(&self) -> &str {
         match self {
             Action::Command { title, .. } => title,

@@ -132,6 +132,10 @@ impl Browser {
         }
     }
 
+    pub(super) fn clear_marks(&mut self) {
+        self.marked.clear();
+    }
+
     pub(super) fn topic_id(&self) -> Uuid {
         self.topic_id
     }

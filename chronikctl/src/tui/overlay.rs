@@ -626,6 +626,10 @@ impl State {
         };
 
         if is_yes {
+            // Otherwise the next resend would include these messages again.
+            if action.is_resend() {
+                self.clear_message_marks();
+            }
             self.status_line = Some((Tone::Accent, format!("{}…", action.title())));
             self.is_acting = true;
             return vec![Effect::Confirm];

@@ -355,6 +355,13 @@ impl State {
         }
     }
 
+    pub(super) fn clear_message_marks(&mut self) {
+        if let Some(browser) = &mut self.browser {
+            browser.clear_marks();
+            self.invalidate(|screen| screen == Screen::Messages);
+        }
+    }
+
     fn selected_position(&self) -> Option<usize> {
         let (grid, indices) = self.rows();
         self.selected(&grid, &indices)

@@ -222,10 +222,18 @@ fn marked_messages_are_resent_through_the_command_line() {
 
     // An empty target is refused.
     assert_eq!(press(&mut state, "a\n\n"), []);
-    let command = requested(&press(&mut state, "retries\n"));
+    let mut effects = press(&mut state, "retries\n");
+    let command = requested(&effects);
     assert!(command.contains("--records=0:1,0:3-4"), "{command}");
     assert!(command.contains("--resend-to=retries"), "{command}");
     assert!(command.contains("--topic-id="), "{command}");
+
+    let Some(Effect::Plan(action)) = effects.pop() else {
+        panic!("no plan was requested");
+    };
+    planned(&mut state, (action, Ok(Vec::new())));
+    press(&mut state, "y");
+    assert!(!text(&state).contains("3 marked"), "{}", text(&state));
 }
 
 #[test]
