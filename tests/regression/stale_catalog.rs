@@ -166,7 +166,7 @@ fn an_isolated_node_is_no_source_for_an_export_or_a_prune() {
         "diff -f all.toml",
         "apply -f all.toml --prune --yes",
     ] {
-        home.fail(line, 3, "may be outdated");
+        home.fail(&format!("{line} --admin none"), 3, "may be outdated");
     }
 
     links.heal();

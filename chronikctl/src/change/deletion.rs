@@ -14,16 +14,21 @@ use crate::args::{Checks, Consent};
 use crate::clock;
 use crate::cluster::clients;
 use crate::cluster::groups::readers::Readers;
-use crate::cluster::kafka::lookup::{self, EARLIEST, LATEST, Offsets};
+use crate::cluster::kafka::lookup::{self, EARLIEST, LATEST, Offsets, offsets_of_topics};
 use crate::cluster::kafka::replication::require_current_metadata;
 use crate::exit::Failure;
-use crate::kafka::Kafka;
-use crate::output::plural;
+use crate::kafka::{Kafka, check};
+use crate::output::{Progress, plural};
 use crate::records::ResolvedOffset;
 use crate::session::Session;
 
 /// A topic with a record that is younger than this is in use.
 const IDLE_MINUTES: u64 = 10;
+/// A search by time may read from disk, and all searches of a request share its timeout.
+const TOPICS_PER_ROUND: usize = 25;
+
+pub(super) const IN_USE_HINT: &str =
+    "stop the clients and wait; --checks warn deletes a topic that is in use, with all its records";
 
 /// The planned deletion of some topics.
 #[derive(Default)]
@@ -31,6 +36,7 @@ pub(crate) struct Deletion {
     ids: PlannedTopics,
     /// The end offsets of each topic when the plan was made.
     ends: BTreeMap<String, Offsets>,
+    /// Sorted by the name of the topic.
     pub(crate) writes: Vec<Change>,
 }
 
@@ -60,8 +66,7 @@ impl Deletion {
         let mut can_list_clients = Box::pin(session.has_admin()).await;
         let mut uses = Vec::new();
 
-        for name in names {
-            let activity = Activity::read(kafka, name).await?;
+        for (name, activity) in &Activity::read(kafka, names).await? {
             if activity.is_internal {
                 let message = format!(
                     "the brokers keep their own state in {name}, such as the offsets of all consumer groups"
@@ -88,7 +93,7 @@ impl Deletion {
                 activity.partitions as u64,
                 Value::Absent,
             ));
-            deletion.ends.insert(name.clone(), activity.ends);
+            deletion.ends.insert(name.clone(), activity.ends.clone());
         }
 
         if uses.is_empty() {
@@ -118,27 +123,26 @@ impl Deletion {
         kafka: &mut Kafka,
         consent: &Consent,
     ) -> Result<Vec<Item>, Failure> {
+        let names: Vec<String> = self.ends.keys().cloned().collect();
         if consent.checks == Checks::Strict {
-            self.check_still_unused(kafka).await?;
+            self.check_still_unused(kafka, &names).await?;
         }
 
-        let names: Vec<String> = self.ends.keys().cloned().collect();
         let rejections = self.ids.delete(kafka, &names).await?;
         verify::await_items(kafka, &self.writes, rejections, VERIFY_TIMEOUT).await
     }
 
     /// A client may have started while the operator was reading the plan. The end offsets also reveal a producer that
     /// sets old timestamps, as a mirror does.
-    async fn check_still_unused(&self, kafka: &mut Kafka) -> Result<(), Failure> {
+    async fn check_still_unused(&self, kafka: &mut Kafka, names: &[String]) -> Result<(), Failure> {
         // An outdated list of partitions would hide the producers of the new ones.
         require_current_metadata(kafka).await?;
 
         let readers = Readers::load(kafka).await;
-        for (name, planned_ends) in &self.ends {
-            let activity = Activity::read(kafka, name).await?;
+        for (name, activity) in &Activity::read(kafka, names).await? {
             let cause = match activity.find_use(name, &readers) {
                 Some(cause) => cause,
-                None if activity.ends != *planned_ends => {
+                None if self.ends.get(name) != Some(&activity.ends) => {
                     format!("topic {name} has been written since the plan was made")
                 }
                 None => continue,
@@ -147,24 +151,48 @@ impl Deletion {
                 Code::Blocked,
                 format!("IN_USE: {cause}; no topic was deleted"),
             )
-            .hint("stop its clients first; --checks warn deletes it anyway"));
+            .hint(IN_USE_HINT));
         }
         Ok(())
     }
 }
 
 impl Activity {
-    async fn read(kafka: &mut Kafka, name: &str) -> Result<Activity, Failure> {
-        let topic = lookup::find(kafka, name).await?;
-        let leaders = lookup::leaders(&topic);
+    /// Returns the activity of each topic by its name. Fails if one does not exist.
+    async fn read(
+        kafka: &mut Kafka,
+        names: &[String],
+    ) -> Result<BTreeMap<String, Activity>, Failure> {
         let since_ms = clock::wall_ms().saturating_sub(IDLE_MINUTES * 60_000);
-        Ok(Activity {
-            partitions: topic.partitions.len(),
-            is_internal: topic.is_internal,
-            first_recent: lookup::offsets(kafka, name, &leaders, since_ms.cast_signed()).await,
-            starts: lookup::offsets(kafka, name, &leaders, EARLIEST).await,
-            ends: lookup::offsets(kafka, name, &leaders, LATEST).await,
-        })
+        let mut progress = Progress::new();
+        let mut activities = BTreeMap::new();
+
+        for chunk in names.chunks(TOPICS_PER_ROUND) {
+            progress.show_count(activities.len() as u64, names.len() as u64, "topic", None);
+            let topics = kafka.metadata(Some(chunk)).await?.topics;
+            let mut leaders = BTreeMap::new();
+            for topic in &topics {
+                let name = lookup::name_of(topic);
+                check(topic.error_code, &format!("topic {name}"), None)?;
+                leaders.insert(name, lookup::leaders(topic));
+            }
+
+            let mut first_recent = offsets_of_topics(kafka, &leaders, since_ms.cast_signed()).await;
+            let mut starts = offsets_of_topics(kafka, &leaders, EARLIEST).await;
+            let mut ends = offsets_of_topics(kafka, &leaders, LATEST).await;
+            for topic in &topics {
+                let name = lookup::name_of(topic);
+                let activity = Activity {
+                    partitions: topic.partitions.len(),
+                    is_internal: topic.is_internal,
+                    starts: starts.remove(&name).unwrap_or_default(),
+                    ends: ends.remove(&name).unwrap_or_default(),
+                    first_recent: first_recent.remove(&name).unwrap_or_default(),
+                };
+                activities.insert(name, activity);
+            }
+        }
+        Ok(activities)
     }
 
     /// Says who uses the topic, or why that is unknown.
@@ -271,7 +299,9 @@ pub(crate) fn check_hash(
 
     let hash = hash(&identities);
     let count = plural(deletions.len() as u64, noun);
-    plan.change(format!("add --hash {hash} to delete exactly these {count}"));
+    plan.change(format!(
+        "add --hash {hash} to delete exactly the {count} above"
+    ));
     match given {
         _ if consent.dry_run => Ok(()),
         Some(given) if given == hash => Ok(()),

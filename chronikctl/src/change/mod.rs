@@ -166,9 +166,7 @@ pub(crate) async fn execute(
     plan: Plan,
     act: impl Future<Output = Result<Report, Failure>>,
 ) -> Result<Report, Failure> {
-    for failed in plan.checks.iter().filter(|check| !check.passed) {
-        enforce_check(failed, consent)?;
-    }
+    enforce_checks(&plan.checks, consent)?;
     if consent.dry_run {
         return Ok(plan.report());
     }
@@ -198,6 +196,29 @@ pub(crate) async fn execute(
 /// Checks whose failure means data loss or unavailability.
 const UNSAFE: [&str; 2] = ["WOULD_LOSE_QUORUM", "LAST_REPLICA"];
 
+/// `--checks warn` overrides all checks at once, so the error that suggests it must not name only the first.
+fn enforce_checks(checks: &[Check], consent: &Consent) -> Result<(), Failure> {
+    const MAX_LISTED: usize = 10;
+    let mut failures = checks
+        .iter()
+        .filter(|check| !check.passed)
+        .filter_map(|check| enforce_check(check, consent).err());
+    let Some(mut first) = failures.next() else {
+        return Ok(());
+    };
+
+    let mut messages = vec![first.error.message.clone()];
+    messages.extend(failures.map(|failure| failure.error.message));
+    if messages.len() > MAX_LISTED {
+        let omitted = messages.split_off(MAX_LISTED).len();
+        messages.push(format!(
+            "{omitted} more, which --dry-run --checks warn lists"
+        ));
+    }
+    first.error.message = messages.join("; also ");
+    Err(first)
+}
+
 /// Returns an error if a failed check blocks the change.
 fn enforce_check(failed: &Check, consent: &Consent) -> Result<(), Failure> {
     let message = format!("{}: {}", failed.name, failed.message);
@@ -214,6 +235,8 @@ fn enforce_check(failed: &Check, consent: &Consent) -> Result<(), Failure> {
 
     let hint = if is_unsafe {
         "wait until it is safe; --force-unsafe overrides this check"
+    } else if failed.name == "IN_USE" {
+        deletion::IN_USE_HINT
     } else {
         "fix this first; --checks warn sends the request anyway, and the cluster may reject it"
     };

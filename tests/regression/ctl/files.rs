@@ -104,6 +104,7 @@ fn offsets_are_copied_and_restored_only_where_they_mean_the_same() {
 #[test]
 fn a_deletion_names_the_clients_that_it_would_hurt() {
     let site = Site::start_chronik();
+    site.home.check_round_trip();
     check_deletions(&site.home);
 
     // A mirror keeps the timestamps of old records.
@@ -191,6 +192,15 @@ fn a_tenant_gets_no_incomplete_export_and_finishes_an_apply_that_was_denied_half
     let apply = format!("apply -f kafka.toml --yes {tenant}");
     home.fail(&apply, 1, "stopped: creating ACLs");
     home.succeed("topic describe shop.orders");
+
+    // An undo mentions only the topics that are left.
+    let halfway = last_id(&home);
+    home.succeed("topic delete shop.stock --yes");
+    let plan = home.succeed(&format!("journal undo {halfway} --dry-run"));
+    assert!(
+        plan.contains("shop.orders") && !plan.contains("shop.stock"),
+        "{plan}"
+    );
 
     home.succeed("acl create --allow tenant --operation alter --cluster --yes");
     home.succeed(&apply);
@@ -402,6 +412,12 @@ fn check_deletions(home: &Home) {
         "topic delete busy --yes",
         11,
         "IN_USE: topic busy was written",
+    );
+
+    home.fail(
+        "topic delete greetings busy --yes",
+        11,
+        "also IN_USE: topic greetings",
     );
 
     home.succeed("group seek slow --topic busy --to start --yes");

@@ -14,8 +14,8 @@ const SENDER_AT: usize = HELLO_MAGIC.len() + 2 + 2 + 1 + 8;
 
 #[derive(Clone, Default)]
 pub(crate) struct Links {
-    /// The two nodes that cannot reach each other.
-    cut: Arc<Mutex<Option<[usize; 2]>>>,
+    /// The pairs of nodes that cannot reach each other.
+    cut: Arc<Mutex<Vec<[usize; 2]>>>,
     packet_limit: Arc<Mutex<Option<PacketLimit>>>,
 }
 
@@ -46,7 +46,7 @@ impl Links {
 
     /// No byte that either node sends from now on reaches the other.
     pub(crate) fn cut(&self, first: usize, second: usize) {
-        *self.cut.lock().unwrap() = Some([first, second]);
+        self.cut.lock().unwrap().push([first, second]);
     }
 
     /// From now on, what is larger than `max_bytes` is lost on its way to or from a node.
@@ -56,7 +56,7 @@ impl Links {
 
     pub(crate) fn heal(&self) {
         *self.packet_limit.lock().unwrap() = None;
-        *self.cut.lock().unwrap() = None;
+        self.cut.lock().unwrap().clear();
     }
 
     fn start_proxy(&self, node: usize, target: SocketAddr) -> SocketAddr {
@@ -146,7 +146,8 @@ impl Connection {
         let Some(sender) = *self.sender.lock().unwrap() else {
             return false;
         };
-        let cut = *self.links.cut.lock().unwrap();
-        cut.is_some_and(|nodes| nodes.contains(&sender) && nodes.contains(&self.receiver))
+        let cut = self.links.cut.lock().unwrap();
+        cut.iter()
+            .any(|nodes| nodes.contains(&sender) && nodes.contains(&self.receiver))
     }
 }

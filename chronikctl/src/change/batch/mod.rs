@@ -164,6 +164,9 @@ impl<'a> Batch<'a> {
                         0,
                         &format!("quotas of {}: ", describe_entity(&request.entity)),
                     );
+                    if failure.error.code == Code::InvalidArgument {
+                        return Err(failure.hint("chronikctl quota set --help"));
+                    }
                     return Err(failure);
                 }
             }

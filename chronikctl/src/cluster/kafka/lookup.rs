@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use chronik_admin::Code;
 use chronik_client::requests;
 pub(crate) use chronik_client::{EARLIEST, LATEST};
-use kafka_protocol::messages::DescribeLogDirsRequest;
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+use kafka_protocol::messages::{DescribeLogDirsRequest, ListOffsetsRequest};
 use tokio::time::sleep;
 
 pub(crate) use super::offsets::{CONSUMER, DEBUGGING_REPLICA};
@@ -59,30 +59,51 @@ pub(crate) async fn offsets(
     leaders: &BTreeMap<i32, i32>,
     timestamp: i64,
 ) -> Offsets {
+    let topics = BTreeMap::from([(topic.to_owned(), leaders.clone())]);
+    let mut found = Box::pin(offsets_of_topics(kafka, &topics, timestamp)).await;
+    found.remove(topic).unwrap_or_default()
+}
+
+/// Like [`offsets`] for several topics, given the leaders of each. Every broker gets one request.
+pub(crate) async fn offsets_of_topics(
+    kafka: &mut Kafka,
+    topics: &BTreeMap<String, BTreeMap<i32, i32>>,
+    timestamp: i64,
+) -> BTreeMap<String, Offsets> {
+    let mut by_broker: BTreeMap<i32, ListOffsetsRequest> = BTreeMap::new();
+    for (topic, leaders) in topics {
+        for (leader, partitions) in group_by_leader(leaders) {
+            let request = by_broker.entry(leader).or_default();
+            request.replica_id = CONSUMER.into();
+            request
+                .topics
+                .extend(requests::list_offsets(topic, partitions, timestamp).topics);
+        }
+    }
+
+    // Only a search by time may find no offset. To DeleteRecords, -1 would mean all records.
+    let lowest = if timestamp >= 0 { -1 } else { 0 };
+    let mut found: BTreeMap<String, Offsets> = BTreeMap::new();
+    for (_, response) in kafka.send_each(by_broker).await {
+        let Ok(response) = response else { continue };
+        for topic in response.topics {
+            let offsets = found.entry(topic.name.to_string()).or_default();
+            for partition in topic.partitions {
+                if partition.error_code == 0 && partition.offset >= lowest {
+                    offsets.insert(partition.partition_index, partition.offset);
+                }
+            }
+        }
+    }
+    found
+}
+
+fn group_by_leader(leaders: &BTreeMap<i32, i32>) -> BTreeMap<i32, Vec<i32>> {
     let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for (partition, leader) in leaders {
         by_leader.entry(*leader).or_default().push(*partition);
     }
-
-    let mut offsets = Offsets::new();
-    for (leader, partitions) in by_leader {
-        let request = requests::list_offsets(topic, partitions, timestamp);
-        let Ok(response) = kafka.send(leader, &request).await else {
-            continue;
-        };
-
-        let responses = response
-            .topics
-            .into_iter()
-            .flat_map(|topic| topic.partitions);
-        // Only a search by time may find no offset. To DeleteRecords, -1 would mean all records.
-        let lowest = if timestamp >= 0 { -1 } else { 0 };
-        let known =
-            responses.filter(|partition| partition.error_code == 0 && partition.offset >= lowest);
-        offsets.extend(known.map(|partition| (partition.partition_index, partition.offset)));
-    }
-
-    offsets
+    by_leader
 }
 
 /// Returns the offset of each of these partitions, or an error if one is missing.
@@ -199,12 +220,7 @@ pub(crate) async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> 
         return sizes;
     };
 
-    let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for (partition, leader) in leaders(&found) {
-        by_leader.entry(leader).or_default().push(partition);
-    }
-
-    for (leader, partitions) in by_leader {
+    for (leader, partitions) in group_by_leader(&leaders(&found)) {
         let wanted = DescribableLogDirTopic::default()
             .with_topic(topic_name(topic))
             .with_partitions(partitions);

@@ -65,6 +65,17 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         .prepare(invert(&writes, values)?, &TopicDefinitions::new())
         .await?;
 
+    // A command that stopped halfway may never have created or deleted its topics.
+    let kept_topics = batch.read_topic_ids(&kept).await.ok();
+    kept.retain(|write| match (&write.target, &kept_topics) {
+        (Target::Topic { topic }, Some(present))
+            if write.before == Value::Absent || write.after == Value::Absent =>
+        {
+            present.id(topic) != entry.topic_ids.id(topic)
+        }
+        _ => true,
+    });
+
     let mut limits: Vec<String> = kept
         .iter()
         .map(|write| format!("this cannot be undone: {}", write.describe_in_full()))
