@@ -134,7 +134,7 @@ impl Decoder {
                     self.lacks_registry |= !is_guess && framed.id.is_plausible();
                     return Ok(Content::Raw);
                 };
-                match decode_by_id(registry, &framed, is_guess) {
+                match decode_by_id(registry, &framed, is_guess && side == Side::Key) {
                     Err(SchemaError::Unusable(_)) if is_guess => Ok(Content::Raw),
                     outcome => outcome,
                 }

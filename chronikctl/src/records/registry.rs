@@ -16,7 +16,7 @@ use crate::exit::Failure;
 const MAX_REFERENCES: usize = 100;
 /// The cache starts again when it has this many schemas, or this much of their source.
 const MAX_CACHED: usize = 512;
-const MAX_CACHED_BYTES: usize = 2 * MAX_SOURCE_BYTES;
+const MAX_CACHED_BYTES: usize = 4 * MAX_SOURCE_BYTES;
 /// Binary data that only looks framed names a new id in each record. Such lookups are limited per period.
 const MAX_MISSES: usize = 200;
 const MAX_MISSES_OF_GUESSES: usize = 16;
@@ -207,6 +207,10 @@ impl Registry {
         let mut sources: Vec<(String, String)> = Vec::new();
         let mut pending = VecDeque::from(root.references.take().unwrap_or_default());
         let mut bytes = root.schema.len();
+        if bytes > MAX_SOURCE_BYTES {
+            return Err(Mismatch::new("it is larger than 1 MiB").into());
+        }
+
         while let Some(Reference {
             name,
             subject,
@@ -235,7 +239,7 @@ impl Registry {
 
             if sources.len() > MAX_REFERENCES || bytes > MAX_SOURCE_BYTES {
                 return Err(SchemaError::Unusable(format!(
-                    "it has more than {MAX_REFERENCES} references, or more than 4 MiB with them"
+                    "it has more than {MAX_REFERENCES} references, or more than 1 MiB with them"
                 )));
             }
         }

@@ -14,8 +14,8 @@ use super::codec::protobuf::{self, FileDescriptor, Imports, MessageDescriptor};
 use super::codec::{Cursor, Mismatch};
 use crate::exit::Failure;
 
-/// The size of a schema's source, together with its references.
-pub(super) const MAX_SOURCE_BYTES: usize = 4 << 20;
+/// The size of a schema's source, together with its references. Parsing can take 200 times as much memory.
+pub(super) const MAX_SOURCE_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum SchemaId {
@@ -199,7 +199,7 @@ fn read_source(file: &Path) -> Result<String, Failure> {
     if source.len() > MAX_SOURCE_BYTES {
         return Err(invalid_file(
             file,
-            &Mismatch::new("it is larger than 4 MiB"),
+            &Mismatch::new("it is larger than 1 MiB"),
         ));
     }
     Ok(source)

@@ -11,6 +11,7 @@ use jaq_core::load::{self, Arena, File, Loader, lex::StrPart};
 use jaq_core::path::Part;
 use jaq_core::{Compiler, Ctx, Vars};
 use jaq_json::Val;
+use regex_lite::{Captures, Regex};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use super::{EXIT_TIMEOUT, Judgement, MAX_MEMORY_BYTES, MAX_SECONDS, WORKER_FLAG};
@@ -183,7 +184,9 @@ fn check_condition(term: &Term<&str>) -> Result<(), String> {
 
 /// A record is selected if any output is neither false nor null, as with jq's `select`.
 fn evaluate(program: &Program, document: &[u8]) -> Judgement {
-    let input = match jaq_json::read::parse_single(document) {
+    let parsed = jaq_json::read::parse_single(document)
+        .or_else(|_| jaq_json::read::parse_single(replace_lone_surrogates(document).as_bytes()));
+    let input = match parsed {
         Ok(input) => input,
         Err(error) => return Judgement::Error(format!("not JSON: {error}")),
     };
@@ -203,6 +206,18 @@ fn evaluate(program: &Program, document: &[u8]) -> Judgement {
         }
     }
     Judgement::No
+}
+
+/// JavaScript writes half of a surrogate pair where it has cut a string short. jq reads that as U+FFFD, but jaq refuses it.
+fn replace_lone_surrogates(document: &[u8]) -> String {
+    let escapes = Regex::new(r"(?i)\\\\|\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)")
+        .expect("the expression is valid");
+    let text = String::from_utf8_lossy(document);
+    let replaced = escapes.replace_all(&text, |found: &Captures<'_>| match found.get(1) {
+        Some(_) => char::REPLACEMENT_CHARACTER.to_string(),
+        None => found[0].to_owned(),
+    });
+    replaced.into_owned()
 }
 
 #[cfg(test)]

@@ -221,6 +221,12 @@ def hostile_schemas_spoil_only_their_records():
     publish(16, "local", f'import "{SCHEMAS.name}/shop/customer.proto";', schemaType="PROTOBUF")
     publish(17, "dangling", '"int"', ["gone"])
     publish(18, "escape", '"\\u001b[2J"')
+    publish(20, "edition", 'edition = "2023";', schemaType="PROTOBUF")
+    publish(21, "compiled-edition", base64.b64encode(b"\x62\x08editions").decode(), schemaType="PROTOBUF")
+    publish(22, "wide", base64.b64encode(b"\x22\x00" * 30_000).decode(), schemaType="PROTOBUF")
+    publish(23, "large", " " * (2 << 20))
+    publish(24, "branches", ["null"] * 9000)
+    publish(25, "dot-package", base64.b64encode(b"\x12\x01.").decode(), schemaType="PROTOBUF")
     for link in range(200):
         publish(1000 + link, f"link{link}", '"int"', [f"link{link + 1}"])
 
@@ -234,11 +240,17 @@ def hostile_schemas_spoil_only_their_records():
         17: "its reference gone",
         18: "is not defined",
         19: "404",
+        20: "not Protobuf editions",
+        21: "not Protobuf editions",
+        22: "20000 declarations",
+        23: "larger than 1 MiB",
+        24: "too many branches",
+        25: "not an identifier",
         1000: "more than 100 references",
     }
     (DIRECTORY / SCHEMAS.name).symlink_to(SCHEMAS)
     create("hostile", *[{"value": framed(schema_id, b"\xfe\xff\xff\xff\x7f")} for schema_id in reasons], {"value": TEA})
-    rows = consume("hostile", REGISTRY, says="10 records could not be decoded")
+    rows = consume("hostile", REGISTRY, says=f"{len(reasons)} records could not be decoded")
     for row, reason in zip(rows, reasons.values()):
         equal(True, reason in row["value_error"], row["value_error"])
     equal("tea", rows[-1]["value"]["item"], "the last record")
@@ -248,9 +260,10 @@ def hostile_schemas_spoil_only_their_records():
 
 
 def lookups_are_limited():
-    create("numbers", *[{"key": struct.pack(">q", number << 24)} for number in range(5000, 6000)], {"value": TEA})
+    as_short_as_a_long = framed(1, b"\x02t\x0a")
+    create("numbers", *[{"key": struct.pack(">q", number << 24)} for number in range(5000, 6000)], {"value": as_short_as_a_long})
     requests.clear()
-    equal([1000], offsets("numbers", REGISTRY, "--where", '.value.item == "tea"'), "after numeric keys")
+    equal([1000], offsets("numbers", REGISTRY, "--where", '.value.item == "t"'), "after numeric keys")
     equal(True, len(requests) < 100, f"{len(requests)} lookups")
 
 
@@ -260,6 +273,8 @@ def hostile_expressions_are_stopped():
         ctl("consume", "json", "--where", expression, code=2, says="at partition 0, offset 0")
     ctl("consume", "json", "--where", "(" * 50_000 + "." + ")" * 50_000, code=2, says="too complex")
     equal([0], offsets("json", "--where", ".value.price", code=1, says="skipped 1 record"), "beside deep JSON")
+    create("cut", {"value": r'["\ud83d\ude00\\ud83d\ud83d"]'})
+    equal([0], offsets("cut", "--where", r'.value[0] == "😀\\ud83d\ufffd"'), "half of a surrogate pair")
 
 
 SUITES = {

@@ -135,13 +135,29 @@ impl<'a> DatumReader<'a> {
     fn read_union(&mut self, branches: &'a [Type]) -> Result<(), Mismatch> {
         let schema = self.schema;
         let branch = self.read_choice(branches, "union")?;
-        if !schema.is_object(branch) || !schema.needs_names(branches) {
+        let needs_name = if schema.is_object(branch) {
+            schema.needs_names(branches)
+        } else {
+            let is_optional = matches!(branches, [Type::Null, _] | [_, Type::Null]);
+            !is_optional && self.is_next_not_finite(branch)?
+        };
+        if !needs_name {
             return self.read_value(branch);
         }
 
         self.out.open('{')?;
         self.read_entry(schema.name_of(branch), branch)?;
         self.out.close('}')
+    }
+
+    /// NaN and the infinities are strings in JSON, which another branch of a union might accept.
+    fn is_next_not_finite(&self, kind: &Type) -> Result<bool, Mismatch> {
+        let mut ahead = Cursor::new(self.input.rest());
+        Ok(match kind {
+            Type::Float => !f32::from_le_bytes(ahead.read_array()?).is_finite(),
+            Type::Double => !f64::from_le_bytes(ahead.read_array()?).is_finite(),
+            _ => false,
+        })
     }
 
     fn read_entry(&mut self, name: &str, kind: &'a Type) -> Result<(), Mismatch> {

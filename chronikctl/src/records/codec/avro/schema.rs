@@ -10,6 +10,8 @@ use crate::records::codec::json::Json;
 /// Every name within a namespace holds a copy of it.
 const MAX_NAME_BYTES: usize = 512;
 const MAX_NAMES: usize = 10_000;
+/// Each value of a union may take a pass over its branches.
+const MAX_BRANCHES: usize = 1000;
 
 #[derive(Debug)]
 pub(crate) struct AvroSchema {
@@ -113,8 +115,12 @@ impl AvroSchema {
         }
     }
 
+    /// Whether its values are objects in JSON.
     pub(super) fn is_object(&self, kind: &Type) -> bool {
-        matches!(self.resolve(kind), Type::Record(_) | Type::Map(_))
+        matches!(
+            self.resolve(kind),
+            Type::Record(_) | Type::Map(_) | Type::Bytes(Binary { decimal: None, .. })
+        )
     }
 
     /// Whether an object in this union is written as `{"NAME": VALUE}`. Two records may have the same fields, as
@@ -163,7 +169,7 @@ impl Parser {
     }
 
     fn parse_union(&mut self, schemas: &[Value], namespace: &str) -> Result<Type, Mismatch> {
-        if schemas.len() > MAX_NAMES {
+        if schemas.len() > MAX_BRANCHES {
             return Err(Mismatch::new("a union has too many branches"));
         }
 

@@ -72,6 +72,20 @@ fn records_with_the_same_fields_keep_their_names() {
 }
 
 #[test]
+fn a_value_that_another_branch_would_accept_keeps_its_name() {
+    for (source, json) in [
+        (r#"["string","double"]"#, r#"{"double":"NaN"}"#),
+        (r#"["null","double"]"#, r#""NaN""#),
+        (
+            r#"["bytes",{"type":"map","values":"string"}]"#,
+            r#"{"bytes":{"hex":"ff"}}"#,
+        ),
+    ] {
+        assert_eq!(round_trip(&parse(source), json), json);
+    }
+}
+
+#[test]
 fn an_error_names_the_place() {
     for (json, expected) in [
         (

@@ -21,6 +21,11 @@ use crate::records::codec::{Cursor, Mismatch, write_zigzag};
 const MAX_SCOPE_BYTES: usize = 512;
 /// The compiler follows every path through them, which takes exponential time.
 const MAX_PUBLIC_IMPORTS: usize = 48;
+/// Some of the compiler's checks take quadratic time.
+const MAX_DECLARATIONS: usize = 20_000;
+/// The compiler searches all source locations for each error, so errors in a file with more of them get no line number.
+const MAX_LOCATIONS: usize = 5_000;
+const ONLY_PROTO_2_AND_3: &str = "only proto2 and proto3 are supported, not Protobuf editions";
 
 /// Where the files of a schema are.
 #[derive(Default)]
@@ -35,9 +40,7 @@ impl Imports {
     fn find_file(&self, name: &str) -> Result<File, Error> {
         if let Some(text) = self.texts.get(name) {
             return match BASE64_STANDARD.decode(text.trim()) {
-                Ok(bytes) => {
-                    File::decode_file_descriptor_proto(bytes.as_slice()).map_err(Error::new)
-                }
+                Ok(bytes) => parse_descriptor(&bytes),
                 Err(_) => parse_source(name, text),
             };
         }
@@ -54,7 +57,19 @@ impl Imports {
     }
 }
 
+/// Its source locations are dropped, because nothing has checked their numbers.
+fn parse_descriptor(bytes: &[u8]) -> Result<File, Error> {
+    let decoded = File::decode_file_descriptor_proto(bytes).map_err(Error::new)?;
+    let mut file = decoded.file_descriptor_proto().clone();
+    file.source_code_info = None;
+    Ok(File::from_file_descriptor_proto(file))
+}
+
 fn parse_source(name: &str, source: &str) -> Result<File, Error> {
+    if source.lines().any(|line| line.starts_with("edition = \"")) {
+        return Err(Error::new(format!("{name}: {ONLY_PROTO_2_AND_3}")));
+    }
+
     let mut file = File::from_source(name, source)?
         .file_descriptor_proto()
         .clone();
@@ -80,6 +95,7 @@ fn move_map_entries_last(messages: &mut [DescriptorProto]) {
 struct Resolver {
     imports: Imports,
     public_imports: Cell<usize>,
+    declarations: Cell<usize>,
 }
 
 impl FileResolver for Resolver {
@@ -97,16 +113,39 @@ impl FileResolver for Resolver {
             )));
         }
 
+        let added = file.dependency.len() + count_declarations(&file.message_type, &file.enum_type);
+        self.declarations.update(|count| count + added);
+        if self.declarations.get() > MAX_DECLARATIONS {
+            return Err(Error::new(format!(
+                "it has more than {MAX_DECLARATIONS} declarations"
+            )));
+        }
+
         file.name = Some(name.to_owned());
         reduce_file(&mut file).map_err(|problem| Error::new(format!("{name}: {problem}")))?;
         Ok(File::from_file_descriptor_proto(file))
     }
 }
 
+fn count_declarations(messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) -> usize {
+    let mut count = messages.len() + enums.len();
+    for definition in enums {
+        count += definition.value.len();
+        count += definition.reserved_range.len() + definition.reserved_name.len();
+    }
+    for message in messages {
+        count += message.field.len() + message.oneof_decl.len();
+        count += message.reserved_range.len() + message.reserved_name.len();
+        count += count_declarations(&message.nested_type, &message.enum_type);
+    }
+    count
+}
+
 pub(crate) fn compile(name: &str, imports: Imports) -> Result<FileDescriptor, Mismatch> {
     let mut compiler = Compiler::with_file_resolver(Resolver {
         imports,
         public_imports: Cell::new(0),
+        declarations: Cell::new(0),
     });
     // Only the debug format has the file and the line.
     compiler
@@ -119,6 +158,16 @@ pub(crate) fn compile(name: &str, imports: Imports) -> Result<FileDescriptor, Mi
 /// Removes what has no effect on the encoding. The compiler would parse a custom option with unbounded recursion, and a
 /// decoded message would hold a copy of each default.
 fn reduce_file(file: &mut FileDescriptorProto) -> Result<(), &'static str> {
+    // `prost-reflect` panics at any other syntax.
+    if !matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3")) {
+        return Err(ONLY_PROTO_2_AND_3);
+    }
+    if !file.package().is_empty() {
+        file.package().split('.').try_for_each(check_name)?;
+    }
+
+    file.source_code_info
+        .take_if(|info| info.location.len() > MAX_LOCATIONS);
     file.options = None;
     file.service.clear();
     file.extension.clear();
@@ -136,10 +185,12 @@ fn reduce_scope(
     }
 
     for definition in enums {
+        check_name(definition.name())?;
         if let Some(options) = &mut definition.options {
             keep_option(&mut options.uninterpreted_option, "allow_alias");
         }
         for value in &mut definition.value {
+            check_name(value.name())?;
             value.options = None;
         }
     }
@@ -157,12 +208,15 @@ fn reduce_scope(
 }
 
 fn reduce_message(message: &mut DescriptorProto) -> Result<(), &'static str> {
+    check_name(message.name())?;
     message.extension.clear();
     message.extension_range.clear();
     for oneof in &mut message.oneof_decl {
+        check_name(oneof.name())?;
         oneof.options = None;
     }
     for field in &mut message.field {
+        check_name(field.name())?;
         field.default_value = None;
         if let Some(options) = &mut field.options {
             keep_option(&mut options.uninterpreted_option, "packed");
@@ -179,6 +233,17 @@ fn reduce_message(message: &mut DescriptorProto) -> Result<(), &'static str> {
         return Err(
             "the entry of a map needs a key that is a string, an integer or a bool, and a value",
         );
+    }
+    Ok(())
+}
+
+/// A descriptor can have names that no source could, and `prost-reflect` panics at some of them.
+fn check_name(name: &str) -> Result<(), &'static str> {
+    let is_valid = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if name.is_empty() || !is_valid {
+        return Err("a name is not an identifier");
     }
     Ok(())
 }
