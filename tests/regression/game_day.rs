@@ -3,17 +3,21 @@
 use std::fs;
 use std::process::{Command, Stdio};
 use std::thread::{self, ScopedJoinHandle};
+use std::time::Duration;
 
 use chronik_local::{Security, probe, wait};
 use chronik_security::certificate;
 use chronik_security::jwt::TestSigner;
 use serde_json::{Value, json};
 
-use crate::support::ctl::{Ended, RUN_BOUND, Three, command, create_on, run};
+use crate::support::ctl::{Ended, Three, command, create_on, run, run_within};
 use crate::support::disks::can_inject_disk_faults;
 use crate::support::home::Home;
 use crate::support::security::secured_broker;
 use crate::support::{Broker, TestDir, chaos, test_dir};
+
+/// A run has many phases with timeouts of their own, and may first have to install client libraries.
+const RUN_BOUND: Duration = Duration::from_secs(600);
 
 const USAGE: i32 = 2;
 const REFUSED: i32 = 3;
@@ -398,8 +402,8 @@ fn write_inventory(dir: &TestDir, bootstrap: &str, more: &str) {
 
 fn run_scenario(dir: &TestDir, steps: &str, flags: &[&str]) -> Ended {
     let common =
-        "name = 'day'\nseed = 1\nduration = '2s'\ncluster.partitions = 2\nworkload.rate = 50";
-    let limits = "expect = { acked_min = 1, all_steps = true }";
+        "name = 'day'\nseed = 1\nduration = '2s'\ncluster.partitions = 1\nworkload.rate = 10";
+    let limits = "expect = { acked_min = 1, all_steps = true, recover_max = '3m' }";
     fs::write(
         dir.path().join("day.toml"),
         format!("{common}\n{steps}\n{limits}\n"),
@@ -416,7 +420,7 @@ fn run_tool(dir: &TestDir, arguments: &[&str]) -> Ended {
     tool.args(arguments).arg("--target=inventory.toml");
     tool.current_dir(dir.path()).stdin(Stdio::null());
     tool.env("HOME", dir.path()).env_remove("XDG_CONFIG_HOME");
-    run(&mut tool, dir)
+    run_within(&mut tool, dir, RUN_BOUND)
 }
 
 #[track_caller]

@@ -36,6 +36,8 @@ pub(super) struct Survey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Up,
+    /// The node answers, but reaches no leader of the metadata quorum.
+    CutOff,
     /// The node may merely be slow.
     Silent(String),
     /// Its port is closed, or the cluster gives no address for it.
@@ -122,6 +124,7 @@ impl Survey {
                 Answer::Down => format!("node {id} is down"),
                 // Even a login may need the quorum.
                 _ if outage.stops_quorum => continue,
+                Answer::CutOff => format!("node {id} has no contact with {QUORUM}"),
                 Answer::Silent(error) => format!("node {id} does not answer ({error})"),
                 Answer::Up if self.listed.is_empty() || self.listed.contains(id) => continue,
                 Answer::Up => format!("node {id} has lost contact with the cluster"),

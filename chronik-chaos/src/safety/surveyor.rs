@@ -13,7 +13,9 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, ListPartitionReassignment
 use super::list_some;
 use super::survey::{Answer, Nodes, Survey};
 use crate::cluster::{Attachment, HealthSource};
-use crate::kafka::{AdminClient, CALL_TIMEOUT, Endpoint, User, check_code, error_code, name_of};
+use crate::kafka::{
+    AdminClient, CALL_TIMEOUT, Endpoint, NEEDS_ACLS, User, check_code, error_code, name_of,
+};
 
 /// A victim is expected to be silent, and should not hold up the survey.
 const VICTIM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,12 +85,8 @@ impl Surveyor {
         thread::scope(|threads| {
             let mut pings = Vec::new();
             for id in &self.members {
-                let timeout = if excused.contains(id) {
-                    VICTIM_TIMEOUT
-                } else {
-                    CALL_TIMEOUT
-                };
-                pings.push((*id, threads.spawn(move || self.ping(*id, timeout))));
+                let is_excused = excused.contains(id);
+                pings.push((*id, threads.spawn(move || self.ping(*id, is_excused))));
             }
             pings
                 .into_iter()
@@ -98,11 +96,18 @@ impl Surveyor {
     }
 
     /// Connecting includes a request for the cluster id.
-    fn ping(&self, id: i32, timeout: Duration) -> Answer {
+    fn ping(&self, id: i32, is_excused: bool) -> Answer {
         let Some(endpoint) = self.endpoints.get(&id) else {
             return Answer::Down;
         };
+        let timeout = if is_excused {
+            VICTIM_TIMEOUT
+        } else {
+            CALL_TIMEOUT
+        };
+
         match endpoint.connect(timeout) {
+            Ok(_) if self.is_chronik && !is_excused && lacks_quorum(id, endpoint) => Answer::CutOff,
             Ok(_) => Answer::Up,
             Err(ClientError::NotSent(error)) if error.kind() == ErrorKind::ConnectionRefused => {
                 Answer::Down
@@ -123,7 +128,7 @@ impl Surveyor {
             .iter()
             .filter(|id| is_up(id))
             .min_by_key(|id| (scope.excused.contains(id), scope.recovering.contains(id)))
-            .ok_or("no node answers")?;
+            .ok_or("no node can tell the state of the cluster")?;
 
         let mut client = AdminClient::connect(&self.endpoints[source])?;
         let metadata = client.metadata(None).map_err(cannot_read("the metadata"))?;
@@ -200,6 +205,23 @@ impl Surveyor {
         }
         Ok(())
     }
+}
+
+/// Whether a Chronik node serves clients but has lost its peers. Metadata does not show that once the quorum is gone.
+/// Kafka cannot be asked this way, because a healthy broker forwards the request to a lost controller for half a minute.
+fn lacks_quorum(id: i32, endpoint: &Endpoint) -> bool {
+    let Ok(mut client) = AdminClient::connect(endpoint) else {
+        return false;
+    };
+
+    // A node names itself as the controller if it leads the quorum, or if it reaches no leader.
+    let names_itself = client
+        .metadata(Some(&[]))
+        .is_ok_and(|metadata| metadata.controller_id.0 == id);
+    names_itself
+        && client
+            .describe_quorum()
+            .is_err_and(|error| !error.contains(NEEDS_ACLS))
 }
 
 fn cannot_read(what: &'static str) -> impl FnOnce(String) -> String {

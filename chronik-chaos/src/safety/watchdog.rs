@@ -390,6 +390,7 @@ mod tests {
         // What the surveys show during a fault on the leader, node 0, and after how many seconds the run aborts.
         let rows = [
             (with_answer(3, Answer::Down), 0, "node 3 is down, although"),
+            (with_answer(3, Answer::CutOff), 10, "node 3 has no contact"),
             (
                 with_answer(3, Answer::Silent("timeout".into())),
                 10,

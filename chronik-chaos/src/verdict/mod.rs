@@ -558,13 +558,16 @@ fn inconclusive_reasons(
         .injections
         .iter()
         .filter(|injection| injection.proof.is_none() && !injection.may_miss);
-    inconclusive_reasons.extend(unproven.map(|injection| {
+    for injection in unproven {
         let why = injection
             .no_effect
             .as_deref()
             .unwrap_or("it was never healed");
-        format!("{} had no proven effect: {why}", injection.id)
-    }));
+        let reason = format!("{} had no proven effect: {why}", injection.id);
+        if facts.aborted.as_ref() != Some(&reason) {
+            inconclusive_reasons.push(reason);
+        }
+    }
 
     let awaited = expect.progress_during.keys();
     let awaited = awaited.chain(expect.acked_max_during.keys());

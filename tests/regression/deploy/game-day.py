@@ -24,6 +24,11 @@ OUTAGE = """step = [
   { at = "1s", fault = "kill", target = "n0", for = "5m" },
   { at = "2s", fault = "kill", target = "n7", for = "3s" },
 ]"""
+LONG_KILL = 'step = [{ at = "1s", fault = "kill", target = "n1", for = "10m" }]'
+NO_PEERS = """table inet peers {
+    chain in { type filter hook input priority 0; tcp sport 9192 drop; tcp dport 9192 drop; }
+}
+"""
 
 
 def chaos(hosts, code, text, *arguments, timeout=1800):
@@ -77,6 +82,20 @@ def check_runs(hosts, report):
     chaos(hosts, 0, "WILL STOP", "run", write_scenario(hosts, "outage", OUTAGE), "--yes", "--allow-outage")
 
 
+def check_second_failure(hosts):
+    step("a node that loses its peers during a fault aborts the run, although it still answers clients")
+    scenario = write_scenario(hosts, "long-kill", LONG_KILL)
+    tool = hosts.start_chaos("run", scenario, "--duration=10m", "--yes", "--target=staging.toml")
+    common.wait_for("the fault", lambda: hosts.pid(1) is None, interval=1)
+    run("nft", "--file", "-", input=NO_PEERS, host=hosts.nodes[0])
+    common.wait_for("the abort", lambda: "no contact with the metadata quorum, although" in tool.log.read_text())
+
+    hosts.nodes[0].shell("nft delete table inet peers")
+    common.wait_for("the end of the run", lambda: tool.popen.poll() is not None, timeout=900)
+    print(tool.log.read_text(), flush=True)
+    check(tool.popen.returncode == INCONCLUSIVE, f"the run exited with {tool.popen.returncode}")
+
+
 def check_soak(hosts, minutes):
     step(f"{minutes} minutes of the soak")
     steady_pid = hosts.pid(0)
@@ -104,6 +123,8 @@ def check_game_day(args):
     else:
         check_refusals(hosts)
         check_runs(hosts, args.report)
+        if args.broker == "chronik":
+            check_second_failure(hosts)
 
     hosts.wait_healthy()
     common.wait_for("the hosts to be as they were", lambda: not hosts.leftovers(), interval=1)

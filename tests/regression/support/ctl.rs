@@ -154,6 +154,10 @@ pub(crate) fn command(dir: &TestDir) -> Command {
 
 /// Runs the command to completion, and fails on a timeout.
 pub(crate) fn run(command: &mut Command, dir: &TestDir) -> Ended {
+    run_within(command, dir, RUN_BOUND)
+}
+
+pub(crate) fn run_within(command: &mut Command, dir: &TestDir, bound: Duration) -> Ended {
     let output_dir = TempDir::new_in(dir.path()).expect("a directory for the output");
     let out = output_dir.path().join("out");
     let err = output_dir.path().join("err");
@@ -163,7 +167,7 @@ pub(crate) fn run(command: &mut Command, dir: &TestDir) -> Ended {
         .stderr(File::create(&err).expect("a file"))
         .spawn()
         .expect("chronikctl starts");
-    let ended = wait::until("chronikctl to exit", RUN_BOUND, || {
+    let ended = wait::until("chronikctl to exit", bound, || {
         child.try_wait().expect("the child's status")
     });
     if ended.is_err() {
