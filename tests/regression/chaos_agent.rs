@@ -219,9 +219,6 @@ fn heal_resumes_a_cluster_in_which_no_broker_responds() {
     }
     assert_eq!(response, r#"{"injected":1}"#);
 
-    let response = agent.inject(&deployment.broker, json!("stop"), "1h");
-    assert!(response.contains("a paused broker"), "{response}");
-
     let report = deployment.run_tool("heal");
     assert!(report.contains("ended the agent of a run"), "{report}");
     deployment.cluster.stop().unwrap();

@@ -85,12 +85,8 @@ impl Faults {
             UndoFile::check_absent(spec)?;
         }
         let may_overlap = matches!(fault, Fault::Partition | Fault::Loss);
-        if !may_overlap && self.is_active(fault) {
+        if !may_overlap && self.active.values().any(|active| active.fault == fault) {
             return Err(format!("the node already has the fault `{fault}`"));
-        }
-        // The agent would wait minutes for the exit, and could not end the pause meanwhile.
-        if fault == Fault::Stop && self.is_active(Fault::Pause) {
-            return Err("a paused broker cannot stop gracefully".into());
         }
 
         match fault {
@@ -111,10 +107,6 @@ impl Faults {
             Fault::SlowDisk => WriteLimit::find(broker).map(drop),
             _ => Err("an agent cannot inject it".into()),
         }
-    }
-
-    fn is_active(&self, fault: Fault) -> bool {
-        self.active.values().any(|active| active.fault == fault)
     }
 
     /// A fault that fails halfway is undone.
