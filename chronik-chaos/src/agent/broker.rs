@@ -6,15 +6,13 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
-use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use super::process::{list_pids, read_proc_file};
 use super::protocol::{BrokerSpec, Location, ProcessId, Supervisor};
+use crate::net::list_sockets;
 
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
-/// The state `TCP_LISTEN` in `/proc/net/tcp`.
-const LISTENING: &str = "0A";
 
 #[derive(Debug, PartialEq, Eq)]
 struct Identity {
@@ -29,13 +27,6 @@ pub(super) struct Broker {
     pub(super) location: Location,
     /// Never empty. The paths are those that the broker sees; see [`Broker::resolve_path`].
     pub(super) data_dirs: Vec<PathBuf>,
-}
-
-#[derive(Debug)]
-struct Socket {
-    local: SocketAddr,
-    is_listening: bool,
-    inode: u64,
 }
 
 impl Broker {
@@ -174,8 +165,7 @@ fn read_location(process: ProcessId, socket_inodes: &BTreeSet<u64>) -> Location 
         ports: BTreeSet::new(),
     };
 
-    let table = read_proc_file(process.pid, "net/tcp") + &read_proc_file(process.pid, "net/tcp6");
-    for socket in table.lines().filter_map(parse_socket) {
+    for socket in list_sockets(process.pid) {
         if !socket_inodes.contains(&socket.inode) {
             continue;
         }
@@ -196,29 +186,6 @@ fn parse_socket_link(target: &Path) -> Option<u64> {
         .strip_prefix("socket:[")?
         .strip_suffix(']')?;
     inode.parse().ok()
-}
-
-/// Parses a line of `/proc/net/tcp` or `tcp6`, which print an address as 32-bit words in the host's byte order.
-fn parse_socket(line: &str) -> Option<Socket> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let (words, port) = fields.get(1)?.split_once(':')?;
-
-    let mut octets: Vec<u8> = Vec::new();
-    for start in (0..words.len()).step_by(8) {
-        let word = u32::from_str_radix(words.get(start..start + 8)?, 16).ok()?;
-        octets.extend(word.to_ne_bytes());
-    }
-    let address = match <[u8; 4]>::try_from(octets.as_slice()) {
-        Ok(version_4) => IpAddr::from(version_4),
-        // Java uses IPv6 sockets for IPv4 too.
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(octets.as_slice()).ok()?).to_canonical(),
-    };
-
-    Some(Socket {
-        local: SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?),
-        is_listening: *fields.get(3)? == LISTENING,
-        inode: fields.get(9)?.parse().ok()?,
-    })
 }
 
 #[cfg(test)]
@@ -264,25 +231,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn addresses_of_both_versions_are_read(address in any::<IpAddr>(), port in any::<u16>()) {
-            let octets = match address {
-                IpAddr::V4(address) => address.octets().to_vec(),
-                IpAddr::V6(address) => address.octets().to_vec(),
-            };
-            let words: Vec<String> = octets
-                .chunks(4)
-                .map(|word| format!("{:08X}", u32::from_ne_bytes(word.try_into().unwrap())))
-                .collect();
-
-            let line = format!("0: {}:{port:04X} 0:0 0A 0:0 0:0 0 0 0 42 1", words.concat());
-            let socket = parse_socket(&line).unwrap();
-            prop_assert_eq!(socket.local, SocketAddr::new(address.to_canonical(), port));
-            prop_assert_eq!(socket.inode, 42);
-        }
-
-        #[test]
         fn arbitrary_text_never_panics(text in ".*") {
-            _ = parse_socket(&format!("0: {text}:1"));
             _ = parse_identity(&format!("node.id={text}"));
         }
     }

@@ -4,12 +4,14 @@ mod host;
 mod link;
 mod name_server;
 mod probe;
+mod sockets;
 mod switch;
 
 pub(crate) use host::{Host, address_of};
 pub(crate) use link::{Counts, Link, Links};
 pub(crate) use name_server::{NameServer, PEER_SERVICE, host_name};
 pub(crate) use probe::prove_delay;
+pub(crate) use sockets::{list_sockets, list_undelivered};
 pub(crate) use switch::Switch;
 
 use std::io;

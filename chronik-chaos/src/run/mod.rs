@@ -183,6 +183,9 @@ pub(crate) fn run(
             Stage::build(plan, run_dir)?
         }
     };
+    if stage.rules.is_some() {
+        stage.await_earlier_requests(screen)?;
+    }
     if let Some(spec) = &plan.scenario.soak {
         return soak::run(&mut stage, plan, spec, run_dir, screen);
     }

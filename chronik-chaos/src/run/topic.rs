@@ -1,19 +1,25 @@
 //! The topic of a run and the user of its workload, created before the load. In a deployed cluster, topics
 //! get the run's mark, by which its janitor deletes them.
 
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_client::ClientError;
+use chronik_local::wait;
 
 use super::{Plan, RunError, Stage, TICK};
 use crate::contain::UndoAction;
 use crate::kafka::{
     Connection, Grant, all_metadata, call_any, create_topic, create_user, error_code,
 };
+use crate::net::list_undelivered;
+use crate::output::Progress as Screen;
 use crate::workload::{OUTPUT_TOPIC, STATE_TOPIC, TOPIC};
 
 const CREATED_TIMEOUT: Duration = Duration::from_secs(60);
+/// TCP waits up to two minutes between two retransmissions.
+const UNDELIVERED_TIMEOUT: Duration = Duration::from_secs(180);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Compacts all the time, and soon erases markers. Records have a fixed timestamp, by which Kafka would never roll.
 const COMPACTED: [(&str, &str); 6] = [
@@ -39,6 +45,25 @@ impl Stage {
         let created =
             self.on_client_host(|stage| create_user(&stage.bootstrap, &target.workload, grants));
         created.map_err(RunError::User)
+    }
+
+    /// After a partition, the kernel retransmits the requests of an earlier run even though that run has exited. They name
+    /// their topic, so the broker would append them to ours, and the checker would blame it for records that we never sent.
+    pub(super) fn await_earlier_requests(&self, screen: &Screen) -> Result<(), RunError> {
+        let mut brokers: Vec<SocketAddr> = Vec::new();
+        for endpoint in self.bootstrap.iter() {
+            brokers.extend(endpoint.address.to_socket_addrs().into_iter().flatten());
+        }
+        let earlier = list_undelivered(&brokers);
+        if earlier.is_empty() {
+            return Ok(());
+        }
+
+        screen.log("waiting for this machine to deliver the last requests of an earlier run");
+        wait::until("closed connections to the brokers to end", UNDELIVERED_TIMEOUT, || {
+            list_undelivered(&brokers).is_disjoint(&earlier).then_some(())
+        })
+        .map_err(|late| RunError::Topic(UNDELIVERED_TIMEOUT, late.to_string()))
     }
 
     /// Creates the topic and waits until every partition has a leader.
