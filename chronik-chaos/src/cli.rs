@@ -173,7 +173,7 @@ pub(crate) enum Command {
     /// Cleans up after a killed run, or ends all faults on a deployed cluster.
     ///
     /// With --target it works from any machine, without the run's directory. It ends the faults at once, also those of a
-    /// run that is still going, and then asks before it deletes the run's topics. It exits with 3 and names each host that
+    /// run that is still going, and asks before it deletes topics that a run has left. It exits with 3 and names each host that
     /// it could not heal.
     #[command(after_help = HEAL_EXAMPLES)]
     Heal {

@@ -201,6 +201,7 @@ fn a_fault_ends_at_its_deadline_and_heal_frees_the_node_for_another_run() {
 
     let report = deployment.run_tool("heal");
     assert!(report.contains("ended the agent of a run"), "{report}");
+    assert!(report.contains("removes its own topics"), "{report}");
     assert!(!process_exists(agent.process.id()));
     assert!(deployment.run_tool("doctor").contains("yes  kill"));
     deployment.cluster.stop().unwrap();

@@ -220,6 +220,13 @@ impl Table {
 
     /// Returns the proof of a table that drops packets.
     pub(super) fn observe(&self) -> Result<String, String> {
+        if !self.namespace.enter(list_tables)?.contains(&self.name) {
+            return Err(
+                "another program removed the fault's nftables table; was the firewall reloaded?"
+                    .into(),
+            );
+        }
+
         let listing = self.run_nft(&format!("list counter inet {} hits", self.name))?;
         let mut words = listing
             .split_whitespace()

@@ -22,6 +22,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(180);
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
+/// Begins a line of [`Response::HealedHost`] if a run was still going.
+pub(crate) const ENDED_AGENT: &str = "ended the agent of a run";
+
 /// The faults that an agent can inject.
 pub(crate) const FAULTS: [Fault; 9] = [
     Fault::Kill,

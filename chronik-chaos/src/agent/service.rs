@@ -184,6 +184,7 @@ impl Start {
             self.old.await_exit(STOP_TIMEOUT)?;
         }
 
+        let was_started = self.find_successor().is_some();
         let mut command = None;
         match &self.spec.supervisor {
             Supervisor::Systemd { unit } => {
@@ -191,7 +192,7 @@ impl Start {
                 let _ = run("systemctl", &["reset-failed", "--", unit]);
                 run("systemctl", &["start", "--no-block", "--", unit])?;
             }
-            Supervisor::Command { start_cmd } if self.find_successor().is_none() => {
+            Supervisor::Command { start_cmd } if !was_started => {
                 command = Some(spawn_detached(start_cmd)?);
             }
             _ => {}
@@ -199,6 +200,11 @@ impl Start {
 
         let pid = self.await_listener(command)?;
         self.disarm_timer();
+        if was_started {
+            return Ok(format!(
+                "the broker runs again as process {pid}, which was started before the fault's end"
+            ));
+        }
         Ok(format!("the broker runs again as process {pid}"))
     }
 
@@ -217,6 +223,13 @@ impl Start {
             {
                 return Err(format!(
                     "the broker is down, because `start_cmd` failed with {status}"
+                ));
+            }
+            if let Supervisor::Systemd { unit } = &self.spec.supervisor
+                && read_property(unit, "ActiveState")? == "failed"
+            {
+                return Err(format!(
+                    "the broker is down, because its service failed to start; see `journalctl -u {unit}`"
                 ));
             }
             sleep(POLL_INTERVAL);

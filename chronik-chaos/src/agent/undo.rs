@@ -22,7 +22,7 @@ use super::broker::Broker;
 use super::delay::remove_routing_rules;
 use super::firewall::Table;
 use super::host::{NetworkNamespace, cannot};
-use super::protocol::{BrokerSpec, FaultId, ProcessId};
+use super::protocol::{BrokerSpec, ENDED_AGENT, FaultId, ProcessId};
 use super::service::Start;
 use super::throttle::WriteLimit;
 use crate::{output, sys};
@@ -255,7 +255,7 @@ fn take_over(dir: &Path, only: Option<ProcessId>) -> Result<Vec<String>, String>
     let mut done = Vec::new();
     if let Some(agent) = agent {
         if agent.send(Signal::KILL).is_ok() {
-            done.push(format!("ended the agent of a run, process {}", agent.pid));
+            done.push(format!("{ENDED_AGENT}, process {}", agent.pid));
         }
         agent.await_exit(AGENT_EXIT_TIMEOUT)?;
     }

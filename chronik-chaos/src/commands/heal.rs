@@ -8,6 +8,7 @@ use std::time::Duration;
 use chronik_local::wait;
 
 use super::{CommandError, CommandResult, read_inventory};
+use crate::agent::protocol::ENDED_AGENT;
 use crate::cli::DeployedTarget;
 use crate::cluster::{AttachError, Attachment, Inventory, read_context};
 use crate::contain::UndoLog;
@@ -34,6 +35,7 @@ struct Candidate {
 #[derive(Default)]
 struct Outcome {
     has_undone: bool,
+    has_aborted_run: bool,
     failures: Vec<String>,
 }
 
@@ -68,13 +70,7 @@ fn heal_cluster(inventory: &Inventory, consent: &Consent) -> CommandResult {
     match discovered {
         Ok(attachment) => {
             heal_hosts(inventory, Some(&attachment), &mut outcome);
-            match remove_leftovers(&attachment, consent) {
-                Ok(done) => {
-                    outcome.has_undone |= !done.is_empty();
-                    done.into_iter().for_each(output::line);
-                }
-                Err(refusal) => outcome.failures.push(format!("the topics: {}", output::chain(&refusal))),
-            }
+            remove_topics(&attachment, consent, &mut outcome);
         }
         Err(error @ AttachError::Unreachable(_)) => outcome.failures.push(format!(
             "{error}\n  If a node still has a fault, list it in the inventory, as in `node.7 = {{ host = \"...\" }}`."
@@ -98,6 +94,26 @@ fn heal_cluster(inventory: &Inventory, consent: &Consent) -> CommandResult {
     Ok(0)
 }
 
+fn remove_topics(attachment: &Attachment, consent: &Consent, outcome: &mut Outcome) {
+    // That run is about to read its topics back, and would report their records as lost.
+    if outcome.has_aborted_run {
+        output::line(
+            "the run now aborts and removes its own topics; repeat this command if they stay",
+        );
+        return;
+    }
+
+    match remove_leftovers(attachment, consent) {
+        Ok(done) => {
+            outcome.has_undone |= !done.is_empty();
+            done.into_iter().for_each(output::line);
+        }
+        Err(refusal) => outcome
+            .failures
+            .push(format!("the topics: {}", output::chain(&refusal))),
+    }
+}
+
 fn has_transport(inventory: &Inventory) -> bool {
     inventory.ssh.is_some() || inventory.local.is_some() || inventory.kubernetes.is_some()
 }
@@ -111,14 +127,17 @@ fn heal_hosts(inventory: &Inventory, attachment: Option<&Attachment>, outcome: &
     let candidates = list_candidates(inventory, attachment, outcome);
     for result in in_parallel(&candidates, |candidate| heal_node(inventory, candidate)) {
         match result {
-            Ok(has_undone) => outcome.has_undone |= has_undone,
+            Ok(done) => {
+                outcome.has_undone |= !done.is_empty();
+                outcome.has_aborted_run |= done.iter().any(|line| line.starts_with(ENDED_AGENT));
+            }
             Err(failure) => outcome.failures.push(failure),
         }
     }
 }
 
-/// Returns whether there was anything to undo.
-fn heal_node(inventory: &Inventory, candidate: &Candidate) -> Result<bool, String> {
+/// Returns a line for each thing that was undone.
+fn heal_node(inventory: &Inventory, candidate: &Candidate) -> Result<Vec<String>, String> {
     let mut node = RemoteNode::new(inventory, candidate.id, candidate.host.as_deref(), None);
     let name = node.describe();
     let done = node
@@ -128,7 +147,7 @@ fn heal_node(inventory: &Inventory, candidate: &Candidate) -> Result<bool, Strin
     for line in &done {
         output::line(format!("{name}: {line}"));
     }
-    Ok(!done.is_empty())
+    Ok(done)
 }
 
 fn list_candidates(

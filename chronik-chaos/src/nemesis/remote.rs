@@ -150,6 +150,12 @@ fn plan_actions(world: &mut World, active: &Active) -> Result<BTreeMap<u32, Acti
         if let Some(reason) = node.refusal(active.fault, with) {
             return Err(format!("n{}: {reason}", node.id));
         }
+        if node.is_held() {
+            return Err(format!(
+                "n{}: another fault keeps it down; let this step begin before that one, or after its end",
+                node.id
+            ));
+        }
 
         let traffic = select_traffic(number, &links, &sockets)
             .map_err(|reason| format!("n{}: {reason}", node.id))?;

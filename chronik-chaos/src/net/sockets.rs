@@ -65,7 +65,10 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
         Err(_) => IpAddr::from(<[u8; 16]>::try_from(octets.as_slice()).ok()?).to_canonical(),
     };
 
-    Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
+    Some(SocketAddr::new(
+        address,
+        u16::from_str_radix(port, 16).ok()?,
+    ))
 }
 
 #[cfg(test)]
@@ -84,7 +87,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let servers = [listener.local_addr().unwrap()];
         let await_count = |count: usize| {
-            wait::until("the socket table", Duration::from_secs(60), || (list_undelivered(&servers).len() == count).then_some(()))
+            wait::until("the socket table", Duration::from_secs(60), || {
+                (list_undelivered(&servers).len() == count).then_some(())
+            })
         };
 
         let mut client = TcpStream::connect(servers[0]).unwrap();

@@ -60,9 +60,15 @@ impl Stage {
         }
 
         screen.log("waiting for this machine to deliver the last requests of an earlier run");
-        wait::until("closed connections to the brokers to end", UNDELIVERED_TIMEOUT, || {
-            list_undelivered(&brokers).is_disjoint(&earlier).then_some(())
-        })
+        wait::until(
+            "closed connections to the brokers to end",
+            UNDELIVERED_TIMEOUT,
+            || {
+                list_undelivered(&brokers)
+                    .is_disjoint(&earlier)
+                    .then_some(())
+            },
+        )
         .map_err(|late| RunError::Topic(UNDELIVERED_TIMEOUT, late.to_string()))
     }
 
