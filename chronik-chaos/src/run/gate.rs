@@ -27,17 +27,6 @@ impl Driver<'_> {
         let spared = &self.stage.rules.as_ref()?.spared;
         let mut victims = choose_victims(&step, &cluster, spared, &mut self.rng_for(&step));
 
-        // Overlapping faults hide each other's effect, which would abort the run. So a random one waits for its victims.
-        let is_busy = self.active.iter().any(|(injection, _, _)| {
-            injection
-                .nodes
-                .iter()
-                .any(|node| victims.nodes.contains(node))
-        });
-        if step.is_random() && is_busy {
-            return None;
-        }
-
         // Each further node of a rolling restart becomes a step of its own, which has to pass the gate again.
         let mut later = Vec::new();
         if step.fault == Fault::Restart && victims.nodes.len() > 1 {
