@@ -50,6 +50,8 @@ fn nothing_happens_without_consent_or_beyond_what_the_cluster_tolerates() {
         "command succeeded",
     );
 
+    expect(&run_tool(dir, &["compare", "healthy"]), USAGE, "--targets");
+
     let soak = run_tool(dir, &["run", "soak", "--duration=1m", "--out=runs"]);
     expect(&soak, USAGE, "needs your consent");
     assert!(
@@ -257,6 +259,25 @@ fn every_broker_must_belong_to_the_cluster() {
         REFUSED,
         "different clusters",
     );
+}
+
+#[test]
+#[ignore = "full: the gate waits ten seconds before it refuses"]
+fn the_gate_refuses_while_a_node_is_in_maintenance() {
+    let three = Three::with_topic("orders");
+    write_inventory(&three.dir, &three.cluster.bootstrap(), "");
+
+    expect(
+        &three.run(&["node", "maintenance", "start", "3", "--yes"]),
+        0,
+        "",
+    );
+    expect(
+        &run_scenario(&three.dir, KILL_ONE, &["--dry-run"]),
+        REFUSED,
+        "node 3 is in maintenance",
+    );
+    three.finish();
 }
 
 /// The user has exactly the ACLs that docs/game-day.md lists.

@@ -3,6 +3,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::admin::{AdminEndpoint, HEALTH_PATH, parse_health_reasons};
 use crate::kafka::User;
 
@@ -33,18 +35,44 @@ impl HealthSource {
         self.refusal.get().map(String::as_str)
     }
 
-    /// Returns the codes of the reasons why the cluster is not healthy, from the first port that tells them.
+    /// Returns the codes of the reasons why the cluster is not healthy.
     pub(crate) fn read_reasons(&self, timeout: Duration) -> Result<Vec<String>, String> {
+        self.read(HEALTH_PATH, timeout, parse_health_reasons)
+    }
+
+    /// Such a node leaves the cluster healthy, but its operator has been told that it is safe to stop.
+    pub(crate) fn find_node_in_maintenance(
+        &self,
+        timeout: Duration,
+    ) -> Result<Option<i64>, String> {
+        self.read("/v1/cluster/view", timeout, |body| {
+            let view: Value = serde_json::from_str(body).ok()?;
+            for node in view["nodes"].as_array()? {
+                if !node["maintenance_ms"].is_null() {
+                    return node["node_id"].as_i64().map(Some);
+                }
+            }
+            Some(None)
+        })
+    }
+
+    /// Returns the first response that can be parsed.
+    fn read<T>(
+        &self,
+        path: &str,
+        timeout: Duration,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<T, String> {
         let mut problems = Vec::new();
         let mut is_refused = false;
         for port in &self.ports {
-            let url = port.url(HEALTH_PATH);
-            let Some((status, body)) = self.request_health(port.clone(), timeout) else {
+            let url = port.url(path);
+            let Some((status, body)) = self.send_request(port.clone(), path, timeout) else {
                 problems.push(format!("{url} does not respond"));
                 continue;
             };
-            if let Some(reasons) = parse_health_reasons(&body) {
-                return Ok(reasons);
+            if let Some(parsed) = parse(&body) {
+                return Ok(parsed);
             }
             is_refused |= matches!(status, 401 | 403);
             problems.push(format!("{url} responds with status {status}"));
@@ -59,13 +87,18 @@ impl HealthSource {
         Err(problems)
     }
 
-    fn request_health(&self, mut port: AdminEndpoint, timeout: Duration) -> Option<(u16, String)> {
+    fn send_request(
+        &self,
+        mut port: AdminEndpoint,
+        path: &str,
+        timeout: Duration,
+    ) -> Option<(u16, String)> {
         if let Some(user) = &self.user {
             port.connector = user.admin_connector();
         }
 
         let client = port.http_client(timeout).ok()?;
-        let response = client.get(port.url(HEALTH_PATH)).send().ok()?;
+        let response = client.get(port.url(path)).send().ok()?;
         let status = response.status().as_u16();
         Some((status, response.text().ok()?))
     }

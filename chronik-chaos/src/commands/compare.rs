@@ -1,9 +1,9 @@
 //! `compare`: runs the same scenarios on several targets and prints one table of the outcomes.
 
-use super::CommandResult;
 use super::campaign::Campaign;
 use super::launch::{plan, show, worst};
 use super::run::suite;
+use super::{CommandError, CommandResult};
 use crate::cli::{RunOptions, TargetName};
 use crate::output;
 use crate::run::Plan;
@@ -17,6 +17,12 @@ pub(crate) fn compare(
     tag: &str,
     options: &RunOptions,
 ) -> CommandResult {
+    if options.target != TargetName::Chronik && options.context.is_none() {
+        let usage =
+            "`compare` takes its clusters from --targets, as in `--targets chronik,staging.toml`";
+        return Err(CommandError::Usage(usage.into()));
+    }
+
     let names = if scenarios.is_empty() {
         suite(tag)?
     } else {

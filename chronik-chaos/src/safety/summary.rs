@@ -74,7 +74,7 @@ pub(super) fn describe_plan(
         add(
             "Note",
             vec![
-                "`chronikctl health` is not checked: that needs the admin port and the role viewer"
+                "`chronikctl health` and maintenance are not checked: that needs the admin port and the role viewer"
                     .to_owned(),
             ],
         );

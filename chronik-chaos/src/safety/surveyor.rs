@@ -187,12 +187,30 @@ impl Surveyor {
             }
         }
 
-        // Chronik also knows of damaged files and full disks. During a fault its verdict would only reflect that fault.
+        self.check_admin_api(scope)
+    }
+
+    fn check_admin_api(&self, scope: &Scope) -> Result<(), String> {
         // A refusal aborts the run, which then only has to see its victims recover.
-        if !scope.excused.is_empty() || !self.health.has_ports() || self.health.refusal().is_some()
-        {
+        if !self.health.has_ports() || self.health.refusal().is_some() {
             return Ok(());
         }
+        // During a fault the ports may be those of its victims, and the health would only reflect that fault.
+        if !scope.excused.is_empty() {
+            return Ok(());
+        }
+
+        let in_maintenance = self
+            .health
+            .find_node_in_maintenance(HEALTH_TIMEOUT)
+            .map_err(cannot_read("the state of the nodes"))?;
+        if let Some(id) = in_maintenance {
+            return Err(format!(
+                "node {id} is in maintenance, and may be stopped at any time"
+            ));
+        }
+
+        // Chronik also knows of damaged files and full disks.
         let reasons = self
             .health
             .read_reasons(HEALTH_TIMEOUT)
