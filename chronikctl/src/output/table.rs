@@ -13,6 +13,7 @@ pub(crate) struct Column {
     pub(crate) is_number: bool,
     /// Shown only if `--columns` names it, and in tab-separated output, whose columns never move.
     is_hidden: bool,
+    shortens: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -31,6 +32,8 @@ pub(crate) struct Table {
 const CUT: char = '>';
 /// Between two columns.
 const GAP: &str = "  ";
+/// A shortened name keeps this many characters at each end.
+const KEPT_CHARS: usize = 16;
 
 impl Column {
     pub(crate) const fn text(name: &'static str) -> Column {
@@ -39,12 +42,22 @@ impl Column {
             is_wide: false,
             is_number: false,
             is_hidden: false,
+            shortens: false,
         }
     }
 
     pub(crate) const fn number(name: &'static str) -> Column {
         Column {
             is_number: true,
+            ..Column::text(name)
+        }
+    }
+
+    /// For names that clients choose. On a screen, a long one loses its middle unless the output is wide, because it
+    /// would push the figures of all rows out of view.
+    pub(crate) const fn shortened(name: &'static str) -> Column {
+        Column {
+            shortens: true,
             ..Column::text(name)
         }
     }
@@ -74,6 +87,15 @@ impl Cell {
     /// A value, or a dash.
     pub(crate) fn maybe(value: Option<impl ToString>) -> Cell {
         value.map_or_else(Cell::none, Cell::from)
+    }
+
+    fn shorten(&mut self) {
+        let chars: Vec<char> = self.text.chars().collect();
+        if chars.len() > 2 * KEPT_CHARS + 1 {
+            let start = String::from_iter(&chars[..KEPT_CHARS]);
+            let end = String::from_iter(&chars[chars.len() - KEPT_CHARS..]);
+            self.text = format!("{start}…{end}");
+        }
     }
 }
 
@@ -163,6 +185,18 @@ impl Table {
             lines.push(heads);
         }
         lines.extend(rows);
+
+        if width.is_some() && !is_wide {
+            for (cell, index) in lines
+                .iter_mut()
+                .flat_map(|line| line.iter_mut().zip(&shown))
+            {
+                if self.columns[*index].shortens {
+                    cell.shorten();
+                }
+            }
+        }
+
         let widest = |column: usize| {
             let widths = lines.iter().map(|line| line[column].text.chars().count());
             widths.max().unwrap_or(0)
@@ -213,5 +247,22 @@ impl Table {
         lines
             .map(|line: Vec<String>| format!("{}\n", line.join("\t")))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_client_id_leaves_room_for_the_figures() {
+        let client_id = format!("shop-{}-producer", "é".repeat(100));
+        let mut table = Table::new(&[Column::shortened("client-id"), Column::number("in/s")]);
+        table.row(vec![client_id.as_str().into(), "7 KiB".into()]);
+
+        let on_screen = table.aligned(false, false, Paint::default(), Some(80));
+        assert!(on_screen.ends_with("-producer  7 KiB\n"), "{on_screen}");
+        let piped = table.aligned(false, false, Paint::default(), None);
+        assert!(piped.starts_with(&client_id), "{piped}");
     }
 }

@@ -89,6 +89,17 @@ fn the_noisiest_client_is_found_through_any_node_and_throttled() {
         partial.stdout.contains(&format!("without node {leader}")),
         "{partial:?}"
     );
+
+    three.cluster.node_mut(follower % 3 + 1).kill().unwrap();
+    wait::until(
+        "a warning about the leaderless partition",
+        RUN_BOUND,
+        || {
+            let ranked = three.run_on(&[follower], &split("top partitions --sample 10ms"));
+            ranked.stderr.find("is unknown; see `chronikctl health`")
+        },
+    )
+    .unwrap();
 }
 
 #[test]

@@ -161,11 +161,11 @@ fn choose_columns(list: &ClientList, args: &Args) -> Vec<Column> {
 
     let columns = [
         (
-            Column::text("client-id"),
+            Column::shortened("client-id"),
             is_by_client || args.by == Grouping::ClientId,
         ),
         (
-            Column::text("principal"),
+            Column::shortened("principal"),
             (is_by_client && has_principals(rows)) || args.by == Grouping::Principal,
         ),
         (

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{Selection, sort_descending};
 use crate::args::interval;
-use crate::cluster::{self, Cluster, groups};
+use crate::cluster::{self, Cluster, Part, groups};
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms, note, operand};
 use crate::session::Session;
@@ -62,7 +62,7 @@ struct GroupRow {
 }
 
 const COLUMNS: [Column; 8] = [
-    Column::text("group"),
+    Column::shortened("group"),
     Column::text("status"),
     Column::number("members").wide(),
     Column::number("lag"),
@@ -95,7 +95,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         );
         footers.push((Tone::Dim, line));
     }
-    if rows.is_empty() {
+    if rows.is_empty() && cluster.why_unavailable(Part::Groups).is_none() {
         note("no consumer group was found");
     }
 

@@ -31,9 +31,9 @@ pub(super) struct MemberRow {
 }
 
 const COLUMNS: [Column; 7] = [
-    Column::text("client-id"),
+    Column::shortened("client-id"),
     Column::text("host"),
-    Column::text("group"),
+    Column::shortened("group"),
     Column::number("partitions"),
     Column::number("records/s"),
     Column::number("lag"),

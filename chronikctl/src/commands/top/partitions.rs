@@ -6,7 +6,9 @@ use serde::Serialize;
 use super::{Selection, divide, share_cell, sort_descending};
 use crate::cluster::{self, NodeId, Part, Reading, Topic};
 use crate::exit::Failure;
-use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, note, operand};
+use crate::output::{
+    Cell, Column, Report, Rows, Table, Tone, Warning, bytes, note, operand, plural,
+};
 use crate::session::Session;
 use crate::views::clients::{bytes_text, rate_text};
 use crate::views::figures::Sampling;
@@ -95,6 +97,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         Order::Skew => row.skew,
         Order::Size => row.size_bytes.map(|size| size as f64),
     });
+    let warning = warn_of_unknown_rates(&rows);
     let mut footers = Vec::from_iter(args.selection.truncate(&mut rows, "partition"));
 
     let mut table = Table::new(&COLUMNS);
@@ -122,6 +125,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     report.rows = Rows::Field("partitions");
     report.tables.push(table);
     report.footers = footers;
+    report.warnings.extend(warning);
     report_unavailable(&mut report, &cluster);
     Ok(report)
 }
@@ -154,6 +158,25 @@ fn list_partitions(topic: &Topic) -> Vec<PartitionRow> {
         });
     }
     rows
+}
+
+/// These partitions are sorted last and so are rarely listed, although one of them may be the busiest.
+fn warn_of_unknown_rates(rows: &[PartitionRow]) -> Option<Warning> {
+    let unknown = rows
+        .iter()
+        .filter(|row| row.records_in_per_second.is_none())
+        .count();
+    if unknown == 0 {
+        return None;
+    }
+
+    Some(Warning {
+        code: "INCOMPLETE".to_owned(),
+        message: format!(
+            "the traffic of {} is unknown; see `chronikctl health`",
+            plural(unknown as u64, "partition")
+        ),
+    })
 }
 
 fn is_hot(row: &PartitionRow) -> bool {

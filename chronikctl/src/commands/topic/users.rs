@@ -140,8 +140,8 @@ fn describe_omitted(rows: usize, subject: &str, topic: &str) -> Option<(Tone, St
 
 fn client_table(producers: &[ClientRow]) -> Table {
     let mut table = Table::new(&[
-        Column::text("producer"),
-        Column::text("principal"),
+        Column::shortened("producer"),
+        Column::shortened("principal"),
         Column::text("host"),
         Column::number("in/s"),
         Column::number("batch"),
@@ -168,7 +168,7 @@ fn client_table(producers: &[ClientRow]) -> Table {
 
 fn group_table(groups: &[GroupRow]) -> Table {
     let mut table = Table::new(&[
-        Column::text("group"),
+        Column::shortened("group"),
         Column::text("state"),
         Column::number("members"),
         Column::number("lag"),
