@@ -13,6 +13,9 @@ use crate::span::Span;
 
 /// A node that no fault has touched counts as failed once it has been unreachable for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Chronik commits with a majority, so a follower that is behind stays in the ISR for `replica.lag_max_time`, by default
+/// ten seconds. Until this long after the start of a fault, the ISR says nothing about its victim.
+const ISR_DELAY: Duration = Duration::from_secs(12);
 /// For a scenario without `elect_max`. Kafka takes up to 45 seconds to drop a follower from the ISR.
 const DEFAULT_UNAVAILABLE_MAX: Span = Span::from_ms(60_000);
 
@@ -53,6 +56,8 @@ pub(super) struct Watchdog {
     active: Vec<(String, Impact)>,
     /// Former victims that have not passed the gate yet.
     recovering: Nodes,
+    /// Victims that may be behind although they are in the ISR, and when their last fault began.
+    recently_hit: BTreeMap<i32, Duration>,
     /// When a fault last began or ended. An older survey cannot open the gate.
     changed_at: Duration,
     gate: Gate,
@@ -83,6 +88,7 @@ impl Watchdog {
             baseline,
             active: Vec::new(),
             recovering: Nodes::new(),
+            recently_hit: BTreeMap::new(),
             changed_at: Duration::ZERO,
             gate: Gate::Unused,
             suspects: BTreeMap::new(),
@@ -155,11 +161,12 @@ impl Watchdog {
     /// end; without any, the run aborts. With `needs_fresh_victims`, it also waits while one of them has another fault.
     pub(super) fn admit(&mut self, victims: &Nodes, needs_fresh_victims: bool) -> bool {
         self.gate = Gate::Unused;
-        let touched = &self.excused() | &self.recovering;
+        let mut touched = &self.excused() | &self.recovering;
         if needs_fresh_victims && !touched.is_disjoint(victims) {
             return false;
         }
 
+        touched.extend(self.recently_hit.keys());
         let excess = self
             .baseline
             .predict_outage(&(&touched | victims))
@@ -173,6 +180,10 @@ impl Watchdog {
     }
 
     pub(super) fn note_injection(&mut self, now: Duration, id: &str, impact: Impact) {
+        if self.baseline.needs_majority {
+            self.recently_hit
+                .extend(impact.victims.iter().map(|victim| (*victim, now)));
+        }
         self.active.push((id.to_owned(), impact));
         self.note_change(now);
     }
@@ -252,6 +263,8 @@ impl Watchdog {
             // During an outage, the gate cannot tell whether a former victim has caught up.
             if outage.is_empty() || self.active.is_empty() {
                 self.recovering.clear();
+                self.recently_hit
+                    .retain(|_, hit_at| begun < *hit_at + ISR_DELAY);
             }
             if !outage.stops_quorum {
                 self.baseline = survey;
@@ -371,6 +384,29 @@ mod tests {
         observe(&mut watchdog, 7, whole());
         assert!(watchdog.request_gate(at(8)) && watchdog.admit(&Nodes::from([2]), false));
         assert!(!watchdog.request_gate(at(8)), "one survey admits one fault");
+        assert_eq!(reason(&watchdog), "");
+    }
+
+    #[test]
+    fn on_chronik_the_isr_does_not_vouch_for_the_victim_of_a_short_fault() {
+        let survey = Survey {
+            needs_majority: true,
+            ..whole()
+        };
+        let mut watchdog = Watchdog::new(&Expect::default(), survey.clone(), Outage::default());
+        let impact = Impact {
+            victims: Nodes::from([1]),
+            cuts_clients: false,
+        };
+        watchdog.note_injection(at(1), "short", impact);
+        watchdog.note_heal(at(3), "short");
+
+        for (second, is_admitted) in [(4, false), (12, false), (13, true)] {
+            watchdog.request_gate(at(second));
+            observe(&mut watchdog, second, survey.clone());
+            assert!(watchdog.request_gate(at(second)));
+            assert_eq!(watchdog.admit(&Nodes::from([2]), false), is_admitted);
+        }
         assert_eq!(reason(&watchdog), "");
     }
 
