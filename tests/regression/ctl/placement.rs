@@ -81,6 +81,12 @@ fn traffic_and_maintenance_work_on_kafka() {
     let mut brokers = Brokers::kafka();
     balance_traffic(&brokers);
     maintain_node_3(&mut brokers);
+
+    let ledgers = brokers.dir.path().join(".local/state/chronik/placement");
+    for entry in fs::read_dir(ledgers).unwrap() {
+        fs::write(entry.unwrap().path(), "damaged").unwrap();
+    }
+    brokers.expect("node maintenance status", 1);
 }
 
 #[test]
@@ -148,6 +154,7 @@ fn kafka_moves_data_under_load_although_the_tool_is_killed() {
     assert_eq!(brokers.throttles(), earlier_throttles);
 
     brokers.succeed("rebalance rollback 3 --yes");
+    brokers.expect("rebalance rollback 3 --yes", BLOCKED);
     assert_eq!(brokers.replicas("moving"), original);
     assert_eq!(brokers.throttles(), earlier_throttles);
 

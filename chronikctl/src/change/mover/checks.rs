@@ -15,12 +15,10 @@ use crate::diagnosis::general::responds;
 use crate::output::{listed, plural};
 
 pub(super) fn check_all(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignment]) {
-    let targets = find_targets(moves);
-    let unreachable: Vec<NodeId> = cluster
-        .nodes
-        .iter()
-        .filter(|node| targets.contains(&node.id) && !responds(node))
-        .map(|node| node.id)
+    // A Kafka broker that is down and has no replicas is not among the nodes at all.
+    let unreachable: Vec<NodeId> = find_targets(moves)
+        .into_iter()
+        .filter(|id| !cluster.node(*id).is_some_and(responds))
         .collect();
     let message = if unreachable.is_empty() {
         "all target nodes are reachable".to_owned()
@@ -210,6 +208,14 @@ mod tests {
             ["DISK_TOO_FULL"]
         );
         assert!(failed_checks(&cluster(35), &[1, 3], &[1, 2]).is_empty());
+    }
+
+    #[test]
+    fn a_broker_that_was_drained_and_stopped_is_no_target() {
+        assert_eq!(
+            failed_checks(&cluster(1), &[1, 2], &[1, 4]),
+            ["TARGET_UNREACHABLE"]
+        );
     }
 
     #[test]

@@ -134,8 +134,13 @@ impl<'a> KafkaMover<'a> {
         locked.ledger.throttle = limit;
         locked.save()?;
 
-        throttle::restore(&mut self.kafka, &mut locked.ledger).await?;
-        throttle::apply(&mut self.kafka, &mut locked).await?;
+        let hint = "the new throttle is saved, and the command that runs the operation keeps trying to set it";
+        throttle::restore(&mut self.kafka, &mut locked.ledger)
+            .await
+            .map_err(|failure| failure.hint(hint))?;
+        throttle::apply(&mut self.kafka, &mut locked)
+            .await
+            .map_err(|failure| failure.hint(hint))?;
         locked.save()?;
 
         if let Some(rate) = limit
@@ -145,6 +150,14 @@ impl<'a> KafkaMover<'a> {
                 .await;
         }
         Ok(())
+    }
+
+    /// Returns an operation without the moves that have arrived since a command last followed it.
+    pub(crate) async fn find_unfinished(&mut self, id: u64) -> Result<Operation, Failure> {
+        let mut ledger = Ledger::read(self.session, &self.kafka.cluster_id)?;
+        let operation = ledger.operation_mut(id)?;
+        waves::finish_arrived(operation, &observe(&mut self.kafka, None).await?);
+        Ok(measure_progress(&mut self.kafka, operation).await)
     }
 
     /// Ends an operation, and records a new one that takes it back.
@@ -157,6 +170,18 @@ impl<'a> KafkaMover<'a> {
         let mut locked = self.lock().await?;
         let new_id = locked.ledger.next_id();
         let operation = locked.ledger.operation_mut(id)?;
+        let is_void = operation
+            .moves
+            .iter()
+            .all(|planned| matches!(planned.state, MoveState::Skipped { .. }));
+        if is_void {
+            let message = format!(
+                "NOTHING_TO_ROLL_BACK: operation {id} has moved nothing, or has already been reverted"
+            );
+            return Err(Failure::new(Code::Blocked, message).hint("chronikctl rebalance status"));
+        }
+
+        waves::finish_arrived(operation, &observe(&mut self.kafka, None).await?);
         operation.reverted_by = Some(new_id);
         let moves = waves::revert(operation, scope);
         locked.ledger.add_operation(moves)?;

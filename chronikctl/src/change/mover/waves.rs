@@ -195,6 +195,18 @@ fn follow_move(
     MoveState::Done
 }
 
+/// Notes the moves that Kafka has completed while no command followed the wave, so that a cancellation keeps them.
+pub(super) fn finish_arrived(operation: &mut LocalOperation, observed: &Observed) {
+    for planned in &mut operation.moves {
+        let has_arrived = !observed.targets.contains_key(&planned.name())
+            && find_partition(planned, observed)
+                .is_some_and(|partition| partition.replicas == planned.to);
+        if planned.is_in_flight() && has_arrived {
+            planned.state = MoveState::Done;
+        }
+    }
+}
+
 /// Ends an operation, and returns the moves that take it back.
 pub(super) fn revert(operation: &mut LocalOperation, scope: Revert) -> Vec<Move> {
     let mut back = Vec::new();
@@ -292,6 +304,18 @@ mod tests {
             assert_eq!(next_step(&mut operation, &observed, 0), Step::default());
         }
         assert_eq!(operation.unfinished_moves().count(), 0);
+    }
+
+    #[test]
+    fn a_cancellation_keeps_what_arrived_after_the_command_was_killed() {
+        let (mut operation, mut observed) = start(2);
+        assert_eq!(next_step(&mut operation, &observed, 0).submit, [0, 1]);
+        place(&mut observed, 0, &[3, 2], 2);
+        observed.targets.insert("t/1".to_owned(), vec![3, 2]);
+
+        finish_arrived(&mut operation, &observed);
+        let back = revert(&mut operation, Revert::Unfinished);
+        assert_eq!(Vec::from_iter(back.iter().map(Move::name)), ["t/1"]);
     }
 
     #[test]

@@ -72,6 +72,9 @@ pub(super) async fn run(session: &Session, command: &Maintenance) -> Result<Repo
     if is_chronik {
         // Fails if the Kafka port has stood in for the admin API, which alone has the marks.
         cluster.require(Part::Raft)?;
+    } else {
+        // The poller takes a file that it cannot read for one without marks.
+        Ledger::read_maintenance(session, &cluster.id)?;
     }
 
     match command {

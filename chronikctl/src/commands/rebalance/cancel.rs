@@ -10,11 +10,15 @@ use crate::session::Session;
 
 pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, Failure> {
     let mut mover = operation::connect(session, &args.max_wait).await?;
-    let present = placement::fetch_operation(session, args.operation).await?;
+    let mut present = placement::fetch_operation(session, args.operation).await?;
     let action = format!("cancel operation {}", args.operation);
     let mut plan = Plan::new(session, &mover.cluster.id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
     operation::check_in_progress(&mut plan, &present);
+
+    if let Some(driver) = mover.driver() {
+        present = Box::pin(driver.find_unfinished(args.operation)).await?;
+    }
     plan.change(format!(
         "{} partitions that are already reassigned keep their new replicas",
         present.done
