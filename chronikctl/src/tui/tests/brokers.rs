@@ -120,7 +120,7 @@ fn brackets_step_through_the_marks() {
 fn only_what_is_on_screen_is_polled_and_no_idle_partition_is_woken() {
     let mut cluster = data(3, true);
     cluster.topics[0].partitions[1].records_per_second = Reading::Measured(0.0);
-    let mut state = with(cluster, Screen::Overview);
+    let mut state = with(cluster.clone(), Screen::Overview);
     let overview = Focus::of(&state);
     assert!(!overview.want.has(Part::Raft) && overview.subject.is_none());
 
@@ -128,7 +128,13 @@ fn only_what_is_on_screen_is_polled_and_no_idle_partition_is_woken() {
     let topic = Focus::of(&state);
     assert!(topic.is_urgent_after(&overview));
     assert_eq!(topic.want.visible_topics, ["orders"]);
-    assert_eq!(topic.written["orders"], [0, 2].into());
+    assert_eq!(topic.want.clients.topic, "orders");
+    assert!(topic.written.is_empty());
+
+    // Without the admin API, the partitions are asked for their producers.
+    cluster.admin = None;
+    state.update(Event::Update(Update::Polled(Box::new(cluster))));
+    assert_eq!(Focus::of(&state).written["orders"], [0, 2].into());
 }
 
 #[test]
