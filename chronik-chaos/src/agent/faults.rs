@@ -102,7 +102,7 @@ impl Faults {
                 service::check(broker, &spec.supervisor)
             }
             Fault::SlowDisk if spec.supervisor.is_kubelet() => {
-                Err("nothing would lift the limit if the agent's pod were deleted".into())
+                Err("nothing would lift the limit if the agent's pod were killed".into())
             }
             Fault::SlowDisk => WriteLimit::find(broker).map(drop),
             _ => Err("an agent cannot inject it".into()),

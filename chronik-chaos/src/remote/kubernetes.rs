@@ -209,6 +209,8 @@ impl PodTransport {
         let deleted = self.run_kubectl(namespace, &arguments, "")?;
         Ok(deleted
             .lines()
+            // kubectl prints "No resources found" on standard output too.
+            .filter(|line| line.starts_with("pod/"))
             .map(|pod| format!("deleted {pod} in the namespace {namespace}"))
             .collect())
     }
