@@ -162,9 +162,9 @@ impl RemoteNode {
             Fault::Stop if is_pod => {
                 Some("the pod is evicted and replaced at once, so `for` cannot be kept")
             }
-            Fault::Pause if is_pod => {
-                Some("the chart's liveness probe ends a pause of more than a minute")
-            }
+            Fault::Pause if is_pod => Some(
+                "a pause of more than a minute fails the chart's liveness probe, so the broker also restarts",
+            ),
             Fault::Delay => Some("only the packets that the node sends are delayed"),
             Fault::DiskFull => {
                 Some("a broker may exit when its disk is full, and is then started again")
