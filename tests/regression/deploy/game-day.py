@@ -1,7 +1,8 @@
 """Follows docs/game-day.md on three hosts behind sshd whose broker ids are 0, 1 and 7, or runs the soak against them."""
 
 import json
-import shutil
+import re
+from pathlib import Path
 
 import common
 from common import check, run, step
@@ -63,13 +64,24 @@ def check_refusals(hosts):
     hosts.wait_healthy()
 
 
-def check_runs(hosts, report):
+def extract_timeline(page):
+    """The report's chart as an SVG file of its own, in the light theme and without CSS variables, which many viewers lack."""
+    style = re.search(r"<style>(.*?)</style>", page, re.DOTALL)[1]
+    rules = "\n".join(line for line in style.splitlines() if re.search(r"^text|^\.leader|fill:|stroke:|opacity:", line))
+    rules = re.sub(r"var\((.*?)\)", lambda variable: re.search(rf"{variable[1]}: (#\w+)", style)[1], rules)
+
+    attributes, chart = re.search(r"Timeline</h2>.*?<svg (.*?)>(.*?)</svg>", page, re.DOTALL).groups()
+    paper = "<rect class='paper' width='100%' height='100%'/>"
+    return f"<svg xmlns='http://www.w3.org/2000/svg' {attributes}><style>\n{rules}\n</style>{paper}{chart}</svg>\n"
+
+
+def check_runs(hosts, picture):
     step("the game day of the guide")
     pids = {id: hosts.pid(id) for id in IDS}
     chaos(hosts, 0, f"checked against {hosts.broker.title()}'s contract", "run", "game-day", "--yes", "--seed=7")
     check(all(hosts.pid(id) != pid for id, pid in pids.items()), "the rolling restart has left out a broker")
-    if report:
-        shutil.copy(hosts.dir / ".chronik/chaos/game-day-7/report.html", report)
+    if picture:
+        picture.write_text(extract_timeline((hosts.dir / ".chronik/chaos/game-day-7/report.html").read_text()))
 
     step("a fault without an effect does not pass")
     chaos(hosts, INCONCLUSIVE, "no proven effect", "run", write_scenario(hosts, "no-effect", NO_EFFECT), "--yes")
@@ -110,7 +122,7 @@ def check_soak(hosts, minutes):
 def add_options(parser):
     parser.add_argument("--broker", choices=["chronik", "kafka"], default="chronik")
     parser.add_argument("--soak", type=int, metavar="MINUTES", help="run only the soak; its first restart is in minute 3")
-    parser.add_argument("--report", metavar="FILE", help="keep the game day's report, for the picture in the guide")
+    parser.add_argument("--picture", type=Path, metavar="FILE", help="write the chart of the report, as in docs/game-day.svg")
 
 
 def check_game_day(args):
@@ -122,7 +134,7 @@ def check_game_day(args):
         check_soak(hosts, args.soak)
     else:
         check_refusals(hosts)
-        check_runs(hosts, args.report)
+        check_runs(hosts, args.picture)
         if args.broker == "chronik":
             check_second_failure(hosts)
 
