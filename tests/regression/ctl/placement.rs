@@ -104,7 +104,8 @@ fn kafka_moves_data_under_load_although_the_tool_is_killed() {
     load.await_rows(25);
 
     brokers.succeed("rebalance plan --drain 3 --save plan.json");
-    let slowly = "rebalance apply plan.json --throttle 1KiB/s --yes";
+    // The brokers report the disk of this machine, which may fail the check DISK_TOO_FULL.
+    let slowly = "rebalance apply plan.json --throttle 1KiB/s --checks warn --yes";
     let dry = brokers.succeed(&format!("{slowly} --dry-run"));
     assert!(
         dry.stderr.contains("below the inflow") && dry.stdout.contains("new topics"),
@@ -127,7 +128,8 @@ fn kafka_moves_data_under_load_although_the_tool_is_killed() {
     assert_eq!(refused.code, STALE, "{refused:?}");
 
     // A pause lets the first wave end, and leaves no throttle.
-    let mut resumed = brokers.spawn("rebalance apply plan.json --throttle 2KiB/s --yes");
+    let mut resumed =
+        brokers.spawn("rebalance apply plan.json --throttle 2KiB/s --checks warn --yes");
     brokers.await_that("the new throttle", || {
         brokers
             .throttles()
@@ -143,7 +145,7 @@ fn kafka_moves_data_under_load_although_the_tool_is_killed() {
     brokers.expect("rebalance verify plan.json", NO);
     assert_eq!(brokers.throttles(), earlier_throttles);
 
-    brokers.succeed("rebalance apply plan.json --yes");
+    brokers.succeed("rebalance apply plan.json --checks warn --yes");
     brokers.succeed("rebalance verify plan.json");
     assert!(
         brokers
@@ -153,8 +155,8 @@ fn kafka_moves_data_under_load_although_the_tool_is_killed() {
     );
     assert_eq!(brokers.throttles(), earlier_throttles);
 
-    brokers.succeed("rebalance rollback 3 --yes");
-    brokers.expect("rebalance rollback 3 --yes", BLOCKED);
+    brokers.succeed("rebalance rollback 3 --checks warn --yes");
+    brokers.expect("rebalance rollback 3 --checks warn --yes", BLOCKED);
     assert_eq!(brokers.replicas("moving"), original);
     assert_eq!(brokers.throttles(), earlier_throttles);
 

@@ -26,8 +26,8 @@ const FUZZ_SECONDS: u32 = 15;
 const INTEGRATION_TESTS_PER_CORE: usize = 2;
 /// Each integration test has a cluster, and all of them fsync to one disk.
 const INTEGRATION_THREADS_MAX: usize = 16;
-/// Above this, a node reports `DISK_FULL` and its cluster is unhealthy.
-const DISK_FULL_PERCENT: u64 = 90;
+/// Above this, a node takes no more replicas. Above 90 %, its cluster is also unhealthy.
+const DISK_FULL_PERCENT: u64 = 83;
 
 const NO_NETWORKS: &str = "\n\
     !! This machine has no /dev/net/tun: network faults were NOT tested.\n";
@@ -128,7 +128,7 @@ fn check_disk_space() -> Outcome {
         return Ok(());
     }
     Err(XtaskError::Refused(format!(
-        "the disk of {} is {used_percent} % full, so the clusters of the tests are unhealthy; \
+        "the disk of {} is {used_percent} % full, so the clusters of the tests are unhealthy or move no replicas; \
          free some space, or set CARGO_TARGET_DIR to another disk",
         dir.display()
     )))

@@ -51,7 +51,9 @@ pub(super) fn run(console: &mut Console<'_>) {
 
 fn add_and_remove_a_replica(console: &mut Console<'_>) {
     console.succeed("topic create growing -p 1 -r 1 --config min.insync.replicas=1 --yes");
-    let grown = console.data("topic set-replication-factor growing -r 2 --throttle 10MiB/s --yes");
+    // The brokers report the disk of this machine, which may fail the check DISK_TOO_FULL.
+    let grown = console
+        .data("topic set-replication-factor growing -r 2 --throttle 10MiB/s --checks warn --yes");
     let topics = console.referee.topics();
     console.check(
         partitions_of(&topics, "growing")
@@ -62,7 +64,7 @@ fn add_and_remove_a_replica(console: &mut Console<'_>) {
     console.check(!topics.contains("throttled"), &topics);
 
     console.succeed(&format!(
-        "rebalance rollback {} --yes",
+        "rebalance rollback {} --checks warn --yes",
         grown["operations"][0]["operation_id"]
     ));
     console.succeed("rebalance throttle none --yes");
