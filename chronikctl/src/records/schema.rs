@@ -14,7 +14,7 @@ use super::codec::protobuf::{self, FileDescriptor, Imports, MessageDescriptor};
 use super::codec::{Cursor, Mismatch};
 use crate::exit::Failure;
 
-/// The size of a schema's source, together with its references. Parsing can take 200 times as much memory.
+/// The size of a schema's source, together with its references. Parsing can take 400 times as much memory.
 pub(super) const MAX_SOURCE_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
