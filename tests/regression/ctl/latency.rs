@@ -127,6 +127,7 @@ fn explain_chaos(fault: &str, phase: &str, cause: &str) {
         r#"
 name = "latency"
 duration = "10m"
+cluster = {{ settings = {{ "peer.failure_timeout" = "5s", "raft.election_ticks" = "20" }} }}
 workload = {{ rate = 30 }}
 step = [ {{ at = "1s", for = "9m", {fault} }} ]
 "#
