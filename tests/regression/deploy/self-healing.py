@@ -36,20 +36,27 @@ def heal(hosts):
     check(done.returncode == 0, f"heal exited with {done.returncode}\n{done.stdout}{done.stderr}")
 
 
+def start_fault(hosts, name, seconds):
+    """Returns the tool's process once the fault shows on its host."""
+    scenario = faults.write_scenario(hosts, name, NODE, seconds)
+    tool = hosts.start_chaos("run", scenario, "--target", hosts.inventory, "--yes", "--out", common.temp_dir())
+
+    def is_in_effect():
+        tool.check_running()
+        return hosts.nodes[NODE].succeeds(faults.CASES[name].symptom)
+
+    common.wait_for(f"{name} to show on its host", is_in_effect, timeout=300, interval=1)
+    return tool
+
+
 def interrupt(hosts, name, accident):
     machine = hosts.nodes[NODE]
     symptom = faults.CASES[name].symptom
     needs_deadline = accident == "agent-and-timer"
     if name == "restart":
         machine.shell("touch /run/hold-stop")
-    scenario = faults.write_scenario(hosts, name, NODE, 20 if needs_deadline else 3600)
-    tool = hosts.start_chaos("run", scenario, "--target", hosts.inventory, "--yes", "--out", common.temp_dir())
+    tool = start_fault(hosts, name, 20 if needs_deadline else 3600)
 
-    def is_in_effect():
-        tool.check_running()
-        return machine.succeeds(symptom)
-
-    common.wait_for(f"{name} to show on its host", is_in_effect, interval=1)
     begun = time.monotonic()
     with hosts.link_cut() if accident == "link" else contextlib.nullcontext():
         if accident == "tool":
@@ -73,6 +80,27 @@ def interrupt(hosts, name, accident):
     faults.wait_clean(hosts)
     check("chaos" not in hosts.ctl("topic", "list"), "the run's topic is left")
     step(f"{name}, {accident}: the fault ended after {seconds:.0f} s")
+
+
+def check_interference(hosts):
+    """Other programs change the host during a fault. The run must say what happened, and `heal` must finish the job."""
+    machine = hosts.nodes[NODE]
+    config = "/etc/chronik/chronik.toml"
+    for name, change, message in [
+        ("partition", "nft flush ruleset", "was the firewall reloaded?"),
+        ("kill", f"echo 'typo = 1' >> {config}", "its service failed to start"),
+    ]:
+        tool = start_fault(hosts, name, 15)
+        machine.shell(change)
+        common.wait_for(f"the run to say `{message}`", lambda: message in tool.log.read_text())
+
+        machine.shell(f"sed -i /^typo/d {config}")
+        heal(hosts)
+        hosts.wait_healthy()
+        common.wait_for("the run to end", lambda: tool.popen.poll() is not None, timeout=400)
+        check(tool.popen.returncode == 4, f"the run exited with {tool.popen.returncode} instead of being inconclusive")
+        faults.wait_clean(hosts)
+        step(f"{name}, then `{change}`: {message}")
 
 
 def check_missed_hosts(hosts):
@@ -99,6 +127,7 @@ def body(args):
                 interrupt(hosts, name, accident)
 
     if hosts.systemd:
+        check_interference(hosts)
         check_missed_hosts(hosts)
 
 
