@@ -36,8 +36,8 @@ CASES = {
     "slow_disk": Case(
         "slow_disk",
         "{}",
-        "operations_per_second = 2",
-        "writes/s under a limit of 2",
+        "operations_per_second = 1",
+        "writes/s under a limit of 1",
         f"grep -q . {BLKIO}/blkio.throttle.write_iops_device /sys/fs/cgroup/system.slice/*/io.max",
     ),
 }
