@@ -52,6 +52,15 @@ impl ProcessId {
         })
     }
 
+    /// Returns the parent process if that is `sudo`.
+    pub(super) fn find_sudo(self) -> Option<ProcessId> {
+        let parent = Stat::read(self.pid)?.parent;
+        if !self.is_alive() || read_proc_file(parent, "comm") != "sudo\n" {
+            return None;
+        }
+        ProcessId::of(parent)
+    }
+
     pub(super) fn send(self, signal: Signal) -> Result<(), String> {
         if !self.is_alive() {
             return Err(format!("process {} has already exited", self.pid));

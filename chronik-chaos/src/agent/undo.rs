@@ -254,10 +254,16 @@ fn take_over(dir: &Path, only: Option<ProcessId>) -> Result<Vec<String>, String>
 
     let mut done = Vec::new();
     if let Some(agent) = agent {
+        let sudo = agent.find_sudo();
         if agent.send(Signal::KILL).is_ok() {
             done.push(format!("{ENDED_AGENT}, process {}", agent.pid));
         }
         agent.await_exit(AGENT_EXIT_TIMEOUT)?;
+
+        // When its command is stopped, sudo stops too, and would stay forever. Otherwise it may have exited by now.
+        if let Some(sudo) = sudo {
+            let _ = sudo.send(Signal::CONT);
+        }
     }
 
     // The agent may have changed the file in its last moment.

@@ -11,6 +11,13 @@ from hosts import Hosts
 
 # Another service of the host, such as Kafka Connect.
 DEPENDENT_UNIT = "[Unit]\n{dependency}={broker}.service\nAfter={broker}.service\n[Service]\nExecStart=sleep infinity\n"
+# Closes a connection whose data is not acknowledged, as a run does during a partition.
+ABANDON_REQUEST = r"""
+exec 3<>/dev/tcp/node-1/9092
+port=$(ss --tcp --numeric --no-header state established dport = :9092 | awk '{ sub(/.*:/, "", $3); print $3 }')
+nft "table inet late { chain in { type filter hook input priority 0; tcp dport $port drop; }; }"
+echo request >&3
+"""
 
 
 def start_dependents(hosts, dependency):
@@ -44,6 +51,18 @@ def inject(hosts, target, name, node):
     faults.wait_clean(hosts)
 
 
+def check_late_request(hosts, target):
+    """A run must not create its topic while a request of an earlier run could still reach it."""
+    common.run("bash", "-ec", ABANDON_REQUEST, host=hosts.operator)
+    tool = hosts.start_chaos("run", faults.write_scenario(hosts, "loss", 1, 5), *target, "--yes", "--out", common.temp_dir())
+    common.wait_for("the run to wait", lambda: "requests of an earlier run" in tool.log.read_text())
+    check("chaos" not in hosts.ctl("topic", "list"), "the run has created its topic")
+
+    common.run("nft", "delete table inet late", host=hosts.operator)
+    tool.wait()
+    step("a run waits for the requests of an earlier one")
+
+
 def expect_refusal(hosts, target, setting, message):
     """`doctor` must object to an inventory with this line."""
     correct = hosts.inventory.read_text()
@@ -68,6 +87,7 @@ def body(args):
         start_dependents(hosts, "Requires")
     faults.wait_clean(hosts)
 
+    check_late_request(hosts, target)
     for name, node in zip(args.faults, itertools.cycle(hosts.nodes)):
         inject(hosts, target, name, node)
 
