@@ -16,7 +16,7 @@ use crate::contain::enter::{Janitor, start_stage};
 use crate::report;
 use crate::run::{Plan, run};
 use crate::safety::{self, Admission, Refusal, SafetyOptions};
-use crate::scenario::{Fault, Scenario};
+use crate::scenario::{Fault, NodeIds, Scenario};
 use crate::schedule::Injection;
 use crate::verdict::{Outcome, Status, Verdict, compute_verdict, name_contract};
 use crate::{output, seed};
@@ -78,6 +78,9 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
     scenario.cluster.secure |= options.secure || is_needed;
 
     if let Some(attachment) = plan.target.attachment() {
+        let ids = attachment.brokers.iter().map(|member| member.id).collect();
+        scenario.adapt_builtin_targets(&NodeIds::new(ids));
+
         if scenario.cluster.secure {
             return Err(CommandError::Usage(format!(
                 "{} {CANNOT_SECURE}",

@@ -117,6 +117,11 @@ impl User {
         }
     }
 
+    /// Whether this is the user of a deployed cluster.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.pinned.is_some()
+    }
+
     pub(crate) fn wrong_cluster(&self) -> Option<&str> {
         self.pinned.as_ref()?.mismatch.get().map(String::as_str)
     }

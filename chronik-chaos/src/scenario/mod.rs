@@ -324,6 +324,19 @@ impl Scenario {
         Ok(scenario)
     }
 
+    /// In a built-in scenario, `n1` means the first node, whatever its broker id. A user's own steps name broker ids.
+    pub(crate) fn adapt_builtin_targets(&mut self, ids: &NodeIds) {
+        let Some(builtin) = BUILTIN.iter().find(|builtin| builtin.name == self.name) else {
+            return;
+        };
+        let original = Scenario::parse(builtin.name, builtin.text);
+        if original.is_ok_and(|original| original.step == self.step) {
+            for step in &mut self.step {
+                step.target = ids.translate_target(&step.target);
+            }
+        }
+    }
+
     pub(crate) fn to_toml(&self) -> String {
         toml::to_string(self).expect("a scenario always serializes")
     }

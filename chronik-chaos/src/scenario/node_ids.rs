@@ -25,6 +25,22 @@ impl NodeIds {
         Some(index as u32 + 1)
     }
 
+    /// Rewrites a fault's target that names nodes by their numbers, such as `one_way(n1, n2)`, to name their broker ids.
+    pub(super) fn translate_target(&self, target: &str) -> String {
+        let is_separator = |letter: char| !letter.is_ascii_alphanumeric();
+        let mut translated = String::new();
+        for piece in target.split_inclusive(is_separator) {
+            let word = piece.trim_end_matches(is_separator);
+            match word.strip_prefix('n').map(str::parse::<u32>) {
+                Some(Ok(number)) => {
+                    translated += &piece.replace(word, &format!("n{}", self.id_of(number)))
+                }
+                _ => translated += piece,
+            }
+        }
+        translated
+    }
+
     /// Names the links of a fault, or its nodes if it has no links.
     pub(crate) fn describe(&self, nodes: &[u32], links: &[(u32, u32)]) -> String {
         let name = |host: &u32| match *host {
@@ -41,5 +57,22 @@ impl NodeIds {
                 .collect()
         };
         names.join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenario::Scenario;
+
+    #[test]
+    fn a_builtin_scenario_is_adapted_to_the_broker_ids_once() {
+        let ids = NodeIds::new(vec![0, 1, 2]);
+        let mut scenario = Scenario::find("swizzle").unwrap();
+        // A replay loads the adapted scenario.
+        for _ in 0..2 {
+            scenario.adapt_builtin_targets(&ids);
+            assert_eq!(scenario.step[2].target, "one_way(n2, n0)");
+        }
     }
 }

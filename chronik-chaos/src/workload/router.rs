@@ -13,6 +13,7 @@ use crate::seed::Rng;
 /// Connect timeout; a node that exceeds it is retried later.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
+const DEPLOYED_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A leader's node id and a connection to it.
 pub(crate) type LeaderConnection<'a> = (i32, &'a mut Connection);
@@ -167,6 +168,16 @@ pub(crate) fn replicas_on(bootstrap: &[Endpoint], node: u32) -> Option<usize> {
     )
 }
 
+/// A fault is skipped if no node names its victim, and a login to a distant or busy cluster can take seconds.
+fn connect_for_roles(endpoint: &Endpoint) -> Option<Connection> {
+    let timeout = if endpoint.user.is_pinned() {
+        DEPLOYED_CONNECT_TIMEOUT
+    } else {
+        CONNECT_TIMEOUT
+    };
+    endpoint.connect(timeout).ok()
+}
+
 /// The cluster as clients see it, according to the first node that responds and knows leaders.
 pub(crate) fn cluster_view(
     bootstrap: &[Endpoint],
@@ -181,7 +192,10 @@ pub(crate) fn cluster_view(
         ..Cluster::default()
     };
     for endpoint in bootstrap {
-        let Some(view) = fetch_metadata(endpoint) else {
+        let Some(mut connection) = connect_for_roles(endpoint) else {
+            continue;
+        };
+        let Ok(view) = metadata(&mut connection, TOPIC, METADATA_TIMEOUT) else {
             continue;
         };
 
@@ -213,7 +227,7 @@ pub(crate) fn coordinator_of(
     key: &CoordinatorKey,
 ) -> Option<u32> {
     bootstrap.iter().find_map(|endpoint| {
-        let mut connection = endpoint.connect(CONNECT_TIMEOUT).ok()?;
+        let mut connection = connect_for_roles(endpoint)?;
         let found = find_coordinator(&mut connection, key, METADATA_TIMEOUT).ok()??;
         ids.number_of(found.id)
     })

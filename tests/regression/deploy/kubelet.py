@@ -141,6 +141,9 @@ def check_doctor(operator):
     step(printed)
     check(set(re.findall(r"  no  +(\w+)", printed)) == {"slow_disk"}, "doctor does not allow all other faults")
 
+    plan = operator.run("chronik-chaos run rolling-restart --target staging.toml --dry-run")
+    check("restart n0" in plan, f"a built-in scenario does not use the chart's node ids:\n{plan}")
+
     operator.run("""sed 's/"chaos"/"kafka"/' staging.toml > restricted.toml""")
     operator.run("sed 's/chronik-{id}/chronik-0/' staging.toml > wrong-pod.toml")
     for inventory, advice in {"restricted": "allow privileged pods", "wrong-pod": "does not belong to the pod"}.items():
@@ -193,6 +196,7 @@ def check_budget(operator):
     operator.wait_healthy()
     deadlines = [pod["spec"]["activeDeadlineSeconds"] for pod in operator.list_agent_pods()]
     check(deadlines and all(3600 < seconds < 3 * 3600 for seconds in deadlines), f"the agents' deadlines are {deadlines}")
+    operator.run("kubectl wait pods --all --namespace chaos --for=jsonpath={.status.phase}=Succeeded --timeout=5m")
     operator.run(HEAL)
     check(not operator.list_agent_pods(), "heal has left an agent's pod")
 
