@@ -232,10 +232,17 @@ fn remove_dir(path: &Path) -> io::Result<()> {
 
 /// Lifts all limits; each of these files exists in only one cgroup version.
 fn lift(path: &Path) {
-    let _ = fs::write(path.join("cpu.cfs_quota_us"), "-1");
-    let _ = fs::write(path.join("cpu.max"), "max");
-    let _ = fs::write(path.join("memory.limit_in_bytes"), "-1");
-    let _ = fs::write(path.join("memory.max"), "max");
+    for (name, none) in [
+        ("cpu.cfs_quota_us", "-1"),
+        ("cpu.max", "max"),
+        ("memory.limit_in_bytes", "-1"),
+        ("memory.max", "max"),
+    ] {
+        let file = path.join(name);
+        if file.exists() {
+            let _ = fs::write(file, none);
+        }
+    }
 
     for (name, none) in [
         ("blkio.throttle.write_iops_device", "0"),
