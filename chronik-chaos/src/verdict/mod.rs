@@ -492,7 +492,15 @@ fn longest_election_ns(facts: &Facts, timeline: &Timeline) -> Option<u64> {
             .collect();
         timeline.elections_ns(injection.at_ns..until_ns, &unavailable)
     });
-    waits.max()
+    let longest_ns = waits.max()?;
+
+    // A remote fault begins an unknown time after the tool has asked for it, and that time is not the cluster's.
+    // Writes need a leader, so no election can have outlasted their longest gap.
+    if facts.target == ATTACHED && facts.recovered_ns.is_some() {
+        let (gap_ns, _) = timeline.longest_gap_ns(facts.load_end_ns);
+        return Some(longest_ns.min(gap_ns));
+    }
+    Some(longest_ns)
 }
 
 /// The nodes that a fault takes away from the rest.

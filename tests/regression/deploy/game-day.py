@@ -80,8 +80,11 @@ def check_runs(hosts, picture):
     pids = {id: hosts.pid(id) for id in IDS}
     chaos(hosts, 0, f"checked against {hosts.broker.title()}'s contract", "run", "game-day", "--yes", "--seed=7")
     check(all(hosts.pid(id) != pid for id, pid in pids.items()), "the rolling restart has left out a broker")
+    run_dir = hosts.dir / ".chronik/chaos/game-day-7"
+    result = json.loads((run_dir / "result.json").read_text())
+    check(result["election_ms"] <= result["gap_ms"], "the election includes the time that the agent took")
     if picture:
-        picture.write_text(extract_timeline((hosts.dir / ".chronik/chaos/game-day-7/report.html").read_text()))
+        picture.write_text(extract_timeline((run_dir / "report.html").read_text()))
 
     step("a fault without an effect does not pass")
     chaos(hosts, INCONCLUSIVE, "no proven effect", "run", write_scenario(hosts, "no-effect", NO_EFFECT), "--yes")
