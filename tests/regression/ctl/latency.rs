@@ -1,6 +1,7 @@
 //! `chronikctl explain latency` blames slow disks, delayed links and quotas on the right node and phase.
 
 use std::fs;
+use std::io;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -111,6 +112,11 @@ struct ChaosRun(Child);
 impl Drop for ChaosRun {
     fn drop(&mut self) {
         _ = kill_process(Pid::from_child(&self.0), Signal::INT);
+
+        // Its janitor outlives it, and needs the test's directory to remove the cgroups. It holds this pipe until then.
+        if let Some(stderr) = &mut self.0.stderr {
+            _ = io::copy(stderr, &mut io::stderr());
+        }
         _ = self.0.wait();
     }
 }
@@ -136,7 +142,12 @@ step = [ {{ at = "1s", for = "9m", {fault} }} ]
     let mut tool = Command::new(chaos());
     tool.arg("run").arg(&scenario).arg("--server").arg(server());
     tool.arg("--out").arg(dir.path().join("runs"));
-    let _run = ChaosRun(tool.stdout(Stdio::null()).spawn().unwrap());
+    let _run = ChaosRun(
+        tool.stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    );
 
     await_blame(phase, cause, || {
         let Some(mut ctl) = ctl_beside_a_node(dir.path()) else {

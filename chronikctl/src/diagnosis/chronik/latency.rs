@@ -135,8 +135,14 @@ fn blame_followers(
         ]));
     }
 
+    let mut others: Vec<&NodeLatency> = all
+        .iter()
+        .filter(|other| other.node_id != leader.node_id)
+        .collect();
+    others.sort_by_key(|other| other.node_id);
+
     let mut suspects = Vec::new();
-    for other in all.iter().filter(|other| other.node_id != leader.node_id) {
+    for other in others {
         let id = other.node_id;
         if let Some(why) = &other.error {
             finding
