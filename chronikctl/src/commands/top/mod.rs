@@ -61,7 +61,7 @@ enum Subject {
         alias = "key",
         after_help = "Examples:\n  chronikctl top keys orders\n  chronikctl top keys orders -p 3 --over 5m --sort bytes"
     )]
-    Keys(keys::Args),
+    Keys(Box<keys::Args>),
 }
 
 // The flags that all rankings have.
