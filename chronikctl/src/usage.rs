@@ -81,6 +81,7 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
     };
     let output = word_after("-o");
     let is_offset = ["start", "end", "oldest", "newest"].contains(&output)
+        || output.contains(':')
         || output.contains(|letter: char| letter.is_ascii_digit());
     let is_extra_operand = error.kind() == ErrorKind::UnknownArgument && !rejected.starts_with('-');
     let (advice, hint) = match (path.join(" ").as_str(), rejected.as_str()) {
@@ -110,6 +111,11 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
             "chronikctl group seek --help",
         ),
         ("cluster", "quotas") => ("quota is a top-level command", "chronikctl quota --help"),
+        ("cluster", "info" | "metadata") => (
+            "`status` shows the cluster and its nodes",
+            "chronikctl status",
+        ),
+        ("quota", "alter") => ("`quota set` changes quotas", "chronikctl quota set --help"),
         ("topic", "analyze") => (
             "`top clients` shows the rates and batch sizes of a topic's producers",
             "chronikctl top clients --topic TOPIC",
@@ -121,6 +127,10 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
         ("cluster", "logdirs") => (
             "`topic list` shows the size of each topic",
             "chronikctl topic list --sort size",
+        ),
+        ("consume", ":end") if output == ":end" => (
+            "-o is the output format; without --follow, consume stops at the end",
+            "chronikctl consume TOPIC",
         ),
         // Of `-o -10m`, clap rejects only `-1`.
         ("consume", word) if is_offset && output.starts_with(word) => (
@@ -292,6 +302,9 @@ mod tests {
             ("user create a -p secret", "--password-file"),
             ("consume a -o start", "--from"),
             ("consume a -o end", "--from"),
+            ("consume a -o :end", "stops at the end"),
+            ("cluster info", "chronikctl status"),
+            ("quota alter", "quota set"),
             ("consume a -o 17", "--from"),
             ("consume a -o @1764331200000", "--from"),
             ("consume a -o -5", "--last"),

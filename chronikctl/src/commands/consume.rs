@@ -85,7 +85,7 @@ pub(crate) struct Args {
     /// Accept that the replicas of --from-node may lack the newest records
     #[arg(long, requires = "from_node", conflicts_with_all = ["group", "follow", "resend_to"])]
     stale: bool,
-    /// Replay the selected records to this topic instead of printing them: copies keys, values and headers byte for byte
+    /// Replay the selected records to this topic instead of printing them: copies keys, values and headers byte for byte, and adds the header chronik.resent-from
     #[arg(long, value_name = "TOPIC", aliases = ["replay-to", "copy-to"], value_parser = NonEmptyStringValueParser::new(),
           conflicts_with_all = ["group", "follow", "format"])]
     resend_to: Option<String>,

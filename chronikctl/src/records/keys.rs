@@ -98,7 +98,7 @@ impl Sampler<'_> {
         while self.sample.span_ms < max_span_ms && Instant::now() < self.deadline {
             if started_at.elapsed() >= PROGRESS_DELAY {
                 progress.show(&format!(
-                    "{} sampled",
+                    "{} sampled so far",
                     plural(self.sample.records, "record")
                 ));
             }

@@ -377,6 +377,11 @@ fn check_offsets(home: &Home) {
 
     home.succeed("topic add-partitions greetings --total 2 --yes");
     home.fail("group seek second --to +1 --yes", 11, "NO_COMMITTED_OFFSET");
+    home.fail(
+        "group seek second --topics orders:1 --to 31",
+        2,
+        "--topic orders --partition 1",
+    );
 
     let foreign = home
         .succeed("group export first")

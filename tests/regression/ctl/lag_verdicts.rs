@@ -122,6 +122,10 @@ impl Console {
                     .to_string()
                     .contains("is assigned to member");
                 assert!(names_member || code == "CONSUMER_REBALANCING", "{cause}");
+                if group == "hung" {
+                    assert!(cause["next"].to_string().contains("--records"), "{cause}");
+                    assert!(cause["advice"].to_string().contains("--to +1"), "{cause}");
+                }
                 return;
             }
             assert!(started.elapsed() < VERDICT_BOUND, "{group} is not {code}");

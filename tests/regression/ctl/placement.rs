@@ -263,6 +263,7 @@ fn maintain_node_3(brokers: &mut Brokers) {
     assert!(!brokers.leaders("orders").contains(&3));
 
     brokers.succeed(&stop);
+    assert!(brokers.leaders("orders").contains(&3));
     assert_eq!(brokers.replicas("orders"), original);
     brokers
         .cluster

@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
 use chronik_admin::lag::Status;
 use chronik_admin::v1::Group;
+use chronik_admin::{Code, FindingCode};
 use tokio::time::sleep;
 
 use super::{Explanation, render};
 use crate::cluster::{Poller, groups};
-use crate::diagnosis;
+use crate::diagnosis::{self, Finding};
 use crate::exit::Failure;
-use crate::output::{Progress, Report, duration_ms, escape, plural};
+use crate::output::{Progress, Report, duration_ms, escape, operand, plural};
 use crate::session::Session;
 use crate::views::groups::lag_text;
 
@@ -38,9 +38,47 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let explanation = Explanation {
         subject: format!("consumer group {}", args.group),
         state: describe_state(group),
-        causes: diagnosis::groups::explain(group),
+        causes: diagnosis::groups::explain(group)
+            .into_iter()
+            .map(|finding| point_to_stalled_record(session, group, finding))
+            .collect(),
     };
     Ok(render(&session.settings, &cluster.id, explanation))
+}
+
+/// Adds the commands that show and skip the record at which a group is stalled.
+fn point_to_stalled_record(session: &Session, group: &Group, finding: Finding) -> Finding {
+    let Some(verdict) = &group.verdict else {
+        return finding;
+    };
+    if finding.kind() != FindingCode::ConsumerStalled || verdict.blames_transaction {
+        return finding;
+    }
+    let stalled = group
+        .offsets
+        .iter()
+        .find(|offset| offset.committed >= 0 && verdict.partition == Some(offset.name()));
+    let Some(offset) = stalled else {
+        return finding;
+    };
+
+    let show = format!(
+        "chronikctl consume --records {}:{} {}",
+        offset.partition,
+        offset.committed,
+        operand(&offset.topic)
+    );
+    let skip = session.settings.with_cluster_flags(&format!(
+        "chronikctl group seek --topic {} --partition {} --to +1 {}",
+        offset.topic,
+        offset.partition,
+        operand(&group.group)
+    ));
+    finding
+        .advise(format!(
+            "look at the record first; to skip it, stop the consumers and run `{skip}`"
+        ))
+        .next(show)
 }
 
 async fn watch_group(poller: &mut Poller<'_>, args: &Args) -> Result<(), Failure> {

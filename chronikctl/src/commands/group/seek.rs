@@ -78,6 +78,15 @@ struct Seek {
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    // This is rpk's syntax for partitions. A topic name cannot contain a colon.
+    if let Some((topic, partitions)) = args.topic.as_deref().and_then(|name| name.split_once(':')) {
+        let partition = partitions.split(',').next().unwrap_or_default();
+        return Err(Failure::usage(
+            "--topic takes only a topic name, and --partition selects one of its partitions",
+        )
+        .hint(format!("use --topic {topic} --partition {partition}")));
+    }
+
     let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let (coordinator, described) = find_and_describe(&mut kafka, &args.group).await?;

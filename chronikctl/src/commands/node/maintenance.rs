@@ -24,6 +24,8 @@ use crate::views::brokers::state_cell;
 use crate::views::reading::report_unavailable;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Leaderships may never return, for example if automatic leader balancing is off.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const PARTS: [Part; 4] = [Part::Topics, Part::HiddenTopics, Part::Nodes, Part::Quorum];
 
 #[derive(Debug, Subcommand)]
@@ -266,11 +268,18 @@ async fn stop(session: &Session, poller: &mut Poller<'_>, args: &Args) -> Result
         }
 
         let verified = set_mark(session, &plan, is_chronik, node, false).await?;
-        let mut report = render_verified(poller.refresh(&Want::of(&PARTS)).await?, verified);
-        let leaders = if is_chronik {
-            "gets its leaderships back within seconds"
-        } else {
-            "has its leaderships back"
+
+        // A partition has no leader during its handover, which would fail a health check that follows this command.
+        let within = HANDOVER_TIMEOUT.min(args.within);
+        let pending = wait_while(poller, &Want::of(&PARTS), within, |cluster| {
+            find_pending_handovers(cluster, node)
+        })
+        .await?;
+
+        let mut report = render_verified(poller.cluster(), verified);
+        let leaders = match pending {
+            None => "has its leaderships back".to_owned(),
+            Some(pending) => format!("may lead again; {pending}"),
         };
         report.headlines.push((
             Tone::Good,
@@ -316,6 +325,22 @@ fn find_remaining_leaders(cluster: &Cluster, node: NodeId) -> Option<String> {
             plural(leaders, "leadership")
         )),
     }
+}
+
+fn find_pending_handovers(cluster: &Cluster, node: NodeId) -> Option<String> {
+    let pending = cluster
+        .partitions()
+        .filter(|(_, partition)| {
+            partition.replicas.first() == Some(&node) && partition.leader != Some(node)
+        })
+        .count();
+    if pending == 0 {
+        return None;
+    }
+    Some(format!(
+        "node {node} has yet to get {} back",
+        plural(pending as u64, "leadership")
+    ))
 }
 
 fn find_missing_replicas(cluster: &Cluster, node: NodeId) -> Option<String> {

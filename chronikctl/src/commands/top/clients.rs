@@ -269,7 +269,7 @@ fn suggest_quota(row: &ClientRow, args: &Args) -> Option<(Tone, String)> {
 
     let entity: Vec<String> = entity.iter().map(|flag| quoted(flag)).collect();
     let line = format!(
-        "to throttle the first, on each node: chronikctl quota set {} {limit}",
+        "to throttle the first (the rate applies to each node): chronikctl quota set {} {limit}",
         entity.join(" ")
     );
     Some((Tone::Dim, line))
