@@ -202,7 +202,7 @@ pub(crate) enum Command {
     #[command(
         after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide    # find the records with this key\n  chronikctl consume orders --registry http://registry:8081 --where '.value.total > 100'    # Avro, Protobuf or JSON Schema\n  chronikctl consume orders --value-as 'proto:shop.proto#shop.Order' --key-as long\n  chronikctl consume __consumer_offsets --where '.key.group == \"billing\"' -o wide\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --isolation read-committed\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json\n  chronikctl consume orders.dlq --grep error=timeout --resend-to orders --dry-run    # replay dead letters\n  chronikctl consume orders.dlq --records 0:17,2:100-199 --resend-to orders\n  chronikctl consume orders --from-node 3 --stale    # one replica, also without a quorum"
     )]
-    Consume(consume::Args),
+    Consume(Box<consume::Args>),
     /// Opens a live dashboard: health, throughput, topics, messages and consumer lag
     #[command(
         after_help = "Examples:\n  chronikctl tui\n  chronikctl tui -b prod:9092\n  chronikctl tui --view partitions --read-only\n  chronikctl tui --snapshot --size 120x40\n  chronikctl tui --snapshot --svg --for 1m > incident.svg\n  chronikctl tui --replay night.jsonl --speed 10"
