@@ -94,7 +94,7 @@ fn traffic_and_maintenance_work_on_kafka() {
 fn kafka_moves_data_under_load_although_the_tool_is_killed() {
     let brokers = Brokers::kafka();
     brokers.create_topic("moving", "-p 42 -r 2");
-    let arguments = "--topic moving --partitions 42 --rate 200 --warmup 1s --duration 120s --idempotent --verify full";
+    let arguments = "--topic moving --write-to-existing moving --partitions 42 --rate 200 --warmup 1s --duration 120s --idempotent --verify full";
     let mut load = Load::start(brokers.dir.path(), &brokers.cluster.bootstrap(), arguments);
     brokers.succeed("config set --node 1 leader.replication.throttled.rate=777000000 --yes");
     brokers.succeed("config set --topic moving follower.replication.throttled.replicas=0:9 --yes");
