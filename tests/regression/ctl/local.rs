@@ -37,7 +37,8 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
         assert_eq!(ended.code, 0, "{ended:?}");
     }
 
-    assert!(!has_survived && dry_run.stdout.contains("stop the sample traffic"));
+    assert!(!has_survived);
+    assert!(dry_run.stdout.contains("stop the sample traffic"), "{dry_run:?}");
     for line in log.stdout.lines() {
         let line: Value = serde_json::from_str(line).unwrap();
         assert!(

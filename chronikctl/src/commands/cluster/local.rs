@@ -169,14 +169,18 @@ impl LocalCluster {
         demo
     }
 
+    /// Replaces the saved description in one step. The sample traffic and other commands read it at any time, and would
+    /// take a half-written file to mean that there is no cluster.
     pub(super) fn write(&self) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(self).expect("a cluster serializes to JSON");
-        fs::write(file(&self.directory), text).map_err(|error| {
-            let file = file(&self.directory);
-            Failure::new(
-                Code::Internal,
-                format!("cannot write {}: {error}", file.display()),
-            )
+        let path = file(&self.directory);
+        let draft = path.with_extension(format!("{}.tmp", std::process::id()));
+
+        let written = fs::write(&draft, text).and_then(|()| fs::rename(&draft, &path));
+        written.map_err(|error| {
+            _ = fs::remove_file(&draft);
+            let message = format!("cannot write {}: {error}", path.display());
+            Failure::new(Code::Internal, message)
         })
     }
 
@@ -225,4 +229,26 @@ fn runs_with(pid: u32, arguments: &[&OsStr]) -> bool {
         words.any(|word| word == argument.as_encoded_bytes())
     };
     arguments.iter().all(is_there) && process_exists(pid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_keeps_the_whole_description_while_it_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = LocalCluster {
+            directory: dir.path().to_owned(),
+            ..LocalCluster::default()
+        };
+        assert!(cluster.write().is_ok());
+        let reader = fs::File::open(file(dir.path())).unwrap();
+
+        cluster.demo_pid = Some(1);
+        assert!(cluster.write().is_ok());
+
+        let seen: LocalCluster = serde_json::from_reader(reader).unwrap();
+        assert_eq!(seen.demo_pid, None);
+    }
 }

@@ -36,7 +36,7 @@ const LOG_FILE: &str = "demo.log";
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A single check can fail while `cluster up` rewrites the cluster's description.
+/// A single check can fall between the exit of the last node and its restart.
 const NODE_CHECKS: usize = 3;
 
 /// Rejects a cluster whose own context restricts changes; the current context does not matter.
