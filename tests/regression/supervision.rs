@@ -33,8 +33,13 @@ fn the_watchdog_disconnects_clients_without_access_to_the_frozen_process() {
     let request = ApiVersionsRequest::default();
     for _freeze in 0..2 {
         node.await_listening().unwrap();
-        let mut served = Wire::connect_to(node.kafka_address());
-        served.call(0, &request);
+        // A watchdog that was about to accept when the node resumed still takes that one client.
+        let mut served = wait::until("a connection that the node serves", BOUND, || {
+            let mut client = Wire::connect_to(node.kafka_address());
+            client.gets_response(0, &request).then_some(client)
+        })
+        .unwrap();
+
         node.pause().unwrap();
         // The watchdog has been through all its sockets once it closes a second waiting client.
         for _ in 0..2 {

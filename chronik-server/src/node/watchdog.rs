@@ -96,7 +96,7 @@ pub fn run(timeout: Duration) -> io::Result<()> {
             Received::Nothing => age.add_empty_poll(begun.elapsed()),
         }
         if age.0 >= timeout {
-            sockets.close_connections();
+            sockets.close_connections(link.as_fd());
         }
     }
 }
@@ -148,12 +148,15 @@ impl Sockets {
     }
 
     /// Closes all established connections and all those waiting in an accept queue.
-    fn close_connections(&mut self) {
+    ///
+    /// Clients that reconnect at once can keep a queue from ever being empty, so this stops accepting as soon as the node
+    /// has sent a message on `link`. It would otherwise go on taking clients away from a node that has resumed.
+    fn close_connections(&mut self, link: BorrowedFd<'_>) {
         self.0.retain(|_, socket| {
             let is_listener = socket_acceptconn(&*socket) == Ok(true);
             if is_listener {
                 // The listener is non-blocking because it is the node's own socket.
-                while accept(&*socket).is_ok() {}
+                while !has_message(link) && accept(&*socket).is_ok() {}
             } else {
                 // The error is ignored: the client may have disconnected first.
                 _ = shutdown(&*socket, Shutdown::Both);
@@ -161,6 +164,11 @@ impl Sockets {
             is_listener
         });
     }
+}
+
+fn has_message(link: BorrowedFd<'_>) -> bool {
+    let no_wait = Timespec::default();
+    poll(&mut [PollFd::new(&link, PollFlags::IN)], Some(&no_wait)) == Ok(1)
 }
 
 /// Time since the last heartbeat.

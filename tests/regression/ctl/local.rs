@@ -38,7 +38,10 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
     }
 
     assert!(!has_survived);
-    assert!(dry_run.stdout.contains("stop the sample traffic"), "{dry_run:?}");
+    assert!(
+        dry_run.stdout.contains("stop the sample traffic"),
+        "{dry_run:?}"
+    );
     for line in log.stdout.lines() {
         let line: Value = serde_json::from_str(line).unwrap();
         assert!(

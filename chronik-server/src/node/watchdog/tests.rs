@@ -47,9 +47,16 @@ async fn a_connection_ends_when_the_node_closes_it_or_freezes() {
 
     let mut queued = connect();
     poll(&mut [PollFd::new(&listener, PollFlags::IN)], None).unwrap();
-    sockets.close_connections();
+    sockets.close_connections(other_end.as_fd());
     assert_eq!(second.read(&mut [0]).unwrap(), 0);
     assert_eq!(queued.read(&mut [0]).unwrap(), 0);
+
+    // The node has resumed, but the watchdog has not read its message yet. New clients are left to the node.
+    let _resumed = link.hand_over(open.as_fd()).await.unwrap();
+    let _late = connect();
+    poll(&mut [PollFd::new(&listener, PollFlags::IN)], None).unwrap();
+    sockets.close_connections(other_end.as_fd());
+    assert!(listener.accept().is_ok());
 }
 
 #[tokio::test(start_paused = true)]
