@@ -10,7 +10,7 @@ use crate::store;
 use crate::workload::SizeSpec;
 
 const FILE: &str = "calibration.json";
-/// Number of directory levels to search: results of suites and soaks are nested below those of single runs.
+/// Number of directory levels to search: results of suites are nested below those of single runs.
 const DEPTH: usize = 3;
 /// A calibration does not apply if the message size differs by more than this factor.
 const SIZE_FACTOR_MAX: f64 = 2.0;

@@ -7,7 +7,6 @@ use chronik_security::Secret;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::leak::LeakLimits;
 use crate::pacer::{Arrival, ProfileText};
 use crate::units::{self, Rate};
 use crate::workload::{KeySpec, SizeSpec};
@@ -57,12 +56,8 @@ pub(crate) enum Action {
     Run(Box<RunArguments>),
     /// Find the highest rate that meets a goal
     FindMax(Box<FindMaxArguments>),
-    /// Run a long load test, verify every record and watch for leaks; can be resumed
-    Soak(Box<SoakArguments>),
     /// Run a suite of workloads against targets in turn; can be resumed
     Suite(SuiteArguments),
-    /// Compare a cluster with a single node in alternating runs
-    Ratio(Box<RatioArguments>),
     /// Manage the baselines that later results are compared with
     Baseline(BaselineArguments),
     /// Compare one set of results with another of the same workload
@@ -70,12 +65,8 @@ pub(crate) enum Action {
     Compare(CompareArguments),
     /// Regenerate report.md and report.html of a result, optionally overlaying other results
     Report(ReportArguments),
-    /// Merge the results of generators that loaded one cluster at the same time
-    Merge(MergeArguments),
     /// Read a topic from the beginning and verify every record that this tool wrote to it
     Verify(VerifyArguments),
-    /// Find change points in a directory of results
-    Trend(TrendArguments),
     /// Measure the limits of the load generator on this machine
     Calibrate(CalibrateArguments),
     /// Check this machine for conditions that would distort a measurement
@@ -369,15 +360,6 @@ pub(crate) struct ReportArguments {
     pub(crate) html: Option<Option<PathBuf>>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct MergeArguments {
-    /// Folders of the results
-    #[arg(required = true, num_args = 2..)]
-    pub(crate) dirs: Vec<PathBuf>,
-    #[command(flatten)]
-    pub(crate) output: OutputArguments,
-}
-
 /// The agents of a run, and how to reach them.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AgentsArguments {
@@ -462,26 +444,6 @@ pub(crate) struct FindMaxArguments {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SoakArguments {
-    #[command(flatten)]
-    pub(crate) load: LoadArguments,
-    /// Interval between checkpoints
-    #[arg(long, value_parser = units::duration, default_value = "60s")]
-    pub(crate) checkpoint: Duration,
-    /// Resume a killed or interrupted soak with its original arguments; secrets given by -X must be passed again
-    #[arg(long, value_name = "DIR")]
-    pub(crate) resume: Option<PathBuf>,
-    /// Maximum allowed growth of resident memory, in MB per minute
-    #[arg(long, default_value_t = LeakLimits::DEFAULT.bytes_per_minute / 1e6)]
-    pub(crate) leak_mb_per_minute: f64,
-    /// Maximum allowed growth in open files and threads, per minute
-    #[arg(long, default_value_t = LeakLimits::DEFAULT.handles_per_minute)]
-    pub(crate) leak_handles_per_minute: f64,
-    #[command(flatten)]
-    pub(crate) output: OutputArguments,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct SuiteArguments {
     /// A TOML file or one of builtin:scoreboard, sustained, smoke, modes, baseline, single, cluster, builds, topics,
     /// clients, fanout and 10k-partitions
@@ -508,23 +470,6 @@ pub(crate) struct SuiteArguments {
     /// Scale all measurement windows and message counts by this factor, for a shorter or longer run
     #[arg(long, default_value_t = 1.0)]
     pub(crate) scale: f64,
-    #[command(flatten)]
-    pub(crate) output: OutputArguments,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct RatioArguments {
-    #[command(flatten)]
-    pub(crate) load: LoadArguments,
-    /// Bootstrap address of the single node; --bootstrap-servers names the cluster
-    #[arg(long)]
-    pub(crate) standalone: String,
-    /// Smallest ratio that passes
-    #[arg(long, default_value_t = 0.80)]
-    pub(crate) min: f64,
-    /// Number of runs per side
-    #[arg(long, default_value_t = 5)]
-    pub(crate) repeat: u32,
     #[command(flatten)]
     pub(crate) output: OutputArguments,
 }
@@ -568,15 +513,6 @@ pub(crate) struct NewBaseline {
     /// Maximum rate that the cluster can sustain; latencies are gated only up to 70 % of it
     #[arg(long, value_name = "RATE")]
     pub(crate) maximum: Option<Rate>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct TrendArguments {
-    /// Folder of results
-    pub(crate) dir: PathBuf,
-    /// Only use results with this name
-    #[arg(long)]
-    pub(crate) name: Option<String>,
 }
 
 #[derive(Debug, Args)]

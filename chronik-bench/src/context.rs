@@ -11,8 +11,6 @@ pub(crate) fn resolve(cli: &mut Cli) -> Result<(), BenchError> {
         None => resolve_load(&mut cli.run.load)?,
         Some(Action::Run(arguments)) => resolve_load(&mut arguments.load)?,
         Some(Action::FindMax(arguments)) => resolve_load(&mut arguments.load)?,
-        Some(Action::Soak(arguments)) => resolve_load(&mut arguments.load)?,
-        Some(Action::Ratio(arguments)) => resolve_load(&mut arguments.load)?,
         Some(Action::Verify(arguments)) => {
             if let Some(brokers) = connect(&mut arguments.context)? {
                 arguments.bootstrap_servers = brokers;

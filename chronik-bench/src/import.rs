@@ -1,12 +1,10 @@
-//! Imports results of other tools, as far as `compare` can use them: OpenMessaging Benchmark and the older
-//! chronik-bench.
+//! Imports results of OpenMessaging Benchmark, as far as `compare` can use them.
 //!
-//! Neither records the machine, and both measure from the actual send, so latencies are shown but never gated.
+//! It does not record the machine, and it measures from the actual send, so latencies are shown but never gated.
 
 use serde::Deserialize;
-use serde_json::Value;
 
-use crate::audit::{Audit, Entry, Light, entry};
+use crate::audit::{Audit, Entry, Light};
 use crate::clock;
 use crate::model::{BenchResult, Latency, SCHEMA};
 use crate::stats;
@@ -52,36 +50,9 @@ struct OpenMessaging {
     max_ms: f64,
 }
 
-/// A result file of the older chronik-bench, which divided by a time that its reporter had rounded up.
-#[derive(Debug, Deserialize)]
-struct OlderChronik {
-    duration: OlderDuration,
-    total_messages: u64,
-    failed_messages: u64,
-    total_bytes: u64,
-    latency_p50_us: f64,
-    latency_p90_us: f64,
-    latency_p95_us: f64,
-    latency_p99_us: f64,
-    latency_p999_us: f64,
-    latency_max_us: f64,
-    message_size: f64,
-    concurrency: u32,
-}
-
-#[derive(Debug, Deserialize)]
-struct OlderDuration {
-    secs: u64,
-    nanos: u32,
-}
-
-/// Imports another tool's result; `None` if it is in neither of the two formats.
+/// Imports a result of OpenMessaging Benchmark; `None` if the text is not one.
 pub(crate) fn import(text: &str) -> Option<BenchResult> {
-    let value: Value = serde_json::from_str(text).ok()?;
-    if let Ok(found) = OpenMessaging::deserialize(&value) {
-        return Some(found.result());
-    }
-    let found = OlderChronik::deserialize(&value).ok()?;
+    let found: OpenMessaging = serde_json::from_str(text).ok()?;
     Some(found.result())
 }
 
@@ -122,58 +93,6 @@ impl OpenMessaging {
         };
         set_latency(&mut result, found);
         result
-    }
-}
-
-impl OlderChronik {
-    fn result(self) -> BenchResult {
-        let seconds = self.duration.secs as f64 + f64::from(self.duration.nanos) / 1e9;
-        let mut result = imported("chronik-bench (older)", self.message_size);
-        result.workload.mode = "produce".to_owned();
-        result.workload.load_loop = "closed".to_owned();
-        result.workload.concurrency = Some(self.concurrency);
-        result.time.window_s = seconds;
-
-        let rate = self.total_messages as f64 / seconds;
-        set_rate(
-            &mut result,
-            rate,
-            self.total_bytes as f64 / self.total_messages as f64,
-        );
-        result.throughput.acked = self.total_messages;
-        result.errors.failed = self.failed_messages;
-
-        let found = Latency {
-            count: self.total_messages,
-            p50: self.latency_p50_us,
-            p90: self.latency_p90_us,
-            p95: self.latency_p95_us,
-            p99: self.latency_p99_us,
-            p999: self.latency_p999_us,
-            max: self.latency_max_us,
-            ..Latency::default()
-        };
-        result.audit.entries.push(self.littles_law(rate));
-        set_latency(&mut result, found);
-        result
-    }
-
-    /// With N messages always outstanding the mean latency is N over the rate; a mean above the p99 shows a wrong divisor.
-    fn littles_law(&self, rate: f64) -> Entry {
-        let mean_us = f64::from(self.concurrency) / rate * 1e6;
-        let light = if mean_us > self.latency_p99_us {
-            Light::Red
-        } else {
-            Light::Green
-        };
-        let detail = format!(
-            "{} outstanding at {rate:.0} per second take {mean_us:.0} us on average; the reported p99 is {:.0} us",
-            self.concurrency, self.latency_p99_us
-        );
-        entry("little's law", light, detail).explain(
-            "the imported rate contradicts the imported latencies",
-            MEASURE_AGAIN,
-        )
     }
 }
 
@@ -227,16 +146,6 @@ mod tests {
         "aggregatedPublishLatencyMax": 80.5, "aggregatedEndToEndLatency99pct": 11.0
     }"#;
 
-    fn older(total_messages: u64, seconds: u64) -> String {
-        format!(
-            r#"{{"mode": "Produce", "duration": {{"secs": {seconds}, "nanos": 0}}, "total_messages": {total_messages},
-            "failed_messages": 3, "total_bytes": {}, "latency_p50_us": 500, "latency_p90_us": 550,
-            "latency_p95_us": 560, "latency_p99_us": 590, "latency_p999_us": 900, "latency_max_us": 20000,
-            "message_size": 256, "concurrency": 128, "compression": "None"}}"#,
-            total_messages * 256
-        )
-    }
-
     #[test]
     fn open_messaging_is_understood() {
         let result = import(OPEN_MESSAGING).unwrap();
@@ -248,17 +157,6 @@ mod tests {
         );
         assert_ne!(result.workload.load_loop, "open", "its latency omits");
         assert_eq!(result.label(), "Kafka");
-    }
-
-    #[test]
-    fn the_wrong_divisor_of_the_older_tool_is_found() {
-        // Published as 197,793 messages per second over 35 s; the load had lasted 30 s.
-        let published = import(&older(6_922_755, 35)).unwrap();
-        assert!((published.throughput.headline_per_second - 197_793.0).abs() < 1.0);
-        let red: Vec<_> = published.audit.red().collect();
-        assert_eq!(red.len(), 1, "{red:?}");
-        let corrected = import(&older(6_922_755, 30)).unwrap();
-        assert_eq!(corrected.audit.red().count(), 0);
     }
 
     #[test]

@@ -19,7 +19,6 @@ mod import;
 mod leak;
 mod load;
 mod measurement_window;
-mod merge;
 mod model;
 mod native;
 mod output;
@@ -70,15 +69,11 @@ fn dispatch(mut cli: Cli) -> Result<Exit, BenchError> {
             Ok(Exit::Pass)
         }
         Some(Action::FindMax(arguments)) => commands::find_max::run(arguments, &signals()?),
-        Some(Action::Soak(arguments)) => commands::soak::run(arguments, &signals()?),
         Some(Action::Suite(arguments)) => commands::suite::run(arguments, &signals()?),
-        Some(Action::Ratio(arguments)) => commands::ratio::run(arguments, &signals()?),
         Some(Action::Baseline(arguments)) => commands::baseline::run(arguments),
-        Some(Action::Trend(arguments)) => commands::trend::run(arguments),
         Some(Action::Calibrate(arguments)) => commands::calibrate::run(arguments, &signals()?),
         Some(Action::Doctor(arguments)) => commands::doctor::run(arguments),
         Some(Action::Compare(arguments)) => commands::compare::run(arguments),
-        Some(Action::Merge(arguments)) => commands::merge::run(arguments),
         Some(Action::Agent(arguments)) => commands::agent::run(arguments),
         Some(Action::Report(arguments)) => commands::report::run(arguments),
         Some(Action::Verify(arguments)) => commands::verify::run(arguments, &signals()?),

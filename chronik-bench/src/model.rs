@@ -43,7 +43,7 @@ pub(crate) struct BenchResult {
     pub(crate) errors: Errors,
     pub(crate) integrity: Integrity,
     pub(crate) resources: Vec<Resource>,
-    /// Growth of memory and handles of each process, if it was sampled for long enough (soak).
+    /// Growth of memory and handles of each process, if it was sampled for long enough.
     #[serde(default)]
     pub(crate) leaks: Vec<Leak>,
     /// Results of the same command, if it was repeated.

@@ -23,7 +23,7 @@ use crate::topic::BrokerAddress;
 pub(crate) const GENERATOR: &str = "generator";
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
-/// After this many samples, threads are read only for one in `THREADS_EVERY`: a soak keeps all samples in memory.
+/// After this many samples, threads are read only for one in `THREADS_EVERY`: a long run keeps all samples in memory.
 const THREADS_FIRST: u64 = 120;
 const THREADS_EVERY: u64 = 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -2,6 +2,8 @@
 
 mod arguments;
 mod frame;
+mod merge;
+mod sum;
 
 pub(crate) use arguments::{parse, share_of};
 pub(crate) use frame::{read, write};
@@ -18,10 +20,10 @@ use chronik_security::credentials::{Connector, Credentials};
 use chronik_security::tls::{Stream, TlsFiles};
 use serde::{Deserialize, Serialize};
 
+use self::merge::Part;
 use crate::audit::{Entry, Light};
 use crate::cli::{AgentsArguments, OutputArguments};
 use crate::clock::{unix_s, wall_now};
-use crate::commands::merge::{self, Part};
 use crate::commands::run::{FinishedRun, topics};
 use crate::error::BenchError;
 use crate::output;

@@ -1,11 +1,9 @@
 //! The statistics behind verdicts: pure functions, tested against known answers.
 
 mod bootstrap;
-mod e_divisive;
 
 pub(crate) use bootstrap::{Interval, typical_ratio};
 pub(crate) use chronik_check::trend::median;
-pub(crate) use e_divisive::change_points;
 
 pub(crate) fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / values.len() as f64

@@ -25,7 +25,7 @@ const OPEN_MESSAGING: &str = r#"{"workload": "w", "driver": "d", "messageSize": 
     "aggregatedPublishLatency50pct": 1.0, "aggregatedPublishLatency99pct": 2.0, "aggregatedPublishLatencyMax": 3.0}"#;
 
 #[test]
-fn results_are_verified_compared_merged_and_kept() {
+fn results_are_verified_compared_and_kept() {
     let cluster = TestCluster::start();
     let mut load =
         cluster.load("--topic kept --concurrency 8 --warmup 0s --duration 2s --repeat 2");
@@ -60,7 +60,6 @@ fn results_are_verified_compared_merged_and_kept() {
         text.contains("FORCED") && text.contains("not gated"),
         "{text}"
     );
-    run_expecting(&["trend", &out], 0);
 
     let mut smaller = result.clone();
     smaller["workload"]["message_bytes_mean"] = 100.0.into();
@@ -70,92 +69,6 @@ fn results_are_verified_compared_merged_and_kept() {
     let text = run_expecting(&["compare", &out, &other], USAGE);
     let difference = "--message-size: 1024 in base, 100 in candidate";
     assert!(text.contains(difference), "{text}");
-
-    // The runs were sequential, so they cannot be merged as two generators of one load; a run overlaps itself, so that
-    // merges.
-    let dirs: Vec<String> = load
-        .dirs()
-        .iter()
-        .map(|dir| dir.display().to_string())
-        .collect();
-    run_expecting(&["merge", &dirs[0], &dirs[1], "--out", &out], USAGE);
-    run_expecting(&["merge", &dirs[0], &dirs[0], "--out", &out], 0);
-    let merged = folders(load.out())
-        .into_iter()
-        .next_back()
-        .expect("a result");
-    let text = fs::read_to_string(merged.join("result.json")).expect("a result");
-    let merged: Value = serde_json::from_str(&text).expect("a JSON document");
-    assert_valid(&merged);
-    let single = count(&result, "/throughput/acked");
-    assert!(count(&merged, "/throughput/acked").abs_diff(2 * single) < single / 2);
-    cluster.finish();
-}
-
-#[test]
-#[ignore = "full: long benchmark run"]
-fn a_killed_soak_resumes_and_verifies_both_incarnations() {
-    let cluster = TestCluster::start();
-    let mut first = Load::subcommand(
-        cluster.dir(),
-        &format!(
-            "soak --bootstrap-servers {} --topic soak --rate 500 --warmup 500ms --duration 8s --checkpoint 1s --idempotent",
-            cluster.bootstrap()
-        ),
-    );
-
-    let soak = chronik_local::wait::until(
-        "the soak's folder",
-        std::time::Duration::from_secs(60),
-        || {
-            let soak = first.dir()?;
-            let rows = fs::read_to_string(folders(&soak).first()?.join("intervals.ndjson")).ok()?;
-            (rows.matches("\"phase\":\"window\"").count() >= 3).then_some(soak)
-        },
-    )
-    .unwrap_or_else(|late| panic!("{late}; {}", first.log()));
-
-    first.kill();
-    let mut second = Load::subcommand(cluster.dir(), &format!("soak --resume {}", soak.display()));
-    let code = second.end();
-    let text = fs::read_to_string(soak.join("result.json")).expect("one result");
-    let result: Value = serde_json::from_str(&text).expect("a JSON document");
-    assert_valid(&result);
-    assert!([0, 6].contains(&code), "{code}: {}", second.log());
-    assert_eq!(result["complete"], true);
-    assert_eq!(result["repeats"].as_array().map(Vec::len), Some(2));
-    assert!(number(&result, "/time/window_s") >= 7.0);
-
-    for trouble in ["lost", "duplicated", "reordered", "corrupt"] {
-        assert_eq!(
-            count(&result, &format!("/integrity/{trouble}")),
-            0,
-            "{trouble}"
-        );
-    }
-
-    // For the killed process, only its interval rows show what was acknowledged.
-    let incarnation =
-        |number: usize| soak.join(result["repeats"][number].as_str().expect("an incarnation"));
-    let rows = fs::read_to_string(incarnation(0).join("intervals.ndjson")).expect("rows");
-    let killed: u64 = rows
-        .lines()
-        .map_while(|row| serde_json::from_str::<Value>(row).ok())
-        .map(|row| count(&row, "/acked"))
-        .sum();
-    let text = fs::read_to_string(incarnation(1).join("result.json")).expect("a result");
-    let resumed: Value = serde_json::from_str(&text).expect("a JSON document");
-    let resumed = count(&resumed, "/integrity/acked");
-    assert!(killed > 0 && resumed > 0, "{killed} and {resumed}");
-
-    let acked = count(&result, "/integrity/acked");
-    assert_eq!(acked, killed + resumed);
-    assert!(count(&result, "/integrity/read") >= acked, "{acked}");
-    assert!(
-        fs::read_to_string(soak.join("report.md"))
-            .expect("a report")
-            .contains("2 incarnations")
-    );
     cluster.finish();
 }
 
@@ -271,7 +184,7 @@ fn an_interrupted_suite_resumes() {
 
 #[test]
 #[ignore = "full: long benchmark run"]
-fn find_max_and_ratio_report_results() {
+fn find_max_reports_a_result() {
     let cluster = TestCluster::start();
     let bootstrap = cluster.bootstrap();
     let mut search = Load::subcommand(
@@ -298,16 +211,6 @@ fn find_max_and_ratio_report_results() {
         assert!(steps.iter().any(is_next), "{found}");
     }
     browser::assert_opens(&search.out().join("find-max.html"));
-
-    let mut ratio = Load::subcommand(
-        cluster.dir(),
-        &format!(
-            "ratio --bootstrap-servers {bootstrap} --standalone {bootstrap} --topic ratio --concurrency 8 --warmup 200ms --duration 500ms --repeat 2"
-        ),
-    );
-    // On one host the ratio is reported but never gated.
-    assert_eq!(ratio.end(), INCONCLUSIVE, "{}", ratio.log());
-    assert!(ratio.log().contains("per replica byte"), "{}", ratio.log());
     cluster.finish();
 }
 

@@ -1,7 +1,6 @@
-//! Merges results: consecutive incarnations of one soak, or concurrent generators of one load.
+//! Adds up the results of the generators of one load.
 //!
-//! Counts are summed and percentiles come from merged histograms, never from averages. Rates are left to the caller,
-//! because only the caller knows whether the windows were consecutive or concurrent.
+//! Counts are summed and percentiles come from merged histograms, never from averages.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,9 +28,8 @@ impl Sum {
         self.parts.push(result);
     }
 
-    /// Returns the merged result; fields that cannot be summed come from the last one. `part` names what kind of part
-    /// each result is.
-    pub(crate) fn finish(self, part: &str) -> Option<BenchResult> {
+    /// Returns the merged result; fields that cannot be summed come from the last one.
+    pub(crate) fn finish(self) -> Option<BenchResult> {
         let mut whole = self.parts.last()?.clone();
         let parts = || self.parts.iter();
         whole.throughput.acked = parts().map(|part| part.throughput.acked).sum();
@@ -53,7 +51,7 @@ impl Sum {
             whole.integrity.offset_growth = None;
         }
 
-        whole.audit = worst_of(parts().map(|part| &part.audit), part);
+        whole.audit = worst_of(parts().map(|part| &part.audit));
         let (brokers, tags): (Vec<_>, Vec<_>) = self
             .histograms
             .iter()
@@ -118,7 +116,7 @@ fn latencies(histograms: &[&(String, Histogram<u64>)], prefix: &str) -> BTreeMap
 }
 
 /// Returns the worst status of each check over all parts, and which part had it.
-fn worst_of<'a>(audits: impl Iterator<Item = &'a Audit>, part: &str) -> Audit {
+fn worst_of<'a>(audits: impl Iterator<Item = &'a Audit>) -> Audit {
     let severity = |light: Light| match light {
         Light::Skipped => 0,
         Light::Green => 1,
@@ -130,7 +128,7 @@ fn worst_of<'a>(audits: impl Iterator<Item = &'a Audit>, part: &str) -> Audit {
     for (number, audit) in audits.enumerate() {
         for entry in &audit.entries {
             let message = Entry {
-                detail: format!("{part} {}: {}", number + 1, entry.detail),
+                detail: format!("generator {}: {}", number + 1, entry.detail),
                 ..entry.clone()
             };
             match entries.iter_mut().find(|known| known.name == entry.name) {
@@ -171,14 +169,14 @@ mod tests {
         sum.add(part(100, Light::Red), nowhere);
         sum.add(part(50, Light::Green), nowhere);
 
-        let whole = sum.finish("incarnation").unwrap();
+        let whole = sum.finish().unwrap();
         assert_eq!(whole.throughput.acked, 150);
         assert_eq!((whole.errors.failed, whole.errors.by_name["x"]), (2, 4));
         assert_eq!(whole.integrity.lost, Some(15));
         assert_eq!(whole.integrity.read, None);
         assert_eq!(whole.integrity.offset_growth, None);
         assert_eq!(whole.audit.entries[0].light, Light::Red);
-        assert_eq!(whole.audit.entries[0].detail, "incarnation 1: late");
-        assert!(Sum::default().finish("incarnation").is_none());
+        assert_eq!(whole.audit.entries[0].detail, "generator 1: late");
+        assert!(Sum::default().finish().is_none());
     }
 }

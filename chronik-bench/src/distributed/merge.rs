@@ -1,24 +1,21 @@
-//! `merge`: merges the results of generators that loaded one cluster at the same time.
+//! Merges the results of generators that loaded one cluster at the same time.
 //!
 //! Every latency was measured on the clock of one generator; only the per-second plots are aligned by wall clock, so
 //! clock skew between hosts affects nothing else.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::sum::Sum;
 use crate::audit::{self, Facts, Light};
-use crate::cli::MergeArguments;
-use crate::clock::{unix_s, utc_compact, wall_now};
+use crate::clock::unix_s;
 use crate::collect::{Row, RowLatency};
 use crate::error::BenchError;
 use crate::exit::Exit;
-use crate::merge::Sum;
 use crate::model::BenchResult;
-use crate::output;
 use crate::report::{self, RunData};
 use crate::sampling::HostRow;
-use crate::store::{self, plain, write_lines};
+use crate::store::{self, write_lines};
 
 /// Minimum overlap of the windows, as a share, for the loads to count as concurrent.
 const OVERLAP_MIN: f64 = 0.9;
@@ -28,25 +25,6 @@ pub(crate) struct Part {
     dir: PathBuf,
     data: RunData,
     pub(crate) started_unix_s: f64,
-}
-
-pub(crate) fn run(arguments: &MergeArguments) -> Result<Exit, BenchError> {
-    let parts: Vec<Part> = arguments
-        .dirs
-        .iter()
-        .map(|dir| Part::read(dir.clone()))
-        .collect::<Result<_, _>>()?;
-    check_overlap(&parts)?;
-
-    let name = &arguments.output.name;
-    let whole = merge(&parts, name)?;
-    let folder = format!("{}-{}-merged", utc_compact(wall_now()), plain(name));
-    let dir = arguments.output.out.join(folder);
-    fs::create_dir_all(&dir).map_err(BenchError::file("create the directory", &dir))?;
-    write(&dir, &whole)?;
-    output::print_summary(&whole.result);
-    output::line(&format!("wrote {}", dir.join("report.html").display()));
-    Ok(whole.result.verdict.exit.unwrap_or(Exit::Pass))
 }
 
 pub(crate) fn check_overlap(parts: &[Part]) -> Result<(), BenchError> {
@@ -126,7 +104,7 @@ pub(crate) fn merge(parts: &[Part], name: &str) -> Result<RunData, BenchError> {
     }
 
     let mut result = sum
-        .finish("generator")
+        .finish()
         .ok_or_else(|| BenchError::NoResults(PathBuf::new()))?;
     name.clone_into(&mut result.name);
     add_rates(&mut result, parts);
