@@ -52,6 +52,7 @@ mod monitoring;
 mod pipelining;
 mod produce_fetch;
 mod protocol_edge_cases;
+mod proxy;
 mod quoted_patterns;
 mod random_kills;
 mod read_committed;

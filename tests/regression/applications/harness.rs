@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
 };
 
 use super::input::{Input, PARTITIONS, connect, find_leader, running_nodes};
-use super::program::Program;
+use crate::support::program::Program;
 use crate::support::topics::create;
 use crate::support::{TestDir, is_kafka_the_target, test_dir, tolerant_options};
 

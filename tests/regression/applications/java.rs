@@ -9,8 +9,8 @@ use chronik_local::{Cluster, KafkaOptions, free_port, kafka};
 use super::harness::{Harness, Kind};
 use super::input::{FileInput, IN, Input, OUT, PARTITIONS, TopicInput, connect, read_committed};
 use super::jvm::{LOGGER, class_path, flink_job, java};
-use super::program::Program;
 use crate::support::connect::{await_rest, connector, create, worker, worker_command};
+use crate::support::program::Program;
 use crate::support::topics::{alter_configs, describe_configs};
 use crate::support::{drive, test_dir};
 

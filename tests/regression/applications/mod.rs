@@ -12,5 +12,4 @@ mod input;
 mod java;
 mod jvm;
 mod kafka_tools;
-mod program;
 mod top;

@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use super::input::{IN, OUT};
 use super::jvm::flink_job;
-use super::program::Program;
 use crate::support::ctl::{run_ctl, run_json};
 use crate::support::partitions::try_produce;
+use crate::support::program::Program;
 use crate::support::wire::Wire;
 use crate::support::{Broker, JAVA_CLIENTS, go, java, node, python, python_with};
 

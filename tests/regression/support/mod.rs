@@ -25,6 +25,7 @@ pub(crate) mod links;
 pub(crate) mod minio;
 pub(crate) mod partitions;
 pub(crate) mod peer;
+pub(crate) mod program;
 pub(crate) mod random;
 pub(crate) mod reassignment;
 pub(crate) mod recovery;

@@ -11,14 +11,14 @@ use chronik_local::{Launch, Process};
 const PROBLEM_MARKS: [&str; 5] = ["ERROR", "WARN", "Exception", "Error", "panic"];
 const PROBLEM_LINES: usize = 25;
 
-pub(super) struct Program {
+pub(crate) struct Program {
     launch: Launch,
     process: Process,
 }
 
 impl Program {
     /// Its output goes to `NAME.log` in `dir`.
-    pub(super) fn start(name: &str, command: &Command, dir: &Path) -> Self {
+    pub(crate) fn start(name: &str, command: &Command, dir: &Path) -> Self {
         let environment = command.get_envs().filter_map(|(name, value)| {
             Some((name.to_str()?.to_owned(), value?.to_str()?.to_owned()))
         });
@@ -33,7 +33,7 @@ impl Program {
     }
 
     /// Starts a second instance, with a log of its own.
-    pub(super) fn start_successor(&self) -> Self {
+    pub(crate) fn start_successor(&self) -> Self {
         let mut launch = self.launch.clone();
         launch.name.push_str("-successor");
         launch.log.set_file_name(format!("{}.log", launch.name));
@@ -46,13 +46,13 @@ impl Program {
     }
 
     /// Kills the process if it still runs, and starts another.
-    pub(super) fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.process.kill().unwrap();
         self.process = self.launch.spawn().unwrap();
     }
 
     /// What all its processes have printed so far.
-    pub(super) fn output(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.launch.log).unwrap_or_default()).into_owned()
     }
 }

@@ -1,0 +1,17 @@
+"""Sends ten orders a second. With librdkafka's default settings, a retry can store an order twice."""
+
+import itertools
+import os
+import time
+
+from confluent_kafka import Producer
+
+producer = Producer({
+    "bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"],
+    "client.id": "checkout",
+})
+
+for number in itertools.count():
+    producer.produce("orders", key=f"order-{number}", value="paid")
+    producer.flush()
+    time.sleep(0.1)

@@ -1,0 +1,7 @@
+//! `chronik-chaos proxy` between third-party clients and real brokers, both Chronik and Apache Kafka.
+
+mod findings;
+mod harness;
+mod ledger;
+mod scenarios;
+mod transparency;
