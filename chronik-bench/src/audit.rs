@@ -1,5 +1,7 @@
 //! Checks whether a measurement is valid. If any entry is red, all numbers of the run are invalid.
 
+mod inputs;
+
 use chronik_local::cpu_steal::STEAL_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -147,7 +149,9 @@ pub(crate) struct Facts {
 
 /// Audits a finished run.
 pub(crate) fn audit(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Audit {
-    evaluate(&facts(plan, measurement, result))
+    let mut audit = evaluate(&facts(plan, measurement, result));
+    audit.entries.extend(inputs::check_inputs(plan, result));
+    audit
 }
 
 fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts {

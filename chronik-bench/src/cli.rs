@@ -7,6 +7,7 @@ use chronik_security::Secret;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::omb::OmbArguments;
 use crate::pacer::{Arrival, ProfileText};
 use crate::units::{self, Rate};
 use crate::workload::{KeySpec, SizeSpec};
@@ -87,6 +88,8 @@ pub(crate) struct RunArguments {
     pub(crate) load: LoadArguments,
     #[command(flatten)]
     pub(crate) agents: AgentsArguments,
+    #[command(flatten)]
+    pub(crate) omb: OmbArguments,
     /// Number of times to run, each with its own result; default 1, or 5 against a baseline or another cluster
     #[arg(long, value_name = "K")]
     pub(crate) repeat: Option<u32>,
@@ -158,6 +161,9 @@ pub(crate) struct LoadArguments {
     /// Number of producer instances; auto is one per two cores, at most four
     #[arg(long, default_value = "auto")]
     pub(crate) producers: String,
+    /// Each producer writes to one topic instead of all; --producers must be a multiple of --topics
+    #[arg(long)]
+    pub(crate) topic_per_producer: bool,
     /// Number of consumers per consumer group
     #[arg(long, default_value_t = 1)]
     pub(crate) consumers: u32,
@@ -198,6 +204,12 @@ pub(crate) struct LoadArguments {
     /// Keys: none, round-robin (none, and the partitions in turn), seq, random:N, zipf:S,N, hot:P, or file:PATH, whose lines each producer uses in order
     #[arg(long, default_value = "none")]
     pub(crate) key: KeySpec,
+    /// Send the records of this file in a loop, with their keys and headers; `chronikctl consume -o jsonl` writes one
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["message_size", "entropy", "key"])]
+    pub(crate) payloads: Option<PathBuf>,
+    /// Filled in by [`crate::omb::expand`].
+    #[arg(skip)]
+    pub(crate) omb_differences: Vec<String>,
     #[arg(long, default_value = "all")]
     pub(crate) acks: String,
     #[arg(long, default_value = "none")]
@@ -430,6 +442,8 @@ pub(crate) struct VerifyArguments {
 pub(crate) struct FindMaxArguments {
     #[command(flatten)]
     pub(crate) load: LoadArguments,
+    #[command(flatten)]
+    pub(crate) omb: OmbArguments,
     /// The goal, for example 'p99<25ms,errors=0'
     #[arg(long)]
     pub(crate) slo: String,
@@ -470,6 +484,14 @@ pub(crate) struct SuiteArguments {
     /// Scale all measurement windows and message counts by this factor, for a shorter or longer run
     #[arg(long, default_value_t = 1.0)]
     pub(crate) scale: f64,
+    /// Replay the workloads that have a rate this many times as fast: the same records at a higher rate in a shorter time
+    #[arg(
+        long,
+        value_name = "FACTOR",
+        default_value_t = 1.0,
+        conflicts_with = "resume"
+    )]
+    pub(crate) speed: f64,
     #[command(flatten)]
     pub(crate) output: OutputArguments,
 }

@@ -70,6 +70,7 @@ fn settings(result: &BenchResult) -> Vec<(String, String)> {
         ("--message-size", rounded(workload.message_bytes_mean)),
         ("--entropy", rounded(workload.entropy)),
         ("--key", workload.key.clone()),
+        ("--payloads", or_none(workload.payloads.as_ref())),
         ("--transactional", or_none(workload.transaction_messages)),
         ("--topics", target.topics.to_string()),
         ("partitions", target.partitions.to_string()),

@@ -21,6 +21,7 @@ mod load;
 mod measurement_window;
 mod model;
 mod native;
+mod omb;
 mod output;
 mod pacer;
 mod plan;
@@ -58,6 +59,7 @@ fn main() -> ExitCode {
 
 fn dispatch(mut cli: Cli) -> Result<Exit, BenchError> {
     secrets::refuse_in_arguments(&cli::argv())?;
+    cli = omb::expand(cli)?;
     context::resolve(&mut cli)?;
 
     match &cli.action {

@@ -122,6 +122,8 @@ pub(crate) struct Workload {
     pub(crate) message_bytes_mean: f64,
     pub(crate) entropy: f64,
     pub(crate) key: String,
+    /// The number and a hash of the records of `--payloads`. With them, `entropy` and `key` do not apply.
+    pub(crate) payloads: Option<String>,
     pub(crate) transaction_messages: Option<u64>,
     pub(crate) pacing: String,
     pub(crate) seed: u64,

@@ -12,9 +12,9 @@ use crate::error::BenchError;
 use crate::load::StartBarrier;
 use crate::pacer::{Arrival, Pacing, Profile};
 use crate::units::share;
-use crate::workload::{KeySpec, SizeSpec};
+use crate::workload::{KeySpec, Payloads, SizeSpec};
 
-const PRODUCERS_MAX: u32 = 256;
+const PRODUCERS_MAX: u32 = 512;
 /// Minimum number of cores at which one can be spared for spinning.
 const SPIN_CORES_MIN: usize = 5;
 const POOL_BYTES: usize = 64 << 20;
@@ -46,6 +46,11 @@ pub(crate) struct Plan {
     pub(crate) entropy: f64,
     pub(crate) pool_bytes: usize,
     pub(crate) key: KeySpec,
+    /// The user's records, which replace the generated ones; `size` is then their mean.
+    pub(crate) payloads: Option<Arc<Payloads>>,
+    pub(crate) topic_per_producer: bool,
+    /// How the load differs from the OpenMessaging workload that it stands for, if there is one.
+    pub(crate) omb_differences: Vec<String>,
     pub(crate) client: ClientSettings,
     pub(crate) idempotent: bool,
     pub(crate) transaction_messages: Option<u64>,
@@ -107,7 +112,15 @@ impl Plan {
             ));
         }
 
-        let size = arguments.message_size.clone();
+        let payloads = arguments
+            .payloads
+            .as_deref()
+            .map(Payloads::read)
+            .transpose()?;
+        let size = match &payloads {
+            Some(payloads) => SizeSpec::Fixed(payloads.mean_value_bytes()),
+            None => arguments.message_size.clone(),
+        };
         let drive = drive(arguments, size.mean_bytes())?;
         let producers = producer_count(&arguments.producers, &drive)?;
         let properties = arguments.context.add_credentials(read_properties(
@@ -127,7 +140,10 @@ impl Plan {
         // Consumed records need a header with their intended send time and their origin.
         let is_recognised = arguments.verify == Verify::Full
             || matches!(arguments.mode, Mode::E2e | Mode::Fanout | Mode::RoundTrip);
-        if is_recognised && size.min_bytes() < chronik_check::header::HEADER_LEN {
+        if is_recognised
+            && payloads.is_none()
+            && size.min_bytes() < chronik_check::header::HEADER_LEN
+        {
             return Err(usage(
                 "--verify full and the modes e2e, fanout and round-trip need messages of at least 48 bytes",
             ));
@@ -147,6 +163,12 @@ impl Plan {
         {
             return Err(usage(
                 "--groups, --consumers, --topics and --partitions must be at least 1",
+            ));
+        }
+
+        if arguments.topic_per_producer && !producers.is_multiple_of(arguments.topics) {
+            return Err(usage(
+                "--topic-per-producer needs --producers to be a multiple of --topics, and at most --concurrency",
             ));
         }
 
@@ -186,6 +208,9 @@ impl Plan {
             entropy: arguments.entropy,
             pool_bytes: POOL_BYTES / producers as usize,
             key: arguments.key.clone(),
+            payloads: payloads.map(Arc::new),
+            topic_per_producer: arguments.topic_per_producer,
+            omb_differences: arguments.omb_differences.clone(),
             client,
             idempotent,
             transaction_messages,
@@ -215,6 +240,20 @@ impl Plan {
             *profile = Profile::constant(rate);
         }
         plan
+    }
+
+    /// Makes an open loop send the same records `factor` times as fast. A closed loop has no schedule to speed up.
+    pub(crate) fn speed_up(&mut self, factor: f64) {
+        let Drive::Open { profile, .. } = &mut self.drive else {
+            return;
+        };
+
+        profile.speed_up(factor);
+        self.consume_rate = self.consume_rate.map(|rate| rate * factor);
+        self.duration = self.duration.div_f64(factor);
+        if let Warmup::Fixed(warmup) = &mut self.warmup {
+            *warmup = warmup.div_f64(factor);
+        }
     }
 
     /// Whether acknowledged records must be in the log.
@@ -300,7 +339,7 @@ fn producer_count(text: &str, drive: &Drive) -> Result<u32, BenchError> {
             .parse()
             .ok()
             .filter(|count| (1..=PRODUCERS_MAX).contains(count))
-            .ok_or_else(|| usage("--producers must be auto or 1 to 256"))?,
+            .ok_or_else(|| usage("--producers must be auto or 1 to 512"))?,
     };
     match drive {
         Drive::Closed { concurrency } => Ok(producers.min(*concurrency)),

@@ -177,6 +177,10 @@ pub(crate) fn workload(plan: &Plan) -> Workload {
         groups: if plan.has_consumers() { plan.groups } else { 0 },
         message_bytes_mean: plan.size.mean_bytes(),
         entropy: plan.entropy,
+        payloads: plan
+            .payloads
+            .as_ref()
+            .map(|payloads| payloads.fingerprint()),
         key: format!("{:?}", plan.key),
         transaction_messages: plan.transaction_messages,
         pacing: format!("{:?}", plan.pacing).to_lowercase(),

@@ -97,6 +97,10 @@ pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
         return reject("--client-config");
     }
 
+    if load.payloads.is_some() {
+        return reject("--payloads");
+    }
+
     let is_harmless = |property: &&String| {
         let name = property.split('=').next().unwrap_or_default().trim();
         let first = name.split('.').next().unwrap_or_default();

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-use chronik_check::header::Header;
 use chronik_check::history::Value;
 
 use rdkafka::ClientContext;
@@ -22,6 +21,7 @@ use super::verifier::VerifierEvent;
 use crate::measurement_window::Phase;
 use crate::native::{self, PersistedStatus};
 use crate::recorder::{Recorder, Tag};
+use crate::workload::read_stamp;
 
 const POLL_SLICE: Duration = Duration::from_millis(20);
 /// Maximum number of polls after the load ends; purged messages are reported within them.
@@ -180,7 +180,7 @@ impl PollerState {
     /// Returns the message's header value, only if records are verified.
     fn value_of(&self, message: &BorrowedMessage<'_>) -> Option<Value> {
         self.verifier.as_ref()?;
-        let header = Header::decode(message.payload()?).ok()?;
+        let header = read_stamp(message).ok()?;
         Some(header.value)
     }
 

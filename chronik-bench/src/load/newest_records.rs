@@ -3,7 +3,6 @@
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
-use chronik_check::header::Header;
 use rdkafka::error::KafkaError;
 use rdkafka::message::Message;
 
@@ -12,6 +11,7 @@ use super::reader::assigned;
 use crate::client::ClientSettings;
 use crate::error::BenchError;
 use crate::topic::{Cluster, Offsets, TopicLayout};
+use crate::workload::read_stamp;
 
 /// How many offsets are read at the end of each partition. The last few may be transaction markers, which no consumer
 /// receives.
@@ -70,7 +70,7 @@ pub(crate) fn read_newest_records(
         let now = Instant::now();
         match polled {
             Some(Ok(message)) => {
-                if Header::decode(message.payload().unwrap_or_default()).is_err() {
+                if read_stamp(&message).is_err() {
                     return Ok(NewestRecords::Foreign {
                         partition: message.partition(),
                         offset: message.offset(),

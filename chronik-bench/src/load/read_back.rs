@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-use chronik_check::header::Header;
 use rdkafka::error::KafkaError;
-use rdkafka::message::Message;
+use rdkafka::message::{BorrowedMessage, Message};
 
 use super::end_offsets::EndOffsetTracker;
 use super::reader::assigned;
@@ -15,6 +14,7 @@ use crate::client::ClientSettings;
 use crate::error::BenchError;
 use crate::signals::Signals;
 use crate::topic::Offsets;
+use crate::workload::read_stamp;
 
 const POLL_SLICE: Duration = Duration::from_millis(50);
 
@@ -132,16 +132,15 @@ impl ReadBack<'_> {
         Some(message)
     }
 
-    fn record(&self, message: &impl Message) -> ReadRecord {
+    fn record(&self, message: &BorrowedMessage<'_>) -> ReadRecord {
         let first = self
             .partition_indexes
             .get(message.topic())
             .copied()
             .unwrap_or(0);
-        let payload = message.payload().unwrap_or_default();
         let found = match self.run {
-            Some(run) => decode_header(payload, run),
-            None => Header::decode(payload),
+            Some(run) => decode_header(message, run),
+            None => read_stamp(message),
         };
 
         ReadRecord {

@@ -168,7 +168,7 @@ impl ReaderState {
             return;
         }
 
-        let found = decode_header(message.payload().unwrap_or_default(), self.shared.run);
+        let found = decode_header(message, self.shared.run);
         if let Ok(header) = &found {
             self.status.own.fetch_add(1, Ordering::Relaxed);
             if self.times {

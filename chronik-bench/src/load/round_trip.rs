@@ -7,7 +7,7 @@ use chronik_check::header::{ANY_PARTITION, Header};
 use chronik_check::history::Value;
 use rdkafka::consumer::BaseConsumer;
 use rdkafka::message::Message;
-use rdkafka::producer::{BaseProducer, BaseRecord};
+use rdkafka::producer::BaseProducer;
 
 use super::delivery::{Deliveries, SendTimes, client_error_name};
 use super::in_flight::InFlightLimit;
@@ -16,7 +16,7 @@ use super::shared::Shared;
 use super::verifier::decode_header;
 use crate::measurement_window::Phase;
 use crate::recorder::{Recorder, Tag};
-use crate::workload::PayloadPool;
+use crate::workload::RecordSource;
 
 const POLL_SLICE: Duration = Duration::from_millis(20);
 /// A record that is not consumed within this time counts as failed, and the worker continues.
@@ -31,7 +31,7 @@ pub(crate) struct RoundTripper {
     pub(crate) recorder: Recorder,
     pub(crate) topic: String,
     pub(crate) partition: i32,
-    pub(crate) pool: PayloadPool,
+    pub(crate) records: RecordSource,
     pub(crate) worker: u32,
     pub(crate) messages: Option<u64>,
 }
@@ -66,15 +66,13 @@ impl RoundTripper {
             },
             intended_ns: sent_ns,
         };
-        let payload = self.pool.next_payload(&header);
         let times = SendTimes {
             intended_us: sent_ns / 1_000,
             lateness_us: 0,
         };
-        let record: BaseRecord<'_, [u8], [u8], usize> =
-            BaseRecord::with_opaque_to(&self.topic, times.pack())
-                .partition(self.partition)
-                .payload(payload);
+        let mut record = self.records.next_record(&self.topic, &header);
+        record.partition = Some(self.partition);
+        record.delivery_opaque = times.pack();
         self.in_flight.acquire();
 
         let counters = self.recorder.counters();
@@ -102,7 +100,7 @@ impl RoundTripper {
             self.recorder.rotate(now_ns);
             if let Some(Ok(message)) = message {
                 self.recorder.consumed(now_ns, message.payload_len() as u64);
-                let header = decode_header(message.payload().unwrap_or_default(), self.shared.run);
+                let header = decode_header(&message, self.shared.run);
                 let is_own = header.is_ok_and(|header| {
                     header.value.producer == self.worker && header.value.seq == seq
                 });

@@ -10,7 +10,7 @@ use chronik_check::header::{ANY_PARTITION, Header};
 use chronik_check::history::Value;
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseProducer, Producer};
 
 use super::delivery::{Deliveries, SendTimes, client_error_name};
 use super::in_flight::InFlightLimit;
@@ -21,7 +21,7 @@ use crate::clock::Clock;
 use crate::measurement_window::Phase;
 use crate::pacer::{Pacing, Schedule};
 use crate::recorder::{Recorder, Tag};
-use crate::workload::{Keys, PayloadPool};
+use crate::workload::{Keys, RecordSource};
 
 const QUEUE_FULL_WAIT: Duration = Duration::from_millis(1);
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ pub(crate) struct Sender {
     pub(crate) keys: Keys,
     /// For each of `topics`, the number of partitions to write in turn; `None` leaves the choice to the client library.
     pub(crate) round_robin: Option<Vec<u32>>,
-    pub(crate) pool: PayloadPool,
+    pub(crate) records: RecordSource,
     pub(crate) producer_id: u32,
     pub(crate) incarnation: u32,
     /// Stop after this many messages inside the window.
@@ -178,10 +178,10 @@ impl Sender {
 
         let topic_index = progress.seq as usize % self.topics.len();
         let topic = &self.topics[topic_index];
-        let payload = self.pool.next_payload(&header);
-        let key = self.keys.next_key();
+        let mut record = self.records.next_record(topic, &header);
+        record.key = record.key.or(self.keys.next_key());
         let turn = progress.seq / self.topics.len() as u64;
-        let partition = self
+        record.partition = self
             .round_robin
             .as_ref()
             .map(|partitions| (turn % u64::from(partitions[topic_index])) as i32);
@@ -193,16 +193,14 @@ impl Sender {
                 intended_us: slot.intended_ns / 1_000,
                 lateness_us,
             };
-            let mut record: BaseRecord<'_, [u8], [u8], usize> =
-                BaseRecord::with_opaque_to(topic, times.pack()).payload(payload);
-            record.key = key;
-            record.partition = partition;
+            record.delivery_opaque = times.pack();
 
             match self.producer.send(record) {
                 Ok(()) => break,
-                Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _))
+                Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), unsent))
                     if !self.shared.is_purged() =>
                 {
+                    record = unsent;
                     self.recorder.counters().blocked += 1;
                     thread::sleep(QUEUE_FULL_WAIT);
                     actual_ns = progress.clock.now_ns();

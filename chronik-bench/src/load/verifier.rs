@@ -6,6 +6,9 @@ use std::sync::mpsc::Receiver;
 use chronik_check::header::{Header, HeaderError};
 use chronik_check::history::Value;
 use chronik_check::{RecordVerifier, Tally, VerificationReport};
+use rdkafka::message::BorrowedMessage;
+
+use crate::workload::read_stamp;
 
 /// Number of records sent to the verifier in one batch.
 pub(crate) const READ_BATCH: usize = 512;
@@ -164,9 +167,12 @@ impl RunVerifications {
     }
 }
 
-/// Decodes the header of a payload and checks that it belongs to this run.
-pub(crate) fn decode_header(payload: &[u8], run: u64) -> Result<Header, HeaderError> {
-    let header = Header::decode(payload)?;
+/// Decodes the stamp of a record and checks that it belongs to this run.
+pub(crate) fn decode_header(
+    message: &BorrowedMessage<'_>,
+    run: u64,
+) -> Result<Header, HeaderError> {
+    let header = read_stamp(message)?;
     if header.run != run {
         return Err(HeaderError::OtherRun { found: header.run });
     }

@@ -29,7 +29,7 @@ use crate::plan::{Drive, Plan};
 use crate::recorder::{Recorder, Snapshot};
 use crate::topic::{Offsets, TopicLayout};
 use crate::units::share;
-use crate::workload::{KeySpec, Keys, PayloadPool, PoolOptions};
+use crate::workload::{KeySpec, Keys, PoolOptions, RecordSource};
 
 const INIT_TRANSACTIONS_TIMEOUT: Duration = Duration::from_secs(60);
 /// One consumer group is enough to verify the log.
@@ -267,10 +267,10 @@ impl WorkersBuilder<'_> {
         Ok((Arc::new(producer), in_flight))
     }
 
-    /// Returns the number of partitions of each topic of the plan. A topic that already existed has its own.
-    fn partition_counts(&self) -> Vec<u32> {
+    /// Returns the number of partitions of each of these topics. A topic that already existed has its own.
+    fn partition_counts(&self, topics: &[String]) -> Vec<u32> {
         let mut counts = Vec::new();
-        for name in &self.plan.topics {
+        for name in topics {
             let layout = self.context.topics.iter().find(|topic| topic.name == *name);
             counts.push(layout.map_or(self.plan.partitions, |topic| topic.partitions));
         }
@@ -329,12 +329,17 @@ impl WorkersBuilder<'_> {
 
         let recorder = self.recorder();
         let shared = self.workers.shared();
-        let topics: Vec<String> = plan.topics.clone();
+        let topics = if plan.topic_per_producer {
+            vec![plan.topics[index as usize % plan.topics.len()].clone()]
+        } else {
+            plan.topics.clone()
+        };
+        let payloads = plan.payloads.clone();
         let pacing = plan.pacing;
         let key = plan.key.clone();
         let incarnation = plan.incarnation;
         let round_robin = if key == KeySpec::RoundRobin {
-            Some(self.partition_counts())
+            Some(self.partition_counts(&topics))
         } else {
             None
         };
@@ -352,7 +357,7 @@ impl WorkersBuilder<'_> {
                 topics,
                 keys: Keys::new(&key, seed),
                 round_robin,
-                pool: PayloadPool::new(&pool),
+                records: RecordSource::new(payloads, &pool),
                 producer_id: index,
                 incarnation,
                 messages,
@@ -453,6 +458,7 @@ impl WorkersBuilder<'_> {
             let recorder = self.recorder();
             let shared = self.workers.shared();
             let messages = self.share_of_messages(index);
+            let payloads = self.plan.payloads.clone();
             self.add_driver(move || {
                 let tripper = RoundTripper {
                     producer,
@@ -462,7 +468,7 @@ impl WorkersBuilder<'_> {
                     recorder,
                     topic,
                     partition,
-                    pool: PayloadPool::new(&pool),
+                    records: RecordSource::new(payloads, &pool),
                     worker: index,
                     messages,
                 };

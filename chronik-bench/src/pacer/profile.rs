@@ -40,6 +40,14 @@ impl Profile {
         }
     }
 
+    pub(crate) fn speed_up(&mut self, factor: f64) {
+        for segment in &mut self.segments {
+            segment.seconds /= factor;
+            segment.start_rate *= factor;
+            segment.end_rate *= factor;
+        }
+    }
+
     /// Returns the time at which `position` messages (a real number) are due.
     pub(crate) fn time_ns_of(&self, position: f64) -> u64 {
         let mut left = position;

@@ -179,6 +179,7 @@ mod tests {
     #[test]
     fn a_chart_shows_what_was_measured_and_marks_an_overloaded_target() {
         let state = State {
+            speed: 1.0,
             started_utc: String::new(),
             commit: None,
             rounds: 1,

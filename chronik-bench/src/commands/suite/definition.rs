@@ -96,6 +96,9 @@ pub(super) struct Workload {
     pub(super) steady: bool,
     /// A goal as for `find-max`: the load runs near the highest rate that meets it, which is searched from `--rate`.
     pub(super) sustain: Option<String>,
+    /// The directory of the suite's file, to which the paths in `arguments` are relative.
+    #[serde(default)]
+    dir: PathBuf,
 }
 
 /// The program that generates a workload's load.
@@ -132,8 +135,14 @@ impl Suite {
             }
             None => fs::read_to_string(name).map_err(BenchError::file("read", name))?,
         };
-        let suite: Self =
+        let mut suite: Self =
             toml::from_str(&text).map_err(|wrong| BenchError::Usage(format!("{name}: {wrong}")))?;
+
+        let mut dir = path::absolute(name).map_err(BenchError::file("find", name))?;
+        dir.pop();
+        for workload in &mut suite.workloads {
+            workload.dir.clone_from(&dir);
+        }
         suite.checked()
     }
 
@@ -360,9 +369,42 @@ impl Workload {
             "chronik-bench --bootstrap-servers {bootstrap} {topic} {}",
             self.arguments
         );
-        let cli = Cli::try_parse_from(text.split_whitespace())
+        let cli = Cli::try_parse_from(self.resolve_paths(&text))
             .map_err(|wrong| BenchError::Usage(format!("workload {}: {wrong}", self.name)))?;
+        if cli.run.omb.workload.is_some() {
+            return Err(BenchError::Usage(format!(
+                "workload {}: a suite cannot use --omb; write the options that `chronik-bench --omb FILE` prints",
+                self.name
+            )));
+        }
         Ok(cli.run.load)
+    }
+
+    /// Splits a command line into words, and makes the paths of record, size and key files absolute.
+    fn resolve_paths(&self, line: &str) -> Vec<String> {
+        const PREFIXES: [&str; 5] = [
+            "dist:",
+            "file:",
+            "--message-size=dist:",
+            "--key=file:",
+            "--payloads=",
+        ];
+
+        let mut words: Vec<String> = Vec::new();
+        for word in line.split_whitespace() {
+            let prefix = if words.last().is_some_and(|option| option == "--payloads") {
+                Some("")
+            } else {
+                PREFIXES.into_iter().find(|prefix| word.starts_with(prefix))
+            };
+            words.push(match prefix {
+                Some(prefix) => {
+                    format!("{prefix}{}", self.dir.join(&word[prefix.len()..]).display())
+                }
+                None => word.to_owned(),
+            });
+        }
+        words
     }
 }
 
@@ -460,6 +502,7 @@ mod tests {
                 afresh: false,
                 steady: false,
                 sustain: None,
+                dir: PathBuf::new(),
             };
             workload.parts("localhost:1", 0)
         };

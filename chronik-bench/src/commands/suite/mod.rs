@@ -43,6 +43,7 @@ struct State {
     commit: Option<String>,
     rounds: u32,
     scale: f64,
+    speed: f64,
     suite: Suite,
     /// Loads that failed on a target, with the reason. They are not retried.
     failures: BTreeMap<String, String>,
@@ -98,6 +99,12 @@ pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit,
 }
 
 fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), BenchError> {
+    if !(0.001..=1000.0).contains(&arguments.speed) {
+        return Err(BenchError::Usage(
+            "--speed must be between 0.001 and 1000".to_owned(),
+        ));
+    }
+
     let suite = Suite::read(name)?.with_overrides(arguments)?;
     let started = wall_now();
     let folder = format!("{}-{}", utc_compact(started), suite.name);
@@ -113,6 +120,7 @@ fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), Ben
             .unwrap_or(DEFAULT_ROUNDS)
             .max(1),
         scale: arguments.scale,
+        speed: arguments.speed,
         suite,
         failures: BTreeMap::new(),
         startup_s: BTreeMap::new(),
@@ -212,6 +220,7 @@ impl Session<'_> {
     ) -> Result<Exit, BenchError> {
         let warms_up = workload.warms_up;
         output::note(&format!("-- {key}"));
+        plan.speed_up(self.state.speed);
         plan.duration = plan.duration.mul_f64(self.state.scale);
         plan.messages = plan
             .messages

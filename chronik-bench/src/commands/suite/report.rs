@@ -208,9 +208,13 @@ fn lead(state: &State, results: &Results) -> Vec<String> {
         1.0 => String::new(),
         scale => format!(" Windows are scaled by {scale}."),
     };
+    let speed = match state.speed {
+        1.0 => String::new(),
+        speed => format!(" Rates are replayed at {speed} times the speed."),
+    };
     let mut lead = vec![
         state.suite.about.clone(),
-        format!("{}.{scale}", facts.join("; ")),
+        format!("{}.{scale}{speed}", facts.join("; ")),
         format!(
             "Medians over {} rounds. CPU, memory and disk figures are sums over all brokers; a GB is 10^9 payload bytes. The busiest thread is the one with the largest share of its broker's CPU time in any round.",
             state.rounds
