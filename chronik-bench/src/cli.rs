@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chronik_security::Secret;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::commands::clean::{self, CleanArguments};
+use crate::context::ResolvedContext;
 use crate::omb::OmbArguments;
 use crate::pacer::{Arrival, ProfileText};
+use crate::safety::Owner;
 use crate::units::{self, Rate};
 use crate::workload::{KeySpec, SizeSpec};
 
@@ -40,7 +42,7 @@ Example: one load from two hosts, with one result
            --agent-token-file token --agent-ca ca.crt
 
 A client that has the token can make this host load any cluster as hard as it can.
-Credentials are never sent to an agent: for a secured cluster, give each agent its own --client-config.
+Credentials are never sent to an agent: for a secured cluster, give each agent its own -c or --client-config.
 An agent reads no local files for its clients and writes only below --out.";
 
 /// This process's command line, which holds no secret: see [`crate::secrets::refuse_in_arguments`].
@@ -57,8 +59,11 @@ pub(crate) enum Action {
     Run(Box<RunArguments>),
     /// Find the highest rate that meets a goal
     FindMax(Box<FindMaxArguments>),
-    /// Run a suite of workloads against targets in turn; can be resumed
-    Suite(SuiteArguments),
+    /// Run a suite of workloads against its targets in turn, or against the cluster of -b or -c; can be resumed
+    Suite(Box<SuiteArguments>),
+    /// List and remove the topics and consumer groups that killed runs have left
+    #[command(after_help = clean::HELP)]
+    Clean(CleanArguments),
     /// Manage the baselines that later results are compared with
     Baseline(BaselineArguments),
     /// Compare one set of results with another of the same workload
@@ -70,7 +75,7 @@ pub(crate) enum Action {
     Verify(VerifyArguments),
     /// Measure the limits of the load generator on this machine
     Calibrate(CalibrateArguments),
-    /// Check this machine for conditions that would distort a measurement
+    /// Check this machine, and with -b or -c a cluster, for conditions that would distort a measurement
     Doctor(DoctorArguments),
     /// Generate load on this host for runs started on other hosts (run --agents)
     #[command(after_help = AGENT_HELP)]
@@ -120,27 +125,82 @@ pub(crate) struct RunArguments {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ContextArguments {
     /// A context of chronikctl, for its addresses, credentials and protection; the current one is never used by default
-    #[arg(id = "context", short = 'c', long = "context", value_name = "NAME", conflicts_with_all = ["bootstrap_servers", "client_config"])]
+    #[arg(
+        id = "context",
+        short = 'c',
+        long = "context",
+        value_name = "NAME",
+        conflicts_with = "client_config"
+    )]
     pub(crate) name: Option<String>,
+    /// Log in with OAUTHBEARER, over TLS by default: file:PATH, env:NAME or command:LINE, which is read again before the
+    /// token expires
+    #[arg(long, value_name = "SOURCE", conflicts_with = "context")]
+    pub(crate) token_from: Option<String>,
     /// Filled in by [`crate::context::resolve`].
     #[arg(skip)]
-    pub(crate) credentials: Vec<(&'static str, Secret)>,
+    pub(crate) resolved: ResolvedContext,
+}
+
+/// A cluster, and how to log in to it.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ClusterArguments {
+    /// Bootstrap brokers, as HOST:PORT,..
+    #[arg(short, long, conflicts_with = "context")]
+    pub(crate) bootstrap_servers: Option<String>,
+    #[command(flatten)]
+    pub(crate) context: ContextArguments,
+    /// A librdkafka property. Secrets belong in --client-config
+    #[arg(short = 'X', value_name = "KEY=VALUE")]
+    pub(crate) properties: Vec<String>,
+    /// A file with lines of `key=value` for librdkafka, such as its TLS and SASL settings
+    #[arg(long, value_name = "FILE")]
+    pub(crate) client_config: Option<PathBuf>,
+}
+
+/// What the user allows a load to do to its cluster.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SafetyArguments {
+    /// The context's name, to load a protected context in scripts; implies --yes
+    #[arg(long, value_name = "CONTEXT", requires = "context")]
+    pub(crate) confirm: Option<String>,
+    /// Do not ask before a load without a rate limit on a cluster that is not on loopback
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Keep the temporary topics at the end; `clean --kept` deletes them
+    #[arg(long)]
+    pub(crate) keep: bool,
+    /// Stop when a broker has less than this share of its disk free; 0 turns the check off
+    #[arg(long, value_name = "PERCENT", default_value_t = 15, value_parser = clap::value_parser!(u8).range(0..=100))]
+    pub(crate) min_free_disk: u8,
 }
 
 /// The target cluster and the load to apply.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LoadArguments {
     /// Bootstrap brokers, as HOST:PORT,..; one must respond within 5 seconds (-X socket.connection.setup.timeout.ms)
-    #[arg(short, long, default_value = "", hide_default_value = true)]
+    #[arg(
+        short,
+        long,
+        default_value = "",
+        hide_default_value = true,
+        conflicts_with = "context"
+    )]
     pub(crate) bootstrap_servers: String,
     #[command(flatten)]
     pub(crate) context: ContextArguments,
-    /// The context's name, to load a protected context in scripts
-    #[arg(long, value_name = "CONTEXT", requires = "context")]
-    pub(crate) confirm: Option<String>,
-    /// Topic name; with --topics N a number is appended
-    #[arg(short, long, default_value = "chronik-bench")]
-    pub(crate) topic: String,
+    #[command(flatten)]
+    pub(crate) safety: SafetyArguments,
+    /// A topic that is created if it is missing, and kept; by default a temporary one that is deleted at the end. With
+    /// --topics N a number is appended
+    #[arg(short, long)]
+    pub(crate) topic: Option<String>,
+    /// Names the temporary topics and the consumer groups.
+    #[arg(skip = Owner::random())]
+    pub(crate) owner: Owner,
+    /// Distinguishes the temporary topics of a suite's workloads.
+    #[arg(skip)]
+    pub(crate) topic_number: Option<usize>,
     #[arg(long, value_enum, default_value_t = Mode::Produce)]
     pub(crate) mode: Mode,
     /// Open loop at this rate (100k or 50MB per second); without it a closed loop of --concurrency
@@ -190,7 +250,7 @@ pub(crate) struct LoadArguments {
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) topic_config: Vec<String>,
     /// Fail if the topic does not exist
-    #[arg(long)]
+    #[arg(long, requires = "topic")]
     pub(crate) no_create: bool,
     /// Write to the topic although it exists and its newest records are not from chronik-bench; NAME repeats --topic
     #[arg(long, value_name = "NAME")]
@@ -389,6 +449,11 @@ pub(crate) struct AgentsArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct AgentArguments {
+    #[command(flatten)]
+    pub(crate) context: ContextArguments,
+    /// The context's name, to serve loads on a protected context
+    #[arg(long, value_name = "CONTEXT", requires = "context")]
+    pub(crate) confirm: Option<String>,
     /// A file with a token that every run must present; needs TLS
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub(crate) token_file: Option<PathBuf>,
@@ -416,23 +481,8 @@ pub(crate) struct AgentArguments {
 pub(crate) struct VerifyArguments {
     /// Topic to read
     pub(crate) topic: String,
-    /// Bootstrap brokers
-    #[arg(
-        short,
-        long,
-        required_unless_present = "context",
-        default_value = "",
-        hide_default_value = true
-    )]
-    pub(crate) bootstrap_servers: String,
     #[command(flatten)]
-    pub(crate) context: ContextArguments,
-    /// A librdkafka property
-    #[arg(short = 'X', value_name = "KEY=VALUE")]
-    pub(crate) properties: Vec<String>,
-    /// A file with lines of `key=value` for librdkafka, such as its TLS and SASL settings
-    #[arg(long, value_name = "FILE")]
-    pub(crate) client_config: Option<PathBuf>,
+    pub(crate) cluster: ClusterArguments,
     /// Maximum time without a record before giving up
     #[arg(long, value_parser = units::duration, default_value = "30s")]
     pub(crate) max_wait: Duration,
@@ -463,6 +513,10 @@ pub(crate) struct SuiteArguments {
     /// clients, fanout and 10k-partitions
     #[arg(required_unless_present = "resume")]
     pub(crate) suite: Option<String>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArguments,
+    #[command(flatten)]
+    pub(crate) safety: SafetyArguments,
     /// Resume an interrupted or killed suite; completed runs are kept
     #[arg(long, value_name = "DIR", conflicts_with_all = ["suite", "rounds", "scale", "server", "settings", "only"])]
     pub(crate) resume: Option<PathBuf>,
@@ -553,14 +607,8 @@ pub(crate) struct CalibrateArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArguments {
-    /// A file with lines of `key=value` for librdkafka, such as its TLS and SASL settings
-    #[arg(long, value_name = "FILE")]
-    pub(crate) client_config: Option<PathBuf>,
-    /// Also check this cluster
-    #[arg(short, long)]
-    pub(crate) bootstrap_servers: Option<String>,
     #[command(flatten)]
-    pub(crate) context: ContextArguments,
+    pub(crate) cluster: ClusterArguments,
 }
 
 #[cfg(test)]

@@ -3,14 +3,20 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
-use chronik_security::credentials::{Connector, Credentials};
-use rdkafka::ClientConfig;
+use chronik_security::credentials::{Connector, Credentials, Sasl};
+use rdkafka::config::FromClientConfigAndContext;
+use rdkafka::{ClientConfig, ClientContext};
 
 use crate::cli::LoadArguments;
+use crate::context::ResolvedContext;
 use crate::error::BenchError;
 use crate::plan::Drive;
 use crate::secrets::{is_secret, redact_malformed, redact_value};
+use crate::token::{KafkaClient, TokenSource};
+
+pub(crate) const CLIENT_ID: &str = "chronik-bench";
 
 /// Properties read back from librdkafka for the result, set by us or not.
 const SHOWN_PRODUCER: [&str; 18] = [
@@ -45,6 +51,15 @@ const SHOWN_CONSUMER: [&str; 10] = [
     "queued.min.messages",
     "security.protocol",
 ];
+/// Properties that an application's file may have. They would make us commit its offsets, fence its producers, or load
+/// another cluster than the one on the command line.
+const IGNORED: [&str; 5] = [
+    "bootstrap.servers",
+    "group.id",
+    "group.instance.id",
+    "metadata.broker.list",
+    "transactional.id",
+];
 const QUEUE_MESSAGES_MIN: u64 = 100_000;
 const QUEUE_MESSAGES_MAX: u64 = 10_000_000;
 const STATISTICS_INTERVAL_MS: u128 = 5_000;
@@ -58,6 +73,8 @@ pub(crate) struct ClientSettings {
     producer: BTreeMap<String, String>,
     consumer: BTreeMap<String, String>,
     user: Vec<(String, String)>,
+    token: Option<Arc<TokenSource>>,
+    pinned_cluster_id: Option<String>,
 }
 
 impl ClientSettings {
@@ -111,7 +128,7 @@ impl ClientSettings {
             ("sticky.partitioning.linger.ms", sticky_ms.to_string()),
         ];
         settings.producer = owned(producer);
-        settings
+        settings.with_context(&arguments.context.resolved)
     }
 
     /// Settings for admin requests and for reading records back, without a load.
@@ -119,7 +136,9 @@ impl ClientSettings {
         Self {
             common: owned([
                 ("bootstrap.servers", bootstrap.to_owned()),
-                ("client.id", "chronik-bench".into()),
+                ("client.id", CLIENT_ID.into()),
+                // Otherwise a producer could bring back a topic that the cleanup has just deleted.
+                ("allow.auto.create.topics", "false".into()),
                 // As Java clients do it.
                 ("socket.nagle.disable", "true".into()),
             ]),
@@ -131,7 +150,7 @@ impl ClientSettings {
                 // The default of one second makes consumers alternate between bursts and pauses.
                 ("fetch.queue.backoff.ms", "10".into()),
             ]),
-            user: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -140,13 +159,81 @@ impl ClientSettings {
         self
     }
 
-    /// The same TLS and SASL settings, for connections that librdkafka does not make.
+    /// Adds the credentials of a context. The user's own properties override them.
+    pub(crate) fn with_context(mut self, context: &ResolvedContext) -> Self {
+        let credentials = context
+            .properties
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), value.expose().to_owned()));
+        self.user = credentials.chain(self.user).collect();
+        self.token.clone_from(&context.token);
+        self.pinned_cluster_id.clone_from(&context.cluster_id);
+        self
+    }
+
+    pub(crate) fn bootstrap(&self) -> &str {
+        self.common
+            .get("bootstrap.servers")
+            .map_or("", String::as_str)
+    }
+
+    pub(crate) fn pinned_cluster_id(&self) -> Option<&str> {
+        self.pinned_cluster_id.as_deref()
+    }
+
+    /// Whether the user's properties make consumers commit offsets, which creates their groups.
+    pub(crate) fn commits_offsets(&self) -> bool {
+        self.consumer("").get("enable.auto.commit") != Some("false")
+    }
+
+    pub(crate) fn without_commits(self) -> Self {
+        self.with_user(vec![("enable.auto.commit".to_owned(), "false".to_owned())])
+    }
+
+    /// Creates a librdkafka client. All clients must come from here, or they would get no OAUTHBEARER tokens.
+    pub(crate) fn create<T, C>(
+        &self,
+        config: &ClientConfig,
+        context: C,
+    ) -> Result<Arc<T>, BenchError>
+    where
+        T: KafkaClient + FromClientConfigAndContext<C>,
+        C: ClientContext,
+    {
+        let client: Arc<T> = Arc::new(
+            config
+                .create_with_context(context)
+                .map_err(BenchError::client)?,
+        );
+        if let Some(token) = &self.token {
+            token.add_client(&client)?;
+        }
+        Ok(client)
+    }
+
+    /// The same TLS and SASL settings with the current token, for connections that librdkafka does not make.
     pub(crate) fn connector(&self) -> Result<Connector, BenchError> {
-        let user = self.user.iter();
-        let properties = user.map(|(key, value)| (key.as_str(), value.as_str()));
-        let credentials = Credentials::from_kafka_properties(properties, None)
+        let token = self.token.as_ref().map(|source| source.current());
+        let value = token.as_ref().map(|token| token.value.clone());
+        let extensions = token.map(|token| token.extensions).unwrap_or_default();
+
+        let properties = self
+            .user
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()));
+        let credentials = Credentials::from_kafka_properties(properties, value)
             .map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
-        Ok(Connector::new(credentials)?)
+        Ok(Connector::new(credentials)?.with_sasl_extensions(extensions))
+    }
+
+    /// Replaces a connector whose token is no longer the current one.
+    pub(crate) fn refresh_connector(&self, connector: &mut Connector) {
+        if let Some(source) = &self.token
+            && connector.credentials().sasl != Some(Sasl::Token(source.current().value))
+            && let Ok(renewed) = self.connector()
+        {
+            *connector = renewed;
+        }
     }
 
     /// The user's properties without those that say how to connect securely.
@@ -198,8 +285,7 @@ impl ClientSettings {
         }
 
         for (key, value) in &self.user {
-            let is_for_all = !is_of_other_role(key, role);
-            if is_for_all {
+            if !is_of_other_role(key, role) && !IGNORED.contains(&key.as_str()) {
                 config.set(key, value);
             }
         }

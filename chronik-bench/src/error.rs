@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chronik_client::ClientError;
 use chronik_context::ErrorKind;
 use chronik_local::LocalError;
 use chronik_security::tls::TlsError;
@@ -36,11 +37,31 @@ pub(crate) enum BenchError {
         timeout: Duration,
         reason: String,
     },
+    #[error("a request to the broker at {address} failed")]
+    Broker {
+        address: String,
+        #[source]
+        source: Box<ClientError>,
+    },
+    #[error(
+        "the broker at {address} belongs to cluster {found}, not to cluster {expected}; check the addresses that the \
+         brokers advertise"
+    )]
+    WrongCluster {
+        address: String,
+        expected: String,
+        found: String,
+    },
+    #[error(
+        "librdkafka does not accept the token; check that sasl.mechanism is OAUTHBEARER, and that the token's source \
+         gives nothing but the token"
+    )]
+    InvalidToken,
     #[error("cannot create a Kafka client with this configuration")]
     Client(#[source] Box<KafkaError>),
     #[error("{action} failed: {code}")]
     Rejected { action: String, code: String },
-    #[error("topic {topic} does not exist; omit --no-create, or create it first")]
+    #[error("topic {topic} does not exist; check its name, or create it first")]
     NoTopic { topic: String },
     #[error(
         "topic {topic} exists and may belong to an application: {finding}. Nothing was written. Name a new topic with \
@@ -111,6 +132,13 @@ impl BenchError {
         }
     }
 
+    pub(crate) fn broker(address: &str) -> impl FnOnce(ClientError) -> Self {
+        move |source| Self::Broker {
+            address: address.to_owned(),
+            source: Box::new(source),
+        }
+    }
+
     pub(crate) fn agent(address: &str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Agent {
             address: address.to_owned(),
@@ -127,6 +155,8 @@ impl BenchError {
             Self::Usage(_)
             | Self::Unit(_)
             | Self::Tls(_)
+            | Self::InvalidToken
+            | Self::WrongCluster { .. }
             | Self::ExistingTopic { .. }
             | Self::NotAResult { .. }
             | Self::NoResults(_) => Exit::Usage,

@@ -9,7 +9,6 @@ mod collect;
 mod commands;
 mod comparable;
 mod compare;
-mod consent;
 mod context;
 mod distributed;
 mod error;
@@ -27,6 +26,7 @@ mod pacer;
 mod plan;
 mod recorder;
 mod report;
+mod safety;
 mod sampling;
 mod secrets;
 mod signals;
@@ -36,6 +36,7 @@ mod stats;
 mod store;
 mod summary;
 mod threads;
+mod token;
 mod topic;
 mod units;
 mod workload;
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
         output::error(&failed);
         failed.exit()
     });
-    ExitCode::from(exit.code())
+    ExitCode::from(exit.worst(safety::clean_up()).code())
 }
 
 fn dispatch(mut cli: Cli) -> Result<Exit, BenchError> {
@@ -63,15 +64,20 @@ fn dispatch(mut cli: Cli) -> Result<Exit, BenchError> {
     context::resolve(&mut cli)?;
 
     match &cli.action {
-        None => commands::run::run(&cli.run, &signals()?),
-        Some(Action::Run(arguments)) => commands::run::run(arguments, &signals()?),
+        None => run_loads(|signals| commands::run::run(&cli.run, signals)),
+        Some(Action::Run(arguments)) => run_loads(|signals| commands::run::run(arguments, signals)),
         Some(Action::Schema) => commands::schema::run(),
         Some(Action::Describe(command)) => {
             output::line(&command.run(Cli::command()).map_err(BenchError::Usage)?);
             Ok(Exit::Pass)
         }
-        Some(Action::FindMax(arguments)) => commands::find_max::run(arguments, &signals()?),
-        Some(Action::Suite(arguments)) => commands::suite::run(arguments, &signals()?),
+        Some(Action::FindMax(arguments)) => {
+            run_loads(|signals| commands::find_max::run(arguments, signals))
+        }
+        Some(Action::Suite(arguments)) => {
+            run_loads(|signals| commands::suite::run(arguments, signals))
+        }
+        Some(Action::Clean(arguments)) => commands::clean::run(arguments),
         Some(Action::Baseline(arguments)) => commands::baseline::run(arguments),
         Some(Action::Calibrate(arguments)) => commands::calibrate::run(arguments, &signals()?),
         Some(Action::Doctor(arguments)) => commands::doctor::run(arguments),
@@ -79,6 +85,24 @@ fn dispatch(mut cli: Cli) -> Result<Exit, BenchError> {
         Some(Action::Agent(arguments)) => commands::agent::run(arguments),
         Some(Action::Report(arguments)) => commands::report::run(arguments),
         Some(Action::Verify(arguments)) => commands::verify::run(arguments, &signals()?),
+    }
+}
+
+/// Runs a command that loads a cluster. If a safety check has interrupted it, that is an error and not the user's wish.
+fn run_loads(
+    command: impl FnOnce(&Signals) -> Result<Exit, BenchError>,
+) -> Result<Exit, BenchError> {
+    let signals = signals()?;
+    let outcome = command(&signals);
+    let Some(reason) = signals.abort_reason() else {
+        return outcome;
+    };
+
+    output::note(&format!("error: the load was stopped: {reason}"));
+    match outcome {
+        Ok(Exit::Integrity) => Ok(Exit::Integrity),
+        Ok(_) | Err(BenchError::Interrupted) => Ok(Exit::CouldNotRun),
+        Err(failed) => Err(failed),
     }
 }
 

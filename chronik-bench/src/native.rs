@@ -2,14 +2,18 @@
 
 #![expect(
     unsafe_code,
-    reason = "read-only calls of librdkafka on a message that is borrowed"
+    reason = "calls of librdkafka on a message or a client that is borrowed"
 )]
 
-use std::ffi::{CStr, c_void};
+use std::ffi::{CStr, CString, c_char, c_void};
 use std::{ptr, slice};
 
+use chronik_security::Secret;
 use rdkafka::bindings;
+use rdkafka::client::{Client, ClientContext};
 use rdkafka::message::BorrowedMessage;
+
+use crate::error::BenchError;
 
 /// Persistence status of a failed message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,4 +60,43 @@ pub(crate) fn persisted_status(message: &BorrowedMessage<'_>) -> PersistedStatus
         Status::RD_KAFKA_MSG_STATUS_PERSISTED => PersistedStatus::Persisted,
         Status::RD_KAFKA_MSG_STATUS_POSSIBLY_PERSISTED => PersistedStatus::PossiblyPersisted,
     }
+}
+
+/// Sets the OAUTHBEARER token for the client's next logins.
+pub(crate) fn set_token<C: ClientContext>(
+    client: &Client<C>,
+    token: &Secret,
+    extensions: &[(String, String)],
+) -> Result<(), BenchError> {
+    // librdkafka uses the expiry only to decide when to ask for the next token, which it gets without asking. This is
+    // the year 2200.
+    const EXPIRY_MS: i64 = 7_258_118_400_000;
+
+    let token = CString::new(token.expose()).map_err(|_| BenchError::InvalidToken)?;
+    let mut words = Vec::new();
+    for word in extensions.iter().flat_map(|(key, value)| [key, value]) {
+        words.push(CString::new(word.as_str()).map_err(|_| BenchError::InvalidToken)?);
+    }
+    let mut pointers: Vec<*const c_char> = words.iter().map(|word| word.as_ptr()).collect();
+
+    // The reason is not shown, because it may quote the token.
+    let mut reason: [c_char; 256] = [0; 256];
+    // SAFETY: the client is borrowed, the strings end in NUL and outlive the call, which copies them, and the lengths
+    // are those of the two arrays.
+    let code = unsafe {
+        bindings::rd_kafka_oauthbearer_set_token(
+            client.native_ptr(),
+            token.as_ptr(),
+            EXPIRY_MS,
+            c"chronik-bench".as_ptr(),
+            pointers.as_mut_ptr(),
+            pointers.len(),
+            reason.as_mut_ptr(),
+            reason.len(),
+        )
+    };
+    if code != bindings::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR {
+        return Err(BenchError::InvalidToken);
+    }
+    Ok(())
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::cli::{LoadArguments, Mode, Verify};
+use crate::cli::{LoadArguments, Mode, SafetyArguments, Verify};
 use crate::client::{ClientSettings, read_properties};
 use crate::clock::wall_now;
 use crate::error::BenchError;
 use crate::load::StartBarrier;
 use crate::pacer::{Arrival, Pacing, Profile};
+use crate::safety::Owner;
 use crate::units::share;
 use crate::workload::{KeySpec, Payloads, SizeSpec};
 
@@ -26,8 +27,8 @@ pub(crate) const CHECKPOINT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) bootstrap: String,
-    /// The value of `--topic`, from which the names in `topics` are derived.
-    pub(crate) topic_argument: String,
+    /// The value of `--topic`, from which the names in `topics` are derived; `None` for temporary topics.
+    pub(crate) topic_argument: Option<String>,
     pub(crate) topics: Vec<String>,
     pub(crate) partitions: u32,
     pub(crate) replication_factor: Option<u32>,
@@ -35,6 +36,16 @@ pub(crate) struct Plan {
     pub(crate) creates_topics: bool,
     /// The user has agreed to writes into topics that may be an application's.
     pub(crate) writes_to_existing: bool,
+    pub(crate) owner: Owner,
+    pub(crate) safety: SafetyArguments,
+    /// Consumers join a group or commit offsets, so there are groups to delete afterwards.
+    pub(crate) creates_groups: bool,
+    /// The rate comes from a search for the cluster's maximum.
+    pub(crate) is_search: bool,
+    /// The topics, the safety checks and the cleanup are not this load's task: it runs on an agent, or against a mock.
+    pub(crate) is_prepared: bool,
+    /// A suite has started the cluster and will remove all its data, so there is nothing to clean up.
+    pub(crate) has_disposable_cluster: bool,
     pub(crate) mode: Mode,
     pub(crate) drive: Drive,
     pub(crate) producers: u32,
@@ -69,10 +80,6 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     /// Identifies the records of this load.
     pub(crate) run: u64,
-    /// Distinguishes the tool's processes when a load is resumed.
-    pub(crate) incarnation: u32,
-    /// Interval at which the interim result is written.
-    pub(crate) checkpoint: Duration,
     /// Start barrier shared with the loads on other hosts.
     pub(crate) start_barrier: Option<Arc<StartBarrier>>,
 }
@@ -123,10 +130,8 @@ impl Plan {
         };
         let drive = drive(arguments, size.mean_bytes())?;
         let producers = producer_count(&arguments.producers, &drive)?;
-        let properties = arguments.context.add_credentials(read_properties(
-            arguments.client_config.as_deref(),
-            &arguments.properties,
-        )?);
+        let properties =
+            read_properties(arguments.client_config.as_deref(), &arguments.properties)?;
         let transaction_messages = arguments.transactional;
         if transaction_messages == Some(0) {
             return Err(usage("--transactional needs at least one message"));
@@ -176,25 +181,24 @@ impl Plan {
             return Err(usage("--entropy must be between 0 and 1"));
         }
 
-        if let Some(named) = &arguments.write_to_existing
-            && *named != arguments.topic
-        {
-            return Err(BenchError::Usage(format!(
-                "--write-to-existing names {named}, but the load is for --topic {}",
-                arguments.topic
-            )));
-        }
-
+        check_topic(arguments)?;
+        let owner = arguments.owner.with_keep(arguments.safety.keep);
         let client = ClientSettings::new(arguments, &drive, producers, idempotent, properties);
         Ok(Self {
             bootstrap: arguments.bootstrap_servers.clone(),
             topic_argument: arguments.topic.clone(),
-            topics: topic_names(&arguments.topic, arguments.topics),
+            topics: topic_names(arguments, owner),
             partitions: arguments.partitions,
             replication_factor: arguments.replication_factor,
             topic_configs: topic_configs(&arguments.topic_config, arguments.topics)?,
-            creates_topics: !arguments.no_create,
+            creates_topics: !arguments.no_create && arguments.mode != Mode::Consume,
             writes_to_existing: arguments.write_to_existing.is_some(),
+            owner,
+            safety: arguments.safety.clone(),
+            creates_groups: arguments.mode == Mode::Connect || client.commits_offsets(),
+            is_search: false,
+            is_prepared: false,
+            has_disposable_cluster: false,
             mode: arguments.mode,
             drive,
             producers,
@@ -226,16 +230,15 @@ impl Plan {
             pacing: pacing(arguments.no_spin),
             seed: arguments.seed,
             run: run_id(),
-            incarnation: 0,
-            checkpoint: CHECKPOINT,
             start_barrier: None,
         })
     }
 
-    /// Returns another run of this open loop, at a constant rate.
+    /// Returns a step of a search: another run of this open loop, at a constant rate.
     pub(crate) fn at_rate(&self, rate: f64) -> Self {
         let mut plan = self.clone();
         plan.run = run_id();
+        plan.is_search = true;
         if let Drive::Open { profile, .. } = &mut plan.drive {
             *profile = Profile::constant(rate);
         }
@@ -283,6 +286,19 @@ impl Plan {
     /// Whether the load measures how fast existing records are read.
     pub(crate) fn measures_reading(&self) -> bool {
         self.mode == Mode::Consume || self.until_drained
+    }
+
+    /// Whether the user has said how hard the cluster is loaded.
+    pub(crate) fn has_rate_limit(&self) -> bool {
+        if self.mode == Mode::Consume {
+            return self.consume_rate.is_some();
+        }
+        self.is_open_loop() && !self.is_search
+    }
+
+    /// Returns a name that the cleanup recognises, for a consumer group or a further topic of this load.
+    pub(crate) fn temporary_name(&self, number: u32) -> String {
+        format!("{}-{}-{number}", self.owner.name(), self.run)
     }
 
     pub(crate) fn is_open_loop(&self) -> bool {
@@ -347,9 +363,39 @@ fn producer_count(text: &str, drive: &Drive) -> Result<u32, BenchError> {
     }
 }
 
-fn topic_names(topic: &str, count: u32) -> Vec<String> {
-    match count {
-        1 => vec![topic.to_owned()],
+fn check_topic(arguments: &LoadArguments) -> Result<(), BenchError> {
+    if let Some(named) = &arguments.write_to_existing
+        && arguments.topic.as_ref() != Some(named)
+    {
+        return Err(BenchError::Usage(format!(
+            "--write-to-existing {named} needs --topic {named}"
+        )));
+    }
+
+    if let Some(topic) = &arguments.topic
+        && arguments.mode != Mode::Consume
+        && Owner::from_name(topic).is_some_and(|owner| !owner.keeps_topics())
+    {
+        return Err(BenchError::Usage(format!(
+            "{topic} is the name of another run's temporary topic, which would be deleted; choose another --topic"
+        )));
+    }
+    Ok(())
+}
+
+fn topic_names(arguments: &LoadArguments, owner: Owner) -> Vec<String> {
+    // The workers of this mode create their own.
+    if arguments.mode == Mode::Metadata {
+        return Vec::new();
+    }
+
+    let topic = match (&arguments.topic, arguments.topic_number) {
+        (Some(topic), _) => topic.clone(),
+        (None, Some(number)) => format!("{}-{number}", owner.name()),
+        (None, None) => owner.name(),
+    };
+    match arguments.topics {
+        1 => vec![topic],
         count => (0..count)
             .map(|number| format!("{topic}-{number}"))
             .collect(),

@@ -14,6 +14,7 @@ use chronik_security::credentials::Connector;
 use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 
+use crate::client::ClientSettings;
 use crate::error::BenchError;
 use crate::load::Shared;
 use crate::plan::Plan;
@@ -74,6 +75,7 @@ pub(crate) struct Subjects {
     urls: Vec<String>,
     /// The credentials for pages at `https` URLs.
     connector: Connector,
+    client: ClientSettings,
 }
 
 impl Subjects {
@@ -102,7 +104,14 @@ impl Subjects {
             brokers: found,
             urls,
             connector,
+            client: plan.client.clone(),
         })
+    }
+
+    fn current_connector(&self) -> Connector {
+        let mut connector = self.connector.clone();
+        self.client.refresh_connector(&mut connector);
+        connector
     }
 
     /// Whether a broker runs on this machine, and so shares it with the generator.
@@ -118,7 +127,7 @@ impl Subjects {
             program.is_ok_and(|program| program.ends_with("debug/chronik-server"))
         };
         let reports_debug_build = |url: &String| {
-            let row = HostRow::of_page(0.0, url, &self.connector);
+            let row = HostRow::of_page(0.0, url, &self.current_connector());
             row.is_some_and(|row| row.metrics.get(DEBUG_BUILD) == Some(&1.0))
         };
         self.brokers.keys().any(runs_debug_program) || self.urls.iter().any(reports_debug_build)
@@ -171,7 +180,7 @@ impl Subjects {
         rows.extend(
             self.urls
                 .iter()
-                .filter_map(|url| HostRow::of_page(at_s, url, &self.connector)),
+                .filter_map(|url| HostRow::of_page(at_s, url, &self.current_connector())),
         );
         rows
     }

@@ -26,6 +26,7 @@ pub(crate) struct Signals {
     first: Arc<OnceLock<Instant>>,
     /// Stop now and write the results so far.
     is_over: Arc<AtomicBool>,
+    abort_reason: Arc<OnceLock<String>>,
 }
 
 impl Signals {
@@ -98,6 +99,17 @@ impl Signals {
     /// Has the same effect as SIGINT.
     pub(crate) fn interrupt(&self) {
         self.interrupted.store(true, Ordering::Relaxed);
+    }
+
+    /// Stops the command as SIGINT does, because going on would harm the cluster. Only the first call has an effect.
+    pub(crate) fn abort(&self, reason: String) {
+        if self.abort_reason.set(reason).is_ok() {
+            self.interrupt();
+        }
+    }
+
+    pub(crate) fn abort_reason(&self) -> Option<&str> {
+        self.abort_reason.get().map(String::as_str)
     }
 
     /// Has the same effect as SIGUSR1.

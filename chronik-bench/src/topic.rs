@@ -1,6 +1,6 @@
 //! The cluster as the load finds it: brokers, topics (created where missing), leaders, end offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -61,6 +61,18 @@ pub(crate) struct BrokerAddress {
     pub(crate) port: u16,
 }
 
+impl BrokerAddress {
+    /// Returns `HOST:PORT`.
+    pub(crate) fn endpoint(&self) -> String {
+        let Self { host, port, .. } = self;
+        if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        }
+    }
+}
+
 /// End offsets by topic and partition.
 pub(crate) type Offsets = BTreeMap<(String, i32), i64>;
 
@@ -95,11 +107,10 @@ impl Cluster {
     /// Creates a client that connects at its first request.
     pub(crate) fn new(bootstrap: &str, client: &ClientSettings) -> Result<Self, BenchError> {
         let config = client.admin();
-        let metadata_client = config.create_with_context(FirstError::default());
         Ok(Self {
             bootstrap: bootstrap.to_owned(),
-            admin: Arc::new(config.create().map_err(BenchError::client)?),
-            metadata_client: Arc::new(metadata_client.map_err(BenchError::client)?),
+            admin: client.create(&config, DefaultClientContext)?,
+            metadata_client: client.create(&config, FirstError::default())?,
         })
     }
 
@@ -125,6 +136,18 @@ impl Cluster {
         self.metadata_client
             .client()
             .fetch_cluster_id(REQUEST_TIMEOUT)
+    }
+
+    pub(crate) fn list_topics(&self) -> Result<BTreeSet<String>, BenchError> {
+        let metadata = self
+            .metadata_client
+            .fetch_metadata(None, REQUEST_TIMEOUT)
+            .map_err(BenchError::cluster("listing topics", &self.bootstrap))?;
+        Ok(metadata
+            .topics()
+            .iter()
+            .map(|topic| topic.name().to_owned())
+            .collect())
     }
 
     /// The layout of a topic, or `None` if the cluster does not know it.
@@ -183,17 +206,27 @@ impl Cluster {
         let brokers = self.brokers()?.len() as u32;
         let replicas = replication_factor.unwrap_or(brokers.clamp(1, 3));
         let was_created = self.create_topic(name, partitions, replicas, configs)?;
+        let expected = if was_created { Some(partitions) } else { None };
+        Ok(TopicLayout {
+            was_created,
+            ..self.await_topic(name, expected)?
+        })
+    }
+
+    /// Waits until all partitions of a new topic have leaders.
+    pub(crate) fn await_topic(
+        &self,
+        name: &str,
+        partitions: Option<u32>,
+    ) -> Result<TopicLayout, BenchError> {
         let begin = Instant::now();
         loop {
             let layout = self.layout(name)?;
             if let Some(layout) = layout
-                && (layout.partitions == partitions || !was_created)
+                && partitions.is_none_or(|count| count == layout.partitions)
                 && layout.leaders.iter().all(|leader| *leader >= 0)
             {
-                return Ok(TopicLayout {
-                    was_created,
-                    ..layout
-                });
+                return Ok(layout);
             }
 
             if begin.elapsed() > REQUEST_TIMEOUT {
@@ -242,7 +275,7 @@ impl Cluster {
         accepted(
             results,
             &format!("deleting topic {name}"),
-            RDKafkaErrorCode::UnknownTopic,
+            RDKafkaErrorCode::UnknownTopicOrPartition,
         )
     }
 

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -18,7 +17,7 @@ use crate::cli::{AgentArguments, LoadArguments, OutputArguments, ProgressStyle};
 use crate::client::read_properties;
 use crate::clock::{unix_s, wall_now};
 use crate::commands::run::run_plan;
-use crate::distributed::{self, FILES, Hello, Request, Response};
+use crate::distributed::{self, FILES, Hello, LoadShare, Request, Response};
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::load::StartBarrier;
@@ -167,14 +166,7 @@ impl Work {
             (Request::Clock, _) => Response::Clock {
                 unix_s: unix_s(wall_now()),
             },
-            (
-                Request::Load {
-                    args,
-                    index,
-                    generators,
-                },
-                Self::None | Self::Done(_),
-            ) => match plan(&args, index, generators, arguments) {
+            (Request::Load(share), Self::None | Self::Done(_)) => match plan(share, arguments) {
                 Ok(plan) => {
                     *self = Self::Load(Load::prepare(plan, arguments.out.clone()));
                     Response::Preparing
@@ -275,19 +267,23 @@ impl Load {
     }
 }
 
-fn plan(
-    args: &[String],
-    index: u32,
-    generators: NonZeroU32,
-    own: &AgentArguments,
-) -> Result<Plan, BenchError> {
-    let load = LoadArguments {
+fn plan(share: LoadShare, own: &AgentArguments) -> Result<Plan, BenchError> {
+    let mut load = LoadArguments {
         client_config: own.client_config.clone(),
-        ..distributed::parse(args)?
+        context: own.context.clone(),
+        owner: share.owner,
+        ..distributed::parse(&share.args)?
     };
-    let mut plan = Plan::of(&distributed::share_of(load, index, generators))?;
-    // The controlling process has created or checked the topics before it sent the load.
-    plan.writes_to_existing = true;
+    // The credentials of a context go only to its own brokers, whichever the caller names.
+    if let Some(brokers) = &own.context.resolved.brokers {
+        load.bootstrap_servers.clone_from(brokers);
+    }
+    if share.cluster_id.is_some() {
+        load.context.resolved.cluster_id = share.cluster_id;
+    }
+
+    let mut plan = Plan::of(&distributed::share_of(load, share.index, share.generators))?;
+    plan.is_prepared = true;
     Ok(plan)
 }
 

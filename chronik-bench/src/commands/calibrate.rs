@@ -67,7 +67,7 @@ fn measure(
     let cli = Cli::try_parse_from(text.split_whitespace())
         .map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
     let mut plan = Plan::of(&cli.run.load)?;
-    plan.writes_to_existing = true;
+    plan.is_prepared = true;
     plan.duration = arguments.duration;
     plan.warmup = Warmup::Fixed(WARMUP);
 

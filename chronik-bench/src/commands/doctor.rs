@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rdkafka::util::get_rdkafka_version;
 
 use crate::cli::DoctorArguments;
-use crate::client::{ClientSettings, read_properties};
+use crate::client::ClientSettings;
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::fingerprint;
@@ -52,8 +52,8 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<Exit, BenchError> {
         drift(),
     ];
 
-    if let Some(bootstrap) = &arguments.bootstrap_servers {
-        checks.push(cluster(bootstrap, arguments));
+    if arguments.cluster.names_cluster() {
+        checks.push(cluster(&arguments.cluster.connect()?));
     }
     for check in &checks {
         let word = if check.is_good { "good" } else { "BAD " };
@@ -173,12 +173,9 @@ fn drift() -> Check {
     }
 }
 
-fn cluster(bootstrap: &str, arguments: &DoctorArguments) -> Check {
-    let brokers = read_properties(arguments.client_config.as_deref(), &[])
-        .map(|given| arguments.context.add_credentials(given))
-        .map(|user| ClientSettings::for_tools(bootstrap).with_user(user))
-        .and_then(|client| Cluster::connect(bootstrap, &client))
-        .and_then(|cluster| cluster.brokers());
+fn cluster(client: &ClientSettings) -> Check {
+    let bootstrap = client.bootstrap();
+    let brokers = Cluster::connect(bootstrap, client).and_then(|cluster| cluster.brokers());
     let (is_good, what) = match brokers {
         Ok(brokers) => (
             true,

@@ -11,15 +11,15 @@ use crate::commands::backlog;
 use crate::commands::baseline::{self, Promotion};
 use crate::comparable::require_one_workload;
 use crate::compare::{Gates, RUNS_MIN, compare};
-use crate::consent::require_consent;
 use crate::distributed;
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::load::{self, LoadContext, Measurement, Sink};
 use crate::model::BenchResult;
 use crate::output::{self, Progress};
-use crate::plan::{Plan, Warmup, configs_of_topic};
+use crate::plan::{Plan, Warmup};
 use crate::report;
+use crate::safety;
 use crate::sampling::HostRow;
 use crate::signals::Signals;
 use crate::slo::Slo;
@@ -45,6 +45,12 @@ pub(crate) fn run(arguments: &RunArguments, signals: &Signals) -> Result<Exit, B
             "--mode backlog runs several workloads, and --baseline and --interleave compare one; run it without them \
              and pass the results of one part to `chronik-bench compare`"
                 .to_owned(),
+        ));
+    }
+
+    if arguments.load.mode == Mode::Consume && arguments.load.topic.is_none() {
+        return Err(BenchError::Usage(
+            "--mode consume reads an existing topic; name it with --topic, or use --mode backlog to write one first".to_owned(),
         ));
     }
 
@@ -77,10 +83,12 @@ fn run_sides<'a>(
     let agents = &arguments.agents;
     let mut sides = vec![Side::new(arguments.load.clone(), name.clone(), slo, agents)];
     if let Some(other) = &arguments.interleave {
-        let load = LoadArguments {
+        let mut load = LoadArguments {
             bootstrap_servers: other.clone(),
             ..arguments.load.clone()
         };
+        // The other cluster shares the credentials of a context, but not its id.
+        load.context.resolved.cluster_id = None;
         sides.push(Side::new(load, format!("{name}-base"), None, agents));
     }
 
@@ -119,7 +127,7 @@ fn check_workloads(sides: &[Side<'_>], promotion: Option<&Promotion>) -> Result<
 }
 
 /// Returns the side indexes in run order. Machine performance drifts, so the sides alternate, also in which goes first.
-pub(crate) fn alternate(sides: usize, rounds: u32) -> impl Iterator<Item = usize> {
+fn alternate(sides: usize, rounds: u32) -> impl Iterator<Item = usize> {
     (0..rounds.max(1)).flat_map(move |round| {
         (0..sides).map(move |turn| match round % 2 {
             0 => turn,
@@ -312,16 +320,6 @@ fn apply_slo(slo: &Slo, done: &mut FinishedRun) -> Result<(), BenchError> {
 }
 
 /// Runs one load and stores its result.
-pub(crate) fn run_once(
-    load: &LoadArguments,
-    output: &OutputArguments,
-    signals: &Signals,
-) -> Result<FinishedRun, BenchError> {
-    let plan = Plan::of(load)?;
-    run_plan(&plan, output, None, signals)
-}
-
-/// Runs a plan that the caller has already built.
 pub(crate) fn run_plan(
     plan: &Plan,
     output: &OutputArguments,
@@ -329,12 +327,12 @@ pub(crate) fn run_plan(
     signals: &Signals,
 ) -> Result<FinishedRun, BenchError> {
     let owned_plan = plan.clone();
-    let (cluster, topics, cluster_id) = signals.run_interruptible(move || {
+    let (cluster, cluster_id) = signals.run_interruptible(move || {
         let cluster = Cluster::connect(&owned_plan.bootstrap, &owned_plan.client)?;
-        let topics = topics(&owned_plan, &cluster)?;
         let id = cluster.id();
-        Ok((cluster, topics, id))
+        Ok((cluster, id))
     })?;
+    let topics = safety::prepare_load(plan, &cluster, signals)?;
 
     let label = Label {
         name: &output.name,
@@ -360,7 +358,10 @@ pub(crate) fn run_plan(
     let measurement = load::execute(plan, &context, &mut sink)?;
     sink.progress.finish();
 
-    let result = sink.summarize(&measurement);
+    let mut result = sink.summarize(&measurement);
+    if let Some(reason) = signals.abort_reason() {
+        result.verdict.reasons.push(format!("stopped: {reason}"));
+    }
     sink.store.result(&result)?;
     report::write(sink.store.dir(), &[])?;
     if output.csv {
@@ -437,27 +438,6 @@ impl Sink for RunSink<'_> {
         };
         self.progress.remark(&message);
     }
-}
-
-/// The topics of a load, created where they are missing. Every load passes here before it writes.
-pub(crate) fn topics(plan: &Plan, cluster: &Cluster) -> Result<Vec<TopicLayout>, BenchError> {
-    if plan.mode == Mode::Metadata {
-        return Ok(Vec::new());
-    }
-
-    let mut layouts = Vec::new();
-    for (number, name) in plan.topics.iter().enumerate() {
-        let layout = cluster.ensure_topic(
-            name,
-            plan.partitions,
-            plan.replication_factor,
-            &configs_of_topic(&plan.topic_configs, number),
-            plan.creates_topics,
-        )?;
-        require_consent(plan, cluster, &layout)?;
-        layouts.push(layout);
-    }
-    Ok(layouts)
 }
 
 /// Describes the load for the progress display.

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::cli::VerifyArguments;
-use crate::client::{ClientSettings, read_properties};
+use crate::client::ClientSettings;
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::load::{self, Outcome, ReadBack, RunVerifications, VerifierEvent};
@@ -15,29 +15,22 @@ use crate::topic::{Cluster, Offsets, TopicLayout};
 
 const EVENTS_MAX: usize = 256;
 
-/// What to read, and whose records.
+/// What to read.
 pub(crate) struct TopicVerification<'a> {
     pub(crate) bootstrap: &'a str,
     pub(crate) client: &'a ClientSettings,
     pub(crate) topics: &'a [String],
-    /// Restricts the check to the records of one run; otherwise all runs are checked.
-    pub(crate) run: Option<u64>,
     /// Maximum time without a record before giving up.
     pub(crate) max_wait: Duration,
     pub(crate) signals: &'a Signals,
 }
 
 pub(crate) fn run(arguments: &VerifyArguments, signals: &Signals) -> Result<Exit, BenchError> {
-    let user = arguments.context.add_credentials(read_properties(
-        arguments.client_config.as_deref(),
-        &arguments.properties,
-    )?);
-    let client = ClientSettings::for_tools(&arguments.bootstrap_servers).with_user(user);
+    let client = arguments.cluster.connect()?;
     let reading = TopicVerification {
-        bootstrap: &arguments.bootstrap_servers,
+        bootstrap: client.bootstrap(),
         client: &client,
         topics: std::slice::from_ref(&arguments.topic),
-        run: None,
         max_wait: arguments.max_wait,
         signals,
     };
@@ -120,7 +113,7 @@ impl TopicVerification<'_> {
             client: self.client,
             from,
             to,
-            run: self.run,
+            run: None,
             partition_indexes: &load::partition_indexes(topics),
             max_wait: self.max_wait,
             signals: self.signals,

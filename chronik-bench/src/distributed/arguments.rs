@@ -51,7 +51,14 @@ fn args(matches: &ArgMatches) -> Vec<String> {
     let mut args = Vec::new();
     for argument in command().get_arguments() {
         let id = argument.get_id().as_str();
-        let is_local = ["properties", "client_config", "context", "confirm"].contains(&id);
+        let is_local = [
+            "properties",
+            "client_config",
+            "context",
+            "confirm",
+            "token_from",
+        ]
+        .contains(&id);
         if is_local || matches.value_source(id) != Some(ValueSource::CommandLine) {
             continue;
         }
@@ -92,6 +99,9 @@ pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
         .map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
     if load.context.name.is_some() {
         return reject("--context");
+    }
+    if load.context.token_from.is_some() {
+        return reject("--token-from");
     }
     if load.client_config.is_some() {
         return reject("--client-config");
@@ -184,6 +194,7 @@ mod tests {
             "-Xssl.key.location=/etc/passwd",
             "-Xsecurity.protocol=sasl_plaintext",
             "-Xenable.ssl.certificate.verification=false",
+            "--token-from=command:evil",
             "--mode=backlog",
             "--help",
             "find-max",

@@ -24,11 +24,12 @@ use self::merge::Part;
 use crate::audit::{Entry, Light};
 use crate::cli::{AgentsArguments, OutputArguments};
 use crate::clock::{unix_s, wall_now};
-use crate::commands::run::{FinishedRun, topics};
+use crate::commands::run::FinishedRun;
 use crate::error::BenchError;
 use crate::output;
 use crate::plan::Plan;
 use crate::report;
+use crate::safety::{self, Owner};
 use crate::signals::Signals;
 use crate::store;
 use crate::topic::Cluster;
@@ -54,17 +55,24 @@ pub(crate) struct Hello {
     pub(crate) token: Option<String>,
 }
 
+/// Share `index` of the load that `args` describe.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LoadShare {
+    pub(crate) args: Vec<String>,
+    pub(crate) index: u32,
+    pub(crate) generators: NonZeroU32,
+    pub(crate) owner: Owner,
+    /// The cluster that has passed the safety checks. On the agent's host, its address may lead to another one.
+    pub(crate) cluster_id: Option<String>,
+}
+
 /// Requests from a run to its agents. Each has one response.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Request {
     Clock,
-    /// Prepare to run share `index` of this load.
-    Load {
-        args: Vec<String>,
-        index: u32,
-        generators: NonZeroU32,
-    },
+    /// Prepare to run a share of a load.
+    Load(LoadShare),
     Start,
     Progress,
     /// Stop gracefully, or immediately if sent again.
@@ -113,8 +121,10 @@ pub(crate) fn run(
     output: &OutputArguments,
     signals: &Signals,
 ) -> Result<FinishedRun, BenchError> {
-    // Create the topics here, or the agent that creates them would treat all records in them as its own.
-    topics(plan, &Cluster::connect(&plan.bootstrap, &plan.client)?)?;
+    // This process creates the topics, watches the disks and cleans up for all agents.
+    let cluster = Cluster::connect(&plan.bootstrap, &plan.client)?;
+    safety::prepare_load(plan, &cluster, signals)?;
+
     let tls = arguments.agent_ca.clone().map(|ca| TlsFiles {
         ca: Some(ca),
         ..TlsFiles::default()
@@ -132,7 +142,7 @@ pub(crate) fn run(
         .collect::<Result<_, _>>()?;
     let clocks: Vec<String> = agents.iter().map(Agent::describe_clock).collect();
     clocks.iter().for_each(|clock| output::note(clock));
-    prepare(&mut agents, plan)?;
+    prepare(&mut agents, plan, cluster.id().as_deref())?;
     await_all(&mut agents, signals, |response| {
         matches!(response, Response::Preparing)
     })?;
@@ -178,7 +188,11 @@ pub(crate) fn read_token(path: &Path) -> Result<Secret, BenchError> {
     Secret::read(path).map_err(BenchError::file("read the token in", path))
 }
 
-fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
+fn prepare(
+    agents: &mut [Agent<'_>],
+    plan: &Plan,
+    cluster_id: Option<&str>,
+) -> Result<(), BenchError> {
     let generators = u32::try_from(agents.len())
         .ok()
         .and_then(NonZeroU32::new)
@@ -189,11 +203,13 @@ fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
     let tuning = plan.client.tuning();
     args.extend(tuning.map(|(key, value)| format!("-X{key}={value}")));
     for (index, agent) in (0..).zip(agents.iter_mut()) {
-        agent.call(&Request::Load {
+        agent.call(&Request::Load(LoadShare {
             args: args.clone(),
             index,
             generators,
-        })?;
+            owner: plan.owner,
+            cluster_id: cluster_id.map(str::to_owned),
+        }))?;
     }
 
     Ok(())

@@ -28,7 +28,6 @@ pub(crate) use newest_records::{NewestRecords, read_newest_records};
 pub(crate) use read_back::{Outcome, ReadBack};
 pub(crate) use shared::Shared;
 pub(crate) use start_barrier::StartBarrier;
-pub(crate) use transaction::transactional_id;
 pub(crate) use verifier::{RunVerifications, Verification, VerifierEvent};
 
 use crate::cli::{Mode, Verify};

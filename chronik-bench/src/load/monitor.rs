@@ -14,7 +14,7 @@ use crate::cli::Mode;
 use crate::clock::Clock;
 use crate::collect::{Collector, Row};
 use crate::measurement_window::Window;
-use crate::plan::{Plan, Warmup};
+use crate::plan::{CHECKPOINT, Plan, Warmup};
 use crate::recorder::{Snapshot, Tag};
 use crate::sampling::HostRow;
 use crate::signals::{GRACE, Signals};
@@ -151,7 +151,7 @@ impl<'a> Monitor<'a> {
             }
 
             if now_ns >= self.next_checkpoint_ns {
-                self.next_checkpoint_ns = now_ns + self.plan.checkpoint.as_nanos() as u64;
+                self.next_checkpoint_ns = now_ns + CHECKPOINT.as_nanos() as u64;
                 self.fill(EndReason::Running);
                 sink.checkpoint(&self.measurement);
             }

@@ -57,7 +57,7 @@ pub(crate) fn read_newest_records(
 
     // Records of open and aborted transactions also show who writes to the topic.
     let isolation = ("isolation.level".to_owned(), "read_uncommitted".to_owned());
-    let client = client.clone().with_user(vec![isolation]);
+    let client = client.clone().with_user(vec![isolation]).without_commits();
     let (statistics, _unused) = sync_channel(1);
     let group = "chronik-bench-read-back-0";
     let consumer = assigned(&client, group, &ends.positions(), statistics)?;

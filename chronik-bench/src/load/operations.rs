@@ -10,7 +10,6 @@ use kafka_protocol::messages::ApiVersionsRequest;
 use rdkafka::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
-use rdkafka::error::KafkaError;
 
 use super::delivery::client_error_name;
 use super::shared::Shared;
@@ -19,7 +18,7 @@ use crate::error::BenchError;
 use crate::measurement_window::Phase;
 use crate::pacer::{Pacing, Schedule};
 use crate::recorder::{Recorder, Tag};
-use crate::topic::{BrokerAddress, Cluster};
+use crate::topic::Cluster;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Kafka waits three seconds for further members of a new group.
@@ -29,6 +28,7 @@ const JOIN_SLICE: Duration = Duration::from_millis(5);
 /// Repeatedly opens a connection, logs in if SASL is configured, sends ApiVersions and closes it.
 pub(crate) struct Connector {
     pub(crate) addresses: Vec<String>,
+    pub(crate) client: ClientSettings,
     pub(crate) security: credentials::Connector,
     pub(crate) shared: Arc<Shared>,
     pub(crate) recorder: Recorder,
@@ -47,7 +47,7 @@ pub(crate) struct TopicWorker {
     pub(crate) partitions: u32,
     pub(crate) replicas: u32,
     pub(crate) operations: Option<u64>,
-    pub(crate) worker: u32,
+    pub(crate) prefix: String,
 }
 
 /// Repeatedly joins a group and leaves it.
@@ -63,17 +63,6 @@ pub(crate) struct Joiner {
 #[derive(Default)]
 struct Membership {
     has_joined: AtomicBool,
-}
-
-pub(crate) fn addresses(brokers: &[BrokerAddress]) -> Vec<String> {
-    let address = |BrokerAddress { host, port, .. }: &BrokerAddress| {
-        if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        }
-    };
-    brokers.iter().map(address).collect()
 }
 
 impl Connector {
@@ -98,6 +87,7 @@ impl Connector {
             if self.operations.is_some_and(|limit| counted >= limit) {
                 break;
             }
+            self.client.refresh_connector(&mut self.security);
         }
     }
 
@@ -157,18 +147,16 @@ impl Joiner {
     /// Becomes a member and leaves again; `None` if the load ended meanwhile.
     fn join(&mut self, deadline_ns: u64) -> Option<Result<(), String>> {
         let clock = self.shared.clock();
-        let consumer: Result<BaseConsumer<Membership>, KafkaError> = self
-            .client
-            .consumer(&self.group)
-            .create_with_context(Membership::default());
+        let config = self.client.consumer(&self.group);
+        let consumer: Arc<BaseConsumer<Membership>> =
+            match self.client.create(&config, Membership::default()) {
+                Ok(consumer) => consumer,
+                Err(error) => return Some(Err(error.to_string())),
+            };
         let topics: Vec<&str> = self.topics.iter().map(String::as_str).collect();
-        let consumer = match consumer.and_then(|consumer| {
-            consumer.subscribe(&topics)?;
-            Ok(consumer)
-        }) {
-            Ok(consumer) => consumer,
-            Err(error) => return Some(Err(client_error_name(&error))),
-        };
+        if let Err(error) = consumer.subscribe(&topics) {
+            return Some(Err(client_error_name(&error)));
+        }
 
         while !consumer.context().has_joined.load(Ordering::Relaxed) {
             // Records are of no interest here.
@@ -193,10 +181,7 @@ impl TopicWorker {
         let mut counted = 0;
         let mut number = 0;
         while !self.shared.is_stopped() && clock.now_ns() < self.shared.window.end_ns() {
-            let name = format!(
-                "chronik-bench-{:x}-{}-{number}",
-                self.shared.run, self.worker
-            );
+            let name = format!("{}-{number}", self.prefix);
             number += 1;
 
             let phase = self.shared.window.phase_of(clock.now_ns());

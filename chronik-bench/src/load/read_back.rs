@@ -75,7 +75,8 @@ impl ReadBack<'_> {
 
         let (statistics, _unused) = sync_channel(1);
         let group = format!("chronik-bench-read-back-{:x}", self.run.unwrap_or(0));
-        let consumer = assigned(self.client, &group, &ends.positions(), statistics)?;
+        let client = self.client.clone().without_commits();
+        let consumer = assigned(&client, &group, &ends.positions(), statistics)?;
         let mut batch = Vec::new();
         let mut records = 0;
         let mut last_record = Instant::now();

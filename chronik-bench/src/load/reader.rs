@@ -33,7 +33,7 @@ pub(crate) struct ReaderContext {
 
 /// A consumer and the state of its thread.
 pub(crate) struct Reader {
-    pub(crate) consumer: BaseConsumer<ReaderContext>,
+    pub(crate) consumer: Arc<BaseConsumer<ReaderContext>>,
     pub(crate) from: Offsets,
     /// The end offsets at which reading stops, if any.
     pub(crate) ends: Option<EndOffsetTracker>,
@@ -74,11 +74,9 @@ pub(crate) fn assigned(
     group: &str,
     from: &Offsets,
     statistics: SyncSender<Vec<u8>>,
-) -> Result<BaseConsumer<ReaderContext>, BenchError> {
-    let consumer: BaseConsumer<ReaderContext> = client
-        .consumer(group)
-        .create_with_context(ReaderContext { statistics })
-        .map_err(BenchError::client)?;
+) -> Result<Arc<BaseConsumer<ReaderContext>>, BenchError> {
+    let consumer: Arc<BaseConsumer<ReaderContext>> =
+        client.create(&client.consumer(group), ReaderContext { statistics })?;
     let mut list = TopicPartitionList::new();
     for ((topic, partition), offset) in from {
         list.add_partition_offset(topic, *partition, Offset::Offset(*offset))

@@ -25,7 +25,7 @@ const ROUND_TRIP_TIMEOUT_NS: u64 = 30_000_000_000;
 /// A producer and a consumer of one partition.
 pub(crate) struct RoundTripper {
     pub(crate) producer: Arc<BaseProducer<Deliveries>>,
-    pub(crate) consumer: BaseConsumer<ReaderContext>,
+    pub(crate) consumer: Arc<BaseConsumer<ReaderContext>>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) in_flight: Arc<InFlightLimit>,
     pub(crate) recorder: Recorder,

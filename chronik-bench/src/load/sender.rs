@@ -41,7 +41,6 @@ pub(crate) struct Sender {
     pub(crate) round_robin: Option<Vec<u32>>,
     pub(crate) records: RecordSource,
     pub(crate) producer_id: u32,
-    pub(crate) incarnation: u32,
     /// Stop after this many messages inside the window.
     pub(crate) messages: Option<u64>,
     pub(crate) transaction: Option<TransactionState>,
@@ -170,7 +169,7 @@ impl Sender {
             partition_hash: ANY_PARTITION,
             value: Value {
                 producer: self.producer_id,
-                incarnation: self.incarnation,
+                incarnation: 0,
                 seq: progress.seq,
             },
             intended_ns: slot.intended_ns,

@@ -27,7 +27,7 @@ use crate::error::BenchError;
 use crate::pacer::Schedule;
 use crate::plan::{Drive, Plan};
 use crate::recorder::{Recorder, Snapshot};
-use crate::topic::{Offsets, TopicLayout};
+use crate::topic::{BrokerAddress, Offsets, TopicLayout};
 use crate::units::share;
 use crate::workload::{KeySpec, Keys, PoolOptions, RecordSource};
 
@@ -250,11 +250,9 @@ impl WorkersBuilder<'_> {
         } else {
             None
         };
-        let producer: BaseProducer<Deliveries> = plan
+        let producer: Arc<BaseProducer<Deliveries>> = plan
             .client
-            .producer(index, id)
-            .create_with_context(deliveries)
-            .map_err(BenchError::client)?;
+            .create(&plan.client.producer(index, id), deliveries)?;
         if is_transactional {
             producer
                 .init_transactions(INIT_TRANSACTIONS_TIMEOUT)
@@ -264,7 +262,7 @@ impl WorkersBuilder<'_> {
                 ))?;
         }
 
-        Ok((Arc::new(producer), in_flight))
+        Ok((producer, in_flight))
     }
 
     /// Returns the number of partitions of each of these topics. A topic that already existed has its own.
@@ -337,7 +335,6 @@ impl WorkersBuilder<'_> {
         let payloads = plan.payloads.clone();
         let pacing = plan.pacing;
         let key = plan.key.clone();
-        let incarnation = plan.incarnation;
         let round_robin = if key == KeySpec::RoundRobin {
             Some(self.partition_counts(&topics))
         } else {
@@ -359,7 +356,6 @@ impl WorkersBuilder<'_> {
                 round_robin,
                 records: RecordSource::new(payloads, &pool),
                 producer_id: index,
-                incarnation,
                 messages,
                 transaction,
             };
@@ -397,10 +393,7 @@ impl WorkersBuilder<'_> {
         ends: Option<EndOffsetTracker>,
     ) -> Result<(), BenchError> {
         let plan = self.plan;
-        let name = format!(
-            "chronik-bench-{:x}-{group}-{index}",
-            self.workers.shared.run
-        );
+        let name = format!("{}-{index}", plan.temporary_name(group));
         let statistics = self.senders.statistics.clone();
         let consumer = reader::assigned(&plan.client, &name, &share, statistics)?;
         let status = Arc::new(ReaderStatus {
@@ -445,7 +438,7 @@ impl WorkersBuilder<'_> {
             self.add_poller(&producer);
             let (_, end) = self.context.cluster.watermarks(&topic, partition)?;
             let from = Offsets::from([((topic.clone(), partition), end)]);
-            let group = format!("chronik-bench-{:x}-trip-{index}", self.workers.shared.run);
+            let group = self.plan.temporary_name(index);
             let statistics = self.senders.statistics.clone();
             let consumer = reader::assigned(&self.plan.client, &group, &from, statistics)?;
             let pool = PoolOptions {
@@ -480,10 +473,12 @@ impl WorkersBuilder<'_> {
     }
 
     fn add_connectors(&mut self) -> Result<(), BenchError> {
-        let addresses = super::operations::addresses(&self.context.cluster.brokers()?);
+        let brokers = self.context.cluster.brokers()?;
+        let addresses: Vec<String> = brokers.iter().map(BrokerAddress::endpoint).collect();
         for index in 0..self.workers() {
             let connector = Connector {
                 addresses: addresses.clone(),
+                client: self.plan.client.clone(),
                 security: self.plan.client.connector()?,
                 shared: self.workers.shared(),
                 recorder: self.recorder(),
@@ -498,7 +493,7 @@ impl WorkersBuilder<'_> {
         for group in 0..self.plan.groups {
             let joiner = Joiner {
                 client: self.plan.client.clone(),
-                group: format!("chronik-bench-{:x}-join-{group}", self.workers.shared.run),
+                group: self.plan.temporary_name(group),
                 topics: self.plan.topics.clone(),
                 shared: self.workers.shared(),
                 recorder: self.recorder(),
@@ -524,7 +519,7 @@ impl WorkersBuilder<'_> {
                         .map_or(1, |topic| topic.replication_factor)
                 }),
                 operations: self.share_of_messages(index),
-                worker: index,
+                prefix: self.plan.temporary_name(index),
             };
             self.add_driver(move || move || worker.run());
         }

@@ -20,9 +20,12 @@ const METADATA_VERSION: i16 = 8;
 pub struct Target {
     /// The first of the context's Kafka addresses that responded.
     pub address: String,
-    /// The addresses of all brokers, as that one lists them.
+    /// The advertised addresses of the brokers that have responded, or else `address`.
     pub brokers: Vec<String>,
+    pub cluster_id: Option<String>,
     pub connector: Connector,
+    /// Gives a new connector when a token has to be renewed.
+    pub login: Login,
 }
 
 impl Target {
@@ -31,7 +34,7 @@ impl Target {
         client_id: &'static str,
         interaction: Interaction,
     ) -> Result<Target, Error> {
-        let context = read_context(name)?;
+        let mut context = read_context(name)?;
         if context.bootstrap.is_empty() {
             return Err(
                 Error::usage(format!("context {name} has no Kafka address")).hint(format!(
@@ -43,26 +46,26 @@ impl Target {
         login.load(interaction)?;
         let connector = login.connector(Port::Kafka)?;
 
-        let no_topics: &[&str] = &[];
-        let request = metadata_request(Some(no_topics));
         let mut problems = Vec::new();
-        for address in &context.bootstrap {
-            let connection = Connection::open_with(address, client_id, TIMEOUT, &connector);
-            match connection
-                .and_then(|mut connection| connection.call(METADATA_VERSION, &request, TIMEOUT))
-            {
-                Ok(response) => {
-                    let cluster_id = response.cluster_id.as_deref().unwrap_or_default();
-                    context.check_cluster(cluster_id, &contexts_path())?;
-                    let metadata = chronik_client::Metadata::from(response);
+        for address in context.bootstrap.clone() {
+            match fetch_identity(&address, client_id, &connector) {
+                Ok(identity) => {
+                    context.check_cluster(&identity.cluster_id, &contexts_path())?;
+                    if !identity.cluster_id.is_empty() {
+                        context.cluster_id = Some(identity.cluster_id);
+                    }
+
+                    let mut brokers =
+                        check_brokers(&context, identity.brokers, client_id, &connector)?;
+                    if brokers.is_empty() {
+                        brokers.push(address.clone());
+                    }
                     return Ok(Target {
-                        address: address.clone(),
-                        brokers: metadata
-                            .brokers
-                            .iter()
-                            .map(|broker| broker.endpoint())
-                            .collect(),
+                        address,
+                        brokers,
+                        cluster_id: context.cluster_id,
                         connector,
+                        login,
                     });
                 }
                 // Every broker would refuse the login.
@@ -99,6 +102,64 @@ impl Target {
         )
         .hint(format!("add --confirm {name}")))
     }
+}
+
+/// What a broker says about its cluster.
+struct ClusterIdentity {
+    /// Empty if the broker does not know it yet.
+    cluster_id: String,
+    brokers: Vec<String>,
+}
+
+fn fetch_identity(
+    address: &str,
+    client_id: &'static str,
+    connector: &Connector,
+) -> Result<ClusterIdentity, ClientError> {
+    let no_topics: &[&str] = &[];
+    let mut connection = Connection::open_with(address, client_id, TIMEOUT, connector)?;
+    let response = connection.call(
+        METADATA_VERSION,
+        &metadata_request(Some(no_topics)),
+        TIMEOUT,
+    )?;
+
+    let cluster_id = response
+        .cluster_id
+        .as_deref()
+        .unwrap_or_default()
+        .to_owned();
+    let metadata = chronik_client::Metadata::from(response);
+    Ok(ClusterIdentity {
+        cluster_id,
+        brokers: metadata
+            .brokers
+            .iter()
+            .map(|broker| broker.endpoint())
+            .collect(),
+    })
+}
+
+/// Returns the brokers that respond, and fails if one belongs to another cluster. That happens when an advertised
+/// address, such as `localhost:9092`, means something else on this host.
+fn check_brokers(
+    context: &Context,
+    addresses: Vec<String>,
+    client_id: &'static str,
+    connector: &Connector,
+) -> Result<Vec<String>, Error> {
+    let mut responding = Vec::new();
+    for address in addresses {
+        let Ok(identity) = fetch_identity(&address, client_id, connector) else {
+            continue;
+        };
+        if let Err(mut error) = context.check_cluster(&identity.cluster_id, &contexts_path()) {
+            error.message = format!("advertised broker {address}: {}", error.message);
+            return Err(error);
+        }
+        responding.push(address);
+    }
+    Ok(responding)
 }
 
 fn read_context(name: &str) -> Result<Context, Error> {

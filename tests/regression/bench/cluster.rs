@@ -17,10 +17,17 @@ pub(super) struct TestCluster {
 
 impl TestCluster {
     pub(super) fn start() -> Self {
-        let (kind, delay) = if is_kafka_the_target() {
-            (Kind::Kafka, ("group.initial.rebalance.delay.ms", "0"))
+        if is_kafka_the_target() {
+            Self::start_kind(Kind::Kafka)
         } else {
-            (Kind::Chronik, ("group.initial_rebalance_delay", "0ms"))
+            Self::start_kind(Kind::Chronik)
+        }
+    }
+
+    pub(super) fn start_kind(kind: Kind) -> Self {
+        let delay = match kind {
+            Kind::Kafka => ("group.initial.rebalance.delay.ms", "0"),
+            Kind::Chronik => ("group.initial_rebalance_delay", "0ms"),
         };
         let contender = Contender {
             kind,

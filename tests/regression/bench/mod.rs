@@ -5,6 +5,7 @@
 
 mod browser;
 mod cluster;
+mod safety;
 mod subcommands;
 mod tampering_proxy;
 

@@ -1,7 +1,6 @@
 //! The subcommands other than `run`, each tested end to end and as briefly as possible.
 
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use chronik_local::wait;
@@ -10,8 +9,8 @@ use serde_json::Value;
 
 use super::browser;
 use super::cluster::TestCluster;
-use crate::support::bench_load::{Load, assert_valid, count, folders, number};
-use crate::support::{bench, server, test_dir};
+use crate::support::bench_load::{Load, assert_valid, count, folders, number, run_expecting};
+use crate::support::{server, test_dir};
 
 const USAGE: i32 = 2;
 const COULD_NOT_RUN: i32 = 3;
@@ -95,7 +94,11 @@ fn a_suite_reports_threads_and_fsyncs_and_draws_its_chart() {
     let dir = test_dir();
     let suite = dir.path().join("suite.toml");
     fs::write(&suite, SUITE).expect("a file");
-    let line = format!("suite {} --server {}", suite.display(), server().display());
+    let line = format!(
+        "suite {} --min-free-disk 0 --server {}",
+        suite.display(),
+        server().display()
+    );
     let mut load = Load::subcommand(dir.path(), &line);
     let code = load.end();
     assert!([0, 6].contains(&code), "{code}: {}", load.log());
@@ -150,7 +153,7 @@ fn an_interrupted_suite_resumes() {
 
     let mut load = Load::subcommand(
         cluster.dir(),
-        &format!("suite {} --rounds 1", suite.display()),
+        &format!("suite {} --min-free-disk 0 --rounds 1", suite.display()),
     );
     let dir = chronik_local::wait::until(
         "a result of the suite",
@@ -171,7 +174,10 @@ fn an_interrupted_suite_resumes() {
         load.log()
     );
 
-    let mut rest = Load::subcommand(cluster.dir(), &format!("suite --resume {}", dir.display()));
+    let mut rest = Load::subcommand(
+        cluster.dir(),
+        &format!("suite --resume {} --min-free-disk 0", dir.display()),
+    );
     let code = rest.end();
     assert!([0, 6].contains(&code), "{code}: {}", rest.log());
     let report = fs::read_to_string(dir.join("report.md")).expect("a report");
@@ -190,13 +196,14 @@ fn find_max_reports_a_result() {
     let mut search = Load::subcommand(
         cluster.dir(),
         &format!(
-            "find-max --bootstrap-servers {bootstrap} --topic searched --slo throughput<900 --start 500 --step 500ms"
+            "find-max --min-free-disk 0 --bootstrap-servers {bootstrap} --topic searched --slo throughput<900 --start 500 --step 500ms"
         ),
     );
     let code = search.end();
     // The generator may have been late in a step that missed the goal, so the result is a lower bound or absent.
     assert!([0, INCONCLUSIVE].contains(&code), "{}", search.log());
-    let text = fs::read_to_string(search.out().join("find-max.json")).expect("a search result");
+    let text = fs::read_to_string(search.out().join("find-max --min-free-disk 0.json"))
+        .expect("a search result");
     let found: Value = serde_json::from_str(&text).expect("a JSON document");
     let maximum = found["maximum_per_second"].as_f64();
     assert!(maximum.is_some() || code == INCONCLUSIVE, "{found}");
@@ -210,7 +217,7 @@ fn find_max_reports_a_result() {
         };
         assert!(steps.iter().any(is_next), "{found}");
     }
-    browser::assert_opens(&search.out().join("find-max.html"));
+    browser::assert_opens(&search.out().join("find-max --min-free-disk 0.html"));
     cluster.finish();
 }
 
@@ -321,16 +328,4 @@ fn the_generator_is_calibrated_without_a_cluster() {
         number(&found, "/ceiling_msgs_per_second") > 1_000.0,
         "{found}"
     );
-}
-
-/// Returns a subcommand's output, asserting that it exits with this code.
-fn run_expecting(arguments: &[&str], code: i32) -> String {
-    let output = Command::new(bench())
-        .args(arguments)
-        .output()
-        .expect("it starts");
-    let text = String::from_utf8_lossy(&output.stdout).into_owned()
-        + &String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {text}");
-    text
 }

@@ -303,7 +303,7 @@ fn the_bench_and_the_chaos_tool_obey_a_named_context() {
 
     // On a busy machine the measurement may be invalid, so the records show that the load has run.
     let load = run_bench(
-        "run -c guarded --confirm guarded --topic load --partitions 1 --warmup 0s --messages 10",
+        "run -c guarded --confirm guarded --min-free-disk 0 --topic load --partitions 1 --warmup 0s --messages 10",
     );
     let verified = run_bench("verify load -c frozen");
     assert!(

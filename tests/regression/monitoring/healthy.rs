@@ -105,7 +105,8 @@ fn start_under_load(dir: &TestDir) -> (Cluster, [Process; 2]) {
         launch.spawn().unwrap()
     };
 
-    let produce = "--rate 500 --message-size 100 --linger-ms 20 --duration 30m --no-spin";
+    let produce =
+        "--rate 500 --message-size 100 --linger-ms 20 --duration 30m --no-spin --min-free-disk 0";
     let consume = "-X auto.offset.reset=earliest -X auto.commit.interval.ms=500 -f .";
     let clients = [
         spawn(

@@ -32,11 +32,12 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// `arguments` are as on a command line; results go to a folder below `dir`.
+    /// `arguments` are as on a command line; results go to a folder below `dir`. The disk guard is off, so that no
+    /// test depends on how full the machine's disk is.
     pub(crate) fn start(dir: &Path, bootstrap: &str, arguments: &str) -> Self {
         let out = tempfile::tempdir_in(dir).expect("a folder").keep();
         let line = format!(
-            "--bootstrap-servers {bootstrap} --out {} {arguments}",
+            "--bootstrap-servers {bootstrap} --min-free-disk 0 --out {} {arguments}",
             out.display()
         );
         Self::spawn(out, &line)
@@ -211,4 +212,16 @@ pub(crate) fn number(result: &Value, pointer: &str) -> f64 {
 pub(crate) fn count(result: &Value, pointer: &str) -> u64 {
     let found = result.pointer(pointer).and_then(Value::as_u64);
     found.unwrap_or_else(|| panic!("{pointer} in {result:#}"))
+}
+
+/// Returns a subcommand's output, asserting that it exits with this code.
+pub(crate) fn run_expecting(arguments: &[&str], code: i32) -> String {
+    let output = Command::new(bench())
+        .args(arguments)
+        .output()
+        .expect("it starts");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned()
+        + &String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {text}");
+    text
 }

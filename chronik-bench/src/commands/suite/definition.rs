@@ -10,7 +10,7 @@ use clap::Parser;
 use serde::{Deserialize, Serialize};
 
 use super::charts::ChartDefinition;
-use crate::cli::{Cli, LoadArguments, Mode, SuiteArguments};
+use crate::cli::{Cli, ClusterArguments, LoadArguments, Mode, SuiteArguments};
 use crate::commands::run::{Part, parts};
 use crate::error::BenchError;
 use crate::plan::Plan;
@@ -40,6 +40,8 @@ pub(super) struct Suite {
     pub(super) about: String,
     /// Number of rounds, unless the command line gives one.
     pub(super) rounds: Option<u32>,
+    /// May be empty if the command line names a cluster.
+    #[serde(default)]
     pub(super) targets: Vec<Target>,
     pub(super) workloads: Vec<Workload>,
     /// The targets that the report divides, each with its divisor. By default each target is divided by the first one with
@@ -146,8 +148,18 @@ impl Suite {
         suite.checked()
     }
 
-    /// Applies `--server`, `--set` and `--only`. The result is stored with the results, so `--resume` keeps them.
+    /// Applies `-b`, `-c`, `--server`, `--set` and `--only`. The result is stored with the results, so `--resume` keeps them.
     pub(super) fn with_overrides(mut self, arguments: &SuiteArguments) -> Result<Self, BenchError> {
+        if let Some(name) = name_of_cluster(&arguments.cluster) {
+            self.replace_targets(name);
+        }
+        if self.targets.is_empty() {
+            return Err(BenchError::Usage(format!(
+                "suite {} has no targets; name a cluster with -b or -c",
+                self.name
+            )));
+        }
+
         for text in &arguments.server {
             let (name, server) = text
                 .split_once('=')
@@ -196,6 +208,22 @@ impl Suite {
         Ok(self)
     }
 
+    /// Makes the cluster of the command line the only target. The ratios and charts compared the former ones.
+    fn replace_targets(&mut self, name: &str) {
+        self.targets = vec![Target {
+            name: crate::store::plain(name),
+            kind: None,
+            nodes: 1,
+            server: None,
+            settings: BTreeMap::new(),
+            tls: false,
+            bootstrap: None,
+            workloads: None,
+        }];
+        self.ratios.clear();
+        self.charts.clear();
+    }
+
     fn target_mut(&mut self, name: &str) -> Result<&mut Target, BenchError> {
         let names: Vec<&str> = self
             .targets
@@ -210,11 +238,8 @@ impl Suite {
 
     fn checked(self) -> Result<Self, BenchError> {
         let usage = |text: String| Err(BenchError::Usage(text));
-        if self.targets.is_empty() || self.workloads.is_empty() {
-            return usage(format!(
-                "suite {} has no targets or no workloads",
-                self.name
-            ));
+        if self.workloads.is_empty() {
+            return usage(format!("suite {} has no workloads", self.name));
         }
 
         for target in &self.targets {
@@ -230,7 +255,7 @@ impl Suite {
             // The definition is stored next to the results, for --resume.
             let words = workload.arguments.split_whitespace().map(str::to_owned);
             secrets::refuse_in_arguments(&words.collect::<Vec<_>>())?;
-            let parts = workload.parts("localhost:1", 0)?;
+            let parts = workload.parts(&workload.load("localhost:1")?)?;
             if let Some(goal) = &workload.sustain {
                 goal.parse::<Slo>()?;
                 if !parts
@@ -300,7 +325,7 @@ impl Suite {
     pub(super) fn reported(&self) -> Result<Vec<(String, &Workload)>, BenchError> {
         let mut names = Vec::new();
         for workload in self.workloads.iter().filter(|workload| !workload.warms_up) {
-            for part in workload.parts("localhost:1", 0)? {
+            for part in workload.parts(&workload.load("localhost:1")?)? {
                 names.push((part.name(&workload.name), workload));
             }
         }
@@ -316,11 +341,10 @@ impl Target {
 }
 
 impl Workload {
-    /// The loads of this workload; `number` gives it a topic of its own.
-    pub(super) fn parts(&self, bootstrap: &str, number: usize) -> Result<Vec<Part>, BenchError> {
-        let load = self.load(bootstrap, number)?;
+    /// The loads of this workload, from the arguments that [`Self::load`] has parsed.
+    pub(super) fn parts(&self, load: &LoadArguments) -> Result<Vec<Part>, BenchError> {
         if self.source == Source::ChronikBench {
-            return parts(&load);
+            return parts(load);
         }
 
         let mut options = self
@@ -340,10 +364,11 @@ impl Workload {
         }
 
         let part = |(name, mode)| {
-            let plan = Plan::of(&LoadArguments {
+            let mut plan = Plan::of(&LoadArguments {
                 mode,
                 ..load.clone()
             })?;
+            plan.creates_groups = mode == Mode::Consume;
             Ok(Part {
                 name: Some(name),
                 plan,
@@ -356,17 +381,9 @@ impl Workload {
             .collect()
     }
 
-    fn load(&self, bootstrap: &str, number: usize) -> Result<LoadArguments, BenchError> {
-        let topic = if self.arguments.contains("--topic ") {
-            String::new()
-        } else {
-            // The name shows that the topic is the suite's own. Its records may not: an interrupted run can leave it
-            // empty, and Kafka's tools write no header.
-            let topic = format!("chronik-bench-suite-{number}");
-            format!("--topic {topic} --write-to-existing {topic}")
-        };
+    pub(super) fn load(&self, bootstrap: &str) -> Result<LoadArguments, BenchError> {
         let text = format!(
-            "chronik-bench --bootstrap-servers {bootstrap} {topic} {}",
+            "chronik-bench --bootstrap-servers {bootstrap} {}",
             self.arguments
         );
         let cli = Cli::try_parse_from(self.resolve_paths(&text))
@@ -406,6 +423,15 @@ impl Workload {
         }
         words
     }
+}
+
+/// Returns the value of `-c` or `-b`.
+pub(super) fn name_of_cluster(cluster: &ClusterArguments) -> Option<&str> {
+    cluster
+        .context
+        .name
+        .as_deref()
+        .or(cluster.bootstrap_servers.as_deref())
 }
 
 fn check_known<'a>(
@@ -504,7 +530,7 @@ mod tests {
                 sustain: None,
                 dir: PathBuf::new(),
             };
-            workload.parts("localhost:1", 0)
+            workload.parts(&workload.load("localhost:1")?)
         };
         assert_eq!(parts("--messages 1k --partitions 2").unwrap().len(), 2);
 

@@ -13,14 +13,14 @@ use tempfile::NamedTempFile;
 
 use crate::cli::{Mode, OutputArguments};
 use crate::clock::{utc_ms, wall_now};
-use crate::commands::run::{FinishedRun, topics};
+use crate::commands::run::FinishedRun;
 use crate::error::BenchError;
 use crate::model::{BenchResult, Latency, SCHEMA};
 use crate::plan::Plan;
 use crate::sampling::{GENERATOR, HostRow, Subjects};
 use crate::signals::Signals;
 use crate::topic::Cluster;
-use crate::{fingerprint, report, store, summary};
+use crate::{fingerprint, report, safety, store, summary};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SAMPLE_INTERVAL_S: f64 = 0.25;
@@ -44,7 +44,7 @@ pub(super) fn run(
     signals: &Signals,
 ) -> Result<FinishedRun, BenchError> {
     let cluster = Cluster::connect(&plan.bootstrap, &plan.client)?;
-    let topics = topics(plan, &cluster)?;
+    let topics = safety::prepare_load(plan, &cluster, signals)?;
     let stored = || Ok::<_, BenchError>(cluster.end_offsets(&topics)?.values().sum::<i64>() as u64);
     let is_consumer = plan.mode == Mode::Consume;
     let stored_before = stored()?;
@@ -133,10 +133,17 @@ fn write_credentials(plan: &Plan) -> Result<NamedTempFile, BenchError> {
 
 fn command(plan: &Plan, records: u64, dir: &Path) -> Result<Command, BenchError> {
     let size = plan.size.min_bytes().to_string();
+    let group = plan.temporary_name(0);
     let (class, arguments) = match plan.mode {
         Mode::Consume => (
             "ConsumerPerformance",
-            vec!["--hide-header", "--timeout", CONSUME_TIMEOUT_MS],
+            vec![
+                "--hide-header",
+                "--timeout",
+                CONSUME_TIMEOUT_MS,
+                "--group",
+                &group,
+            ],
         ),
         _ => (
             "ProducerPerformance",

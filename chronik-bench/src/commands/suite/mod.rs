@@ -7,6 +7,7 @@ mod report;
 mod results;
 mod steady;
 mod sustain;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,15 +20,17 @@ use chronik_local::{Cluster, Security, SecurityLevel, find_server, probe};
 use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
 
-use self::definition::{Source, Suite, Target, Workload};
+use self::definition::{Source, Suite, Target, Workload, name_of_cluster};
 use self::results::{Key, Results};
-use crate::cli::{OutputArguments, SuiteArguments};
+use self::topics::SuiteTopics;
+use crate::cli::{LoadArguments, OutputArguments, SuiteArguments};
 use crate::clock::{utc, utc_compact, wall_now};
 use crate::commands::run::{FinishedRun, run_plan};
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::output;
 use crate::plan::Plan;
+use crate::safety;
 use crate::sampling::sync_count_in;
 use crate::signals::Signals;
 use crate::store::{read_json, write_json};
@@ -45,6 +48,8 @@ struct State {
     scale: f64,
     speed: f64,
     suite: Suite,
+    /// The value of `-c` or `-b`, which replaces the suite's targets.
+    cluster: Option<String>,
     /// Loads that failed on a target, with the reason. They are not retried.
     failures: BTreeMap<String, String>,
     /// For each target that the suite starts, the seconds until all nodes were ready on empty data, per start.
@@ -70,7 +75,7 @@ struct RunningTarget {
 }
 
 pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit, BenchError> {
-    let (dir, state) = match (&arguments.resume, &arguments.suite) {
+    let (dir, state): (PathBuf, State) = match (&arguments.resume, &arguments.suite) {
         (Some(dir), _) => (dir.clone(), read_json(&dir.join(STATE))?),
         (None, Some(name)) => begin(arguments, name)?,
         (None, None) => {
@@ -79,6 +84,13 @@ pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit,
             ));
         }
     };
+
+    if state.cluster.as_deref() != name_of_cluster(&arguments.cluster) {
+        return Err(BenchError::Usage(format!(
+            "--resume needs the -b or -c with which the suite began: {}",
+            state.cluster.as_deref().unwrap_or("none")
+        )));
+    }
 
     let mut session = Session {
         results: Results::read(&dir)?,
@@ -122,6 +134,7 @@ fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), Ben
         scale: arguments.scale,
         speed: arguments.speed,
         suite,
+        cluster: name_of_cluster(&arguments.cluster).map(str::to_owned),
         failures: BTreeMap::new(),
         startup_s: BTreeMap::new(),
     };
@@ -167,9 +180,13 @@ impl Session<'_> {
         let mut exit = Exit::Pass;
         let workloads = self.state.suite.workloads.clone();
         let mut used_topics = BTreeSet::new();
+        let mut topics = SuiteTopics::new();
         let numbered = workloads.iter().enumerate();
         for (number, workload) in numbered.filter(|(_, workload)| target.runs(workload)) {
-            for mut part in workload.parts(&running.bootstrap, number)? {
+            let mut load = self.read_load(workload, &running)?;
+            topics.assign_topic(&mut load, number);
+            for mut part in workload.parts(&load)? {
+                part.plan.has_disposable_cluster = running.cluster.is_some();
                 part.plan.client = part.plan.client.with_user(running.properties.clone());
                 let key = Key::new(&part.name(&workload.name), &target.name, round);
                 let has_failed = self.state.failures.contains_key(&key.to_string());
@@ -189,6 +206,14 @@ impl Session<'_> {
             }
         }
 
+        if safety::clean_up() != Exit::Pass {
+            let key = Key::new("cleanup", &target.name, round);
+            self.failed(
+                &key,
+                "topics or groups may be left; `chronik-bench clean` removes them".to_owned(),
+            )?;
+        }
+
         if let Err(failed) = running.stop(target) {
             output::error(&failed);
             let key = Key::new("shutdown", &target.name, round);
@@ -197,6 +222,24 @@ impl Session<'_> {
 
         running.end(&self.dir.join("logs"))?;
         Ok(exit)
+    }
+
+    /// Completes the arguments of a workload. Consent comes only from the command line, never from a suite's file.
+    fn read_load(
+        &self,
+        workload: &Workload,
+        running: &RunningTarget,
+    ) -> Result<LoadArguments, BenchError> {
+        let cluster = &self.arguments.cluster;
+        let mut load = workload.load(&running.bootstrap)?;
+        load.safety = self.arguments.safety.clone();
+        load.properties.extend_from_slice(&cluster.properties);
+
+        if running.cluster.is_none() {
+            load.context = cluster.context.clone();
+            load.client_config = cluster.client_config.clone().or(load.client_config);
+        }
+        Ok(load)
     }
 
     fn has_all(&self, target: &Target, round: u32) -> Result<bool, BenchError> {
@@ -286,8 +329,14 @@ impl Session<'_> {
 
     fn start(&mut self, target: &Target, round: u32) -> Result<RunningTarget, BenchError> {
         let (Some(kind), None) = (target.kind, &target.bootstrap) else {
+            let cluster = &self.arguments.cluster;
+            let bootstrap = target
+                .bootstrap
+                .as_ref()
+                .or(cluster.context.resolved.brokers.as_ref())
+                .or(cluster.bootstrap_servers.as_ref());
             return Ok(RunningTarget {
-                bootstrap: target.bootstrap.clone().unwrap_or_default(),
+                bootstrap: bootstrap.cloned().unwrap_or_default(),
                 properties: Vec::new(),
                 cluster: None,
             });

@@ -1,0 +1,223 @@
+//! What one command has created on one cluster, from its first load until the cleanup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext};
+
+use super::guard::BrokerGuard;
+use super::periodic::PeriodicTask;
+use super::{Broker, Owner, consent, list_brokers, removal};
+use crate::cli::Mode;
+use crate::client::ClientSettings;
+use crate::error::BenchError;
+use crate::output;
+use crate::plan::{Plan, configs_of_topic};
+use crate::signals::Signals;
+use crate::topic::{Cluster, TopicLayout};
+
+pub(super) struct Footprint {
+    owner: Owner,
+    client: ClientSettings,
+    brokers: Vec<Broker>,
+    /// Noted before they are created, because a request that fails may still have had its effect.
+    temporary_topics: BTreeSet<String>,
+    /// The topics that may be written to and that stay afterwards. They are checked only once, because not every load
+    /// leaves records that can be recognised: short payloads have no room for the header, and Kafka's tools write none.
+    kept_topics: BTreeMap<String, TopicLayout>,
+    may_have_groups: bool,
+    is_disposable: bool,
+    heartbeat: Option<PeriodicTask>,
+    guards: Vec<PeriodicTask>,
+}
+
+impl Footprint {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            owner: plan.owner,
+            client: plan.client.clone(),
+            brokers: Vec::new(),
+            temporary_topics: BTreeSet::new(),
+            kept_topics: BTreeMap::new(),
+            may_have_groups: false,
+            is_disposable: plan.has_disposable_cluster,
+            heartbeat: None,
+            guards: Vec::new(),
+        }
+    }
+
+    /// Checks that the load may run, and creates its topics.
+    pub(super) fn prepare_load(
+        &mut self,
+        plan: &Plan,
+        cluster: &Cluster,
+        signals: &Signals,
+    ) -> Result<Vec<TopicLayout>, BenchError> {
+        self.start_guards(plan, cluster, signals)?;
+        self.may_have_groups |= plan.creates_groups;
+
+        let needs_heartbeat = plan.topic_argument.is_none()
+            || plan.mode == Mode::Metadata
+            || (plan.creates_groups && plan.creates_topics);
+        if needs_heartbeat && !self.is_disposable && self.heartbeat.is_none() {
+            self.start_heartbeat(cluster)?;
+        }
+
+        // Unlike the other steps, a creation is not abandoned at a signal: the topic could appear after the cleanup.
+        let mut layouts = Vec::new();
+        for (number, name) in plan.topics.iter().enumerate() {
+            if signals.is_over() {
+                return Err(BenchError::Interrupted);
+            }
+            layouts.push(self.prepare_topic(plan, cluster, name, number, signals)?);
+        }
+        Ok(layouts)
+    }
+
+    fn start_guards(
+        &mut self,
+        plan: &Plan,
+        cluster: &Cluster,
+        signals: &Signals,
+    ) -> Result<(), BenchError> {
+        let plan = plan.clone();
+        let cluster = cluster.clone();
+        let (brokers, guards) = signals.run_interruptible(move || {
+            let brokers = list_brokers(&cluster, &plan.client)?;
+            consent::require_rate_consent(&plan, &brokers)?;
+
+            let min_free_percent = if plan.mode == Mode::Consume {
+                0
+            } else {
+                plan.safety.min_free_disk
+            };
+            let mut guards = Vec::new();
+            for broker in &brokers {
+                let mut guard = BrokerGuard::new(broker.clone(), min_free_percent);
+                guard.check_broker()?;
+                guards.push(guard);
+            }
+            Ok((brokers, guards))
+        })?;
+
+        self.brokers = brokers;
+        self.guards = guards
+            .into_iter()
+            .map(|guard| guard.spawn(signals.clone()))
+            .collect();
+        Ok(())
+    }
+
+    /// Writes a record every second, which shows `clean` that this run is alive even while it only reads or waits.
+    fn start_heartbeat(&mut self, cluster: &Cluster) -> Result<(), BenchError> {
+        let topic = self.owner.heartbeat_topic();
+        self.temporary_topics.insert(topic.clone());
+        cluster.ensure_topic(&topic, 1, None, &[], true)?;
+
+        let producer: Arc<BaseProducer> = self
+            .client
+            .create(&self.client.admin(), DefaultProducerContext)?;
+        self.heartbeat = Some(PeriodicTask::every_second(move || {
+            // If this heartbeat fails, the next one follows. It has a key in case the cluster compacts by default.
+            let _ = producer.send(BaseRecord::to(&topic).key("run").payload("alive"));
+            producer.poll(Duration::from_millis(10));
+        }));
+        Ok(())
+    }
+
+    fn prepare_topic(
+        &mut self,
+        plan: &Plan,
+        cluster: &Cluster,
+        name: &str,
+        number: usize,
+        signals: &Signals,
+    ) -> Result<TopicLayout, BenchError> {
+        let is_temporary = self.owner.owns(name) && !self.owner.keeps_topics();
+        if is_temporary {
+            self.temporary_topics.insert(name.to_owned());
+        }
+        let layout = cluster.ensure_topic(
+            name,
+            plan.partitions,
+            plan.replication_factor,
+            &configs_of_topic(&plan.topic_configs, number),
+            plan.creates_topics,
+        )?;
+
+        let is_changed = layout.was_created || plan.writes_records();
+        if is_changed && !is_temporary && !self.kept_topics.contains_key(name) {
+            let plan = plan.clone();
+            let cluster = cluster.clone();
+            let topic = layout.clone();
+            signals.run_interruptible(move || {
+                consent::require_topic_consent(&plan, &cluster, &topic)
+            })?;
+            self.kept_topics.insert(name.to_owned(), layout.clone());
+        }
+        Ok(layout)
+    }
+
+    /// Deletes the temporary topics and the groups, and says what stays.
+    pub(super) fn remove(mut self) -> Result<(), BenchError> {
+        self.guards.clear();
+        self.heartbeat = None;
+        if self.is_disposable {
+            return Ok(());
+        }
+
+        // The topics hold the disk space, so they go first.
+        if !self.temporary_topics.is_empty() {
+            self.delete_topics()?;
+        }
+        if self.may_have_groups {
+            self.delete_groups()?;
+        }
+        self.report_kept_topics();
+        Ok(())
+    }
+
+    fn delete_topics(&self) -> Result<(), BenchError> {
+        output::note(&format!(
+            "deleting the temporary topics of run {}",
+            self.owner.name()
+        ));
+        let cluster = Cluster::new(self.client.bootstrap(), &self.client)?;
+
+        // Mode metadata creates topics by itself, and may have failed to delete some.
+        let mut names = cluster.list_topics()?;
+        names.retain(|name| self.owner.owns(name) && !self.kept_topics.contains_key(name));
+        names.extend(self.temporary_topics.iter().cloned());
+        removal::delete_topics(&cluster, &Vec::from_iter(names))
+    }
+
+    fn delete_groups(&self) -> Result<(), BenchError> {
+        // A broker may have left since the load began, and its groups have then moved to the others.
+        let cluster = Cluster::new(self.client.bootstrap(), &self.client)?;
+        for broker in list_brokers(&cluster, &self.client)? {
+            for group in removal::list_own_groups(&broker)? {
+                if group.owner == self.owner {
+                    removal::delete_group(&group)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn report_kept_topics(&self) {
+        let topics: Vec<TopicLayout> = self.kept_topics.values().cloned().collect();
+        let names = match topics.as_slice() {
+            [] => return,
+            [topic] => topic.name.clone(),
+            [first, others @ ..] => format!("{} and {} more", first.name, others.len()),
+        };
+
+        let sizes = removal::measure_topics(&self.brokers, &topics);
+        let total = sizes.into_values().reduce(u64::saturating_add);
+        output::note(&format!(
+            "kept topic {names}: {}",
+            removal::describe_size(total)
+        ));
+    }
+}
