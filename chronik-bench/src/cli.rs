@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::commands::capture::CaptureArguments;
 use crate::commands::clean::{self, CleanArguments};
 use crate::context::ResolvedContext;
 use crate::omb::OmbArguments;
@@ -64,6 +65,8 @@ pub(crate) enum Action {
     /// List and remove the topics and consumer groups that killed runs have left
     #[command(after_help = clean::HELP)]
     Clean(CleanArguments),
+    /// Measure the shape of a live workload without storing its content, and write a suite that replays it
+    Capture(Box<CaptureArguments>),
     /// Manage the baselines that later results are compared with
     Baseline(BaselineArguments),
     /// Compare one set of results with another of the same workload

@@ -80,6 +80,7 @@ fn dispatch(mut cli: Cli) -> Result<Exit, BenchError> {
         Some(Action::Clean(arguments)) => commands::clean::run(arguments),
         Some(Action::Baseline(arguments)) => commands::baseline::run(arguments),
         Some(Action::Calibrate(arguments)) => commands::calibrate::run(arguments, &signals()?),
+        Some(Action::Capture(arguments)) => commands::capture::run(arguments, &signals()?),
         Some(Action::Doctor(arguments)) => commands::doctor::run(arguments),
         Some(Action::Compare(arguments)) => commands::compare::run(arguments),
         Some(Action::Agent(arguments)) => commands::agent::run(arguments),

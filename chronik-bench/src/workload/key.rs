@@ -11,7 +11,7 @@ use crate::units::{self, UnitError};
 const EXPECTED: &str = "a key distribution: none, round-robin, seq, random:N, zipf:S,N, hot:P (P between 0 and 1) or file:PATH";
 /// Number of keys drawn in advance; the send loop only iterates over them.
 const DRAWN: usize = 1 << 16;
-const KEYS_MAX: u64 = 10_000_000;
+pub(crate) const KEYS_MAX: u64 = 10_000_000;
 /// Number of keys besides the hot key.
 const COLD_KEYS: u64 = 10_000;
 const FILE_BYTES_MAX: u64 = 64 << 20;

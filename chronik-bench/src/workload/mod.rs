@@ -7,9 +7,9 @@ mod size;
 mod source;
 mod stamp;
 
-pub(crate) use key::{KeySpec, Keys};
+pub(crate) use key::{KEYS_MAX, KeySpec, Keys};
 pub(crate) use payloads::Payloads;
 pub(crate) use pool::{PayloadPool, PoolOptions};
-pub(crate) use size::SizeSpec;
+pub(crate) use size::{SIZE_MAX, SizeSpec};
 pub(crate) use source::RecordSource;
 pub(crate) use stamp::read_stamp;

@@ -7,7 +7,7 @@ use crate::units::{self, UnitError};
 
 const EXPECTED: &str = "a size such as 1024, 1k, 100..2k or dist:FILE (lines of `size weight`)";
 /// Brokers reject larger messages by default, and the pool would hold very few of them.
-const SIZE_MAX: u64 = 16_000_000;
+pub(crate) const SIZE_MAX: u64 = 16_000_000;
 
 /// A distribution of payload lengths.
 #[derive(Clone, Debug, PartialEq)]

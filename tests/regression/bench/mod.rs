@@ -8,6 +8,7 @@ mod cluster;
 mod safety;
 mod subcommands;
 mod tampering_proxy;
+mod your_workload;
 
 use std::process::Command;
 use std::time::Duration;

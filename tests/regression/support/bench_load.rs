@@ -50,9 +50,22 @@ impl Load {
         Self::spawn(out, &line)
     }
 
+    /// Like [`Self::subcommand`], with the contexts that chronikctl has saved in this home directory.
+    pub(crate) fn with_home(home: &Path, line: &str) -> Self {
+        let out = tempfile::tempdir_in(home).expect("a folder").keep();
+        let line = format!("{line} --out {}", out.display());
+        let mut command = Command::new(bench());
+        command.env("XDG_CONFIG_HOME", home.join(".config"));
+        Self::spawn_command(command, out, &line)
+    }
+
     fn spawn(out: PathBuf, line: &str) -> Self {
+        Self::spawn_command(Command::new(bench()), out, line)
+    }
+
+    fn spawn_command(mut command: Command, out: PathBuf, line: &str) -> Self {
         let log = fs::File::create(out.join("output.log")).expect("a log");
-        let child = Command::new(bench())
+        let child = command
             .args(line.split_whitespace())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle"))
