@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 
-use bytesize::ByteSize;
 
 /// Control characters that only lay out text.
 pub(crate) const LAYOUT: &[char] = &['\n', '\t'];
@@ -24,17 +23,6 @@ pub(crate) fn escape(text: &str, kept: &[char]) -> String {
     }
 
     escaped
-}
-
-/// `1.4 GiB`, `120 KiB`, `7 B`.
-pub(crate) fn bytes(bytes: u64) -> String {
-    let size = ByteSize(bytes).display().iec();
-    let text = size.to_string();
-    // Three significant digits are enough, and keep table columns narrow.
-    match text.find('.') {
-        Some(3..) => format!("{size:.0}"),
-        _ => text,
-    }
 }
 
 /// `12ms`, `3.4s`, `5m10s`, `2h03m`, `4d01h`.

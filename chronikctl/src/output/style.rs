@@ -1,18 +1,6 @@
 //! Colours, which only reinforce what the text already says.
 
-/// The semantic style of a piece of text.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Tone {
-    #[default]
-    Plain,
-    Good,
-    Warn,
-    Bad,
-    Dim,
-    Strong,
-    /// Titles, keys and other things to look at first that are neither good nor bad.
-    Accent,
-}
+use chronik_tui::Tone;
 
 /// Whether tones become colours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

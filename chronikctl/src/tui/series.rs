@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
+pub(crate) use chronik_tui::Unit;
+
 use crate::cluster::Reading;
-use crate::output::bytes;
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,16 +25,6 @@ pub(crate) enum Metric {
     Disk,
     Size,
     Leaders,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unit {
-    Count,
-    PerSecond,
-    Bytes,
-    BytesPerSecond,
-    Milliseconds,
-    Percent,
 }
 
 /// The samples of up to an hour, oldest first.
@@ -120,42 +111,14 @@ impl Metric {
     }
 }
 
-impl Unit {
     /// Marks an estimate with `~`; an unknown value is `-`.
-    pub(crate) fn format_reading(self, reading: Reading<f64>) -> String {
+    pub(crate) fn format_reading(unit: Unit, reading: Reading<f64>) -> String {
         match reading {
-            Reading::Measured(value) => self.format(value),
-            Reading::Estimated(value) => format!("~{}", self.format(value)),
+            Reading::Measured(value) => unit.format(value),
+            Reading::Estimated(value) => format!("~{}", unit.format(value)),
             Reading::Unknown(_) => "-".to_owned(),
         }
     }
-
-    pub(crate) fn format(self, value: f64) -> String {
-        match self {
-            _ if value.is_nan() => "-".to_owned(),
-            Unit::Count => abbreviate(value),
-            Unit::PerSecond if value > 0.0 && value < 0.95 => format!("{:.1}/s", value.max(0.1)),
-            Unit::PerSecond => format!("{}/s", abbreviate(value)),
-            Unit::Bytes => bytes(value as u64),
-            Unit::BytesPerSecond => format!("{}/s", bytes(value as u64)),
-            Unit::Percent => format!("{value:.0} %"),
-            Unit::Milliseconds if value >= 1000.0 => format!("{:.1} s", value / 1000.0),
-            Unit::Milliseconds if value >= 10.0 => format!("{value:.0} ms"),
-            Unit::Milliseconds if value >= 1.0 => format!("{value:.1} ms"),
-            Unit::Milliseconds => format!("{value:.2} ms"),
-        }
-    }
-}
-
-/// `950`, `12.3k`, `4.5M`.
-fn abbreviate(value: f64) -> String {
-    match value.abs() {
-        ..10_000.0 => format!("{value:.0}"),
-        ..1e6 => format!("{:.1}k", value / 1e3),
-        ..1e9 => format!("{:.1}M", value / 1e6),
-        _ => format!("{:.1}G", value / 1e9),
-    }
-}
 
 impl Series {
     /// Appends a value. One that has not changed only extends the last sample, so an idle topic takes no memory.

@@ -8,7 +8,7 @@ use chronik_admin::{FindingCode, Severity};
 use super::data::Status;
 use super::observed::Observed;
 use super::rows::groups::rank_groups;
-use super::series::Unit;
+use super::series::{Unit, format_reading};
 use super::state::State;
 use crate::cluster::{Cluster, Node, NodeId, NodeState, Part, Reading};
 use crate::diagnosis::{Finding, HEALTH_PARTS, Subject, restart};
@@ -166,7 +166,7 @@ fn describe_contents(cluster: &Cluster) -> String {
 
     let size: Reading<u64> = cluster.topics.iter().map(|topic| topic.size_bytes).sum();
     if size.known().is_some() {
-        let size = Unit::Bytes.format_reading(size.map(|bytes| bytes as f64));
+        let size = format_reading(Unit::Bytes, size.map(|bytes| bytes as f64));
         parts.push(format!("{size} in all replicas"));
     }
     parts.push(format!("cluster id {}", cluster.id));

@@ -9,10 +9,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use chronik_tui::Palette;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 use self::state::State;
 use crate::collect::Row;
+use crate::config;
 use crate::sampling::HostRow;
 use crate::signals::Signals;
 
@@ -48,12 +50,13 @@ impl Live {
         let mut terminal = ratatui::try_init()?;
         let (update, updates) = sync_channel(UPDATES_MAX);
         let mut state = State::new(title, expected);
+        let palette = Palette { is_coloured: config::wants_colour() };
         let signals = signals.clone();
         let screen = thread::spawn(move || {
             while apply_updates(&updates, &mut state) {
                 handle_keys(&signals);
                 // Ignore draw errors: a closed terminal must not stop the benchmark.
-                let _ = terminal.draw(|frame| view::draw(frame, &state));
+                let _ = terminal.draw(|frame| view::draw(frame.buffer_mut(), &state, palette));
             }
             ratatui::restore();
         });

@@ -8,7 +8,7 @@ use crate::collect::Row;
 use crate::sampling::HostRow;
 
 /// Seconds that the curves show.
-const SECONDS: usize = 300;
+const SECONDS: usize = 240;
 
 /// State of a running load, as reported so far.
 #[derive(Debug, Default)]
@@ -64,11 +64,21 @@ impl State {
         self.rows.back()
     }
 
-    /// Returns one value per second.
-    pub(super) fn curve(&self, of: impl Fn(&Row) -> Option<f64>) -> Vec<(f64, f64)> {
-        let rows = self.rows.iter();
-        rows.filter_map(|row| Some((row.second as f64, of(row)?)))
-            .collect()
+    /// Divides the last `seconds` into slices, and returns the largest value of each, or NaN if it has none.
+    pub(super) fn resample(&self, seconds: u64, slices: usize, read: impl Fn(&Row) -> Option<f64>) -> Vec<f64> {
+        let mut values = vec![f64::NAN; slices];
+        let end = self.latest().map_or(0, |row| row.second + 1);
+        for row in &self.rows {
+            let Some(position) = (row.second + seconds).checked_sub(end) else { continue };
+            let Some(value) = read(row) else { continue };
+
+            let first = position as usize * slices / seconds as usize;
+            let next = (position as usize + 1) * slices / seconds as usize;
+            for slice in values.iter_mut().skip(first).take((next - first).max(1)) {
+                *slice = slice.max(value);
+            }
+        }
+        values
     }
 }
 
@@ -119,9 +129,10 @@ mod tests {
             })));
         }
 
-        let curve = state.curve(|row| Some(row.acked as f64));
-        assert_eq!(curve.len(), SECONDS);
-        assert_eq!(curve.last(), Some(&(399.0, 399.0)));
+        assert_eq!(state.rows.len(), SECONDS);
+        let acked = |row: &Row| Some(row.acked as f64);
+        assert_eq!(state.resample(4, 2, acked), [397.0, 399.0]);
+        assert_eq!(state.resample(2, 4, acked), [398.0, 398.0, 399.0, 399.0]);
         assert_eq!(state.errors["Timeout"], 400);
     }
 }

@@ -1,79 +1,102 @@
 //! Draws the state, without blocking, querying or changing anything; 80x24 is enough.
 
-use ratatui::Frame;
-use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::{Color, Modifier, Style};
-use ratatui::symbols::Marker;
-use ratatui::text::{Line, Span};
-use ratatui::widgets::{
-    Axis, Block, Borders, Cell, Chart, Dataset, GraphType, Paragraph, Row as Cells, Table,
-};
+use chronik_tui::canvas::{Canvas, Piece, line_width, skip};
+use chronik_tui::chart::{Plot, Scale, Shape, draw_current_value};
+use chronik_tui::{Palette, Tone, Unit};
+use ratatui::buffer::Buffer;
+use ratatui::layout::Constraint::{Fill, Length};
+use ratatui::layout::{Layout, Margin, Rect};
 
 use super::state::State;
-use crate::collect::{Row, RowLatency};
+use crate::collect::Row;
 use crate::units::{grouped, latency};
 
-const HEAD: u16 = 3;
-const FOOT: u16 = 2;
-const KEYS: &str = "q stop   s snapshot";
+const WINDOW_SECONDS: [u64; 4] = [30, 60, 120, 240];
+/// The height from which the charts have two rows.
+const TALL: u16 = 16;
 
-pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
-    let [head, curves, tables, foot] = Layout::vertical([
-        Constraint::Length(HEAD),
-        Constraint::Fill(1),
-        Constraint::Fill(1),
-        Constraint::Length(FOOT),
-    ])
-    .areas(frame.area());
-    frame.render_widget(Paragraph::new(head_lines(state)), head);
-
-    let [left, right] = halves(curves);
-    draw_rates(frame, left, state);
-    draw_latencies(frame, right, state);
-    let [left, right] = halves(tables);
-    frame.render_widget(percentiles(state), left);
-    frame.render_widget(processes(state), right);
-    frame.render_widget(Paragraph::new(foot_lines(state)), foot);
+struct Chart {
+    title: &'static str,
+    unit: Unit,
+    /// The number of its colour, which is that of the similar chart in the dashboard.
+    series: u64,
+    read: fn(&Row) -> Option<f64>,
 }
 
-/// One curve.
-struct Curve {
-    name: &'static str,
-    colour: Color,
-    points: Vec<(f64, f64)>,
+const ACKNOWLEDGED: Chart = Chart { title: "Acknowledged", unit: Unit::PerSecond, series: 0, read: |row| Some(row.acked as f64) };
+const CONSUMED: Chart = Chart { title: "Consumed", unit: Unit::PerSecond, series: 2, read: |row| Some(row.consumed as f64) };
+const OPERATIONS: Chart = Chart { title: "Operations", unit: Unit::PerSecond, series: 0, read: |row| Some(row.operations as f64) };
+const IN_FLIGHT: Chart = Chart { title: "In flight", unit: Unit::Count, series: 2, read: |row| Some(row.outstanding as f64) };
+const P99: Chart = Chart { title: "Latency, p99", unit: Unit::Milliseconds, series: 1, read: |row| Some(row.headline()?.1.p99 / 1e3) };
+const P50: Chart = Chart { title: "Latency, p50", unit: Unit::Milliseconds, series: 3, read: |row| Some(row.headline()?.1.p50 / 1e3) };
+
+pub(super) fn draw(buffer: &mut Buffer, state: &State, palette: Palette) {
+    let area = buffer.area;
+    let canvas = &mut Canvas::new(buffer, palette);
+
+    let latency_rows = state.rows.iter().map(|row| row.latency_us.len()).max().unwrap_or(0);
+    let table_rows = latency_rows.max(state.processes.len()).max(4) as u16;
+    let table_height = (table_rows + 3).min(area.height * 2 / 5);
+    let heights = [Length(1), Length(4), Fill(1), Length(table_height), Length(1)];
+    let [header, load, charts, tables, footer] = Layout::vertical(heights).areas(area);
+    let [latencies, processes] = split_columns(tables);
+
+    draw_header(canvas, header, state);
+    draw_load(canvas, load, state);
+    draw_charts(canvas, charts, state);
+    draw_latencies(canvas, latencies, state);
+    draw_processes(canvas, processes, state);
+    draw_footer(canvas, footer, state);
 }
 
-fn halves(area: Rect) -> [Rect; 2] {
-    Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]).areas(area)
-}
-
-fn head_lines(state: &State) -> Vec<Line<'static>> {
-    let strong = Style::default().add_modifier(Modifier::BOLD);
+fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let second = state.latest().map_or(0, |row| row.second + 1);
     let time = match state.expected_s {
-        Some(expected_s) => format!("{second} of {expected_s} s"),
-        None => format!("{second} s"),
+        Some(expected_s) => format!(" {second} of {expected_s} s "),
+        None => format!(" {second} s "),
     };
-    let numbers = state.latest().map_or(String::new(), describe);
+    let rest = draw_at_right(canvas, area, &[(Tone::Dim, time)]);
 
-    vec![
-        Line::from(vec![
-            Span::styled(state.title.clone(), strong),
-            Span::raw(format!("   {}   {time}", state.phase)),
-        ]),
-        Line::styled(numbers, strong),
-        Line::styled(state.remark.clone(), soft()),
-    ]
+    let phase = if state.phase.is_empty() { "starting" } else { &state.phase };
+    let is_failing = state.latest().is_some_and(|row| row.failed > 0);
+    let badge = canvas.palette.badge(if is_failing { Tone::Bad } else { Tone::Accent });
+    let rest = canvas.put(rest, &format!(" {} ", phase.to_uppercase()), badge);
+    canvas.heading(rest, &state.title, &[]);
 }
 
-fn describe(row: &Row) -> String {
+fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
+    let keys = [
+        (Tone::Accent, " s".to_owned()),
+        (Tone::Dim, " snapshot ".to_owned()),
+        (Tone::Accent, " q".to_owned()),
+        (Tone::Dim, " stop ".to_owned()),
+    ];
+    let rest = draw_at_right(canvas, area, &keys);
+    canvas.line(skip(rest, 1), &[(Tone::Dim, state.remark.clone())]);
+}
+
+/// Returns the part of the line that is left.
+fn draw_at_right(canvas: &mut Canvas<'_>, area: Rect, pieces: &[Piece]) -> Rect {
+    canvas.line_at_right(area, pieces);
+    Rect { width: area.width.saturating_sub(line_width(pieces)), ..area }
+}
+
+fn draw_load(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
+    let inner = skip(canvas.panel(area, "Load", &[]), 1);
+    let rates = state.latest().map(describe_rates).unwrap_or_default();
+    canvas.lines(inner, &[(Tone::Strong, rates), describe_errors(state)]);
+}
+
+fn describe_rates(row: &Row) -> String {
     let mut parts = Vec::new();
-    if row.acked > 0 || row.consumed == 0 {
-        parts.push(format!(
-            "{} msg/s  {:.1} MB/s",
-            grouped(row.acked as f64),
-            row.acked_bytes as f64 / 1e6
-        ));
+    if row.failed > 0 {
+        parts.push(format!("FAILED {}", grouped(row.failed as f64)));
+    }
+    if row.acked == 0 && row.operations > 0 {
+        parts.push(format!("{} operations/s", grouped(row.operations as f64)));
+    } else if row.acked > 0 || row.consumed == 0 {
+        parts.push(format!("{} msg/s", grouped(row.acked as f64)));
+        parts.push(format!("{:.1} MB/s", row.acked_bytes as f64 / 1e6));
     }
 
     if row.consumed > 0 {
@@ -83,167 +106,110 @@ fn describe(row: &Row) -> String {
     if row.blocked > 0 {
         parts.push(format!("blocked {}", grouped(row.blocked as f64)));
     }
-    if row.failed > 0 {
-        parts.push(format!("FAILED {}", grouped(row.failed as f64)));
+    parts.join(" · ")
+}
+
+fn describe_errors(state: &State) -> Piece {
+    if state.errors.is_empty() {
+        return (Tone::Good, "no errors".to_owned());
+    }
+    let errors: Vec<String> = state.errors.iter().map(|(name, count)| format!("{name} {}", grouped(*count as f64))).collect();
+    (Tone::Bad, errors.join(" · "))
+}
+
+/// The rates that this mode has are on the left, and the latencies on the right.
+fn draw_charts(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
+    let mut rates = [ACKNOWLEDGED, CONSUMED, OPERATIONS]
+        .into_iter()
+        .filter(|chart| state.rows.iter().any(|row| (chart.read)(row) > Some(0.0)));
+    let mut rows = vec![[rates.next().unwrap_or(ACKNOWLEDGED), P99]];
+    if area.height >= TALL {
+        rows.push([rates.next().unwrap_or(IN_FLIGHT), P50]);
     }
 
-    parts.join("   ")
+    let areas = Layout::vertical(vec![Fill(1); rows.len()]).split(area);
+    for ([rate, percentile], area) in rows.iter().zip(areas.iter()) {
+        let [left, right] = split_columns(*area);
+        draw_chart(canvas, left, state, rate);
+        draw_chart(canvas, right, state, percentile);
+    }
 }
 
-fn foot_lines(state: &State) -> Vec<Line<'static>> {
-    let errors: Vec<String> = state
-        .errors
-        .iter()
-        .map(|(name, count)| format!("{name} {}", grouped(*count as f64)))
-        .collect();
-    let errors = if errors.is_empty() {
-        Line::styled("no errors", soft())
-    } else {
-        Line::styled(errors.join("   "), Style::default().fg(Color::Red))
+/// The left column is wider, so that the table of latencies fits into 80 columns.
+fn split_columns(area: Rect) -> [Rect; 2] {
+    Layout::horizontal([Fill(11), Fill(9)]).areas(area)
+}
+
+fn draw_chart(canvas: &mut Canvas<'_>, area: Rect, state: &State, chart: &Chart) {
+    let inner = canvas.panel(area, chart.title, &[]);
+    if state.rows.iter().find_map(chart.read).is_none() {
+        return canvas.placeholder(inner, &[(Tone::Dim, "No data".to_owned())]);
+    }
+
+    let style = canvas.palette.series(chart.series);
+    let newest = state.latest().and_then(chart.read).unwrap_or(f64::NAN);
+    draw_current_value(canvas, area, &format!(" {} ", chart.unit.format(newest)), style);
+    let Some(plot) = Plot::fit(inner, chart.unit) else {
+        return;
     };
-    vec![errors, Line::styled(KEYS, soft())]
+
+    // As in the dashboard, the window grows a little late, so that the chart is never half empty.
+    let needed = state.rows.len() as u64 * 2 / 3;
+    let seconds = WINDOW_SECONDS.into_iter().find(|seconds| *seconds >= needed).unwrap_or(needed);
+    let values = state.resample(seconds, usize::from(plot.area().width) * 2, chart.read);
+    let scale = Scale::cutting_spikes(&values, chart.unit);
+    plot.draw_axes(canvas, scale, seconds);
+    plot.draw_values(canvas, &values, scale, Shape::Area, |_, _| style);
+
+    if chart.unit == Unit::Milliseconds
+        && let Some((name, _)) = state.latest().and_then(Row::headline)
+    {
+        canvas.caption(area, &[(Tone::Dim, format!(" {name} "))]);
+    }
 }
 
-fn draw_rates(frame: &mut Frame<'_>, area: Rect, state: &State) {
-    let some = |count: u64| (count > 0).then_some(count as f64);
-    let curves = [
-        Curve {
-            name: "acknowledged",
-            colour: Color::Blue,
-            points: state.curve(|row| some(row.acked)),
-        },
-        Curve {
-            name: "read",
-            colour: Color::Green,
-            points: state.curve(|row| some(row.consumed)),
-        },
-    ];
-    let top = values(&curves).fold(1.0, f64::max) * 1.1;
-    draw_chart(frame, area, "msg/s", &curves, (0.0, top), grouped);
+fn draw_latencies(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
+    let mut rows = vec![["KIND", "P50", "P99", "MAX"].map(String::from)];
+    if let Some(row) = state.latest() {
+        for (name, found) in &row.latency_us {
+            rows.push([name.clone(), latency(found.p50), latency(found.p99), latency(found.max)]);
+        }
+    }
+    draw_table(canvas, area, "Latency of the last second", &rows, [9, 9, 9]);
 }
 
-/// Uses a logarithmic scale, because a stall is a thousand times the normal latency.
-fn draw_latencies(frame: &mut Frame<'_>, area: Rect, state: &State) {
-    let curve = |name, colour, pick: fn(&RowLatency) -> f64| Curve {
-        name,
-        colour,
-        points: state.curve(|row| Some(pick(row.headline()?.1).max(1.0).log10())),
-    };
-    let curves = [
-        curve("p50", Color::Blue, |found| found.p50),
-        curve("p99", Color::Yellow, |found| found.p99),
-        curve("max", Color::Red, |found| found.max),
-    ];
-    let low = values(&curves)
-        .fold(f64::INFINITY, f64::min)
-        .min(6.0)
-        .floor();
-    let high = values(&curves).fold(0.0, f64::max).ceil().max(low + 1.0);
-    let headline = state.latest().and_then(Row::headline);
-    let title = headline.map_or("latency", |(name, _)| name);
-    draw_chart(frame, area, title, &curves, (low, high), |decade| {
-        latency(10f64.powf(decade))
-    });
-}
-
-fn values(curves: &[Curve]) -> impl Iterator<Item = f64> {
-    let points = curves.iter().flat_map(|curve| &curve.points);
-    points.map(|(_, value)| *value)
-}
-
-fn draw_chart(
-    frame: &mut Frame<'_>,
-    area: Rect,
-    title: &str,
-    curves: &[Curve],
-    (low, high): (f64, f64),
-    label: impl Fn(f64) -> String,
-) {
-    let seconds = || {
-        let points = curves.iter().flat_map(|curve| &curve.points);
-        points.map(|(second, _)| *second)
-    };
-    let last = seconds().fold(0.0, f64::max);
-    let first = seconds().fold(last, f64::min);
-    let datasets = curves
-        .iter()
-        .filter(|curve| !curve.points.is_empty())
-        .map(|curve| {
-            Dataset::default()
-                .name(curve.name)
-                .marker(Marker::Braille)
-                .graph_type(GraphType::Line)
-                .style(Style::default().fg(curve.colour))
-                .data(&curve.points)
-        });
-
-    let labels =
-        [low, f64::midpoint(low, high), high].map(|value| Span::styled(label(value), soft()));
-    let seconds = [first, last].map(|second| Span::styled(format!("{second:.0} s"), soft()));
-    let chart = Chart::new(datasets.collect())
-        .block(framed(title))
-        .x_axis(
-            Axis::default()
-                .bounds([first, last.max(first + 1.0)])
-                .labels(seconds),
-        )
-        .y_axis(Axis::default().bounds([low, high]).labels(labels));
-    frame.render_widget(chart, area);
-}
-
-fn percentiles(state: &State) -> Table<'static> {
-    let latest = state.latest();
-    let found = latest.into_iter().flat_map(|row| &row.latency_us);
-    let rows = found.map(|(name, found)| {
-        let cells = [found.p50, found.p99, found.max].map(latency);
-        Cells::new(std::iter::once(name.clone()).chain(cells))
-    });
-    let widths = [
-        Constraint::Min(12),
-        Constraint::Length(8),
-        Constraint::Length(8),
-        Constraint::Length(8),
-    ];
-    Table::new(rows, widths)
-        .header(header(["", "p50", "p99", "max"]))
-        .block(framed("latency of the last second"))
-}
-
-fn processes(state: &State) -> Table<'static> {
-    let number = |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.2}"));
-    let rows = state.processes.iter().map(|(name, process)| {
-        Cells::new([
+fn draw_processes(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
+    let mut rows = vec![["PROCESS", "CPU", "RSS MB", "DISK MB/S"].map(String::from)];
+    for (name, process) in &state.processes {
+        rows.push([
             name.clone(),
-            number(process.cores),
+            process.cores.map_or("-".to_owned(), |cores| format!("{cores:.2}")),
             process.resident_mb().map_or("-".to_owned(), grouped),
-            number(process.written_mb_per_second),
-        ])
-    });
-
-    let widths = [
-        Constraint::Min(12),
-        Constraint::Length(6),
-        Constraint::Length(7),
-        Constraint::Length(9),
-    ];
-    Table::new(rows, widths)
-        .header(header(["", "cores", "RSS MB", "disk MB/s"]))
-        .block(framed("processes"))
+            process.written_mb_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}")),
+        ]);
+    }
+    draw_table(canvas, area, "Processes", &rows, [6, 7, 10]);
 }
 
-fn header<const N: usize>(names: [&'static str; N]) -> Cells<'static> {
-    Cells::new(names.map(|name| Cell::from(Span::styled(name, soft()))))
-}
+/// The first row is the header. The numbers get their widths, and the name the rest.
+fn draw_table(canvas: &mut Canvas<'_>, area: Rect, title: &str, rows: &[[String; 4]], widths: [usize; 3]) {
+    let inner = canvas.panel(area, title, &[]).inner(Margin::new(1, 0));
+    let padding = usize::from(inner.width).saturating_sub(42) / 4;
+    for ([name, numbers @ ..], line) in rows.iter().zip(inner.rows()) {
+        let tone = if line.y == inner.y { Tone::Dim } else { Tone::Plain };
+        let cells: Vec<Piece> = numbers
+            .iter()
+            .zip(widths.map(|width| width + padding))
+            .map(|(number, width)| (tone, format!("{number:>width$}")))
+            .collect();
+        let rest = draw_at_right(canvas, line, &cells);
+        canvas.line(rest, &[(tone, name.clone())]);
+    }
 
-fn framed(title: &str) -> Block<'static> {
-    Block::default()
-        .borders(Borders::TOP)
-        .border_style(soft())
-        .title(title.to_owned())
-}
-
-fn soft() -> Style {
-    Style::default().add_modifier(Modifier::DIM)
+    let hidden = rows.len().saturating_sub(inner.height.into());
+    if hidden > 0 {
+        canvas.caption(area, &[(Tone::Dim, format!(" {hidden} more "))]);
+    }
 }
 
 #[cfg(test)]
@@ -256,11 +222,12 @@ mod tests {
 
     use super::super::Update;
     use super::*;
+    use crate::collect::RowLatency;
     use crate::sampling::HostRow;
 
     fn frame(state: &State, width: u16, height: u16) -> String {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-        terminal.draw(|frame| draw(frame, state)).unwrap();
+        terminal.draw(|frame| draw(frame.buffer_mut(), state, Palette::default())).unwrap();
         terminal.backend().to_string()
     }
 
@@ -305,7 +272,7 @@ mod tests {
         for word in [
             "10,950 msg/s",
             "20 of 65 s",
-            "measuring",
+            "MEASURING",
             "in flight 40",
             "4.50 ms",
             "1.20 s",
@@ -321,6 +288,10 @@ mod tests {
     #[test]
     fn an_empty_state_and_a_tiny_screen_render() {
         frame(&State::new("x", None), 80, 24);
-        frame(&state(), 10, 4);
+        for width in [0, 1, 10, 30, 200] {
+for height in 0..40 {
+frame(&state(), width, height);
+}
+}
     }
 }

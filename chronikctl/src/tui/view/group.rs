@@ -4,7 +4,7 @@ use chronik_admin::v1::GroupLag;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};
 
-use super::canvas::Canvas;
+use super::Canvas;
 use super::chart;
 use super::panels::{self, fit_height};
 use crate::output::{Tone, plural};

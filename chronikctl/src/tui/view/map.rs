@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 
+use chronik_tui::canvas::{Piece, line_width, shorten, skip, width};
 use ratatui::layout::{Margin, Rect};
 use ratatui::style::Style;
 
-use super::canvas::{Canvas, Piece, line_width, shorten, skip, width};
+use super::Canvas;
 use super::panels;
 use crate::cluster::Part;
 use crate::output::Tone;

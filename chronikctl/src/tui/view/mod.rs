@@ -1,6 +1,5 @@
 //! Draws a state. Nothing here blocks or sends requests, and only scroll positions are adjusted.
 
-mod canvas;
 mod chart;
 mod group;
 mod map;
@@ -8,11 +7,11 @@ mod node;
 mod overlays;
 mod overview;
 mod pages;
-mod palette;
 mod panels;
 mod table;
 mod topic;
 
+use chronik_tui::canvas::{self, Piece, line_width, skip};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};
@@ -25,10 +24,11 @@ use super::verdict;
 use crate::clock;
 use crate::cluster::{NodeState, Why};
 use crate::output::{Tone, duration_ms};
-use canvas::{Canvas, Piece, line_width, skip};
 
-pub(crate) use canvas::Targets;
-pub(crate) use palette::Palette;
+pub(crate) use chronik_tui::Palette;
+
+pub(crate) type Targets = canvas::Targets<Click>;
+type Canvas<'a> = canvas::Canvas<'a, Click>;
 
 /// Minimum screen size; smaller screens only show a message.
 const MIN_SIZE: (u16, u16) = (80, 24);

@@ -3,7 +3,7 @@
 use ratatui::layout::Constraint::{Fill, Length, Percentage};
 use ratatui::layout::{Layout, Rect};
 
-use super::canvas::Canvas;
+use super::Canvas;
 use super::chart;
 use super::panels::{self, SideList, fit_height};
 use crate::cluster::clients::Grouping;

@@ -2,9 +2,10 @@
 
 use std::cell::Cell;
 
+use chronik_tui::canvas::{Piece, border, width, wrap};
 use ratatui::layout::{Margin, Rect};
 
-use super::canvas::{Canvas, Piece, border, width, wrap};
+use super::Canvas;
 use super::table::ARROW;
 use crate::output::Tone;
 use crate::tui::action::{Action, Choice};

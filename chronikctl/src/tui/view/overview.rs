@@ -3,7 +3,7 @@
 use ratatui::layout::Constraint::{Fill, Length, Percentage};
 use ratatui::layout::{Layout, Margin, Rect};
 
-use super::canvas::Canvas;
+use super::Canvas;
 use super::panels::{self, SideList, fit_height};
 use super::{chart, map};
 use crate::cluster::Part;

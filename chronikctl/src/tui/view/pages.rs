@@ -1,10 +1,11 @@
 //! The screens that are a list of rows, with what they show beside or below it.
 
 use chronik_admin::v1::GroupLag;
+use chronik_tui::canvas::{Piece, wrap};
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Margin, Rect};
 
-use super::canvas::{Canvas, Piece, wrap};
+use super::Canvas;
 use super::panels::{self, SideList, fit_height};
 use super::{chart, group, node, topic};
 use crate::output::Tone;

@@ -1,9 +1,10 @@
 //! The panels that several pages share: lists, verdicts and events, and what they show while they have no data.
 
 use chronik_admin::v1::ClusterEvent;
+use chronik_tui::canvas::{Piece, border, skip, wrap};
 use ratatui::layout::{Margin, Rect};
 
-use super::canvas::{Canvas, Piece, border, skip, wrap};
+use super::Canvas;
 use super::table::{self, Table};
 use crate::clock;
 use crate::cluster::Part;

@@ -1,9 +1,10 @@
 //! Draws as many rows of a grid as fit.
 
+use chronik_tui::chart::sparkline;
+use chronik_tui::canvas::{shorten, skip, width};
 use ratatui::layout::Rect;
 
-use super::canvas::{Canvas, shorten, skip, width};
-use super::chart::sparkline;
+use super::Canvas;
 use crate::output::Tone;
 use crate::tui::grid::{Cell, ColumnKind, Grid, Row};
 use crate::tui::state::Click;

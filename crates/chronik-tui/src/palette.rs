@@ -5,11 +5,23 @@
 
 use ratatui::style::{Color, Modifier, Style};
 
-use crate::output::Tone;
+/// The semantic style of a piece of text.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Tone {
+    #[default]
+    Plain,
+    Good,
+    Warn,
+    Bad,
+    Dim,
+    Strong,
+    /// Titles, keys and other things to look at first that are neither good nor bad.
+    Accent,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Palette {
-    pub(crate) is_coloured: bool,
+pub struct Palette {
+    pub is_coloured: bool,
 }
 
 /// For charts and nodes. Green, amber and red are reserved for states.
@@ -18,7 +30,7 @@ const WHITE: Color = Color::Indexed(231);
 const BLACK: Color = Color::Indexed(16);
 
 impl Palette {
-    pub(crate) fn style(self, tone: Tone) -> Style {
+    pub fn style(self, tone: Tone) -> Style {
         let (colour, modifier, without_colour) = match tone {
             Tone::Plain => return Style::new(),
             Tone::Strong => return Style::new().add_modifier(Modifier::BOLD),
@@ -38,7 +50,7 @@ impl Palette {
     }
 
     /// The colour of the chart or node with this number.
-    pub(crate) fn series(self, number: u64) -> Style {
+    pub fn series(self, number: u64) -> Style {
         if self.is_coloured {
             Style::new().fg(Color::Indexed(SERIES[number as usize % SERIES.len()]))
         } else {
@@ -47,7 +59,7 @@ impl Palette {
     }
 
     /// The part of a chart that is inferred from the timestamps of records: the colour of the first series, dimmed.
-    pub(crate) fn inferred(self) -> Style {
+    pub fn inferred(self) -> Style {
         if self.is_coloured {
             Style::new().fg(Color::Indexed(60))
         } else {
@@ -56,7 +68,7 @@ impl Palette {
     }
 
     /// A word on a background of the tone's colour.
-    pub(crate) fn badge(self, tone: Tone) -> Style {
+    pub fn badge(self, tone: Tone) -> Style {
         let style = Style::reset().add_modifier(Modifier::BOLD);
         match self.style(tone).fg {
             Some(colour) if matches!(tone, Tone::Bad | Tone::Accent) => style.bg(colour).fg(WHITE),
@@ -66,7 +78,7 @@ impl Palette {
     }
 
     /// The one highlight for the selected row, tab, menu line and field.
-    pub(crate) fn selected(self) -> Style {
+    pub fn selected(self) -> Style {
         if self.is_coloured {
             Style::reset().fg(WHITE).bg(Color::Indexed(25))
         } else {
@@ -75,7 +87,7 @@ impl Palette {
     }
 
     /// Replaces the style of data that may no longer be true.
-    pub(crate) fn stale(self) -> Style {
+    pub fn stale(self) -> Style {
         self.style(Tone::Dim).remove_modifier(Modifier::BOLD)
     }
 }

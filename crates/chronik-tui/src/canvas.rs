@@ -6,32 +6,35 @@ use ratatui::style::{Color, Style};
 use ratatui::text::Span;
 use ratatui::widgets::{Block, BorderType, Clear, Widget};
 
-use super::Palette;
-use crate::output::Tone;
-use crate::tui::state::Click;
+use crate::{Palette, Tone};
 
-pub(super) type Piece = (Tone, String);
+pub type Piece = (Tone, String);
 
 /// What a click means in each part of a frame; later entries lie on top.
-#[derive(Debug, Default)]
-pub(crate) struct Targets(Vec<(Rect, Click)>);
+#[derive(Debug)]
+pub struct Targets<Click>(Vec<(Rect, Click)>);
 
-pub(super) struct Canvas<'a> {
+/// `Click` is what a view that uses the mouse attaches to its areas.
+pub struct Canvas<'a, Click = ()> {
     buffer: &'a mut Buffer,
-    pub(super) palette: Palette,
-    targets: Targets,
+    pub palette: Palette,
+    targets: Targets<Click>,
 }
 
-impl Targets {
-    pub(crate) fn find(&self, column: u16, row: u16) -> Option<Click> {
+impl<Click> Default for Targets<Click> {
+fn default() -> Self { Self(Vec::new()) }
+}
+
+impl<Click: Clone> Targets<Click> {
+    pub fn find(&self, column: u16, row: u16) -> Option<Click> {
         let mut targets = self.0.iter().rev();
         let found = targets.find(|(area, _)| area.contains(Position::new(column, row)));
         found.map(|(_, click)| click.clone())
     }
 }
 
-impl<'a> Canvas<'a> {
-    pub(super) fn new(buffer: &'a mut Buffer, palette: Palette) -> Self {
+impl<'a, Click> Canvas<'a, Click> {
+    pub fn new(buffer: &'a mut Buffer, palette: Palette) -> Self {
         Canvas {
             buffer,
             palette,
@@ -39,17 +42,17 @@ impl<'a> Canvas<'a> {
         }
     }
 
-    pub(super) fn finish(self) -> Targets {
+    pub fn finish(self) -> Targets<Click> {
         self.targets
     }
 
-    pub(super) fn on_click(&mut self, area: Rect, click: Click) {
+    pub fn on_click(&mut self, area: Rect, click: Click) {
         self.targets.0.push((area, click));
     }
 
     /// Writes at the left of the area's first line, and returns the rest of that line. All text passes through here,
     /// and the buffer drops control characters.
-    pub(super) fn put(&mut self, area: Rect, text: &str, style: Style) -> Rect {
+    pub fn put(&mut self, area: Rect, text: &str, style: Style) -> Rect {
         if area.intersection(self.buffer.area).is_empty() {
             return area;
         }
@@ -62,7 +65,7 @@ impl<'a> Canvas<'a> {
     }
 
     /// Like [`Canvas::put`] for several pieces; a line that does not fit ends in an ellipsis.
-    pub(super) fn line(&mut self, mut area: Rect, pieces: &[Piece]) -> Rect {
+    pub fn line(&mut self, mut area: Rect, pieces: &[Piece]) -> Rect {
         for (tone, text) in pieces {
             area = self.put(
                 area,
@@ -73,20 +76,20 @@ impl<'a> Canvas<'a> {
         area
     }
 
-    pub(super) fn line_at_right(&mut self, area: Rect, pieces: &[Piece]) {
+    pub fn line_at_right(&mut self, area: Rect, pieces: &[Piece]) {
         if let Some(indent) = area.width.checked_sub(line_width(pieces)) {
             self.line(skip(area, indent), pieces);
         }
     }
 
-    pub(super) fn lines(&mut self, area: Rect, lines: &[Piece]) {
+    pub fn lines(&mut self, area: Rect, lines: &[Piece]) {
         for (line, row) in lines.iter().zip(area.rows()) {
             self.line(row, std::slice::from_ref(line));
         }
     }
 
     /// Writes the first line of a page: what it is about, and as many facts as fit.
-    pub(super) fn heading(&mut self, area: Rect, title: &str, facts: &[String]) {
+    pub fn heading(&mut self, area: Rect, title: &str, facts: &[String]) {
         let mut rest = self.line(area, &[(Tone::Strong, format!(" {title}"))]);
         for fact in facts {
             let pieces = [(Tone::Dim, format!(" · {fact}"))];
@@ -97,7 +100,7 @@ impl<'a> Canvas<'a> {
     }
 
     /// Draws a frame with a title, and returns the area inside it.
-    pub(super) fn panel(&mut self, area: Rect, title: &str, notes: &[Piece]) -> Rect {
+    pub fn panel(&mut self, area: Rect, title: &str, notes: &[Piece]) -> Rect {
         self.frame(area, Tone::Dim);
         let mut pieces = vec![(Tone::Strong, format!(" {title} "))];
         pieces.extend(
@@ -110,7 +113,7 @@ impl<'a> Canvas<'a> {
     }
 
     /// Clears an area, and draws its border in a tone.
-    pub(super) fn frame(&mut self, area: Rect, tone: Tone) {
+    pub fn frame(&mut self, area: Rect, tone: Tone) {
         Clear.render(area, self.buffer);
         let block = Block::bordered().border_type(BorderType::Rounded);
         block
@@ -119,12 +122,12 @@ impl<'a> Canvas<'a> {
     }
 
     /// Writes into a panel's lower border, unless it does not fit.
-    pub(super) fn caption(&mut self, panel: Rect, pieces: &[Piece]) {
+    pub fn caption(&mut self, panel: Rect, pieces: &[Piece]) {
         self.line_at_right(border(panel, panel.bottom().saturating_sub(1)), pieces);
     }
 
     /// Writes a message in the middle of an area that has nothing else to show.
-    pub(super) fn placeholder(&mut self, area: Rect, lines: &[Piece]) {
+    pub fn placeholder(&mut self, area: Rect, lines: &[Piece]) {
         let area = area.inner(Margin::new(1, 0));
         let lines = wrap(lines, area.width.into());
         let above = usize::from(area.height).saturating_sub(lines.len()) / 2;
@@ -137,18 +140,18 @@ impl<'a> Canvas<'a> {
         }
     }
 
-    pub(super) fn highlight(&mut self, area: Rect) {
+    pub fn highlight(&mut self, area: Rect) {
         self.buffer.set_style(area, self.palette.selected());
     }
 
     /// Fades the page behind a dialog.
-    pub(super) fn recede(&mut self, area: Rect) {
+    pub fn recede(&mut self, area: Rect) {
         self.buffer
             .set_style(area, Style::reset().patch(self.palette.stale()));
     }
 
     /// Takes the colours out of everything but the selection.
-    pub(super) fn fade(&mut self, area: Rect) {
+    pub fn fade(&mut self, area: Rect) {
         for position in area.intersection(self.buffer.area).positions() {
             let cell = &mut self.buffer[position];
             if cell.bg == Color::Reset {
@@ -159,7 +162,7 @@ impl<'a> Canvas<'a> {
 }
 
 /// The part of a panel's horizontal border that can hold text.
-pub(super) fn border(panel: Rect, y: u16) -> Rect {
+pub fn border(panel: Rect, y: u16) -> Rect {
     Rect::new(
         panel.x + 1,
         y,
@@ -169,7 +172,7 @@ pub(super) fn border(panel: Rect, y: u16) -> Rect {
 }
 
 /// Returns an area without its first columns.
-pub(super) fn skip(area: Rect, columns: u16) -> Rect {
+pub fn skip(area: Rect, columns: u16) -> Rect {
     let columns = columns.min(area.width);
     Rect {
         x: area.x + columns,
@@ -178,7 +181,7 @@ pub(super) fn skip(area: Rect, columns: u16) -> Rect {
     }
 }
 
-pub(super) fn width(text: &str) -> usize {
+pub fn width(text: &str) -> usize {
     if text.is_ascii() {
         text.len()
     } else {
@@ -186,13 +189,13 @@ pub(super) fn width(text: &str) -> usize {
     }
 }
 
-pub(super) fn line_width(pieces: &[Piece]) -> u16 {
+pub fn line_width(pieces: &[Piece]) -> u16 {
     let columns: usize = pieces.iter().map(|(_, text)| width(text)).sum();
     u16::try_from(columns).unwrap_or(u16::MAX)
 }
 
 /// Cuts a text to a width, with an ellipsis.
-pub(super) fn shorten(text: &str, space: usize) -> String {
+pub fn shorten(text: &str, space: usize) -> String {
     if width(text) <= space {
         return text.to_owned();
     }
@@ -205,7 +208,7 @@ pub(super) fn shorten(text: &str, space: usize) -> String {
 }
 
 /// Wraps long lines, keeping their indentation.
-pub(super) fn wrap(lines: &[Piece], width: usize) -> Vec<Piece> {
+pub fn wrap(lines: &[Piece], width: usize) -> Vec<Piece> {
     let mut all = Vec::new();
     for (tone, line) in lines {
         let depth = line.chars().take_while(|sign| *sign == ' ').count();
