@@ -32,10 +32,13 @@ pub(crate) struct Args {
     /// Shell command that restarts one node; it gets $NODE_ID and $NODE_HOST
     #[arg(long, value_name = "CMD")]
     exec: String,
+    /// Shell command that must succeed before each node and after the last, such as `chronik-bench canary --for 2m`
+    #[arg(long, value_name = "CMD")]
+    gate: Option<String>,
     /// Skip the nodes that have started since TIME, unless process PID still runs; a stopped run prints both
     #[arg(long, value_name = "TIME[,PID]", value_parser = parse_resume)]
     resume: Option<Resume>,
-    /// How long to wait for each step: the safety check, the command, and the node's return
+    /// How long to wait for each step: the gate, the safety check, the command, and the node's return
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
     within: Duration,
     #[command(flatten)]
@@ -54,6 +57,17 @@ struct Resume {
     began_ms: u64,
     /// The command that was left running, and may still stop its node.
     command: Option<Pid>,
+}
+
+/// A running gate. Unlike a restart it is safe to cut short, so it is killed after Ctrl-C or a timeout.
+struct GateProcess(Child);
+
+impl Drop for GateProcess {
+    fn drop(&mut self) {
+        if let Ok(None) = self.0.try_wait() {
+            _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
+        }
+    }
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -204,6 +218,10 @@ async fn restart_all(
 
         let row = pending.remove(0);
         let id = row.node_id;
+        // No gate can pass while the node that a stopped run has left down is missing.
+        if row.reachable {
+            pass_gate(args, restarted.last().copied()).await?;
+        }
         wait_for(args, id, Code::Blocked, async || {
             // The files may have changed since the plan.
             if args.consent.checks != Checks::Warn
@@ -241,7 +259,44 @@ async fn restart_all(
         restarted.push(id);
     }
 
+    pass_gate(args, restarted.last().copied()).await?;
     Ok(restarted)
+}
+
+async fn pass_gate(args: &Args, last_restarted: Option<u64>) -> Result<(), Failure> {
+    let Some(command) = &args.gate else {
+        return Ok(());
+    };
+    let moment = match last_restarted {
+        Some(id) => format!("after the restart of node {id}"),
+        None => "before this run has restarted a node".to_owned(),
+    };
+
+    note(&format!("running the gate {moment}"));
+    run_gate(command, args.within)
+        .await
+        .map_err(|cause| Failure::new(Code::Blocked, format!("GATE_FAILED: the gate failed {moment}: {cause}")))
+}
+
+async fn run_gate(command: &str, timeout: Duration) -> io::Result<()> {
+    let child = Command::new("/bin/sh")
+        .args(["-c", command])
+        .stdin(Stdio::null())
+        .stdout(io::stderr())
+        .process_group(0)
+        .spawn()?;
+    let mut gate = GateProcess(child);
+
+    let began = Instant::now();
+    loop {
+        match gate.0.try_wait()? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(io::Error::other(status.to_string())),
+            None if is_stopped(&gate.0) => return Err(io::Error::other("it tried to use the terminal, but must not prompt")),
+            None if began.elapsed() >= timeout => return Err(io::Error::other("it took longer than --within")),
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
 }
 
 fn describe_interruption(running: Option<(u64, Child)>) -> Failure {
