@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::commands::canary::CanaryArguments;
 use crate::commands::capture::CaptureArguments;
 use crate::commands::clean::{self, CleanArguments};
 use crate::context::ResolvedContext;
@@ -67,6 +68,8 @@ pub(crate) enum Action {
     Clean(CleanArguments),
     /// Measure the shape of a live workload without storing its content, and write a suite that replays it
     Capture(Box<CaptureArguments>),
+    /// Measure availability and end-to-end latency through every node, for Prometheus or as a gate
+    Canary(Box<CanaryArguments>),
     /// Manage the baselines that later results are compared with
     Baseline(BaselineArguments),
     /// Compare one set of results with another of the same workload

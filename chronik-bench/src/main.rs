@@ -2,6 +2,7 @@
 
 mod audit;
 mod calibration;
+mod canary;
 mod cli;
 mod client;
 mod clock;
@@ -9,6 +10,7 @@ mod collect;
 mod commands;
 mod comparable;
 mod compare;
+mod config;
 mod context;
 mod distributed;
 mod error;
@@ -79,6 +81,7 @@ fn dispatch(mut cli: Cli) -> Result<Exit, BenchError> {
         }
         Some(Action::Clean(arguments)) => commands::clean::run(arguments),
         Some(Action::Baseline(arguments)) => commands::baseline::run(arguments),
+        Some(Action::Canary(arguments)) => commands::canary::run(arguments, &signals()?),
         Some(Action::Calibrate(arguments)) => commands::calibrate::run(arguments, &signals()?),
         Some(Action::Capture(arguments)) => commands::capture::run(arguments, &signals()?),
         Some(Action::Doctor(arguments)) => commands::doctor::run(arguments),

@@ -37,14 +37,45 @@ enum Relation {
     Equal,
 }
 
+/// The numbers that a goal is about.
+pub(crate) struct Observed<'a> {
+    pub(crate) errors: u64,
+    pub(crate) per_second: f64,
+    pub(crate) latency: Option<&'a Latency>,
+}
+
 impl Slo {
+    /// Adds `errors=0`, unless there is a condition about errors.
+    pub(crate) fn with_error_limit(mut self) -> Self {
+        if !self
+            .conditions
+            .iter()
+            .any(|condition| condition.subject == Subject::Errors)
+        {
+            self.conditions.push(Condition {
+                subject: Subject::Errors,
+                relation: Relation::Equal,
+                bound: 0.0,
+            });
+        }
+        self
+    }
+
     /// The conditions that a result misses, with its numbers.
     pub(crate) fn missed(&self, result: &BenchResult) -> Vec<String> {
+        self.missed_by(&Observed {
+            errors: result.errors.failed_in_window + result.latency_us.censored,
+            per_second: result.throughput.headline_per_second,
+            latency: result.headline_latency().map(|(_, latency)| latency),
+        })
+    }
+
+    pub(crate) fn missed_by(&self, observed: &Observed<'_>) -> Vec<String> {
         self.conditions
             .iter()
-            .filter(|condition| !condition.holds(result))
+            .filter(|condition| !condition.holds(observed))
             .map(|condition| {
-                let found = condition.value(result);
+                let found = condition.value(observed);
                 format!("{condition} is missed: {}", condition.show(found))
             })
             .collect()
@@ -52,18 +83,18 @@ impl Slo {
 }
 
 impl Condition {
-    fn value(&self, result: &BenchResult) -> f64 {
+    fn value(&self, observed: &Observed<'_>) -> f64 {
         match &self.subject {
-            Subject::Errors => (result.errors.failed_in_window + result.latency_us.censored) as f64,
-            Subject::Throughput => result.throughput.headline_per_second,
-            Subject::Latency(name) => result
-                .headline_latency()
-                .map_or(f64::NAN, |(_, found)| percentile(found, name)),
+            Subject::Errors => observed.errors as f64,
+            Subject::Throughput => observed.per_second,
+            Subject::Latency(name) => observed
+                .latency
+                .map_or(f64::NAN, |latency| percentile(latency, name)),
         }
     }
 
-    fn holds(&self, result: &BenchResult) -> bool {
-        let value = self.value(result);
+    fn holds(&self, observed: &Observed<'_>) -> bool {
+        let value = self.value(observed);
         match self.relation {
             Relation::Below => value < self.bound,
             Relation::Above => value > self.bound,

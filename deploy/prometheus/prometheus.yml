@@ -6,6 +6,7 @@ global:
 rule_files:
   - recording-rules.yml
   - alerts.yml
+  # - canary-alerts.yml
 
 alerting:
   alertmanagers:
@@ -24,3 +25,7 @@ scrape_configs:
       - targets: ["chronik-1:9292", "chronik-2:9292", "chronik-3:9292"]
         labels:
           cluster: production
+
+  # For `chronik-bench canary`, uncomment this job and its rule file above. See docs/canary.md.
+  # - job_name: chronik-canary
+  #   static_configs: [{ targets: ["canary-host:9400"], labels: { cluster: production } }]

@@ -4,6 +4,7 @@ pub(crate) mod agent;
 pub(crate) mod backlog;
 pub(crate) mod baseline;
 pub(crate) mod calibrate;
+pub(crate) mod canary;
 pub(crate) mod capture;
 pub(crate) mod clean;
 pub(crate) mod compare;

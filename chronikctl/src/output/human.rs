@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 
-
 /// Control characters that only lay out text.
 pub(crate) const LAYOUT: &[char] = &['\n', '\t'];
 

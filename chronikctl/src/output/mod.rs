@@ -18,12 +18,10 @@ use crate::clock;
 use crate::exit::{Failure, Verdict};
 
 pub(crate) use chronik_context::prompt;
-pub(crate) use human::{
-    LAYOUT, duration_ms, escape, listed, nodes_are, operand, plural, quoted,
-};
+pub(crate) use chronik_tui::{Tone, bytes};
+pub(crate) use human::{LAYOUT, duration_ms, escape, listed, nodes_are, operand, plural, quoted};
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
 pub(crate) use style::Paint;
-pub(crate) use chronik_tui::{Tone, bytes};
 pub(crate) use table::{Cell, Column, Table};
 pub(crate) use units::{UNLIMITED, readable_value, unlimited_value};
 

@@ -111,14 +111,14 @@ impl Metric {
     }
 }
 
-    /// Marks an estimate with `~`; an unknown value is `-`.
-    pub(crate) fn format_reading(unit: Unit, reading: Reading<f64>) -> String {
-        match reading {
-            Reading::Measured(value) => unit.format(value),
-            Reading::Estimated(value) => format!("~{}", unit.format(value)),
-            Reading::Unknown(_) => "-".to_owned(),
-        }
+/// Marks an estimate with `~`; an unknown value is `-`.
+pub(crate) fn format_reading(unit: Unit, reading: Reading<f64>) -> String {
+    match reading {
+        Reading::Measured(value) => unit.format(value),
+        Reading::Estimated(value) => format!("~{}", unit.format(value)),
+        Reading::Unknown(_) => "-".to_owned(),
     }
+}
 
 impl Series {
     /// Appends a value. One that has not changed only extends the last sample, so an idle topic takes no memory.

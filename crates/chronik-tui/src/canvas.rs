@@ -22,7 +22,9 @@ pub struct Canvas<'a, Click = ()> {
 }
 
 impl<Click> Default for Targets<Click> {
-fn default() -> Self { Self(Vec::new()) }
+    fn default() -> Self {
+        Self(Vec::new())
+    }
 }
 
 impl<Click: Clone> Targets<Click> {

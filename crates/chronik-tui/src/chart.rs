@@ -76,7 +76,12 @@ impl Plot {
         if area.height == 0 || area.width < 8 {
             return None;
         }
-        Some(Plot { inner, margin, area, unit })
+        Some(Plot {
+            inner,
+            margin,
+            area,
+            unit,
+        })
     }
 
     /// The part without the axes. Each of its columns shows two values.
@@ -90,7 +95,14 @@ impl Plot {
     }
 
     /// `choose_style` gets the index of a column's first value, and the larger of its two values.
-    pub fn draw_values<Click>(self, canvas: &mut Canvas<'_, Click>, values: &[f64], scale: Scale, shape: Shape, choose_style: impl Fn(usize, f64) -> Style) {
+    pub fn draw_values<Click>(
+        self,
+        canvas: &mut Canvas<'_, Click>,
+        values: &[f64],
+        scale: Scale,
+        shape: Shape,
+        choose_style: impl Fn(usize, f64) -> Style,
+    ) {
         let area = self.area;
         let dots = place_dots(values, scale, area.height, shape);
         for (column, [first, second]) in values.as_chunks::<2>().0.iter().enumerate() {
@@ -105,13 +117,28 @@ impl Plot {
 }
 
 /// Writes a value at the top right of a chart's panel.
-pub fn draw_current_value<Click>(canvas: &mut Canvas<'_, Click>, panel: Rect, value: &str, style: Style) {
+pub fn draw_current_value<Click>(
+    canvas: &mut Canvas<'_, Click>,
+    panel: Rect,
+    value: &str,
+    style: Style,
+) {
     let top = border(panel, panel.y);
-    canvas.put(skip(top, top.width.saturating_sub(value.len() as u16)), value, style.bold());
+    canvas.put(
+        skip(top, top.width.saturating_sub(value.len() as u16)),
+        value,
+        style.bold(),
+    );
 }
 
 /// Writes the value of a spike that is cut off at its top.
-fn label_peak<Click>(canvas: &mut Canvas<'_, Click>, plot: Rect, values: &[f64], scale: Scale, unit: Unit) {
+fn label_peak<Click>(
+    canvas: &mut Canvas<'_, Click>,
+    plot: Rect,
+    values: &[f64],
+    scale: Scale,
+    unit: Unit,
+) {
     let beyond = values
         .iter()
         .enumerate()
@@ -137,7 +164,13 @@ fn find_usual_level(values: &[f64]) -> Option<f64> {
     if level > 0.0 { Some(level) } else { None }
 }
 
-fn draw_value_axis<Click>(canvas: &mut Canvas<'_, Click>, area: Rect, margin: usize, scale: Scale, unit: Unit) {
+fn draw_value_axis<Click>(
+    canvas: &mut Canvas<'_, Click>,
+    area: Rect,
+    margin: usize,
+    scale: Scale,
+    unit: Unit,
+) {
     let last = area.height - 1;
     for (row, line) in (0..).zip(area.rows()) {
         let (label, tick) = if row == 0 {

@@ -50,4 +50,3 @@ pub fn bytes(bytes: u64) -> String {
         _ => text,
     }
 }
-

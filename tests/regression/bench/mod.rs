@@ -4,6 +4,7 @@
 //! opens the reports.
 
 mod browser;
+mod canary;
 mod cluster;
 mod safety;
 mod subcommands;

@@ -6,6 +6,7 @@ use std::{fs, thread};
 use chronik_local::wait;
 
 use super::{ALL, CHANGE_BOUND, Ended, RUN_BOUND, Three, run};
+use crate::support::bench;
 use crate::support::idempotent_load::Load;
 
 #[test]
@@ -118,6 +119,48 @@ fn a_failed_rolling_restart_resumes_and_loses_no_record() {
         .map(|number| format!("librdkafka 0 {number}\n"))
         .collect();
     assert_eq!(three.run(&["consume", "orders"]).stdout, expected);
+    three.finish();
+}
+
+#[test]
+#[ignore = "full: restarts every node"]
+fn a_canary_that_misses_its_goal_stops_the_rolling_restart() {
+    let mut three = Three::start();
+    let request = "echo $NODE_ID $NODE_HOST >> $HOME/requests";
+    let canary = format!(
+        "{} canary -b {} --for 1s --warmup 5s --timeout 1m",
+        bench().display(),
+        three.cluster.bootstrap()
+    );
+
+    // No cluster meets the goal that applies after the first restart.
+    let strict =
+        format!("goal=2m; [ -s $HOME/requests ] && goal=1us; {canary} --slo \"p99<$goal\"");
+    let (stopped, first) = roll(&mut three, &["--exec", request, "--gate", &strict]);
+    assert_eq!(stopped.code, 11, "{stopped:?}");
+    assert_eq!(first.len(), 1, "{stopped:?}");
+    assert!(stopped.stdout.contains("GATE_FAILED"), "{stopped:?}");
+    assert!(stopped.stderr.contains("is missed"), "{stopped:?}");
+
+    // Resuming does not skip the gate that failed.
+    let error = stopped.json();
+    let (_, began) = error["error"]["hint"]
+        .as_str()
+        .unwrap()
+        .rsplit_once(' ')
+        .unwrap();
+    let (refused, none) = roll(
+        &mut three,
+        &["--exec", request, "--gate", "false", "--resume", began],
+    );
+    assert!(refused.code == 11 && none.is_empty(), "{refused:?}");
+
+    let (resumed, rest) = roll(
+        &mut three,
+        &["--exec", request, "--gate", &canary, "--resume", began],
+    );
+    assert!(resumed.code == 0 && rest.len() == 2, "{resumed:?}");
+    assert_eq!(resumed.stderr.matches("PASS").count(), 3, "{resumed:?}");
     three.finish();
 }
 

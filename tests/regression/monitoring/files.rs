@@ -5,15 +5,15 @@ use std::process::Command;
 
 use xtask::workspace_dir;
 
-use super::{ALERTS, read};
+use super::{ALERTS, CANARY_ALERTS, read};
 use crate::support::drive;
 
 #[test]
 fn prometheus_and_alertmanager_accept_their_files_and_the_rule_tests_pass() {
     for line in [
         "promtool check config --lint-fatal prometheus.yml",
-        "promtool check rules --lint-fatal recording-rules.yml alerts.yml",
-        "promtool test rules alerts.test.yml",
+        "promtool check rules --lint-fatal recording-rules.yml alerts.yml canary-alerts.yml",
+        "promtool test rules alerts.test.yml canary-alerts.test.yml",
         "amtool check-config alertmanager.yml",
     ] {
         let (program, arguments) = line.split_once(' ').unwrap();
@@ -25,7 +25,13 @@ fn prometheus_and_alertmanager_accept_their_files_and_the_rule_tests_pass() {
 
 #[test]
 fn every_alert_has_a_rule_test_a_runbook_and_a_row_in_the_guide() {
-    let (alerts, tests) = (read(ALERTS), read("deploy/prometheus/alerts.test.yml"));
+    check_alerts(ALERTS, "docs/monitoring.md");
+    check_alerts(CANARY_ALERTS, "docs/canary.md");
+}
+
+fn check_alerts(rule_file: &str, guide: &str) {
+    let alerts = read(rule_file);
+    let tests = read(&rule_file.replace(".yml", ".test.yml"));
     let mut table = "| alert | severity | after | meaning |\n|---|---|---|---|\n".to_owned();
     for alert in alerts.split("- alert: ").skip(1) {
         let name = alert.lines().next().unwrap();
@@ -51,6 +57,6 @@ fn every_alert_has_a_rule_test_a_runbook_and_a_row_in_the_guide() {
         writeln!(table, "{row}").unwrap();
     }
 
-    let is_fresh = read("docs/monitoring.md").contains(&format!("{table}\n"));
-    assert!(is_fresh, "docs/monitoring.md needs this table:\n{table}");
+    let is_fresh = read(guide).contains(&format!("{table}\n"));
+    assert!(is_fresh, "{guide} needs this table:\n{table}");
 }

@@ -1,5 +1,6 @@
 //! Checks `deploy/prometheus` and `deploy/grafana` with the real Prometheus and Alertmanager.
 
+mod canary;
 mod dashboards;
 mod drills;
 mod files;
@@ -13,6 +14,7 @@ use xtask::workspace_dir;
 
 const RULES: &str = "deploy/prometheus/recording-rules.yml";
 const ALERTS: &str = "deploy/prometheus/alerts.yml";
+const CANARY_ALERTS: &str = "deploy/prometheus/canary-alerts.yml";
 
 /// Reads a file of the checkout.
 fn read(path: &str) -> String {

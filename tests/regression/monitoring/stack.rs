@@ -15,7 +15,7 @@ use reqwest::Url;
 use reqwest::blocking::Client;
 use serde_json::Value;
 
-use super::{ALERTS, RULES, read};
+use super::{ALERTS, CANARY_ALERTS, RULES, read};
 
 /// Makes a minute two seconds, and the scrape interval half a second.
 pub(super) const FAST: u64 = 30;
@@ -48,6 +48,21 @@ pub(super) struct Stack {
 impl Stack {
     /// Changes nothing in the shipped files but addresses, the login, and durations, which are divided by `speedup`.
     pub(super) fn start(dir: &Path, nodes: &[String], login: Option<Login>, speedup: u64) -> Stack {
+        Stack::launch(dir, nodes, None, login, speedup)
+    }
+
+    /// Scrapes only a canary.
+    pub(super) fn start_for_canary(dir: &Path, canary: SocketAddr, speedup: u64) -> Stack {
+        Stack::launch(dir, &[], Some(canary), None, speedup)
+    }
+
+    fn launch(
+        dir: &Path,
+        nodes: &[String],
+        canary: Option<SocketAddr>,
+        login: Option<Login>,
+        speedup: u64,
+    ) -> Stack {
         let dir = dir.join("monitoring");
         fs::create_dir(&dir).unwrap();
         let [prometheus, alertmanager, receiver] =
@@ -73,6 +88,16 @@ impl Stack {
             let lines = ["# scheme:", "# tls_config:", "# authorization:"];
             changes.extend(lines.map(|line| (line, line.replace("# ", ""))));
             changes.push(("/etc/prometheus/", String::new()));
+        }
+        if let Some(canary) = canary {
+            install(CANARY_ALERTS, &[]);
+            let lines = [
+                "# - canary-alerts.yml",
+                "# - job_name:",
+                "#   static_configs:",
+            ];
+            changes.extend(lines.map(|line| (line, line.replace("# ", ""))));
+            changes.push(("canary-host:9400", canary.to_string()));
         }
         install("deploy/prometheus/prometheus.yml", &changes);
         let pagerduty = [
@@ -165,7 +190,8 @@ impl Stack {
         assert!(!text("/payload/source").is_empty());
 
         let summary = text("/payload/summary").strip_prefix("production: ");
-        assert!(read(ALERTS).contains(&format!("summary: {}\n", summary.unwrap())));
+        let rules = [ALERTS, CANARY_ALERTS].map(read).concat();
+        assert!(rules.contains(&format!("summary: {}\n", summary.unwrap())));
         assert!(!text("/payload/custom_details/firing").contains("<error"));
         let (_, runbook) = text("/links/0/href").split_once("/main/").unwrap();
         read(runbook.split('#').next().unwrap());

@@ -7,6 +7,7 @@ pub(crate) mod api_cases;
 pub(crate) mod attacks;
 pub(crate) mod batches;
 pub(crate) mod bench_load;
+pub(crate) mod canary;
 pub(crate) mod checkout;
 pub(crate) mod cluster;
 pub(crate) mod cold_files;

@@ -50,7 +50,9 @@ impl Live {
         let mut terminal = ratatui::try_init()?;
         let (update, updates) = sync_channel(UPDATES_MAX);
         let mut state = State::new(title, expected);
-        let palette = Palette { is_coloured: config::wants_colour() };
+        let palette = Palette {
+            is_coloured: config::wants_colour(),
+        };
         let signals = signals.clone();
         let screen = thread::spawn(move || {
             while apply_updates(&updates, &mut state) {

@@ -65,11 +65,18 @@ impl State {
     }
 
     /// Divides the last `seconds` into slices, and returns the largest value of each, or NaN if it has none.
-    pub(super) fn resample(&self, seconds: u64, slices: usize, read: impl Fn(&Row) -> Option<f64>) -> Vec<f64> {
+    pub(super) fn resample(
+        &self,
+        seconds: u64,
+        slices: usize,
+        read: impl Fn(&Row) -> Option<f64>,
+    ) -> Vec<f64> {
         let mut values = vec![f64::NAN; slices];
         let end = self.latest().map_or(0, |row| row.second + 1);
         for row in &self.rows {
-            let Some(position) = (row.second + seconds).checked_sub(end) else { continue };
+            let Some(position) = (row.second + seconds).checked_sub(end) else {
+                continue;
+            };
             let Some(value) = read(row) else { continue };
 
             let first = position as usize * slices / seconds as usize;

@@ -23,21 +23,62 @@ struct Chart {
     read: fn(&Row) -> Option<f64>,
 }
 
-const ACKNOWLEDGED: Chart = Chart { title: "Acknowledged", unit: Unit::PerSecond, series: 0, read: |row| Some(row.acked as f64) };
-const CONSUMED: Chart = Chart { title: "Consumed", unit: Unit::PerSecond, series: 2, read: |row| Some(row.consumed as f64) };
-const OPERATIONS: Chart = Chart { title: "Operations", unit: Unit::PerSecond, series: 0, read: |row| Some(row.operations as f64) };
-const IN_FLIGHT: Chart = Chart { title: "In flight", unit: Unit::Count, series: 2, read: |row| Some(row.outstanding as f64) };
-const P99: Chart = Chart { title: "Latency, p99", unit: Unit::Milliseconds, series: 1, read: |row| Some(row.headline()?.1.p99 / 1e3) };
-const P50: Chart = Chart { title: "Latency, p50", unit: Unit::Milliseconds, series: 3, read: |row| Some(row.headline()?.1.p50 / 1e3) };
+const ACKNOWLEDGED: Chart = Chart {
+    title: "Acknowledged",
+    unit: Unit::PerSecond,
+    series: 0,
+    read: |row| Some(row.acked as f64),
+};
+const CONSUMED: Chart = Chart {
+    title: "Consumed",
+    unit: Unit::PerSecond,
+    series: 2,
+    read: |row| Some(row.consumed as f64),
+};
+const OPERATIONS: Chart = Chart {
+    title: "Operations",
+    unit: Unit::PerSecond,
+    series: 0,
+    read: |row| Some(row.operations as f64),
+};
+const IN_FLIGHT: Chart = Chart {
+    title: "In flight",
+    unit: Unit::Count,
+    series: 2,
+    read: |row| Some(row.outstanding as f64),
+};
+const P99: Chart = Chart {
+    title: "Latency, p99",
+    unit: Unit::Milliseconds,
+    series: 1,
+    read: |row| Some(row.headline()?.1.p99 / 1e3),
+};
+const P50: Chart = Chart {
+    title: "Latency, p50",
+    unit: Unit::Milliseconds,
+    series: 3,
+    read: |row| Some(row.headline()?.1.p50 / 1e3),
+};
 
 pub(super) fn draw(buffer: &mut Buffer, state: &State, palette: Palette) {
     let area = buffer.area;
     let canvas = &mut Canvas::new(buffer, palette);
 
-    let latency_rows = state.rows.iter().map(|row| row.latency_us.len()).max().unwrap_or(0);
+    let latency_rows = state
+        .rows
+        .iter()
+        .map(|row| row.latency_us.len())
+        .max()
+        .unwrap_or(0);
     let table_rows = latency_rows.max(state.processes.len()).max(4) as u16;
     let table_height = (table_rows + 3).min(area.height * 2 / 5);
-    let heights = [Length(1), Length(4), Fill(1), Length(table_height), Length(1)];
+    let heights = [
+        Length(1),
+        Length(4),
+        Fill(1),
+        Length(table_height),
+        Length(1),
+    ];
     let [header, load, charts, tables, footer] = Layout::vertical(heights).areas(area);
     let [latencies, processes] = split_columns(tables);
 
@@ -57,9 +98,15 @@ fn draw_header(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     };
     let rest = draw_at_right(canvas, area, &[(Tone::Dim, time)]);
 
-    let phase = if state.phase.is_empty() { "starting" } else { &state.phase };
+    let phase = if state.phase.is_empty() {
+        "starting"
+    } else {
+        &state.phase
+    };
     let is_failing = state.latest().is_some_and(|row| row.failed > 0);
-    let badge = canvas.palette.badge(if is_failing { Tone::Bad } else { Tone::Accent });
+    let badge = canvas
+        .palette
+        .badge(if is_failing { Tone::Bad } else { Tone::Accent });
     let rest = canvas.put(rest, &format!(" {} ", phase.to_uppercase()), badge);
     canvas.heading(rest, &state.title, &[]);
 }
@@ -78,7 +125,10 @@ fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
 /// Returns the part of the line that is left.
 fn draw_at_right(canvas: &mut Canvas<'_>, area: Rect, pieces: &[Piece]) -> Rect {
     canvas.line_at_right(area, pieces);
-    Rect { width: area.width.saturating_sub(line_width(pieces)), ..area }
+    Rect {
+        width: area.width.saturating_sub(line_width(pieces)),
+        ..area
+    }
 }
 
 fn draw_load(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
@@ -113,7 +163,11 @@ fn describe_errors(state: &State) -> Piece {
     if state.errors.is_empty() {
         return (Tone::Good, "no errors".to_owned());
     }
-    let errors: Vec<String> = state.errors.iter().map(|(name, count)| format!("{name} {}", grouped(*count as f64))).collect();
+    let errors: Vec<String> = state
+        .errors
+        .iter()
+        .map(|(name, count)| format!("{name} {}", grouped(*count as f64)))
+        .collect();
     (Tone::Bad, errors.join(" · "))
 }
 
@@ -148,14 +202,22 @@ fn draw_chart(canvas: &mut Canvas<'_>, area: Rect, state: &State, chart: &Chart)
 
     let style = canvas.palette.series(chart.series);
     let newest = state.latest().and_then(chart.read).unwrap_or(f64::NAN);
-    draw_current_value(canvas, area, &format!(" {} ", chart.unit.format(newest)), style);
+    draw_current_value(
+        canvas,
+        area,
+        &format!(" {} ", chart.unit.format(newest)),
+        style,
+    );
     let Some(plot) = Plot::fit(inner, chart.unit) else {
         return;
     };
 
     // As in the dashboard, the window grows a little late, so that the chart is never half empty.
     let needed = state.rows.len() as u64 * 2 / 3;
-    let seconds = WINDOW_SECONDS.into_iter().find(|seconds| *seconds >= needed).unwrap_or(needed);
+    let seconds = WINDOW_SECONDS
+        .into_iter()
+        .find(|seconds| *seconds >= needed)
+        .unwrap_or(needed);
     let values = state.resample(seconds, usize::from(plot.area().width) * 2, chart.read);
     let scale = Scale::cutting_spikes(&values, chart.unit);
     plot.draw_axes(canvas, scale, seconds);
@@ -172,7 +234,12 @@ fn draw_latencies(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let mut rows = vec![["KIND", "P50", "P99", "MAX"].map(String::from)];
     if let Some(row) = state.latest() {
         for (name, found) in &row.latency_us {
-            rows.push([name.clone(), latency(found.p50), latency(found.p99), latency(found.max)]);
+            rows.push([
+                name.clone(),
+                latency(found.p50),
+                latency(found.p99),
+                latency(found.max),
+            ]);
         }
     }
     draw_table(canvas, area, "Latency of the last second", &rows, [9, 9, 9]);
@@ -183,20 +250,34 @@ fn draw_processes(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     for (name, process) in &state.processes {
         rows.push([
             name.clone(),
-            process.cores.map_or("-".to_owned(), |cores| format!("{cores:.2}")),
+            process
+                .cores
+                .map_or("-".to_owned(), |cores| format!("{cores:.2}")),
             process.resident_mb().map_or("-".to_owned(), grouped),
-            process.written_mb_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}")),
+            process
+                .written_mb_per_second
+                .map_or("-".to_owned(), |rate| format!("{rate:.1}")),
         ]);
     }
     draw_table(canvas, area, "Processes", &rows, [6, 7, 10]);
 }
 
 /// The first row is the header. The numbers get their widths, and the name the rest.
-fn draw_table(canvas: &mut Canvas<'_>, area: Rect, title: &str, rows: &[[String; 4]], widths: [usize; 3]) {
+fn draw_table(
+    canvas: &mut Canvas<'_>,
+    area: Rect,
+    title: &str,
+    rows: &[[String; 4]],
+    widths: [usize; 3],
+) {
     let inner = canvas.panel(area, title, &[]).inner(Margin::new(1, 0));
     let padding = usize::from(inner.width).saturating_sub(42) / 4;
     for ([name, numbers @ ..], line) in rows.iter().zip(inner.rows()) {
-        let tone = if line.y == inner.y { Tone::Dim } else { Tone::Plain };
+        let tone = if line.y == inner.y {
+            Tone::Dim
+        } else {
+            Tone::Plain
+        };
         let cells: Vec<Piece> = numbers
             .iter()
             .zip(widths.map(|width| width + padding))
@@ -227,7 +308,9 @@ mod tests {
 
     fn frame(state: &State, width: u16, height: u16) -> String {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-        terminal.draw(|frame| draw(frame.buffer_mut(), state, Palette::default())).unwrap();
+        terminal
+            .draw(|frame| draw(frame.buffer_mut(), state, Palette::default()))
+            .unwrap();
         terminal.backend().to_string()
     }
 
@@ -289,9 +372,9 @@ mod tests {
     fn an_empty_state_and_a_tiny_screen_render() {
         frame(&State::new("x", None), 80, 24);
         for width in [0, 1, 10, 30, 200] {
-for height in 0..40 {
-frame(&state(), width, height);
-}
-}
+            for height in 0..40 {
+                frame(&state(), width, height);
+            }
+        }
     }
 }

@@ -273,9 +273,12 @@ async fn pass_gate(args: &Args, last_restarted: Option<u64>) -> Result<(), Failu
     };
 
     note(&format!("running the gate {moment}"));
-    run_gate(command, args.within)
-        .await
-        .map_err(|cause| Failure::new(Code::Blocked, format!("GATE_FAILED: the gate failed {moment}: {cause}")))
+    run_gate(command, args.within).await.map_err(|cause| {
+        Failure::new(
+            Code::Blocked,
+            format!("GATE_FAILED: the gate failed {moment}: {cause}"),
+        )
+    })
 }
 
 async fn run_gate(command: &str, timeout: Duration) -> io::Result<()> {
@@ -292,8 +295,14 @@ async fn run_gate(command: &str, timeout: Duration) -> io::Result<()> {
         match gate.0.try_wait()? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => return Err(io::Error::other(status.to_string())),
-            None if is_stopped(&gate.0) => return Err(io::Error::other("it tried to use the terminal, but must not prompt")),
-            None if began.elapsed() >= timeout => return Err(io::Error::other("it took longer than --within")),
+            None if is_stopped(&gate.0) => {
+                return Err(io::Error::other(
+                    "it tried to use the terminal, but must not prompt",
+                ));
+            }
+            None if began.elapsed() >= timeout => {
+                return Err(io::Error::other("it took longer than --within"));
+            }
             None => sleep(POLL_INTERVAL).await,
         }
     }

@@ -1,8 +1,8 @@
 //! The dashboard's charts: the window, scale and colour of each metric, and the marks of events.
 
 use chronik_tui::Palette;
+use chronik_tui::canvas::skip;
 use chronik_tui::chart::{Plot, Scale, Shape, draw_current_value, round_up};
-use chronik_tui::canvas::{skip};
 use ratatui::layout::Constraint::Fill;
 use ratatui::layout::{Layout, Rect};
 use ratatui::style::Style;
@@ -10,7 +10,7 @@ use ratatui::style::Style;
 use super::Canvas;
 use crate::cluster::{NodeId, Reading};
 use crate::output::Tone;
-use crate::tui::series::{format_reading, Metric, Series, Unit, Window};
+use crate::tui::series::{Metric, Series, Unit, Window, format_reading};
 use crate::tui::state::State;
 
 const WINDOW_SECONDS: [u64; 8] = [30, 60, 120, 240, 600, 1200, 1800, 3600];
@@ -271,5 +271,4 @@ mod tests {
         values[39] = 9_000.0;
         assert_eq!(choose_scale(&values, Metric::RecordsIn).top, 10_000.0);
     }
-
 }

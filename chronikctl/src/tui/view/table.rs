@@ -1,7 +1,7 @@
 //! Draws as many rows of a grid as fit.
 
-use chronik_tui::chart::sparkline;
 use chronik_tui::canvas::{shorten, skip, width};
+use chronik_tui::chart::sparkline;
 use ratatui::layout::Rect;
 
 use super::Canvas;

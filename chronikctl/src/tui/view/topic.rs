@@ -11,7 +11,7 @@ use crate::output::{Tone, plural};
 use crate::tui::data::Status;
 use crate::tui::keys::KeyCommand;
 use crate::tui::rows::{clients, groups, topics, traffic};
-use crate::tui::series::{format_reading, Metric, Unit};
+use crate::tui::series::{Metric, Unit, format_reading};
 use crate::tui::state::{Click, State};
 
 /// A wider page has the groups and producers beside the partitions.
@@ -135,7 +135,10 @@ fn describe_topic(topic: &Topic) -> Vec<String> {
         facts.push(format!("min ISR {}", config.min_insync_replicas));
     }
     if topic.size_bytes.known().is_some() {
-        facts.push(format_reading(Unit::Bytes, topic.size_bytes.map(|bytes| bytes as f64)));
+        facts.push(format_reading(
+            Unit::Bytes,
+            topic.size_bytes.map(|bytes| bytes as f64),
+        ));
     }
     if let Some(bytes @ 1..) = topic.remote_bytes.get() {
         facts.push(format!(
