@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::codec::{Codec, InFlight, LENGTH_BYTES, response_buffer};
 use crate::error::ClientError;
-use crate::login::{self, Login};
+use crate::login::Login;
 
 /// A blocking connection. It uses no other thread, so its socket is in the caller's network namespace.
 #[derive(Debug)]
@@ -125,10 +125,10 @@ impl Connection {
         };
 
         let mut login = Login::start(sasl, self.connector.sasl_extensions())?;
-        let in_flight = self.send(login::VERSION, &login.handshake(), deadline)?;
+        let in_flight = self.send(Login::VERSION, &login.handshake(), deadline)?;
         login.accept_handshake(&self.receive(in_flight, deadline)?)?;
         while let Some(request) = login.next_request() {
-            let in_flight = self.send(login::VERSION, &request, deadline)?;
+            let in_flight = self.send(Login::VERSION, &request, deadline)?;
             login.accept(&self.receive(in_flight, deadline)?)?;
         }
 
@@ -211,10 +211,10 @@ impl AsyncConnection {
         let mut login = Login::start(sasl, self.connector.sasl_extensions())?;
         // Boxed, so that it does not add to the future of every call.
         let exchanges = Box::pin(async move {
-            let response = self.exchange(login::VERSION, &login.handshake()).await?;
+            let response = self.exchange(Login::VERSION, &login.handshake()).await?;
             login.accept_handshake(&response)?;
             while let Some(request) = login.next_request() {
-                let response = self.exchange(login::VERSION, &request).await?;
+                let response = self.exchange(Login::VERSION, &request).await?;
                 login.accept(&response)?;
             }
             self.renewal = login.renewal();

@@ -16,18 +16,57 @@ use crate::error::ClientError;
 /// The decoder reads no more than this of a varint.
 const MAX_VARINT_BYTES: usize = 5;
 
+/// Varints below this pass unchecked: they may be tag numbers, and as counts they reserve little.
+const SMALL_VARINT: usize = 1 << 14;
+
+/// The result of [`decode_prefix`].
+#[derive(Debug)]
+pub struct Decoded<T> {
+    pub message: T,
+    /// The bytes after the message.
+    pub rest: Bytes,
+    /// How many numbers and lengths were read, which is a measure of the memory that the message takes.
+    pub fields: usize,
+}
+
 /// Decodes a message that takes exactly these bytes.
 pub fn decode<T: Decodable>(bytes: Bytes, version: i16) -> Result<T, ClientError> {
+    let decoded =
+        decode_prefix(bytes, version, usize::MAX).map_err(ClientError::InvalidResponse)?;
+    match decoded.rest.len() {
+        0 => Ok(decoded.message),
+        left => Err(ClientError::InvalidResponse(format!(
+            "{left} trailing bytes"
+        ))),
+    }
+}
+
+/// Decodes the message at the start of `bytes`, if it has fewer than `max_fields` fields. A string or a set of records
+/// is not copied, so the limit bounds the memory however large the message is.
+pub fn decode_prefix<T: Decodable>(
+    bytes: Bytes,
+    version: i16,
+    max_fields: usize,
+) -> Result<Decoded<T>, String> {
     let pass = |is_trial| {
-        let bytes = bytes.clone();
-        let mut input = Input { bytes, is_trial };
-        let message = T::decode(&mut input, version).map_err(ClientError::invalid_response)?;
-        match input.remaining() {
-            0 => Ok(message),
-            left => Err(ClientError::InvalidResponse(format!(
-                "{left} trailing bytes"
-            ))),
+        let mut input = Input {
+            bytes: bytes.clone(),
+            is_trial,
+            fields: 0,
+            max_fields,
+            withheld: 0,
+            expects_bytes: false,
+        };
+        let message = T::decode(&mut input, version);
+        if input.fields >= max_fields || input.expects_bytes {
+            return Err(format!("more than {max_fields} fields"));
         }
+
+        Ok(Decoded {
+            message: message.map_err(|error| error.to_string())?,
+            rest: input.bytes,
+            fields: input.fields,
+        })
     };
     pass(true)?;
     pass(false)
@@ -36,6 +75,13 @@ pub fn decode<T: Decodable>(bytes: Bytes, version: i16) -> Result<T, ClientError
 struct Input {
     bytes: Bytes,
     is_trial: bool,
+    fields: usize,
+    max_fields: usize,
+    /// By how much the trial lowered the latest number. If the decoder asks for bytes next, the number was their length
+    /// and not a count, so this many more are taken.
+    withheld: usize,
+    /// The latest number was a varint above `max_fields`, which is valid only as a length.
+    expects_bytes: bool,
 }
 
 impl Buf for Input {
@@ -47,37 +93,71 @@ impl Buf for Input {
         &self.bytes
     }
 
+    /// Every number is read through this method. It cannot fail, so it stops the decoder by ending the input.
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
+        self.withheld = 0;
+        self.fields = if self.expects_bytes {
+            self.max_fields
+        } else {
+            self.fields + 1
+        };
+        if self.fields >= self.max_fields {
+            self.bytes.clear();
+        }
     }
 
     /// A count cannot be told from an ordinary field, so the trial caps both: a capped count is still too large to be
     /// satisfied, and a capped field is discarded with the trial.
     fn try_get_i32(&mut self) -> Result<i32, TryGetError> {
-        let value = self.bytes.try_get_i32()?;
-        let cap = i32::try_from(self.remaining() + 1).unwrap_or(i32::MAX);
-        Ok(if self.is_trial { value.min(cap) } else { value })
+        let value = self.chunk().try_get_i32()?;
+        self.advance(size_of::<i32>());
+
+        let cap = self.max_fields.min(self.remaining() + 1);
+        let cap = i32::try_from(cap).unwrap_or(i32::MAX);
+        if self.is_trial && value > cap {
+            self.withheld = (value - cap) as usize;
+            return Ok(cap);
+        }
+        Ok(value)
     }
 
     /// Flexible versions store counts and lengths as varints, read byte by byte. The only other values read this way
-    /// are booleans and tag numbers, which fit one byte.
+    /// are booleans and tag numbers.
     fn try_get_u8(&mut self) -> Result<u8, TryGetError> {
+        let first = self.chunk().try_get_u8()?;
+        if first < 0x80 || !self.is_trial {
+            self.advance(1);
+            return Ok(first);
+        }
+
         let mut requested = 0_usize;
+        let available = self.remaining();
+        let mut width = None;
         for (index, byte) in self.bytes.iter().take(MAX_VARINT_BYTES).enumerate() {
             requested |= usize::from(byte & 0x7f) << (7 * index);
             if *byte < 0x80 {
+                width = Some(index + 1);
                 break;
             }
         }
 
-        let available = self.remaining();
-        if requested >= 0x80 && requested > available {
-            return Err(TryGetError {
+        match width {
+            Some(_) if requested <= available.min(self.max_fields).max(SMALL_VARINT) => {
+                self.advance(1);
+                Ok(first)
+            }
+            Some(width) if requested <= available => {
+                self.advance(width);
+                self.withheld = requested - 1;
+                self.expects_bytes = true;
+                Ok(1)
+            }
+            _ => Err(TryGetError {
                 requested,
                 available,
-            });
+            }),
         }
-        self.bytes.try_get_u8()
     }
 }
 
@@ -87,12 +167,17 @@ impl ByteBuf for Input {
     }
 
     fn get_bytes(&mut self, size: usize) -> Bytes {
+        // A length beyond the end fails in the second pass, at this same field.
+        let size = (size + self.withheld).min(self.remaining());
+        self.withheld = 0;
+        self.expects_bytes = false;
         self.bytes.split_to(size)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
     use kafka_protocol::messages::metadata_response::{
         MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
     };
@@ -151,6 +236,29 @@ mod tests {
                 bytes[at..][..count.len()].copy_from_slice(count);
                 decode_metadata(&bytes, version);
             }
+        }
+    }
+
+    #[test]
+    fn the_limit_on_fields_refuses_long_arrays_but_not_long_bytes() {
+        for version in [5, 6] {
+            let is_accepted = |members| {
+                let response = JoinGroupResponse::default().with_members(members);
+                let mut bytes = Vec::new();
+                response.encode(&mut bytes, version).unwrap();
+                decode_prefix::<JoinGroupResponse>(bytes.into(), version, 100)
+                    .is_ok_and(|decoded| decoded.message == response)
+            };
+            let member = JoinGroupResponseMember::default();
+
+            assert!(!is_accepted(vec![member.clone(); 90]));
+            assert!(!is_accepted(vec![member.clone(); 20_000]));
+            assert!(is_accepted(vec![
+                member.with_metadata(
+                    vec![0xff; 100_000].into()
+                );
+                3
+            ]));
         }
     }
 

@@ -34,12 +34,13 @@ pub use batches::{complete_batches, verified_batches};
 pub use call::{Call, first_entry};
 pub use codec::InFlight;
 pub use connection::{AsyncConnection, Connection};
-pub use decode::decode;
+pub use decode::{Decoded, decode, decode_prefix};
 pub use error::ClientError;
 pub use groups::{
     Committed, CoordinatorKey, Joined, commit_offsets, committed_offsets, decode_assignment,
     encode_assignment, find_coordinator, heartbeat, join_group, leave_group, sync_group,
 };
+pub use login::Login;
 pub use partitioner::partition_for_key;
 pub use partitions::{
     Fetched, Produced, Sequence, UncompressedRecord, encode_batch, fetch, fetch_all,

@@ -11,13 +11,11 @@ use kafka_protocol::messages::{
 
 use crate::{ClientError, text};
 
-/// Of both requests: the first with SaslAuthenticate, and the first with a session lifetime.
-pub(crate) const VERSION: i16 = 1;
 /// The part of a session after which the Java client also logs in again.
 const RENEWAL_PERCENT: u64 = 85;
 
 /// One login: the handshake, then [`Self::next_request`] and [`Self::accept`] until there is no further request.
-pub(crate) struct Login {
+pub struct Login {
     mechanism: Mechanism,
     /// The message that was not sent yet.
     message: Option<Vec<u8>>,
@@ -27,7 +25,10 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    pub(crate) fn start(sasl: &Sasl, extensions: &[(String, String)]) -> Result<Self, ClientError> {
+    /// Of both requests: the first with SaslAuthenticate, and the first with a session lifetime.
+    pub const VERSION: i16 = 1;
+
+    pub fn start(sasl: &Sasl, extensions: &[(String, String)]) -> Result<Self, ClientError> {
         let (client, message) = match sasl {
             Sasl::Password {
                 mechanism,
@@ -46,14 +47,11 @@ impl Login {
         })
     }
 
-    pub(crate) fn handshake(&self) -> SaslHandshakeRequest {
+    pub fn handshake(&self) -> SaslHandshakeRequest {
         SaslHandshakeRequest::default().with_mechanism(text(self.mechanism.name()))
     }
 
-    pub(crate) fn accept_handshake(
-        &self,
-        response: &SaslHandshakeResponse,
-    ) -> Result<(), ClientError> {
+    pub fn accept_handshake(&self, response: &SaslHandshakeResponse) -> Result<(), ClientError> {
         let problem = match ResponseError::try_from_code(response.error_code) {
             None => return Ok(()),
             Some(ResponseError::UnsupportedSaslMechanism) if !response.mechanisms.is_empty() => {
@@ -75,14 +73,11 @@ impl Login {
         Err(ClientError::Authentication(problem))
     }
 
-    pub(crate) fn next_request(&mut self) -> Option<SaslAuthenticateRequest> {
+    pub fn next_request(&mut self) -> Option<SaslAuthenticateRequest> {
         Some(SaslAuthenticateRequest::default().with_auth_bytes(self.message.take()?.into()))
     }
 
-    pub(crate) fn accept(
-        &mut self,
-        response: &SaslAuthenticateResponse,
-    ) -> Result<(), ClientError> {
+    pub fn accept(&mut self, response: &SaslAuthenticateResponse) -> Result<(), ClientError> {
         if response.error_code != 0 {
             let reason = response
                 .error_message
@@ -101,7 +96,7 @@ impl Login {
     }
 
     /// When to log in again; `None` if the session does not end.
-    pub(crate) fn renewal(&self) -> Option<Instant> {
+    pub fn renewal(&self) -> Option<Instant> {
         let lifetime_ms = u64::try_from(self.lifetime_ms).ok().filter(|ms| *ms > 0)?;
         self.started.checked_add(Duration::from_millis(
             lifetime_ms.saturating_mul(RENEWAL_PERCENT) / 100,
