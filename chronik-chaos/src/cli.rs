@@ -8,6 +8,7 @@ use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::cluster::Mutant;
+use crate::proxy::arguments::ProxyArguments;
 use crate::run::NetChoice;
 use crate::safety::SafetyOptions;
 use crate::span::Span;
@@ -22,6 +23,7 @@ Examples:
   chronik-chaos run healthy --target broker:9093 --client-config client.properties
   chronik-chaos run healthy -c staging
   chronik-chaos run soak --duration 1h --resume
+  chronik-chaos proxy -b localhost:9092 --scenario lost-acks -- ./my-app --brokers {bootstrap}
   chronik-chaos fuzz --duration 60m
   chronik-chaos fuzz --profile operator --duration 60m
   chronik-chaos replay .chronik/chaos/kill-random-7 --times 10
@@ -95,6 +97,13 @@ pub(crate) enum Command {
     /// Runs one scenario, or all of a suite.
     #[command(after_help = RUN_EXAMPLES)]
     Run(RunArguments),
+    /// Tests your application: injects faults between it and any Kafka cluster, and checks what it loses or duplicates.
+    ///
+    /// With a command after `--`, it starts the application, waits for its first request, runs the faults, waits for
+    /// recovery, sends SIGTERM and prints the verdict. Without one, it serves until Ctrl-C, or to the end of --scenario or
+    /// --duration. It does only what a real cluster could do, and needs no root.
+    #[command(after_help = crate::proxy::arguments::EXAMPLES)]
+    Proxy(ProxyArguments),
     /// Checks the history of a run again, with the current rules.
     Check {
         /// The run's directory, which contains its `report.html`.
@@ -208,6 +217,12 @@ pub(crate) enum Command {
     },
     #[command(name = crate::contain::enter::WORKER, hide = true)]
     Worker { run: PathBuf },
+    #[command(name = crate::proxy::application::SUPERVISOR, hide = true)]
+    Supervisor {
+        stop_max: Span,
+        #[arg(last = true)]
+        command: Vec<String>,
+    },
     #[command(name = crate::contain::enter::MUTANT, hide = true)]
     Mutant {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

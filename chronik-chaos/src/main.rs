@@ -12,6 +12,7 @@ mod nemesis;
 mod net;
 mod operator;
 mod output;
+mod proxy;
 mod remote;
 mod report;
 mod run;
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
             }
         }
         Command::Run(arguments) => commands::run::run(&arguments),
+        Command::Proxy(arguments) => commands::proxy::proxy(&arguments),
         Command::Check { run } => commands::check::check(&run),
         Command::Replay {
             run,
@@ -87,6 +89,7 @@ fn main() -> ExitCode {
             parent_process,
         } => commands::inside::stage(&run, &parent_process),
         Command::Worker { run } => commands::inside::worker(&run),
+        Command::Supervisor { stop_max, command } => commands::proxy::supervise(&command, stop_max),
         Command::Mutant { command } => commands::inside::mutant(&command),
     };
     match outcome {

@@ -220,13 +220,26 @@ pub(crate) fn set_socket_mark(socket: &OwnedFd, mark: u32) -> io::Result<()> {
 
 /// Makes SIGTERM and SIGHUP only set the returned flag. Unlike `SIG_IGN`, a handler is not inherited by the programs that we start.
 pub(crate) fn survive_termination_signals() -> &'static AtomicBool {
+    catch_signals(&[libc::SIGTERM, libc::SIGHUP])
+}
+
+/// Like [`survive_termination_signals`], and also for the first Ctrl-C. A second one ends the process.
+pub(crate) fn survive_first_interrupt() -> &'static AtomicBool {
+    catch_signals(&[libc::SIGTERM, libc::SIGHUP, libc::SIGINT])
+}
+
+fn catch_signals(signals: &[libc::c_int]) -> &'static AtomicBool {
     static RECEIVED: AtomicBool = AtomicBool::new(false);
-    extern "C" fn note_signal(_signal: libc::c_int) {
+    extern "C" fn note_signal(signal: libc::c_int) {
         RECEIVED.store(true, Ordering::Relaxed);
+        if signal == libc::SIGINT {
+            // SAFETY: POSIX allows a handler to call `signal`.
+            unsafe { libc::signal(signal, libc::SIG_DFL) };
+        }
     }
 
-    for signal in [libc::SIGTERM, libc::SIGHUP] {
-        // SAFETY: the handler only stores to an atomic, which is safe at any moment.
+    for &signal in signals {
+        // SAFETY: the handler only stores to an atomic and restores a default action, which is safe at any moment.
         unsafe { libc::signal(signal, note_signal as *const () as libc::sighandler_t) };
     }
     &RECEIVED

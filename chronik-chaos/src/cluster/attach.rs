@@ -194,7 +194,8 @@ pub(crate) fn read_context(inventory: &Inventory) -> Result<Context, AttachError
     }
 }
 
-fn log_in(access: &Access) -> Result<User, AttachError> {
+/// Returns a user whose token, if it has one, is renewed in the background.
+pub(crate) fn log_in(access: &Access) -> Result<User, AttachError> {
     let user = User::with_login(&Login::new(access.clone()))?;
     user.renew_token_from(access.clone())
         .map_err(AttachError::Thread)?;

@@ -22,7 +22,7 @@ use chronik_local::{LocalError, free_port};
 use chronik_security::credentials::Connector;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use attach::{AttachError, Attachment, Member, read_context};
+pub(crate) use attach::{AttachError, Attachment, Member, log_in, read_context};
 pub(crate) use formation::configure_join;
 pub(crate) use health::HealthSource;
 pub(crate) use inventory::{HostSettings, Inventory, Kubernetes};

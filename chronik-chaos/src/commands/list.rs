@@ -2,8 +2,8 @@
 
 use super::CommandResult;
 use super::selftest::MUTANT_CASES;
-use crate::output;
 use crate::scenario::{BUILTIN, Fault, Scenario};
+use crate::{output, proxy};
 
 pub(crate) fn list(tag: Option<&str>) -> CommandResult {
     output::line("scenarios");
@@ -23,6 +23,12 @@ pub(crate) fn list(tag: Option<&str>) -> CommandResult {
     }
 
     if tag.is_none() {
+        output::line("scenarios for your application (chronik-chaos proxy --scenario NAME)");
+        for (name, _) in proxy::scenario::BUILTIN {
+            let scenario = proxy::scenario::Scenario::find(name)?;
+            output::line(format!("  {name:<22} {}", scenario.summary));
+        }
+
         output::line("faults");
         for fault in Fault::ALL {
             output::line(format!("  {:<22} {}", fault.name(), fault.description()));

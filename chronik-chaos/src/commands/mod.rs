@@ -12,6 +12,7 @@ pub(crate) mod heal;
 pub(crate) mod inside;
 pub(crate) mod launch;
 pub(crate) mod list;
+pub(crate) mod proxy;
 pub(crate) mod replay;
 pub(crate) mod report;
 pub(crate) mod run;
@@ -50,6 +51,9 @@ pub(crate) enum CommandError {
     /// A deployed cluster or one of its hosts could not be reached or healed.
     #[error("{0}")]
     Remote(String),
+    /// The proxy or the application under test could not run.
+    #[error("{0}")]
+    Proxy(String),
     #[error("cannot start the run's processes")]
     Processes(#[source] io::Error),
     #[error("the run ended without a result; its directory is {0}")]

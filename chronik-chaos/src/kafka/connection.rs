@@ -150,7 +150,7 @@ impl User {
         Ok(())
     }
 
-    fn connector(&self) -> Connector {
+    pub(crate) fn connector(&self) -> Connector {
         let connectors = self.connectors.lock().expect("no holder panics");
         connectors.kafka.clone()
     }

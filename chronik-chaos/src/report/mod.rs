@@ -48,7 +48,7 @@ pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> 
     fs::rename(draft, path)
 }
 
-fn write(run_dir: &Path, name: &str, text: &str) -> Result<(), CommandError> {
+pub(crate) fn write(run_dir: &Path, name: &str, text: &str) -> Result<(), CommandError> {
     let path = run_dir.join(name);
     fs::write(&path, text).map_err(|source| CommandError::File {
         action: "write",

@@ -1,6 +1,6 @@
 //! The flags with which a user agrees to changes of a deployed cluster, and the prompt that replaces them.
 
-use chronik_context::prompt;
+use chronik_context::{Context, prompt};
 use clap::Args;
 
 use super::Refusal;
@@ -43,11 +43,17 @@ impl Consent {
     }
 
     pub(crate) fn obtain(&self, attachment: &Attachment, question: &str) -> Result<(), Refusal> {
-        if self.check_context(attachment)? {
+        self.obtain_for(&attachment.context()?, question)
+    }
+
+    pub(crate) fn obtain_for(&self, context: &Context, question: &str) -> Result<(), Refusal> {
+        let is_confirmed = context
+            .check_change(self.confirm.as_deref())
+            .map_err(AttachError::from)?;
+        if is_confirmed {
             return Ok(());
         }
 
-        let context = attachment.context()?;
         if context.protect {
             let confirmed = chronik_context::Target::confirm_change(&context.name, None);
             return confirmed.map_err(|error| Refusal::Attach(error.into()));

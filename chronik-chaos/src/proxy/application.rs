@@ -1,0 +1,174 @@
+//! Runs the user's application so that none of its processes outlives the run.
+//!
+//! A supervisor process stands between this program and the application. It adopts the application's orphans, and it stops
+//! all its descendants when its standard input closes. The kernel closes that pipe even if this program gets SIGKILL.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, wait};
+
+use crate::span::Span;
+use crate::{output, sys};
+
+/// The internal subcommand that runs the supervisor.
+pub(crate) const SUPERVISOR: &str = "inside-supervisor";
+pub(crate) const LOG: &str = "application.log";
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// Once the proxy is gone, the application has no broker to flush its records to.
+const ORPHAN_STOP_MAX: Duration = Duration::from_secs(2);
+
+pub(super) struct Application {
+    supervisor: Child,
+    /// The one line that the supervisor prints: the application's raw wait status, or why it could not be started.
+    exit_line: Arc<OnceLock<String>>,
+}
+
+impl Application {
+    pub(super) fn start(
+        command: &[String],
+        bootstrap: &str,
+        stop_max: Span,
+        run_dir: &Path,
+    ) -> io::Result<Application> {
+        let mut supervisor = Command::new(std::env::current_exe()?)
+            .args([SUPERVISOR, &stop_max.to_string(), "--"])
+            .args(
+                command
+                    .iter()
+                    .map(|word| word.replace("{bootstrap}", bootstrap)),
+            )
+            .env("KAFKA_BOOTSTRAP_SERVERS", bootstrap)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(run_dir.join(LOG))?)
+            // Ctrl-C must reach only this program, or the application would seem to have crashed.
+            .process_group(0)
+            .spawn()?;
+        let pipe = supervisor.stdout.take().expect("standard output is piped");
+        let application = Application {
+            supervisor,
+            exit_line: Arc::default(),
+        };
+
+        let exit_line = Arc::clone(&application.exit_line);
+        thread::Builder::new()
+            .name("application".into())
+            .spawn(move || {
+                let line = BufReader::new(pipe).lines().next().and_then(Result::ok);
+                _ = exit_line
+                    .set(line.unwrap_or_else(|| "the application's supervisor has died".into()));
+            })?;
+        Ok(application)
+    }
+
+    /// Returns `None` while the application's main process runs.
+    pub(super) fn exit_status(&self) -> Result<Option<ExitStatus>, String> {
+        let Some(line) = self.exit_line.get() else {
+            return Ok(None);
+        };
+        match line.parse() {
+            Ok(raw) => Ok(Some(ExitStatus::from_raw(raw))),
+            Err(_) => Err(line.clone()),
+        }
+    }
+}
+
+impl Drop for Application {
+    /// Stops the application, and returns when all its processes are gone.
+    fn drop(&mut self) {
+        drop(self.supervisor.stdin.take());
+        _ = self.supervisor.wait();
+    }
+}
+
+/// The main function of the supervisor. It returns when it has no descendants left.
+pub(crate) fn supervise(command: &[String], stop_max: Duration) -> io::Result<()> {
+    let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let parent = parent_id();
+    set_child_subreaper(Some(getpid()))?;
+
+    let must_stop = sys::survive_termination_signals();
+    thread::Builder::new().spawn(move || {
+        _ = io::copy(&mut io::stdin(), &mut io::sink());
+        must_stop.store(true, Ordering::Relaxed);
+    })?;
+
+    let spawned = Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(io::stderr())
+        .process_group(0)
+        .spawn();
+    let application = match spawned {
+        Ok(child) => Pid::from_child(&child),
+        Err(error) => {
+            output::line(format!("cannot start {program}: {error}"));
+            return Ok(());
+        }
+    };
+
+    let mut terminated_at: Option<Instant> = None;
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((pid, status))) if pid == application => output::line(status.as_raw()),
+            Ok(Some(_)) | Err(Errno::INTR) => {}
+            Ok(None) => thread::sleep(POLL_PAUSE),
+            Err(Errno::CHILD) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+
+        if let Some(terminated_at) = terminated_at {
+            let limit = if parent_id() == parent {
+                stop_max
+            } else {
+                ORPHAN_STOP_MAX
+            };
+            if terminated_at.elapsed() >= limit {
+                signal_descendants(Signal::KILL)?;
+            }
+        } else if must_stop.load(Ordering::Relaxed) {
+            signal_descendants(Signal::TERM)?;
+            terminated_at = Some(Instant::now());
+        }
+    }
+}
+
+/// Signalling a process group would miss the processes that start one of their own, as `timeout` and daemons do.
+fn signal_descendants(signal: Signal) -> io::Result<()> {
+    let mut children: HashMap<u32, Vec<u32>> = HashMap::new();
+    for entry in fs::read_dir("/proc")?.flatten() {
+        if let Ok(pid) = entry.file_name().to_string_lossy().parse()
+            && let Some(parent) = read_parent(pid)
+        {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+
+    let mut parents = vec![std::process::id()];
+    while let Some(parent) = parents.pop() {
+        for pid in children.remove(&parent).unwrap_or_default() {
+            // The process may have exited in the meantime.
+            _ = sys::send_signal(pid, signal);
+            parents.push(pid);
+        }
+    }
+    Ok(())
+}
+
+fn read_parent(pid: u32) -> Option<u32> {
+    let bytes = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    // The state and the parent follow the program's name, which is in parentheses and may contain anything.
+    let (_, fields) = text.rsplit_once(')')?;
+    fields.split_whitespace().nth(1)?.parse().ok()
+}

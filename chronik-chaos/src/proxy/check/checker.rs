@@ -1,0 +1,414 @@
+//! Passes each entry of a history to the checks, and turns their cases into the verdict.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+
+use chronik_proxy::{Api, Event, Fault, Observation, ProducedBatch, RuleId};
+
+use super::cases::{Case, Cases, Origin, name_partition, sanitize};
+use super::reads::Reads;
+use super::recovery::{Activity, Recovery};
+use super::verdict::{FaultResult, NOT_CHECKED, Traffic, Verdict};
+use super::writes::{Deadline, Writes};
+use crate::proxy::finding::{Finding, Kind, Library, Severity};
+use crate::proxy::history::{Ending, Entry, Header};
+use crate::verdict::Outcome;
+
+const CLIENTS_MAX: usize = 10_000;
+const PROBLEMS_MAX: usize = 20;
+
+struct Client {
+    library: Library,
+    has_weak_acks: bool,
+}
+
+pub(crate) struct Checker {
+    header: Header,
+    line: u64,
+    /// One for each step of the scenario.
+    faults: Vec<FaultResult>,
+    step_of_rule: HashMap<RuleId, usize>,
+    clients: HashMap<String, Client>,
+    requests_by_broker: BTreeMap<i32, u64>,
+    /// The latest request that a fault hit, or else the first request.
+    latest_hit: Option<Origin>,
+    healed_us: Option<u64>,
+    ending: Option<Ending>,
+    retry_deadline: Deadline,
+    is_complete: bool,
+    problems: Vec<String>,
+    traffic: Traffic,
+    writes: Writes,
+    reads: Reads,
+    recovery: Recovery,
+    cases: Cases,
+}
+
+impl Checker {
+    pub(crate) fn new(header: Header) -> Checker {
+        let faults = header.scenario.steps.iter().map(|step| FaultResult {
+            fault: step.rule.clone(),
+            optional: step.is_optional,
+            matched: 0,
+            started_ms: None,
+            ended_ms: None,
+        });
+        Checker {
+            faults: faults.collect(),
+            header,
+            line: 1,
+            step_of_rule: HashMap::new(),
+            clients: HashMap::new(),
+            requests_by_broker: BTreeMap::new(),
+            latest_hit: None,
+            healed_us: None,
+            ending: None,
+            retry_deadline: Deadline::Never,
+            is_complete: false,
+            problems: Vec::new(),
+            traffic: Traffic::default(),
+            writes: Writes::default(),
+            reads: Reads::default(),
+            recovery: Recovery::default(),
+            cases: Cases::default(),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, entry: Entry) {
+        self.line += 1;
+        match entry {
+            Entry::Seen(observation) => self.observe(&observation),
+            Entry::FaultStarted {
+                at_us,
+                step,
+                id,
+                rule,
+            } => {
+                if let Some(result) = self.faults.get_mut(step) {
+                    result.fault = rule;
+                    result.started_ms = Some(at_us / 1000);
+                    self.step_of_rule.insert(id, step);
+                }
+            }
+            Entry::FaultEnded { at_us, step } => {
+                if let Some(result) = self.faults.get_mut(step) {
+                    result.ended_ms = Some(at_us / 1000);
+                }
+            }
+            Entry::Healed { at_us } => self.healed_us = Some(at_us),
+            Entry::Ended { at_us, ending } => {
+                self.retry_deadline = match ending {
+                    Ending::Finished => Deadline::Passed,
+                    Ending::Crashed(_) => Deadline::Never,
+                    Ending::Stopped | Ending::Interrupted => self.check_recovery(at_us),
+                };
+                self.ending = Some(ending);
+            }
+            Entry::Closed => self.is_complete = true,
+        }
+    }
+
+    fn observe(&mut self, observation: &Observation) {
+        let mut origin = Origin {
+            client: sanitize(&observation.client),
+            connection: observation.connection,
+            rule: observation.rule,
+            requested_us: observation.requested_us,
+            answered_us: observation.at_us,
+            line: self.line,
+        };
+
+        let event = &observation.event;
+        match event {
+            Event::Connected { software } => self.observe_client(&origin, software.as_deref()),
+            Event::Injected { api } => self.observe_fault(&origin, *api),
+            Event::Problem { message } => {
+                let message = sanitize(message);
+                if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(&message) {
+                    self.problems.push(message);
+                }
+            }
+            Event::Produce(batch) => self.observe_produce(&origin, batch),
+            Event::Fetch { .. } | Event::ShareFetch { .. } => self.traffic.fetches += 1,
+            Event::Commit {
+                is_stored: true, ..
+            } => self.traffic.commits += 1,
+            _ => {}
+        }
+
+        if let Some(broker) = observation.broker
+            && matches!(event, Event::Produce(_) | Event::Fetch { .. })
+        {
+            *self.requests_by_broker.entry(broker).or_default() += 1;
+        }
+        self.recovery.observe(&origin, event);
+
+        // A consumer makes its mistake in a request that follows the one that the fault hit.
+        if let Some(hit) = &self.latest_hit
+            && hit.client == origin.client
+        {
+            origin.rule = origin.rule.or(hit.rule);
+        }
+        self.reads.observe(&origin, event, &mut self.cases);
+    }
+
+    fn observe_client(&mut self, origin: &Origin, software: Option<&str>) {
+        self.latest_hit.get_or_insert_with(|| origin.clone());
+        if self.clients.len() >= CLIENTS_MAX {
+            return;
+        }
+
+        let client = self.clients.entry(origin.client.clone()).or_insert(Client {
+            library: Library::recognize(&origin.client),
+            has_weak_acks: false,
+        });
+        if let Some(software) = software {
+            client.library = Library::recognize(software);
+        }
+    }
+
+    fn observe_fault(&mut self, origin: &Origin, api: Option<Api>) {
+        let Some(step) = self.step_of(origin) else {
+            return;
+        };
+        let result = &mut self.faults[step];
+        result.matched += 1;
+
+        let fault = result.fault.fault;
+        if result.matched == 1 && matches!(fault, Fault::Disconnect | Fault::Blackhole) {
+            self.recovery.observe_outage(origin);
+        }
+        self.recovery.observe_fault(origin, fault, api);
+
+        // A connection that is refused at once has not told its client id.
+        let mut hit = origin.clone();
+        if hit.client.is_empty()
+            && let Some(previous) = self.latest_hit.take()
+        {
+            hit.client = previous.client;
+        }
+        self.latest_hit = Some(hit);
+    }
+
+    fn observe_produce(&mut self, origin: &Origin, batch: &ProducedBatch) {
+        if batch.error == Some(0) {
+            self.traffic.stored_records += batch.records.len() as u64;
+        }
+        if batch.records.is_empty() && origin.rule.is_some() {
+            self.cases.add_doubt(
+                Kind::Abandoned,
+                "a fault hit a batch whose records the proxy could not read",
+            );
+        }
+
+        if batch.acks != -1
+            && let Some(client) = self.clients.get_mut(&origin.client)
+            && !client.has_weak_acks
+        {
+            client.has_weak_acks = true;
+            let partition = name_partition(&batch.topic, batch.partition);
+            let detail = format!(
+                "with acks={}, a record can be lost when its leader fails",
+                batch.acks
+            );
+            let origin = Origin {
+                rule: None,
+                ..origin.clone()
+            };
+            self.cases
+                .add(Kind::WeakAcks, &origin, Some(partition), detail);
+        }
+
+        self.writes.observe(origin, batch, &mut self.cases);
+    }
+
+    /// Reports the activities of a running application that have not resumed in time. Returns which retries are overdue.
+    fn check_recovery(&mut self, now_us: u64) -> Deadline {
+        let recover_max = self.header.scenario.recover_max;
+        let recover_max_us = recover_max.ns() / 1000;
+        let is_overdue = self
+            .healed_us
+            .is_some_and(|healed_us| now_us.saturating_sub(healed_us) >= recover_max_us);
+        if !is_overdue {
+            return Deadline::OvertakenBy(recover_max_us);
+        }
+
+        for (activity, hit) in self.recovery.interrupted() {
+            let detail = format!(
+                "{recover_max} after the faults had ended, the application was still without {}",
+                activity.proof()
+            );
+            self.cases.add(Kind::Stalled, hit, None, detail);
+        }
+
+        if self
+            .recovery
+            .interrupted()
+            .contains_key(&Activity::Producing)
+        {
+            return Deadline::Never;
+        }
+        Deadline::FailedBefore(now_us - recover_max_us)
+    }
+
+    fn step_of(&self, origin: &Origin) -> Option<usize> {
+        self.step_of_rule.get(&origin.rule?).copied()
+    }
+
+    pub(crate) fn has_seen_client(&self) -> bool {
+        self.latest_hit.is_some()
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    pub(crate) fn matched(&self, step: usize) -> u64 {
+        self.faults[step].matched
+    }
+
+    pub(crate) fn busiest_broker(&self) -> Option<i32> {
+        let busiest = self
+            .requests_by_broker
+            .iter()
+            .max_by_key(|(_, requests)| **requests);
+        busiest.map(|(broker, _)| *broker)
+    }
+
+    pub(crate) fn traffic(&self) -> Traffic {
+        self.traffic
+    }
+
+    pub(crate) fn problems(&self) -> &[String] {
+        &self.problems
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        !self.recovery.interrupted().is_empty()
+    }
+
+    /// Says what is missing before the application counts as recovered.
+    pub(crate) fn awaited(&self, now_us: u64) -> Option<&'static str> {
+        if let Some(activity) = self.recovery.interrupted().keys().next() {
+            Some(activity.proof())
+        } else if self.writes.awaits_retry(now_us) {
+            Some("failed records to be sent again")
+        } else if self.lacks_traffic() {
+            Some("the first write or fetch")
+        } else {
+            None
+        }
+    }
+
+    fn lacks_traffic(&self) -> bool {
+        !self.faults.is_empty() && !self.recovery.has_seen_success()
+    }
+
+    pub(crate) fn finish(mut self, run_dir: &Path) -> Verdict {
+        // These checks conclude from what did not happen, which only a complete history shows.
+        if self.is_complete {
+            self.writes.finish(&self.retry_deadline, &mut self.cases);
+            self.reads.finish(&mut self.cases);
+        }
+        if let Some(Ending::Crashed(status)) = &self.ending {
+            let origin = self.latest_hit.clone().unwrap_or_default();
+            self.cases.add(
+                Kind::Crashed,
+                &origin,
+                None,
+                format!("the application ended with {status}"),
+            );
+        }
+
+        let mut findings: Vec<Finding> = self
+            .cases
+            .kept
+            .iter()
+            .map(|case| self.explain(case))
+            .collect();
+        findings.sort_by_key(|finding| (finding.severity, finding.name));
+
+        let inconclusive_reasons = self.list_inconclusive_reasons();
+        let mut outcome = findings
+            .first()
+            .map_or(Outcome::Pass, |worst| worst.severity.outcome());
+        if !inconclusive_reasons.is_empty() {
+            outcome = outcome.max(Outcome::Inconclusive);
+        }
+
+        Verdict {
+            outcome,
+            interrupted: self.ending == Some(Ending::Interrupted),
+            scenario: self.header.scenario.name,
+            target: self.header.target,
+            seed: self.header.seed,
+            run_dir: run_dir.display().to_string(),
+            totals: self.cases.totals,
+            findings,
+            faults: self.faults,
+            inconclusive_reasons,
+            problems: self.problems,
+            traffic: self.traffic,
+            not_checked: NOT_CHECKED,
+        }
+    }
+
+    fn explain(&self, case: &Case) -> Finding {
+        let client = self.clients.get(&case.origin.client);
+        let library = client.map_or(Library::Unknown, |client| client.library);
+        let is_allowed = self.header.scenario.allow.contains(&case.kind);
+        Finding {
+            name: case.kind,
+            severity: if is_allowed {
+                Severity::Allowed
+            } else {
+                case.kind.severity()
+            },
+            client: case.origin.client.clone(),
+            library,
+            record: case.record.clone(),
+            fault: self
+                .step_of(&case.origin)
+                .map(|step| self.faults[step].fault.to_string()),
+            detail: case.detail.clone(),
+            fix: case.kind.fix(library),
+            line: case.origin.line,
+        }
+    }
+
+    fn list_inconclusive_reasons(&self) -> Vec<String> {
+        let mut reasons = Vec::new();
+        if !self.is_complete {
+            reasons.push("the history is incomplete, because the run was killed or the file reached its limit".into());
+        }
+        if self.ending == Some(Ending::Interrupted) {
+            reasons.push("the run was interrupted".into());
+        }
+        if !self.has_seen_client() {
+            reasons.push("no request reached the proxy; the application must connect to {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS".into());
+            return reasons;
+        }
+        if self.lacks_traffic() && self.cases.totals.is_empty() {
+            reasons.push("the application neither wrote nor fetched successfully".into());
+        }
+
+        let has_any_match = self.faults.iter().any(|result| result.matched > 0);
+        for result in &self.faults {
+            if result.matched > 0 || (result.optional && has_any_match) {
+                continue;
+            }
+            if result.started_ms.is_some() {
+                reasons.push(format!("`{}` matched nothing", result.fault));
+            } else {
+                reasons.push(format!("the run ended before `{}` started", result.fault));
+            }
+        }
+
+        for (kind, reason) in &self.cases.doubts {
+            if !self.header.scenario.allow.contains(kind) && !self.cases.totals.contains_key(kind) {
+                reasons.push(format!("{} is undecided: {reason}", kind.name()));
+            }
+        }
+        reasons
+    }
+}

@@ -1,0 +1,15 @@
+//! Judges an application by the history of a proxy run. It does no I/O, reads no clock, and uses bounded memory.
+//!
+//! A false alarm is worse than a miss here. Where the wire allows an innocent explanation, nothing is reported.
+
+mod cases;
+mod checker;
+mod reads;
+mod recovery;
+#[cfg(test)]
+mod tests;
+mod verdict;
+mod writes;
+
+pub(crate) use checker::Checker;
+pub(crate) use verdict::Verdict;

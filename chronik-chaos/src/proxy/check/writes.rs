@@ -1,0 +1,527 @@
+//! Follows each record that was not acknowledged, to find `abandoned`, `written-twice`, `reordered` and `resent`.
+//!
+//! Records carry no id. A library's retry has the same partition, content and timestamp as the first attempt, while a
+//! record that the application sends again has only the same key and value. Two different records can also be equal in
+//! all of that. Such *twins* never lead to a finding.
+//!
+//! Transactional records are not followed. The broker deduplicates them, a transaction with a failed record cannot commit,
+//! and after an abort the application may rightly send them again or not at all.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::rc::Rc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use chronik_proxy::{ErrorCode, ProducedBatch, RecordHash, Stored};
+
+use super::cases::{Cases, Origin, name_partition, sanitize};
+use crate::proxy::finding::Kind;
+
+pub(super) const UNACKNOWLEDGED_MAX: usize = 100_000;
+const RECENT_RECORDS_MAX: usize = 200_000;
+/// How many of the latest batches are searched for twins of a failed record.
+const TWIN_BATCHES: usize = 16;
+/// How long a run waits for the retry of a record that is stored already, and that the client may therefore give up.
+const OPTIONAL_RETRY_US: u64 = 5_000_000;
+/// The start of the year 10000, from which on a timestamp has no date.
+const TIMESTAMP_MS_MAX: u64 = 253_402_300_800_000;
+
+/// What the records of one batch have in common.
+struct Batch {
+    origin: Origin,
+    topic: String,
+    /// `TOPIC/PARTITION`.
+    partition: Rc<str>,
+    /// The id and the epoch of an idempotent producer.
+    producer: Option<(i64, i16)>,
+    stored: Stored,
+    error: Option<i16>,
+}
+
+/// One attempt to write one record.
+#[derive(Clone)]
+struct Attempt {
+    batch: Rc<Batch>,
+    index: usize,
+    record: RecordHash,
+}
+
+/// A record whose latest attempt was not acknowledged.
+struct Unacknowledged {
+    first: Attempt,
+    latest: Attempt,
+    /// The latest attempt that the broker is known to have stored.
+    stored: Option<Attempt>,
+    may_be_stored: bool,
+    has_twin: bool,
+}
+
+/// The unacknowledged records with one key and value, and the later uses of that key and value.
+#[derive(Default)]
+struct Payload {
+    records: HashMap<(Rc<str>, RecordHash), Unacknowledged>,
+    last_sent_us: u64,
+    last_stored: Option<Attempt>,
+}
+
+struct StoredRecord {
+    attempt: Attempt,
+    first_sent_us: u64,
+}
+
+/// When a refused record counts as given up.
+pub(super) enum Deadline {
+    /// The application has finished, so no retry will come.
+    Passed,
+    /// The record failed before this time.
+    FailedBefore(u64),
+    /// The faults were still active at the end. A client's later writes to the partition must have succeeded this many
+    /// microseconds after the failure.
+    OvertakenBy(u64),
+    /// The application crashed or hangs, which is a finding of its own.
+    Never,
+}
+
+#[derive(Default)]
+pub(super) struct Writes {
+    payloads: HashMap<u64, Payload>,
+    unacknowledged_count: usize,
+    /// The latest stored records, in the order of their observation.
+    recent: VecDeque<StoredRecord>,
+}
+
+impl Attempt {
+    fn offset(&self) -> Option<i64> {
+        match self.batch.stored {
+            Stored::At(base) if base >= 0 => Some(base.saturating_add(self.index as i64)),
+            _ => None,
+        }
+    }
+
+    fn sent_us(&self) -> u64 {
+        self.batch.origin.requested_us
+    }
+
+    /// A client retries after it has received the error, or on a new connection.
+    fn can_be_retry_of(&self, failed: &Attempt) -> bool {
+        let this = &self.batch.origin;
+        let failed = &failed.batch.origin;
+        if this.connection == failed.connection {
+            this.requested_us > failed.requested_us && this.requested_us >= failed.answered_us
+        } else {
+            this.requested_us > failed.requested_us && this.client == failed.client
+        }
+    }
+
+    /// Within one epoch of an idempotent producer, the broker rules out duplicates and keeps the order.
+    fn shares_sequence_with(&self, other: &Attempt) -> bool {
+        self.batch.producer.is_some() && self.batch.producer == other.batch.producer
+    }
+
+    fn describe_record(&self) -> String {
+        let mut text = self.batch.partition.to_string();
+        match self.offset() {
+            Some(offset) => text.push_str(&format!(" offset {offset}")),
+            None => text.push_str(&format!(" record {} of its batch", self.index + 1)),
+        }
+        if let Ok(ms @ ..TIMESTAMP_MS_MAX) = u64::try_from(self.record.timestamp_ms) {
+            let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms));
+            text.push_str(&format!(", timestamp {time}"));
+        }
+        text
+    }
+
+    fn describe_failure(&self) -> String {
+        match self.batch.error {
+            Some(code) => format!("the client got {}", ErrorCode(code)),
+            None => "the client got no response".to_owned(),
+        }
+    }
+
+    fn report(&self, kind: Kind, detail: String, cases: &mut Cases) {
+        cases.add(
+            kind,
+            &self.batch.origin,
+            Some(self.describe_record()),
+            detail,
+        );
+    }
+}
+
+impl Unacknowledged {
+    /// Whether the record is lost unless the client sends it again.
+    fn needs_retry(&self) -> bool {
+        let batch = &self.latest.batch;
+        let is_retriable = match batch.error {
+            Some(code) => ErrorCode(code).is_retriable(),
+            None => batch.origin.rule.is_some(),
+        };
+        is_retriable && !self.may_be_stored
+    }
+
+    fn check_written_twice(&self, retry: &Attempt, cases: &mut Cases) {
+        let Some(original) = &self.stored else { return };
+        let Some(offset) = retry.offset() else { return };
+        if original.offset() == Some(offset) || retry.shares_sequence_with(original) {
+            return;
+        }
+
+        if !self.has_twin {
+            let detail = format!(
+                "{}, and its retry was stored again at offset {offset}",
+                original.describe_failure()
+            );
+            original.report(Kind::WrittenTwice, detail, cases);
+        } else if retry.batch.producer.is_none() {
+            cases.add_doubt(
+                Kind::WrittenTwice,
+                "a producer without idempotence sends identical records, which cannot be told from retries; give each record a unique key, value or header",
+            );
+        }
+    }
+}
+
+impl Writes {
+    pub(super) fn observe(&mut self, origin: &Origin, produced: &ProducedBatch, cases: &mut Cases) {
+        if produced.transactional_id.is_some() {
+            return;
+        }
+
+        let attempts = list_attempts(origin, produced);
+        if let Some(Stored::At(copy @ 0..)) = produced.duplicate {
+            check_duplicate(&attempts, copy, cases);
+        }
+
+        let has_failed = !is_successful(produced);
+        let mut twins = HashSet::new();
+        if has_failed
+            || attempts
+                .iter()
+                .any(|attempt| self.payloads.contains_key(&attempt.record.payload))
+        {
+            twins = self.find_twins(&attempts);
+        }
+
+        let mut stored = Vec::new();
+        let mut stored_late = Vec::new();
+        let mut failed = Vec::new();
+        for attempt in attempts {
+            let mut state = self.take_state(&attempt);
+            state.has_twin |= twins.contains(&attempt.record);
+            state.check_written_twice(&attempt, cases);
+
+            if attempt.offset().is_some() {
+                let first_sent_us = state.first.sent_us();
+                if first_sent_us < attempt.sent_us() && !state.may_be_stored && !state.has_twin {
+                    stored_late.push((state.first.clone(), attempt.clone()));
+                }
+                stored.push(StoredRecord {
+                    attempt: attempt.clone(),
+                    first_sent_us,
+                });
+                state.stored = Some(attempt.clone());
+            }
+            if has_failed {
+                state.may_be_stored |= produced.stored != Stored::No;
+                state.latest = attempt;
+                failed.push(state);
+            }
+        }
+
+        self.check_order(&stored_late, cases);
+        if has_failed {
+            self.follow(origin, failed, cases);
+        }
+        self.recent.extend(stored);
+        self.recent
+            .drain(..self.recent.len().saturating_sub(RECENT_RECORDS_MAX));
+    }
+
+    /// Returns the records that occur twice in this batch, or that were acknowledged shortly before it.
+    fn find_twins(&self, attempts: &[Attempt]) -> HashSet<RecordHash> {
+        let mut twins = HashSet::new();
+        let Some(first) = attempts.first() else {
+            return twins;
+        };
+
+        let mut records = HashSet::new();
+        for attempt in attempts {
+            if !records.insert(attempt.record) {
+                twins.insert(attempt.record);
+            }
+        }
+
+        let mut batches = 0;
+        for StoredRecord { attempt, .. } in self.recent.iter().rev() {
+            if attempt.batch.error == Some(0)
+                && attempt.sent_us() < first.sent_us()
+                && records.contains(&attempt.record)
+            {
+                twins.insert(attempt.record);
+            }
+            batches += usize::from(attempt.index == 0);
+            if batches == TWIN_BATCHES {
+                break;
+            }
+        }
+        twins
+    }
+
+    /// Removes and returns the record that this attempt retries, or returns the state of a new record.
+    fn take_state(&mut self, attempt: &Attempt) -> Unacknowledged {
+        let mut state = Unacknowledged {
+            first: attempt.clone(),
+            latest: attempt.clone(),
+            stored: None,
+            may_be_stored: false,
+            has_twin: false,
+        };
+        let Some(payload) = self.payloads.get_mut(&attempt.record.payload) else {
+            return state;
+        };
+
+        payload.last_sent_us = payload.last_sent_us.max(attempt.sent_us());
+        if attempt.offset().is_some() {
+            payload.last_stored = Some(attempt.clone());
+        }
+
+        let key = (Rc::clone(&attempt.batch.partition), attempt.record);
+        if let Some(known) = payload.records.remove(&key) {
+            self.unacknowledged_count -= 1;
+            state = known;
+            state.has_twin |= !attempt.can_be_retry_of(&state.latest);
+        }
+        if payload.records.is_empty() {
+            self.payloads.remove(&attempt.record.payload);
+        }
+        state
+    }
+
+    /// The stored records that were observed after this time, from the newest to the oldest.
+    fn stored_since(&self, time_us: u64) -> impl Iterator<Item = &StoredRecord> {
+        self.recent
+            .iter()
+            .rev()
+            .take_while(move |stored| stored.attempt.batch.origin.answered_us >= time_us)
+    }
+
+    /// Takes the first and the successful attempt of records that one batch has stored for the first time.
+    fn check_order(&self, retries: &[(Attempt, Attempt)], cases: &mut Cases) {
+        let Some((oldest, retry)) = retries.iter().min_by_key(|(first, _)| first.sent_us()) else {
+            return;
+        };
+
+        // Several producers may share a client id, and they promise no order among them. A connection has only one.
+        let connections = [
+            oldest.batch.origin.connection,
+            retry.batch.origin.connection,
+        ];
+        let mut newest_by_key: HashMap<u64, &StoredRecord> = HashMap::new();
+        for stored in self.stored_since(oldest.sent_us()) {
+            let other = &stored.attempt;
+            if let Some(key) = other.record.key
+                && other.batch.partition == retry.batch.partition
+                && connections.contains(&other.batch.origin.connection)
+            {
+                let newest = newest_by_key.entry(key).or_insert(stored);
+                if stored.first_sent_us > newest.first_sent_us {
+                    *newest = stored;
+                }
+            }
+        }
+
+        for (first, retry) in retries {
+            let Some(key) = retry.record.key else {
+                continue;
+            };
+            let Some(later) = newest_by_key.get(&key) else {
+                continue;
+            };
+            if later.first_sent_us > first.sent_us()
+                && later.attempt.record.payload != retry.record.payload
+                && later.attempt.offset() < retry.offset()
+                && !retry.shares_sequence_with(first)
+                && let Some(offset) = later.attempt.offset()
+            {
+                let detail = format!(
+                    "{}, and before its retry a later record with the same key was stored at offset {offset}",
+                    first.describe_failure()
+                );
+                cases.add(
+                    Kind::Reordered,
+                    &first.batch.origin,
+                    Some(retry.describe_record()),
+                    detail,
+                );
+            }
+        }
+    }
+
+    /// Keeps the records of a failed request until they are sent again.
+    fn follow(&mut self, origin: &Origin, failed: Vec<Unacknowledged>, cases: &mut Cases) {
+        // A client that times out retries on a new connection, possibly before the proxy sees the old one end.
+        let mut early_retries = HashMap::new();
+        for StoredRecord { attempt, .. } in self.stored_since(origin.requested_us) {
+            if attempt.sent_us() > origin.requested_us {
+                early_retries.insert(attempt.record.payload, attempt.clone());
+            }
+        }
+
+        for state in failed {
+            let latest = &state.latest;
+            let early_retry = early_retries.get(&latest.record.payload);
+            if let Some(retry) = early_retry
+                && retry.record == latest.record
+                && retry.batch.partition == latest.batch.partition
+                && retry.can_be_retry_of(latest)
+            {
+                state.check_written_twice(retry, cases);
+                continue;
+            }
+
+            if self.unacknowledged_count >= UNACKNOWLEDGED_MAX {
+                for kind in [Kind::Abandoned, Kind::WrittenTwice] {
+                    cases.add_doubt(kind, "too many records were unacknowledged to follow them all; lower the rate or shorten the faults");
+                }
+                return;
+            }
+
+            let payload = self.payloads.entry(latest.record.payload).or_default();
+            if let Some(retry) = early_retry {
+                payload.last_sent_us = payload.last_sent_us.max(retry.sent_us());
+                payload.last_stored = Some(retry.clone());
+            }
+            let key = (Rc::clone(&latest.batch.partition), latest.record);
+            if payload.records.insert(key, state).is_none() {
+                self.unacknowledged_count += 1;
+            }
+        }
+    }
+
+    /// The unacknowledged records whose key and value have not been sent again in any form.
+    fn not_sent_again(&self) -> impl Iterator<Item = &Unacknowledged> {
+        self.payloads.values().flat_map(|payload| {
+            payload
+                .records
+                .values()
+                .filter(move |state| payload.last_sent_us <= state.latest.sent_us())
+        })
+    }
+
+    pub(super) fn awaits_retry(&self, now_us: u64) -> bool {
+        self.not_sent_again().any(|state| {
+            let age_us = now_us.saturating_sub(state.latest.batch.origin.answered_us);
+            state.needs_retry() || age_us < OPTIONAL_RETRY_US
+        })
+    }
+
+    pub(super) fn finish(&self, deadline: &Deadline, cases: &mut Cases) {
+        self.report_resent(cases);
+
+        let mut last_write_us = HashMap::new();
+        for StoredRecord { attempt, .. } in &self.recent {
+            last_write_us.insert(
+                (&attempt.batch.origin.client, &attempt.batch.partition),
+                attempt.sent_us(),
+            );
+        }
+
+        let mut lost: Vec<&Attempt> = self
+            .not_sent_again()
+            .filter(|state| state.needs_retry())
+            .map(|state| &state.latest)
+            .collect();
+        lost.sort_by_key(|attempt| (attempt.batch.origin.line, attempt.index));
+        for attempt in lost {
+            let origin = &attempt.batch.origin;
+            let is_given_up = match *deadline {
+                Deadline::Passed => true,
+                Deadline::FailedBefore(time_us) => origin.requested_us <= time_us,
+                Deadline::OvertakenBy(span_us) => last_write_us
+                    .get(&(&origin.client, &attempt.batch.partition))
+                    .is_some_and(|time_us| time_us.saturating_sub(origin.answered_us) >= span_us),
+                Deadline::Never => return,
+            };
+
+            if is_given_up {
+                let detail = format!(
+                    "{}, and the record was neither stored nor sent again",
+                    attempt.describe_failure()
+                );
+                attempt.report(Kind::Abandoned, detail, cases);
+            } else if origin.rule.is_some() {
+                cases.add_doubt(Kind::Abandoned, "refused records had not been sent again when the run ended, but recover_max was not over");
+            }
+        }
+    }
+
+    /// This has to wait for the end: if the library's own retry still comes, the equal payload was another record.
+    fn report_resent(&self, cases: &mut Cases) {
+        let mut pairs = Vec::new();
+        for payload in self.payloads.values() {
+            let Some(copy) = &payload.last_stored else {
+                continue;
+            };
+            for state in payload.records.values() {
+                if let Some(original) = &state.stored
+                    && !state.has_twin
+                    && copy.batch.topic == original.batch.topic
+                    && copy.sent_us() > state.latest.sent_us()
+                {
+                    pairs.push((original, copy));
+                }
+            }
+        }
+
+        pairs.sort_by_key(|(original, _)| (original.batch.origin.line, original.index));
+        for (original, copy) in pairs {
+            let detail = format!(
+                "{}, and the same key and value were stored again as {}",
+                original.describe_failure(),
+                copy.describe_record()
+            );
+            original.report(Kind::Resent, detail, cases);
+        }
+    }
+}
+
+/// Whether the client has no reason to send this batch again.
+pub(super) fn is_successful(produced: &ProducedBatch) -> bool {
+    produced.error == Some(0) || (produced.acks == 0 && produced.stored != Stored::No)
+}
+
+fn list_attempts(origin: &Origin, produced: &ProducedBatch) -> Vec<Attempt> {
+    let producer = if produced.producer_id >= 0 {
+        Some((produced.producer_id, produced.producer_epoch))
+    } else {
+        None
+    };
+    let batch = Rc::new(Batch {
+        origin: origin.clone(),
+        topic: sanitize(&produced.topic),
+        partition: name_partition(&produced.topic, produced.partition).into(),
+        producer,
+        stored: produced.stored,
+        error: produced.error,
+    });
+
+    let records = produced.records.iter().enumerate();
+    records
+        .map(|(index, record)| Attempt {
+            batch: Rc::clone(&batch),
+            index,
+            record: *record,
+        })
+        .collect()
+}
+
+/// Checks the copy of a batch that the `duplicate` fault has sent.
+fn check_duplicate(attempts: &[Attempt], copy_base: i64, cases: &mut Cases) {
+    for attempt in attempts {
+        let copy = copy_base.saturating_add(attempt.index as i64);
+        if attempt.offset().is_some_and(|offset| offset != copy) {
+            let detail =
+                format!("its batch reached the broker twice, and was also stored at offset {copy}");
+            attempt.report(Kind::WrittenTwice, detail, cases);
+        }
+    }
+}
