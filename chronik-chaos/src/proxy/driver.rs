@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use chronik_proxy::{Fault, Observation, Proxy, RuleId};
+use chronik_proxy::{Observation, Proxy, RuleId};
 
 use super::application::{self, Application};
 use super::arguments::ProxyArguments;
@@ -208,9 +208,7 @@ impl Driver<'_> {
                         .is_some_and(|length| elapsed >= since + length.0);
                     let matched = self.recorder.checker.matched(index);
                     let is_used_up = step.rule.count.is_some_and(|count| matched >= count);
-                    // A connection stays silent only for as long as its rule exists.
-                    let must_last = step.rule.fault == Fault::Blackhole;
-                    if is_over || (is_used_up && !must_last) {
+                    if is_over || is_used_up {
                         self.end_step(index)?;
                     }
                 }

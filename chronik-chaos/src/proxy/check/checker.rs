@@ -121,7 +121,13 @@ impl Checker {
         let event = &observation.event;
         match event {
             Event::Connected { software } => self.observe_client(&origin, software.as_deref()),
-            Event::Injected { api } => self.observe_fault(&origin, *api),
+            Event::Injected { api } => {
+                // A fault that hits a whole connection has nothing to do with the connection's latest request.
+                if api.is_none() {
+                    origin.requested_us = origin.answered_us;
+                }
+                self.observe_fault(&origin, *api);
+            }
             Event::Problem { message } => {
                 let message = sanitize(message);
                 if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(&message) {

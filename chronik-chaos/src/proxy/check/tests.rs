@@ -27,7 +27,6 @@ const fn record(value: u64) -> RecordHash {
     RecordHash {
         key: Some(7),
         content: value,
-        payload: value,
         timestamp_ms: 1000,
     }
 }
@@ -277,6 +276,17 @@ fn a_retry_that_is_observed_before_its_original_is_recognized() {
 }
 
 #[test]
+fn a_request_that_is_read_after_its_retry_is_not_abandoned() {
+    let mut run = Run::with_batches([]);
+    run.connection = 1;
+    run.produce(acknowledged(&[A], 0));
+    run.connection = 0;
+    run.produce(refused(&[A]));
+
+    assert_eq!(run.findings(Ending::Finished), []);
+}
+
+#[test]
 fn a_duplicated_batch_counts_only_at_a_second_offset() {
     for (offset, expected) in [(0, vec![]), (1, vec![Kind::WrittenTwice])] {
         let batch = ProducedBatch {
@@ -353,9 +363,8 @@ fn only_a_lost_record_that_a_retry_could_save_is_abandoned() {
 }
 
 #[test]
-fn the_application_may_send_a_record_again_with_new_headers_and_to_another_partition() {
+fn the_application_may_send_a_record_again_later_and_to_another_partition() {
     let again = RecordHash {
-        content: 99,
         timestamp_ms: 2000,
         ..A
     };
