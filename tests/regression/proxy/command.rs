@@ -19,21 +19,44 @@ fn no_process_of_the_application_survives_an_interrupted_or_killed_run() {
     let brokers = Brokers::chronik(1);
     let dir = brokers.dir.path();
 
-    for (name, signal, code) in [("interrupted", Signal::INT, Some(130)), ("killed", Signal::KILL, None)] {
+    for (name, signal, code) in [
+        ("interrupted", Signal::INT, Some(130)),
+        ("killed", Signal::KILL, None),
+    ] {
         let pid_file = dir.join(format!("{name}.pid"));
         let mut command = Command::new(chaos());
-        command.args(["proxy", "-b", &brokers.cluster.bootstrap(), "--stop-max", "100ms"]);
-        command.args(["--", "sh", "-c", STUBBORN_APPLICATION]).arg(&pid_file);
+        command.args([
+            "proxy",
+            "-b",
+            &brokers.cluster.bootstrap(),
+            "--stop-max",
+            "100ms",
+        ]);
+        command
+            .args(["--", "sh", "-c", STUBBORN_APPLICATION])
+            .arg(&pid_file);
         let mut proxy = Program::start(name, &command, dir);
         let daemon: u32 = wait::until("the daemon's pid", BOUND, || {
-            fs::read_to_string(&pid_file).ok()?.strip_suffix('\n')?.parse().ok()
+            fs::read_to_string(&pid_file)
+                .ok()?
+                .strip_suffix('\n')?
+                .parse()
+                .ok()
         })
         .unwrap();
 
         kill_process(Pid::from_raw(proxy.pid().cast_signed()).unwrap(), signal).unwrap();
 
-        assert_eq!(proxy.await_exit(BOUND).unwrap().code(), code, "{}", proxy.output());
-        wait::until("the daemon's end", BOUND, || (!process_exists(daemon)).then_some(())).unwrap();
+        assert_eq!(
+            proxy.await_exit(BOUND).unwrap().code(),
+            code,
+            "{}",
+            proxy.output()
+        );
+        wait::until("the daemon's end", BOUND, || {
+            (!process_exists(daemon)).then_some(())
+        })
+        .unwrap();
     }
 }
 
@@ -43,7 +66,11 @@ fn a_run_needs_consent_and_an_application_that_connects() {
     let dir = brokers.dir.path();
     let bootstrap = brokers.cluster.bootstrap();
     let mut contexts = String::new();
-    for (name, setting) in [("open", ""), ("guarded", "protect = true"), ("frozen", "read_only = true")] {
+    for (name, setting) in [
+        ("open", ""),
+        ("guarded", "protect = true"),
+        ("frozen", "read_only = true"),
+    ] {
         contexts += &format!("[contexts.{name}]\nbootstrap = [\"{bootstrap}\"]\n{setting}\n");
     }
     fs::create_dir_all(dir.join("chronik")).unwrap();
@@ -51,16 +78,31 @@ fn a_run_needs_consent_and_an_application_that_connects() {
 
     for (arguments, code, expected) in [
         ("proxy -c open --fault duplicate -- true", 2, "--yes"),
-        ("proxy -c open --scenario lost-acks --dry-run -- false", 0, "! lose_response"),
+        (
+            "proxy -c open --scenario lost-acks --dry-run -- false",
+            0,
+            "! lose_response",
+        ),
         ("proxy -c frozen --yes -- true", 2, "READ_ONLY"),
         ("proxy -c guarded --yes -- true", 2, "--confirm guarded"),
-        ("proxy -c guarded --confirm guarded --seed 7 -- true", 4, "no request reached the proxy"),
-        ("check .chronik/chaos/proxy-no-faults-7", 4, "no request reached the proxy"),
+        (
+            "proxy -c guarded --confirm guarded --seed 7 -- true",
+            4,
+            "no request reached the proxy",
+        ),
+        (
+            "check .chronik/chaos/proxy-no-faults-7",
+            4,
+            "no request reached the proxy",
+        ),
         ("proxy -c open -- false", 3, "before its first request"),
         ("proxy -c open -- ./missing", 3, "cannot start ./missing"),
     ] {
         let mut command = Command::new(chaos());
-        command.args(arguments.split(' ')).env("XDG_CONFIG_HOME", dir).current_dir(dir);
+        command
+            .args(arguments.split(' '))
+            .env("XDG_CONFIG_HOME", dir)
+            .current_dir(dir);
         let output = command.output().unwrap();
 
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

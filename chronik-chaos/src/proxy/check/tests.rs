@@ -27,6 +27,7 @@ const fn record(value: u64) -> RecordHash {
     RecordHash {
         key: Some(7),
         content: value,
+        payload: value,
         timestamp_ms: 1000,
     }
 }
@@ -365,6 +366,7 @@ fn only_a_lost_record_that_a_retry_could_save_is_abandoned() {
 #[test]
 fn the_application_may_send_a_record_again_later_and_to_another_partition() {
     let again = RecordHash {
+        content: 99,
         timestamp_ms: 2000,
         ..A
     };

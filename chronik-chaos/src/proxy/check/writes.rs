@@ -174,7 +174,7 @@ impl Unacknowledged {
         } else if retry.batch.producer.is_none() {
             cases.add_doubt(
                 Kind::WrittenTwice,
-                "a producer without idempotence sends identical records, which cannot be told from retries; give each record a unique key or value",
+                "a producer without idempotence sends identical records, which cannot be told from retries; give each record a unique key, value or header",
             );
         }
     }
@@ -196,7 +196,7 @@ impl Writes {
         if has_failed
             || attempts
                 .iter()
-                .any(|attempt| self.payloads.contains_key(&attempt.record.content))
+                .any(|attempt| self.payloads.contains_key(&attempt.record.payload))
         {
             twins = self.find_twins(&attempts);
         }
@@ -275,7 +275,7 @@ impl Writes {
             may_be_stored: false,
             has_twin: false,
         };
-        let Some(payload) = self.payloads.get_mut(&attempt.record.content) else {
+        let Some(payload) = self.payloads.get_mut(&attempt.record.payload) else {
             return state;
         };
 
@@ -291,7 +291,7 @@ impl Writes {
             state.has_twin |= !attempt.can_be_retry_of(&state.latest);
         }
         if payload.records.is_empty() {
-            self.payloads.remove(&attempt.record.content);
+            self.payloads.remove(&attempt.record.payload);
         }
         state
     }
@@ -337,7 +337,7 @@ impl Writes {
                 continue;
             };
             if later.first_sent_us > first.sent_us()
-                && later.attempt.record.content != retry.record.content
+                && later.attempt.record.payload != retry.record.payload
                 && later.attempt.offset() < retry.offset()
                 && !retry.shares_sequence_with(first)
                 && let Some(offset) = later.attempt.offset()
@@ -362,15 +362,15 @@ impl Writes {
         let mut early_retries = HashMap::new();
         for StoredRecord { attempt, .. } in self.stored_since(origin.requested_us) {
             if attempt.sent_us() > origin.requested_us {
-                early_retries.insert(attempt.record.content, attempt.clone());
+                early_retries.insert(attempt.record.payload, attempt.clone());
             }
         }
 
         let superseded = self.stored_through_newer_connections(origin, &failed);
         for mut state in failed {
-            state.may_be_stored |= superseded.contains(&state.latest.record.content);
+            state.may_be_stored |= superseded.contains(&state.latest.record.payload);
             let latest = &state.latest;
-            let early_retry = early_retries.get(&latest.record.content);
+            let early_retry = early_retries.get(&latest.record.payload);
             if let Some(retry) = early_retry
                 && retry.record == latest.record
                 && retry.batch.partition == latest.batch.partition
@@ -387,7 +387,7 @@ impl Writes {
                 return;
             }
 
-            let payload = self.payloads.entry(latest.record.content).or_default();
+            let payload = self.payloads.entry(latest.record.payload).or_default();
             if let Some(retry) = early_retry {
                 payload.last_sent_us = payload.last_sent_us.max(retry.sent_us());
                 payload.last_stored = Some(retry.clone());
@@ -401,13 +401,21 @@ impl Writes {
 
     /// A request can wait unread in a muted connection until its client has given that connection up and retried on a
     /// new one. The original then seems to follow its retry. Returns the payloads that may have been stored that way.
-    fn stored_through_newer_connections(&self, origin: &Origin, failed: &[Unacknowledged]) -> HashSet<u64> {
+    fn stored_through_newer_connections(
+        &self,
+        origin: &Origin,
+        failed: &[Unacknowledged],
+    ) -> HashSet<u64> {
         let mut payloads = HashSet::new();
-        let Some(state) = failed.first() else { return payloads };
+        let Some(state) = failed.first() else {
+            return payloads;
+        };
 
         for StoredRecord { attempt, .. } in &self.recent {
-            if attempt.batch.origin.connection > origin.connection && attempt.batch.partition == state.latest.batch.partition {
-                payloads.insert(attempt.record.content);
+            if attempt.batch.origin.connection > origin.connection
+                && attempt.batch.partition == state.latest.batch.partition
+            {
+                payloads.insert(attempt.record.payload);
             }
         }
         payloads
