@@ -6,7 +6,6 @@ use std::time::Duration;
 use chronik_check::header::{ANY_PARTITION, Header};
 use chronik_check::history::Value;
 use rdkafka::consumer::BaseConsumer;
-use rdkafka::message::Message;
 use rdkafka::producer::BaseProducer;
 
 use super::delivery::{Deliveries, SendTimes, client_error_name};
