@@ -92,6 +92,47 @@ def security():
     save("principal", "subject", bytes.fromhex("3020310a300806035504030c01233112301006092a864886f70d0109011603614062"))
 
 
+def proxy():
+    """Each seed is a request and its response. All versions are flexible, so a zero byte ends each structure."""
+
+    def compact(content):
+        return varint(len(content) + 1) + content
+
+    def one(element):
+        return b"\2" + element + b"\0"
+
+    def topic(partition, name=compact(b"t")):
+        return one(name + one(bytes(4) + partition))
+
+    def exchange(name, key, version, request, response, tags=b"\0"):
+        header = struct.pack(">i", 1) + (b"" if name == "api_versions" else b"\0")
+        frames = [frame(key, version, True, request + b"\0"), header + response + tags]
+        save("proxy_conversation", name, b"".join(struct.pack(">i", len(content)) + content for content in frames))
+
+    plain = b"".join(record(delta, b"value") for delta in range(2))
+    records = compact(batch(0, 2, plain))
+    address = struct.pack(">i", 1) + compact(b"host") + struct.pack(">i", 9092)
+    brokers = one(address + b"\0")
+    endpoints = b"\1\0" + varint(len(brokers)) + brokers
+    member = compact(b"g") + struct.pack(">i", 1) + compact(b"m") + b"\0"
+    topic_id = bytes(range(16))
+
+    for name, data in [("produce", records), ("produce_gzip", compact(batch(1, 2, gzip.compress(plain, mtime=0))))]:
+        exchange(name, 0, 10, b"\0\xff\xff" + bytes(4) + topic(data), topic(bytes(26) + b"\1\0") + bytes(4), endpoints)
+    exchange("fetch", 1, 12, bytes(25) + topic(bytes(28)) + b"\1\1", bytes(10) + topic(bytes(31) + records))
+    fetched = bytes(10) + topic(bytes(31) + records, topic_id)
+    exchange("fetch_by_id", 1, 16, bytes(21) + topic(bytes(28), topic_id) + b"\1\1", fetched, endpoints)
+    exchange("list_offsets", 2, 6, bytes(5) + topic(bytes(12)), bytes(4) + topic(bytes(22)))
+    topics = one(bytes(2) + compact(b"t") + topic_id + b"\0" + one(bytes(14) + b"\1\1\1") + bytes(4))
+    exchange("metadata", 3, 12, bytes(3), bytes(4) + brokers + bytes(5) + topics)
+    exchange("offset_commit", 8, 8, member + topic(bytes(13)), bytes(4) + topic(bytes(2)))
+    exchange("offset_fetch", 9, 6, compact(b"g") + b"\0", bytes(4) + topic(bytes(15)) + bytes(2))
+    exchange("find_coordinator", 10, 3, compact(b"g") + b"\0", bytes(7) + address)
+    exchange("heartbeat", 12, 4, member, bytes(6))
+    exchange("api_versions", 18, 3, compact(b"a") + compact(b"1"), bytes(2) + one(struct.pack(">hhh", 8, 2, 99)) + bytes(4))
+    exchange("end_txn", 26, 3, compact(b"x") + bytes(11), bytes(6))
+
+
 def main():
     save("kafka_frame", "eight_bytes_of_metadata", bytes.fromhex("0003000000000001") + b"\xff\xff\x7f\xff\xff\xff")
     save("kafka_frame", "short", b"\0\x03\0")
@@ -122,6 +163,7 @@ def main():
     frame = [0x28, 0xB5, 0x2F, 0xFD, 0x20, 8, 0x41, 0, 0, 0, 2, 0, 1, 120, 1, 3, 3]
     save("cold_file", "compressed", bytes([3, 5, 8, 0, 0, 0] + frame))
     security()
+    proxy()
 
 
 main()

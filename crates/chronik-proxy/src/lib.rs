@@ -29,6 +29,8 @@ mod rewrite;
 mod rule;
 mod sequences;
 mod shared;
+#[cfg(test)]
+mod tests;
 
 pub use active_rules::RuleId;
 pub use config::{Config, ConnectorSource};

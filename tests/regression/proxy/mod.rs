@@ -6,3 +6,4 @@ mod harness;
 mod ledger;
 mod scenarios;
 mod transparency;
+mod wire;

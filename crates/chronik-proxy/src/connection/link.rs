@@ -2,7 +2,9 @@
 
 use std::net::{Shutdown, TcpStream};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -11,6 +13,8 @@ use crate::failure::Failure;
 use crate::limits::DRAIN_TIMEOUT;
 use crate::shared::{Origin, lock};
 use crate::{Fault, RuleId};
+
+const HANGUP_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
@@ -107,6 +111,23 @@ impl<'a> Link<'a> {
     /// Waits until the deadline, or until the connection is closed.
     pub(super) async fn pause_until(&self, deadline: Instant) {
         _ = timeout_at(deadline, self.wait_until_closed()).await;
+    }
+
+    /// Holds a response back, and closes the connection if the client gives up meanwhile. The other direction does not
+    /// notice that while it waits for room in the queue.
+    pub(super) async fn delay_until(&self, deadline: Instant) {
+        while Instant::now() < deadline && !self.refresh_state().is_closed() {
+            self.pause_until(deadline.min(Instant::now() + HANGUP_INTERVAL))
+                .await;
+            if self.has_client_hung_up() {
+                self.close(None);
+            }
+        }
+    }
+
+    fn has_client_hung_up(&self) -> bool {
+        let mut sockets = [PollFd::new(&self.socket, PollFlags::RDHUP)];
+        poll(&mut sockets, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
     /// Applies outages also while the connection is idle. Returns when a closed connection has had its time to drain.

@@ -113,7 +113,7 @@ impl<'a> Responses<'a> {
         if let Some(Fault::Delay { time }) = exchange.fault() {
             // The time spent behind other responses counts, so the delays of pipelined requests do not add up.
             self.link
-                .pause_until(sent + reading_since.elapsed() + time)
+                .delay_until(sent + reading_since.elapsed() + time)
                 .await;
             if self.link.refresh_state().is_closed() {
                 self.timed_out_by = exchange.rule();
