@@ -67,8 +67,13 @@ impl Probe for CommitProbe<'_> {
             return Vec::new();
         };
 
-        // The wait for a failover is charged to the coordinator that failed, and not to its successor.
-        let first_coordinator = self.last_coordinator;
+        // The wait for a failover is charged to the coordinator that failed, and not to its successor. After a failed
+        // attempt the coordinator is unknown, and the old one must not get the credit for the new one's success.
+        let first_coordinator = if self.address.is_some() {
+            self.last_coordinator
+        } else {
+            None
+        };
         let latency = attempt.retry(|| self.commit_offset(offset, attempt));
         let labels = Labels::new(
             first_coordinator.or(self.last_coordinator),

@@ -96,11 +96,16 @@ fn log_change(id: ProbeId, failing: &mut Option<Labels>, outcome: &Outcome) {
     let labels = outcome.labels;
     match &outcome.latency {
         Err(error) if *failing != Some(labels) => {
-            log(&format!("{labels} fails{}: {error}", id.describe_target()));
+            match id {
+                ProbeId::Setup | ProbeId::Node(_) => log(&format!("{labels} fails: {error}")),
+                ProbeId::Partition(_) | ProbeId::Group(_) => {
+                    log(&format!("{labels} fails for {id}: {error}"))
+                }
+            }
             *failing = Some(labels);
         }
         Ok(_) if failing.is_some() => {
-            log(&format!("{labels} succeeds{}", id.describe_target()));
+            log(&format!("the probe of {id} succeeds again"));
             *failing = None;
         }
         _ => {}

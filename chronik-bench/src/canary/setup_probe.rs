@@ -28,6 +28,8 @@ pub(super) struct SetupProbe<'a> {
     link: Link<'a>,
     /// The index of the bootstrap address to try next.
     next_bootstrap: usize,
+    /// A bootstrap address has responded in this attempt. The next one might hang, so the attempt only waits for the nodes.
+    has_discovered: bool,
 }
 
 impl<'a> SetupProbe<'a> {
@@ -36,13 +38,17 @@ impl<'a> SetupProbe<'a> {
             shared,
             link: Link::new(shared),
             next_bootstrap: 0,
+            has_discovered: false,
         }
     }
 
     fn maintain_topic(&mut self, attempt: Attempt) -> Result<(), ProbeError> {
         let live_nodes = self.shared.topology().live_nodes();
         if live_nodes.is_empty() {
-            self.discover_nodes(attempt)?;
+            if !self.has_discovered {
+                self.discover_nodes(attempt)?;
+                self.has_discovered = true;
+            }
             return Err(ProbeError::NoNode);
         }
         // Only the count matters. A node without a replica may be on its way out, and a new partition would keep it in.
@@ -200,6 +206,7 @@ impl<'a> SetupProbe<'a> {
 
 impl Probe for SetupProbe<'_> {
     fn run_attempt(&mut self, attempt: Attempt) -> Vec<Outcome> {
+        self.has_discovered = false;
         vec![Outcome {
             labels: Labels::new(None, Operation::Setup),
             latency: attempt.retry(|| self.maintain_topic(attempt)),

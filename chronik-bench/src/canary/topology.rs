@@ -4,6 +4,7 @@
 //! last saw it. So the majority decides about nodes and the topic's id, and the highest leader epoch about a leader.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use chronik_client::Partition;
@@ -56,13 +57,13 @@ struct Node {
     has_held_replica: bool,
 }
 
-impl ProbeId {
-    /// Returns what a log line needs besides the node and the operation.
-    pub(super) fn describe_target(self) -> String {
+impl fmt::Display for ProbeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Setup | Self::Node(_) => String::new(),
-            Self::Partition(index) => format!(" for partition {index}"),
-            Self::Group(number) => format!(" for group {number}"),
+            Self::Setup => f.write_str("the setup"),
+            Self::Node(node) => write!(f, "node {node}"),
+            Self::Partition(index) => write!(f, "partition {index}"),
+            Self::Group(number) => write!(f, "group {number}"),
         }
     }
 }

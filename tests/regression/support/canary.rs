@@ -1,10 +1,10 @@
 //! A running `chronik-bench canary`, and its metrics.
 
 use std::ffi::OsString;
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, thread};
 
 use chronik_local::{Launch, Process, free_port, probe, wait};
 
@@ -12,6 +12,8 @@ use super::bench;
 
 /// Upper bound for a condition, even on a busy machine.
 const BOUND: Duration = Duration::from_secs(180);
+/// Scraping without a pause would take the CPU from the cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Canary {
     process: Process,
@@ -78,7 +80,13 @@ impl Canary {
     }
 
     pub(crate) fn await_condition(&self, what: &str, is_met: impl Fn() -> bool) {
-        let met = wait::until("a condition", BOUND, || is_met().then_some(()));
+        let met = wait::until("a condition", BOUND, || {
+            if is_met() {
+                return Some(());
+            }
+            thread::sleep(POLL_INTERVAL);
+            None
+        });
         assert!(met.is_ok(), "waited for {what}:\n{}", self.read_log());
     }
 
