@@ -450,8 +450,8 @@ config_table! {
     metrics: MetricLimits {
         /// Maximum number of topics with series of their own, five each, and one more for a topic with objects in the bucket. Those with the most bytes stored, produced and consumed on this node are kept.
         max_topics: u32 = "2000", range "0" to "100000", change Restart;
-        /// Which of the partitions that this node leads have series for their ISR size and follower lag: `problems` (the under-replicated ones), `all` or `none`. The metadata log always has them.
-        partitions: PartitionSeries = "problems", change Restart;
+        /// Which of the partitions that this node leads have series for their ISR size and follower lag: `problems` (the under-replicated ones), `all` or `none`. With `auto` all have them while they fit `metrics.max_partitions`, and otherwise the under-replicated ones. The metadata log always has them.
+        partitions: PartitionSeries = "auto", change Restart;
         /// Maximum number of such partitions. Those that lack the most replicas, then those with the longest follower lag, are kept.
         max_partitions: u32 = "500", range "0" to "100000", change Restart;
         /// Maximum number of pairs of consumer group and topic with series for their lag; 0 turns the measurement off. Those with the most records of lag are kept. The same number of groups have a series for their status, those with a problem first. A group whose name is longer than 1024 bytes has none.

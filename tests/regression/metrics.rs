@@ -96,7 +96,7 @@ fn dead_nodes_show_as_under_replicated_and_offline_partitions() {
     let metadata_isr = r#"chronik_raft_isr_size{topic="__metadata",partition="0"}"#;
     let orders_isr = r#"chronik_raft_isr_size{topic="orders",partition="0"}"#;
     await_values(&cluster, metadata_isr, |sizes| sizes == [3.0]);
-    await_values(&cluster, orders_isr, <[f64]>::is_empty);
+    await_values(&cluster, orders_isr, |sizes| sizes == [3.0]);
 
     let dead = cluster.await_leader(1, "orders", 0, &ALL).unwrap();
     let alive: Vec<usize> = ALL.into_iter().filter(|id| *id != dead).collect();
@@ -181,6 +181,26 @@ fn limits_keep_the_largest_topic_and_count_the_rest() {
 
     let free = value(&page, "chronik_disk_free_bytes");
     assert!(Some(0.0) < free && free <= value(&page, "chronik_disk_size_bytes"));
+    node.stop().unwrap();
+}
+
+#[test]
+fn healthy_partitions_have_series_while_all_of_them_fit_the_limit() {
+    let dir = test_dir();
+    let options = tolerant_options(&dir).with("metrics.max_partitions", "2");
+    let mut node = options.start().unwrap();
+
+    // One of the series is that of the metadata log.
+    for (topic, expected) in [("fits", 3), ("exceeds", 1)] {
+        let created = probe::create_topic(node.kafka_address(), topic, 2, 1);
+        assert_eq!(created.unwrap(), 0);
+
+        wait::until("the series of the partitions", BOUND, || {
+            let series = scrape(&node)?.matches("chronik_raft_isr_size{").count();
+            (series == expected).then_some(())
+        })
+        .unwrap();
+    }
     node.stop().unwrap();
 }
 

@@ -95,7 +95,7 @@ const DASHBOARDS: [(&str, &str, &[Row]); 5] = [
                 ("under-replicated", "cluster:chronik_under_replicated_partitions:with_offline{}"),
                 ("under min ISR", "cluster:chronik_under_min_isr_partitions:with_offline{}"),
                 ("offline", "cluster:chronik_offline_partitions:median{}")]),
-            Chart("Smallest ISRs", "short", "By default only the metadata log and partitions with a problem.", &[("{{topic}}/{{partition}}", "bottomk(10, max by (topic, partition) (chronik_raft_isr_size{}))")]),
+            Chart("Smallest ISRs", "short", "A node that leads more than metrics.max_partitions reports only those with a problem.", &[("{{topic}}/{{partition}}", "bottomk(10, max by (topic, partition) (chronik_raft_isr_size{}))")]),
             Chart("Follower lag in entries", "short", "The largest lag of each follower among the reported partitions.", &[("node {{follower}}", "max by (follower) (chronik_raft_follower_lag_entries{})")]),
             Chart("Follower lag in time", "ms", "A follower leaves the ISR at replica.lag_max_time.", &[("node {{follower}}", "max by (follower) (chronik_raft_follower_lag_ms{})")]),
             Chart("Metadata log", "short", "A rising term means elections; the commit index rises with metadata changes.", &[

@@ -117,7 +117,23 @@ fn integer(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_str()?.parse().ok())
 }
 
+const UNDER_REPLICATED_GAUGES: [&str; 2] = [
+    "chronik_under_replicated_partitions",
+    "chronik_metadata_under_replicated",
+];
+
 fn short_isrs(page: &str, replicas: usize) -> Vec<String> {
+    // A healthy partition has a series too, and its topic may have fewer replicas than ours.
+    let lacks_replicas = page.lines().any(|line| {
+        let Some((name, value)) = line.split_once(' ') else {
+            return false;
+        };
+        UNDER_REPLICATED_GAUGES.contains(&name) && value.parse() != Ok(0.0)
+    });
+    if !lacks_replicas {
+        return Vec::new();
+    }
+
     let short = page.lines().filter_map(|line| {
         let (labels, size) = line
             .strip_prefix("chronik_raft_isr_size")?
@@ -152,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_full_isr_is_not_short() {
-        let page = "# TYPE chronik_raft_isr_size gauge\nchronik_raft_isr_size{topic=\"a\"} 3\nchronik_raft_isr_size{topic=\"b\"} 2\n";
+        let page = "chronik_under_replicated_partitions 1\n# TYPE chronik_raft_isr_size gauge\nchronik_raft_isr_size{topic=\"a\"} 3\nchronik_raft_isr_size{topic=\"b\"} 2\n";
         assert_eq!(short_isrs(page, 3), ["{topic=\"b\"}"]);
     }
 }

@@ -137,6 +137,8 @@ pub enum AutoRebalance {
 /// Which partitions have series of their own in the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartitionSeries {
+    /// All that the node leads while they fit the limit, and otherwise the under-replicated ones.
+    Auto,
     /// The under-replicated ones.
     Problems,
     /// All that the node leads.
@@ -540,7 +542,7 @@ pub(super) use enum_value;
 enum_value!(IoMode, "auto, direct or buffered", "MODE", "auto" => Auto, "direct" => Direct, "buffered" => Buffered);
 enum_value!(Bootstrap, "majority or all", "NODES", "majority" => Majority, "all" => All);
 enum_value!(AutoRebalance, "off, leaders or replicas", "MODE", "off" => Off, "leaders" => Leaders, "replicas" => Replicas);
-enum_value!(PartitionSeries, "problems, all or none", "WHICH", "problems" => Problems, "all" => All, "none" => None);
+enum_value!(PartitionSeries, "auto, problems, all or none", "WHICH", "auto" => Auto, "problems" => Problems, "all" => All, "none" => None);
 enum_value!(DiscoveryMode, "static or dns", "MODE", "static" => Static, "dns" => Dns);
 enum_value!(SnapshotCompression, "zstd, gzip or none", "CODEC", "zstd" => Zstd, "gzip" => Gzip, "none" => None);
 enum_value!(LogFormat, "auto, human or json", "FORMAT", "auto" => Auto, "human" => Human, "json" => Json);

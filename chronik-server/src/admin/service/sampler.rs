@@ -224,9 +224,11 @@ impl MetricSampler {
         let mut observers = 0;
         let mut serving = 0;
         let mut outside = 0;
+        let mut led_count = 0;
         let counts = statistics::count_partitions(view, min_isr, |topic, number, state| {
             let partition = &topic.partitions[number];
             if state.leader == me {
+                led_count += 1;
                 observers += partition.observers.len();
                 serving += view.serving_observers(partition).count();
             }
@@ -237,6 +239,9 @@ impl MetricSampler {
             }
 
             let has_series = match self.limits.partitions {
+                PartitionSeries::Auto => {
+                    state.missing > 0 || led_count <= self.limits.max_partitions
+                }
                 PartitionSeries::Problems => state.missing > 0,
                 PartitionSeries::All => true,
                 PartitionSeries::None => false,
@@ -263,6 +268,12 @@ impl MetricSampler {
             .set_unsigned(counts.under_replicated);
         gauges.under_min_isr.set_unsigned(counts.under_min_isr);
         gauges.reassigning.set_unsigned(counts.reassigning);
+
+        // A changing selection of healthy partitions would give Prometheus new series at every scrape.
+        if self.limits.partitions == PartitionSeries::Auto && led_count > self.limits.max_partitions
+        {
+            led.retain(|partition| partition.state.missing > 0);
+        }
         let omitted = keep_largest(&mut led, self.limits.max_partitions, |partition| {
             let longest = partition.lags.iter().map(|lag| lag.age).max();
             (partition.state.missing, longest)
