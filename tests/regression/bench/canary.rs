@@ -90,6 +90,8 @@ fn a_new_node_gets_a_partition_and_a_removed_one_is_forgotten() {
     three.cluster.node_mut(4).start().unwrap();
     canary.await_success(4, "end_to_end");
 
+    let drained = three.run(&["node", "drain", "4", "--yes", "--checks", "warn"]);
+    assert_eq!(drained.code, 0, "{drained:?}");
     let removed = three.run(&["node", "decommission", "4", "--yes", "--checks", "warn"]);
     assert_eq!(removed.code, 0, "{removed:?}");
     canary.await_condition("the removal of node 4", || {
