@@ -125,7 +125,7 @@ impl Proxy {
 }
 
 impl Drop for Proxy {
-    /// Lets the proxy stop its application, which would survive a SIGKILL of the proxy.
+    /// Lets the proxy stop its application, so that both are gone before the test's directory is.
     fn drop(&mut self) {
         if self.program.exit_status().is_none() {
             _ = self.program.request_stop();
