@@ -180,11 +180,6 @@ pub(crate) fn read_json<State: serde::de::DeserializeOwned>(
     })
 }
 
-/// Whether a folder holds a result, including that of a running load.
-pub(crate) fn has_result(dir: &Path) -> bool {
-    dir.join(RESULT).is_file()
-}
-
 /// Reads a result from its file or its folder.
 pub(crate) fn read_result(path: &Path) -> Result<BenchResult, BenchError> {
     let file = if path.is_dir() {

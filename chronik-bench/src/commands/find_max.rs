@@ -115,7 +115,8 @@ pub(crate) fn search(
 
     match searcher.find_maximum() {
         // The completed steps are still reported.
-        Ok(()) | Err(BenchError::Interrupted) => {}
+        Err(BenchError::Interrupted) => searcher.exit = searcher.exit.worst(Exit::Interrupted),
+        Ok(()) => {}
         Err(failed) => return Err(failed),
     }
 
@@ -126,6 +127,7 @@ pub(crate) fn search(
     conclude(&search, output)?;
 
     let exit = match search.maximum_per_second {
+        None if exit == Exit::Interrupted => exit,
         Some(_) if !search.is_generator_bound => exit,
         _ => exit.worst(Exit::Inconclusive),
     };
@@ -194,7 +196,6 @@ impl Searcher<'_> {
     fn meets_goal_at(&mut self, rate: f64, purpose: Purpose) -> Result<bool, BenchError> {
         let result = self.run_step(rate)?;
         if result.is_interrupted() {
-            self.exit = self.exit.worst(Exit::Interrupted);
             return Err(BenchError::Interrupted);
         }
 

@@ -198,7 +198,7 @@ fn a_full_disk_and_an_unlimited_rate_are_refused() {
 #[ignore = "full: fills a small disk"]
 fn a_load_stops_before_the_disk_is_full() {
     let dir = test_dir();
-    let options = tolerant_options(&dir).with("wal.segment_size", "4MiB");
+    let options = tolerant_options(&dir).with("wal.segment_size", "8MiB");
     let mut cluster = options.cluster(1).unwrap();
     let _disk = SmallDisk::mount(cluster.node(1).data_dir(), 256);
     cluster.start().unwrap();
