@@ -10,6 +10,7 @@
 //! is therefore independent of the proxy's.
 
 use std::process::Command;
+use std::sync::LazyLock;
 
 use crate::support::{JAVA_CLIENTS, go, java, python};
 
@@ -42,11 +43,16 @@ impl Client {
     }
 
     pub(super) fn command(self, bootstrap: &str, name: &str, mode: &str) -> Command {
+        // Each look-up starts Maven or Python to check the installation, so it is done only once.
+        static JAVA: LazyLock<Command> = LazyLock::new(|| java(JAVA_CLIENTS[1], "Ledger"));
+        static GO: LazyLock<Command> = LazyLock::new(|| go("franz-go-ledger"));
+        static PYTHON: LazyLock<Command> = LazyLock::new(|| python("ledger.py"));
+
         let mut command = match self.library {
-            "java" => java(JAVA_CLIENTS[1], "Ledger"),
-            "franz-go" => go("franz-go-ledger"),
+            "java" => copy_command(&JAVA),
+            "franz-go" => copy_command(&GO),
             library => {
-                let mut command = python("ledger.py");
+                let mut command = copy_command(&PYTHON);
                 command.arg(library);
                 command
             }
@@ -54,6 +60,12 @@ impl Client {
         command.args([bootstrap, name, self.protocol, mode]);
         command
     }
+}
+
+fn copy_command(original: &Command) -> Command {
+    let mut copy = Command::new(original.get_program());
+    copy.args(original.get_args());
+    copy
 }
 
 /// How many rounds the application has written, and how many of them it has read back.

@@ -11,6 +11,7 @@ import contextlib
 import ctypes
 import os
 import select
+import signal
 import socket
 import subprocess
 import sys
@@ -19,6 +20,8 @@ from pathlib import Path
 
 CLONE_NEWUSER = 0x10000000
 CLONE_NEWNET = 0x40000000
+PR_SET_PDEATHSIG = 1
+LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def parse_addresses(text):
@@ -27,7 +30,7 @@ def parse_addresses(text):
 
 def enter_namespace():
     user = os.getuid()
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWUSER | CLONE_NEWNET) != 0:
+    if LIBC.unshare(CLONE_NEWUSER | CLONE_NEWNET) != 0:
         raise OSError(ctypes.get_errno(), "cannot create a user and network namespace")
     Path("/proc/self/uid_map").write_text(f"0 {user} 1")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
@@ -79,6 +82,8 @@ def main():
     socket.send_fds(inside, [b"."], [listener.fileno() for listener in listeners])
     # The relay sees this socket close when the command exits.
     inside.set_inheritable(True)
+    # If the test is killed, the command would wait for its brokers for ever.
+    LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     os.execvp(sys.argv[3], sys.argv[3:])
 
 

@@ -34,7 +34,7 @@ def send(producer, value, **fields):
     errors = []
     producer.produce(TOPIC, value, key="customer-1", on_delivery=lambda error, _: errors.append(error), **fields)
     producer.flush()
-    return errors == [None]
+    return errors[0] is None
 
 
 def send_all(settings, values=ORDERS):
