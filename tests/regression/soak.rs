@@ -1,4 +1,4 @@
-//! The soak of the chaos tool in miniature: it passes, and it resumes after it is killed.
+//! The soak of the chaos tool in miniature: it passes, it ages a cluster, and it resumes after it is killed.
 
 use std::fs;
 use std::path::Path;
@@ -27,6 +27,34 @@ warm_up = "1m"
 growth_max_percent = 5.0
 "#;
 
+const AGING_SCENARIO: &str = r#"
+name = "small"
+duration = "1h"
+expect = { recover_max = "5m" }
+[cluster]
+nodes = 1
+rf = 1
+min_isr = 1
+secure = true
+[cluster.settings]
+"compaction.check_interval" = "200ms"
+"group.consumer_session_timeout" = "6s"
+"backup.every" = "2s"
+"backup.keep" = "1000"
+[soak]
+topics = 2
+records_per_second = 20
+record_bytes = 100
+phases = [ { for = "1s", percent = 100 } ]
+retention = "1h"
+restart_every = "1h"
+disk_max_mib = 5120
+p99_max = "1h"
+warm_up = "1h"
+growth_max_percent = 5.0
+aging = { round = "500ms", clients_per_round = 2, tail_cache_mib = 8, read_cache_mib = 1, remote_cache_mib = 16 }
+"#;
+
 const BOUND: Duration = Duration::from_secs(300);
 
 #[test]
@@ -39,15 +67,7 @@ fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
         ""
     };
     fs::write(dir.join("small.toml"), [SCENARIO, throttle].concat()).unwrap();
-    let arguments = ["run", "small.toml", "--resume", "--out", ".", "--server"];
-    let mut soak = Launch {
-        name: "soak".into(),
-        program: chaos(),
-        args: [&arguments.map(Into::into)[..], &[server().into()]].concat(),
-        environment: Vec::new(),
-        working_dir: dir.to_owned(),
-        log: dir.join("soak.log"),
-    };
+    let mut soak = soak_command(dir);
 
     // The first part cannot end by itself before it is killed.
     let mut endless = soak.clone();
@@ -92,6 +112,61 @@ fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
     fs::write(dir.join("small.toml"), [&other, throttle].concat()).unwrap();
     assert_ne!(run_to_end(), Some(0));
     assert!(soak.log_tail().contains("ran another server or scenario"));
+}
+
+#[test]
+fn a_soak_counts_what_ages_the_cluster_and_names_what_never_happened() {
+    let dir = test_dir();
+    let dir = dir.path();
+    fs::write(dir.join("small.toml"), AGING_SCENARIO).unwrap();
+    let mut soak = soak_command(dir);
+    let activities = [
+        "topics_deleted",
+        "classic_groups_deleted",
+        "consumer_groups_deleted",
+        "producers_checked",
+        "transactions_committed",
+        "transactions_aborted",
+        "records_compacted_away",
+        "backups_verified",
+    ];
+
+    let mut running = soak.spawn().unwrap();
+    let observed = wait::until("every quick activity", BOUND, || {
+        let tally = read_json(&dir.join("small/part/tally.json"))?;
+        let counts = &tally["aging"]["counts"];
+        activities
+            .iter()
+            .all(|name| counts[name].as_u64() > Some(0))
+            .then_some(())
+    });
+    running.kill().unwrap();
+    observed.unwrap_or_else(|failed| panic!("{failed}\n{}", soak.log_tail()));
+
+    // Five rounds have passed, so no time is left and this only judges the soak.
+    soak.args.extend(["--duration", "1s"].map(Into::into));
+    let status = soak.spawn().unwrap().await_exit(BOUND).unwrap();
+    assert_eq!(status.code(), Some(4), "{}", soak.log_tail());
+
+    let result = read_json(&dir.join("small/result.json")).unwrap();
+    let reasons = result["inconclusive_reasons"].to_string();
+    assert!(reasons.contains("backups_expired"), "{result}");
+    for name in activities {
+        let count = result["figures"][format!("aging_{name}")].as_f64();
+        assert!(count > Some(0.0) && !reasons.contains(name), "{result}");
+    }
+}
+
+fn soak_command(dir: &Path) -> Launch {
+    let arguments = ["run", "small.toml", "--resume", "--out", ".", "--server"];
+    Launch {
+        name: "soak".into(),
+        program: chaos(),
+        args: [&arguments.map(Into::into)[..], &[server().into()]].concat(),
+        environment: Vec::new(),
+        working_dir: dir.to_owned(),
+        log: dir.join("soak.log"),
+    }
 }
 
 fn read_json(path: &Path) -> Option<Value> {

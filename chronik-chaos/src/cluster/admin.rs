@@ -113,7 +113,7 @@ pub(crate) fn read_time_ms(admin: &AdminEndpoint) -> Option<i64> {
 }
 
 /// Large integers are strings in JSON.
-fn integer(value: &Value) -> Option<i64> {
+pub(crate) fn integer(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_str()?.parse().ok())
 }
 

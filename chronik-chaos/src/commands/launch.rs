@@ -81,6 +81,14 @@ pub(super) fn apply_options(mut plan: Plan, options: &RunOptions) -> Result<Plan
         let ids = attachment.brokers.iter().map(|member| member.id).collect();
         scenario.adapt_builtin_targets(&NodeIds::new(ids));
 
+        if scenario
+            .soak
+            .as_ref()
+            .is_some_and(|soak| soak.aging.is_some())
+        {
+            let usage = "`[soak.aging]` needs nodes that chronik-chaos starts; remove it and `secure` from the scenario";
+            return Err(CommandError::Usage(usage.into()));
+        }
         if scenario.cluster.secure {
             return Err(CommandError::Usage(format!(
                 "{} {CANNOT_SECURE}",

@@ -123,6 +123,7 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandError> {
         {
             soak.reduce_for_deployed_cluster();
             scenario.cluster.settings.clear();
+            scenario.cluster.secure = false;
             // After a crash, a broker with real data may have to recover its logs.
             scenario.expect.recover_max = soak.restart_every;
         }

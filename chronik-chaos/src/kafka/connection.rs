@@ -204,17 +204,21 @@ impl User {
 
 impl Endpoint {
     /// Connects from the calling thread's network namespace, and logs in.
-    pub(crate) fn connect(&self, mut timeout: Duration) -> Result<Connection, ClientError> {
+    pub(crate) fn connect(&self, timeout: Duration) -> Result<Connection, ClientError> {
+        self.connect_as(CHAOS_CLIENT_ID, timeout)
+    }
+
+    pub(crate) fn connect_as(
+        &self,
+        client_id: &str,
+        mut timeout: Duration,
+    ) -> Result<Connection, ClientError> {
         let connector = self.user.connector();
         if *connector.credentials() != Credentials::default() {
             timeout += LOGIN_TIMEOUT;
         }
-        let client = chronik_client::Connection::open_with(
-            &self.address,
-            CHAOS_CLIENT_ID,
-            timeout,
-            &connector,
-        );
+        let client =
+            chronik_client::Connection::open_with(&self.address, client_id, timeout, &connector);
         let mut connection = Connection {
             client: client.inspect_err(|error| self.observe_error(error))?,
             endpoint: self.clone(),

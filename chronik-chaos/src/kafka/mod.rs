@@ -41,6 +41,7 @@ pub(crate) mod error_code {
     pub(crate) const OUT_OF_ORDER_SEQUENCE: i16 = 45;
     pub(crate) const CONCURRENT_TRANSACTIONS: i16 = 51;
     pub(crate) const GROUP_ID_NOT_FOUND: i16 = 69;
+    pub(crate) const OFFSET_NOT_AVAILABLE: i16 = 78;
     pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
     pub(crate) const UNSTABLE_OFFSET_COMMIT: i16 = 88;
     pub(crate) const RESOURCE_NOT_FOUND: i16 = 91;

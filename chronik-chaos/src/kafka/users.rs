@@ -30,6 +30,7 @@ pub(crate) enum Grant<'a> {
     Topic(&'a str),
     TopicPrefix(&'a str),
     Group(&'a str),
+    GroupPrefix(&'a str),
     TransactionalIdPrefix(&'a str),
 }
 
@@ -99,6 +100,7 @@ fn acls_for(user: &str, grant: Grant) -> Vec<AclCreation> {
         Grant::Topic(name) => (TOPIC, LITERAL, name, &[READ, WRITE][..]),
         Grant::TopicPrefix(prefix) => (TOPIC, PREFIXED, prefix, &[READ, WRITE][..]),
         Grant::Group(name) => (GROUP, LITERAL, name, &[READ][..]),
+        Grant::GroupPrefix(prefix) => (GROUP, PREFIXED, prefix, &[READ][..]),
         Grant::TransactionalIdPrefix(prefix) => (TRANSACTIONAL_ID, PREFIXED, prefix, &[WRITE][..]),
     };
 

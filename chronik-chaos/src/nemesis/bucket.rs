@@ -13,7 +13,7 @@ use crate::cluster::admin::read_metric;
 use crate::kafka::{CALL_TIMEOUT, call_any, create_topic, error_code};
 
 const TOPIC: &str = "chaos-tiered";
-const DIRECTORY: &str = "bucket";
+pub(crate) const DIRECTORY: &str = "bucket";
 const UNMOUNTED: &str = "unmounted";
 const BLOCKED: &str = "blocked";
 const RECORD_BYTES: usize = 64 << 10;

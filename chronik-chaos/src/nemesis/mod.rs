@@ -33,7 +33,7 @@ use std::time::Duration;
 use chronik_check::history::Invariant;
 use chronik_local::{LocalError, process_exists};
 
-pub(crate) use bucket::bucket_settings;
+pub(crate) use bucket::{DIRECTORY as BUCKET_DIRECTORY, bucket_settings};
 pub(crate) use certificates::EXPIRED_CERTIFICATE_LOADED;
 pub(crate) use operator::empty_directory;
 pub(crate) use revoke::REVOKED_USER_SERVED;

@@ -295,6 +295,13 @@ impl Stage {
                 .extend(crate::nemesis::bucket_settings(run_dir));
         }
 
+        if let Some(aging) = scenario.soak.as_ref().and_then(|soak| soak.aging.as_ref()) {
+            cluster.settings.extend(aging.cache_settings());
+            for (key, value) in crate::nemesis::bucket_settings(run_dir) {
+                cluster.settings.entry(key).or_insert(value);
+            }
+        }
+
         let target = Target::prepare(plan.target.clone(), &cluster, run_dir, placement, features)?;
         let mut name_server = None;
         if cluster.formation.is_some() {

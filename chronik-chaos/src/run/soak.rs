@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use std::thread::{self, sleep};
+use std::thread::{self, ScopedJoinHandle, sleep};
 use std::time::Duration;
 
 use chronik_local::Sample;
@@ -14,14 +14,14 @@ use super::{Plan, RunError, Stage, file, run_number};
 use crate::cluster::admin::{is_ready, under_replicated};
 use crate::history::Recorder;
 use crate::kafka::Grant;
-use crate::nemesis::NemesisError;
+use crate::nemesis::{BUCKET_DIRECTORY, NemesisError};
 use crate::output::{self, Progress as Screen};
 use crate::report::write_json;
 use crate::safety::Guard;
 use crate::scenario::Soak;
 use crate::soak::{
-    Clients, MINUTES, Minute, Stalls, TALLY, TOPIC_PREFIX, Tally, Throttle, Usage,
-    collect_diagnostics, reread_all,
+    AGING_PREFIX, Aging, Clients, MINUTES, Minute, Stalls, TALLY, TOPIC_PREFIX, Tally, Throttle,
+    Usage, allocated_bytes, collect_diagnostics, reread_all,
 };
 use crate::span::Span;
 use crate::workload::Progress;
@@ -49,7 +49,12 @@ pub(super) fn run(
         None => Throttle::default(),
     };
     stage.start_nodes()?;
-    stage.create_workload_user(&[Grant::TopicPrefix(TOPIC_PREFIX)])?;
+    stage.create_workload_user(&[
+        Grant::TopicPrefix(TOPIC_PREFIX),
+        Grant::TopicPrefix(AGING_PREFIX),
+        Grant::GroupPrefix(AGING_PREFIX),
+        Grant::TransactionalIdPrefix(AGING_PREFIX),
+    ])?;
     throttle
         .add_new_processes(&stage.world)
         .map_err(RunError::Throttle)?;
@@ -94,17 +99,29 @@ pub(super) fn run(
     let (recorder, journal) = Recorder::start_rotating(run_dir, run, plan.target.contract())
         .map_err(file("write the history in", run_dir))?;
     let clients = Clients::new(spec, &stage.world.target, journal.clone(), run);
+    let request_timeout = plan.scenario.expect.recover_max.0 * HANG_FACTOR;
+    let aging = spec
+        .aging
+        .as_ref()
+        .map(|aging| Aging::new(aging, &clients, &stage.world.target, request_timeout));
 
     let progress = Progress::new(0);
     let ended = thread::scope(|scope| {
         let _stop = StopOnDrop(&clients);
         clients.start(scope, identity).map_err(RunError::Thread)?;
+        let aging_threads = match &aging {
+            Some(aging) => aging.start(scope).map_err(RunError::Thread)?,
+            None => Vec::new(),
+        };
+
         Supervisor {
             driver: Driver::new(stage, plan, run_dir, &journal, &progress, screen)?,
             plan,
             spec,
             run_dir,
             clients: &clients,
+            aging: aging.as_ref(),
+            aging_threads,
             recorder: &recorder,
             throttle,
             tally,
@@ -118,6 +135,7 @@ pub(super) fn run(
         .run()
     });
 
+    drop(aging);
     drop((clients, journal));
     recorder
         .finish()
@@ -136,12 +154,14 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-struct Supervisor<'a> {
+struct Supervisor<'a, 'scope> {
     driver: Driver<'a>,
     plan: &'a Plan,
     spec: &'a Soak,
     run_dir: &'a Path,
     clients: &'a Clients,
+    aging: Option<&'a Aging<'a>>,
+    aging_threads: Vec<ScopedJoinHandle<'scope, ()>>,
     recorder: &'a Recorder,
     throttle: Throttle,
     tally: Tally,
@@ -157,7 +177,7 @@ struct Supervisor<'a> {
     last_minute: (u64, u64),
 }
 
-impl Supervisor<'_> {
+impl Supervisor<'_, '_> {
     fn run(mut self) -> Result<Tally, RunError> {
         match self.apply_load() {
             // A node that does not shut down in time has hung.
@@ -296,6 +316,7 @@ impl Supervisor<'_> {
 
             let is_whole = self.check_recovery()? && self.driver.active.is_empty();
             let is_drained = self.check_progress()?;
+            let is_aging_over = self.check_aging(has_load)?;
             if self.now() >= self.next_sample {
                 self.next_sample = self.now() + SAMPLE_EVERY;
                 self.sample()?;
@@ -304,7 +325,7 @@ impl Supervisor<'_> {
 
             match (is_whole && !self.is_over(), has_load) {
                 (true, true) => self.driver.inject_due()?,
-                (true, false) if is_drained => break,
+                (true, false) if is_drained && is_aging_over => break,
                 _ => {}
             }
 
@@ -312,6 +333,22 @@ impl Supervisor<'_> {
             sleep(TICK);
         }
         Ok(())
+    }
+
+    /// Ends the soak if an aging workload hangs; returns whether all have finished their last round.
+    fn check_aging(&mut self, has_load: bool) -> Result<bool, RunError> {
+        let Some(aging) = self.aging else {
+            return Ok(true);
+        };
+        if !has_load {
+            aging.end_load();
+        }
+
+        let is_finished = self.aging_threads.iter().all(ScopedJoinHandle::is_finished);
+        if let Some(text) = aging.take_hang() {
+            self.abort(text)?;
+        }
+        Ok(is_finished)
     }
 
     /// Returns whether the last restarted node has become ready, which means that all of its replicas have caught up.
@@ -428,6 +465,7 @@ impl Supervisor<'_> {
         let delivery = self.clients.delivery();
         self.tally.elapsed = self.now().min(self.plan.scenario.duration.0);
         let tally = &mut self.tally;
+        tally.aging = self.aging.map(Aging::observations).unwrap_or_default();
         tally.acked_records = delivery.acked_records;
         tally.longest_gap = delivery.longest_gap;
         tally.latencies = delivery.latencies;
@@ -445,6 +483,8 @@ impl Supervisor<'_> {
             elapsed_s: self.tally.elapsed.as_secs(),
             acked_records: self.tally.acked_records,
             usage: Usage::median(&std::mem::take(&mut self.samples)),
+            bucket_bytes: allocated_bytes(&self.run_dir.join(BUCKET_DIRECTORY)),
+            gauges: self.aging.map(Aging::take_gauges).unwrap_or_default(),
         };
         let path = self.run_dir.join(MINUTES);
         append_line(&path, &minute).map_err(file("write", &path))?;

@@ -19,7 +19,7 @@ pub(crate) use fault::{
 pub(crate) use node_ids::NodeIds;
 pub(crate) use operator::{Formation, OperatorCommand};
 pub(crate) use selector::{CLIENTS, Cluster, Cut, NodeSet};
-pub(crate) use soak::Soak;
+pub(crate) use soak::{AgingSpec, Soak};
 
 use crate::span::Span;
 use crate::workload::Library;
@@ -368,6 +368,11 @@ impl Scenario {
                 return Err("`soak` cannot be combined with `workload`, `step` or `random`".into());
             }
             soak.validate()?;
+            if soak.aging.is_some() && !cluster.secure {
+                return Err(
+                    "`soak.aging` counts logins, so it needs `secure = true` in `[cluster]`".into(),
+                );
+            }
         }
 
         let workload = &self.workload;

@@ -1,5 +1,6 @@
 //! The table `[soak]` of a scenario: load, restarts and limits of a run that may last for days.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use chronik_check::header::HEADER_LEN;
@@ -29,8 +30,54 @@ pub(crate) struct Soak {
     pub(crate) p99_max: Span,
     /// Time after which caches must be full and retention must have begun; growth is measured from then on.
     pub(crate) warm_up: Span,
-    /// Maximum growth of memory, open files, threads and disk usage, per hour.
+    /// Maximum growth of each measured resource, per hour.
     pub(crate) growth_max_percent: f64,
+    /// Only for a cluster that the tool starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) aging: Option<AgingSpec>,
+}
+
+/// The table `[soak.aging]`: the clients and topics that come and go, and the caches that must fill in the warm-up.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AgingSpec {
+    /// Time between two rounds of each workload.
+    pub(crate) round: Span,
+    /// How many groups, how many producers and how many transactional ids each round adds.
+    clients_per_round: u32,
+    pub(crate) tail_cache_mib: u32,
+    pub(crate) read_cache_mib: u32,
+    pub(crate) remote_cache_mib: u32,
+}
+
+impl AgingSpec {
+    /// Numbers the clients of a round, so that no name is used twice.
+    pub(crate) fn client_numbers(&self, round: u64) -> Range<u64> {
+        let count = u64::from(self.clients_per_round);
+        round * count..(round + 1) * count
+    }
+
+    pub(crate) fn cache_settings(&self) -> [(String, String); 3] {
+        [
+            ("cache.tail_bytes", self.tail_cache_mib),
+            ("cache.read_bytes", self.read_cache_mib),
+            ("object_store.cache_size", self.remote_cache_mib),
+        ]
+        .map(|(key, mib)| (key.to_owned(), format!("{mib}MiB")))
+    }
+
+    fn validate(&self, retention: Duration) -> Result<(), String> {
+        let problem = if !(1..=1_000).contains(&self.clients_per_round) {
+            "clients_per_round must be between 1 and 1000"
+        } else if retention < Duration::from_secs(60) {
+            "the soak's retention must be at least 1m, so that each round can read its records"
+        } else if !(Duration::from_millis(100)..=retention / 10).contains(&self.round.0) {
+            "round must be between 100ms and a tenth of the soak's retention"
+        } else {
+            return Ok(());
+        };
+        Err(format!("soak.aging: {problem}"))
+    }
 }
 
 /// A time with a constant rate.
@@ -52,6 +99,7 @@ impl Soak {
         self.topics = 10;
         self.records_per_second = 1_000;
         self.disk_bytes_per_second = None;
+        self.aging = None;
     }
 
     pub(super) fn validate(&self) -> Result<(), String> {
@@ -72,6 +120,8 @@ impl Soak {
             "disk_bytes_per_second must not be 0; omit it for no limit"
         } else if self.growth_max_percent.is_nan() {
             "growth_max_percent must be a number"
+        } else if let Some(aging) = &self.aging {
+            return aging.validate(self.retention.0);
         } else {
             return Ok(());
         };

@@ -1,5 +1,6 @@
 //! Samples the node that is never restarted, and applies the leak detector to each of its resources.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -13,7 +14,12 @@ use serde::{Deserialize, Serialize};
 /// With fewer minutes after the warm-up, an hour's growth cannot be told from noise.
 pub(super) const MINUTES_MIN: usize = 30;
 
-const RESOURCES: [&str; 4] = ["memory", "open_files", "threads", "disk"];
+/// Restarts and backups repeat within this many minutes, and make neighboring minutes alike. Fitted to single minutes,
+/// a slope would follow their sawtooth, and its confidence interval would be too narrow.
+const CYCLE_MINUTES: usize = 5;
+
+pub(super) const MEMORY: &str = "memory";
+const RESOURCES: [&str; 4] = [MEMORY, "open_files", "threads", "disk"];
 
 /// The resources that one node uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -30,12 +36,29 @@ pub(crate) struct Minute {
     pub(crate) elapsed_s: u64,
     pub(crate) acked_records: u64,
     pub(crate) usage: Usage,
+    #[serde(default)]
+    pub(crate) bucket_bytes: u64,
+    /// The state that all nodes together report in their metrics.
+    #[serde(default)]
+    pub(crate) gauges: BTreeMap<String, f64>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ResourceGrowth {
-    pub(super) resource: &'static str,
+    pub(super) resource: String,
     pub(super) growth: Growth,
+    pub(super) scope: Scope,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Scope {
+    SteadyNode,
+    Bucket,
+    /// A count of short-lived things varies by much more than the limit, so one of a dozen gauges would often seem to
+    /// grow by chance. A gauge that leaks also leaves its range: its last third is entirely above its first third.
+    Gauge {
+        has_left_range: bool,
+    },
 }
 
 impl Usage {
@@ -76,7 +99,7 @@ impl Usage {
 }
 
 /// Files come and go meanwhile, so errors are ignored.
-fn allocated_bytes(dir: &Path) -> u64 {
+pub(crate) fn allocated_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match entry.metadata() {
         Ok(found) if found.is_dir() => allocated_bytes(&entry.path()),
@@ -94,20 +117,73 @@ pub(super) fn measure_growth(minutes: &[Minute], warm_up: Duration) -> Vec<Resou
 
     let mut found = Vec::new();
     for (index, resource) in RESOURCES.into_iter().enumerate() {
-        let is_measured = warm.iter().any(|minute| minute.usage.values()[index] > 0.0);
-        if !is_measured {
-            continue;
-        }
+        let samples = collect_samples(warm, |minute| Some(minute.usage.values()[index]));
+        found.extend(fit_cycles(resource, Scope::SteadyNode, &samples));
+    }
 
-        let samples = warm.iter().map(|minute| leak::Sample {
-            at_s: minute.elapsed_s as f64,
-            value: minute.usage.values()[index],
-        });
-        if let Some(growth) = Growth::fit(samples) {
-            found.push(ResourceGrowth { resource, growth });
-        }
+    let samples = collect_samples(warm, |minute| Some(minute.bucket_bytes as f64));
+    found.extend(fit_cycles("bucket", Scope::Bucket, &samples));
+
+    let gauges: BTreeSet<&String> = warm
+        .iter()
+        .flat_map(|minute| minute.gauges.keys())
+        .collect();
+    for gauge in gauges {
+        let samples = collect_samples(warm, |minute| minute.gauges.get(gauge).copied());
+        let scope = Scope::Gauge {
+            has_left_range: has_left_range(&samples),
+        };
+        found.extend(fit_cycles(gauge, scope, &samples));
     }
     found
+}
+
+fn collect_samples(
+    minutes: &[Minute],
+    value_of: impl Fn(&Minute) -> Option<f64>,
+) -> Vec<leak::Sample> {
+    minutes
+        .iter()
+        .filter_map(|minute| {
+            Some(leak::Sample {
+                at_s: minute.elapsed_s as f64,
+                value: value_of(minute)?,
+            })
+        })
+        .collect()
+}
+
+/// Fits a slope to the median of each cycle; `None` for a resource that was not measured or never used.
+fn fit_cycles(resource: &str, scope: Scope, samples: &[leak::Sample]) -> Option<ResourceGrowth> {
+    if samples.iter().all(|sample| sample.value == 0.0) {
+        return None;
+    }
+
+    // `Growth` takes the median of the samples that have the same time.
+    let cycles = samples.rchunks_exact(CYCLE_MINUTES).flat_map(|cycle| {
+        cycle.iter().map(|sample| leak::Sample {
+            at_s: cycle[0].at_s,
+            value: sample.value,
+        })
+    });
+    Some(ResourceGrowth {
+        resource: resource.to_owned(),
+        growth: Growth::fit(cycles)?,
+        scope,
+    })
+}
+
+fn has_left_range(samples: &[leak::Sample]) -> bool {
+    let third = samples.len() / 3;
+    let early_max = samples[..third]
+        .iter()
+        .map(|sample| sample.value)
+        .fold(0.0, f64::max);
+    samples
+        .iter()
+        .rev()
+        .take(third)
+        .all(|sample| sample.value > early_max)
 }
 
 #[cfg(test)]
@@ -127,6 +203,8 @@ pub(super) mod tests {
             Minute {
                 elapsed_s: minute * 60,
                 acked_records: 0,
+                bucket_bytes: 0,
+                gauges: BTreeMap::new(),
                 usage: Usage {
                     memory_bytes: 3e8 * (filled + leaked + spike + 0.01 * rng.fraction()),
                     open_files: 40.0 + rng.below(3) as f64,

@@ -4,6 +4,7 @@
 //! That lets any reader verify any retained record without remembering it. `run/soak.rs` runs one cluster, and
 //! `commands/soak.rs` adds up the clusters of a resumed soak.
 
+mod aging;
 mod backlog;
 mod clients;
 mod consumer;
@@ -16,9 +17,10 @@ mod result;
 mod stalls;
 mod throttle;
 
+pub(crate) use aging::{AGING_PREFIX, Aging};
 pub(crate) use clients::{Clients, TOPIC_PREFIX};
 pub(crate) use diagnostics::collect_diagnostics;
-pub(crate) use growth::{Minute, Usage};
+pub(crate) use growth::{Minute, Usage, allocated_bytes};
 pub(crate) use reread::reread_all;
 pub(crate) use result::{MINUTES, Part, SoakResult, TALLY, Tally};
 pub(crate) use stalls::Stalls;

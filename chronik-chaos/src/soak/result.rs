@@ -6,7 +6,8 @@ use std::time::Duration;
 use chronik_check::Contract;
 use serde::{Deserialize, Serialize};
 
-use super::growth::{MINUTES_MIN, Minute, ResourceGrowth, measure_growth};
+use super::aging::{ACTIVITIES, CACHES, Observations};
+use super::growth::{MEMORY, MINUTES_MIN, Minute, ResourceGrowth, Scope, measure_growth};
 use super::latencies::Latencies;
 use crate::scenario::Soak;
 use crate::verdict::{Outcome, Violation, name_contract};
@@ -42,6 +43,7 @@ pub(crate) struct Tally {
     pub(crate) memory_peak_bytes: u64,
     /// Of `chronik-chaos` itself.
     pub(crate) tool_memory_peak_bytes: u64,
+    pub(crate) aging: Observations,
     pub(crate) failures: Vec<String>,
     /// Why this part proves nothing, although the cluster has not failed it.
     pub(crate) doubts: Vec<String>,
@@ -134,6 +136,10 @@ impl SoakResult {
         }
 
         result.judge_growth(spec, parts);
+        if spec.aging.is_some() {
+            result.judge_activities(parts);
+            result.judge_caches(spec, parts);
+        }
         result.judge_coverage(parts);
         result.outcome = if parts.iter().any(Part::has_violation) {
             Outcome::Safety
@@ -160,21 +166,100 @@ impl SoakResult {
             ));
         }
 
-        for ResourceGrowth { resource, growth } in growth {
+        for ResourceGrowth {
+            resource,
+            growth,
+            scope,
+        } in growth
+        {
             let percent = growth.percent_per_hour();
             let name = format!("{resource}_growth_percent_per_hour");
-            let steepest = self.figures.entry(name).or_insert(f64::MIN);
-            *steepest = steepest.max(rounded(percent));
+            self.raise_figure(name, percent);
+            if resource == MEMORY {
+                for (bound, bytes_per_minute) in [
+                    ("low", growth.per_minute.low),
+                    ("high", growth.per_minute.high),
+                ] {
+                    self.raise_figure(
+                        format!("memory_growth_mib_per_hour_{bound}"),
+                        bytes_per_minute * 60.0 / MIB,
+                    );
+                }
+            }
+
             let node = parts.last().map_or(0, |part| part.tally.steady_node);
+            let owner = match scope {
+                Scope::SteadyNode => format!("n{node}"),
+                Scope::Bucket
+                | Scope::Gauge {
+                    has_left_range: true,
+                } => "the cluster".to_owned(),
+                Scope::Gauge {
+                    has_left_range: false,
+                } => continue,
+            };
+
             let limit = spec.growth_max_percent;
-            let text = format!("{resource} of n{node} grew by {percent:.1} % an hour");
+            let text = format!("{resource} of {owner} grew by {percent:.1} % an hour");
             if growth.exceeds_percent_per_hour(limit) {
                 self.liveness_failures
                     .push(format!("{text}, at most {limit} % are allowed"));
             } else if percent > limit {
-                self.notes.push(format!(
-                    "{text}, but is too noisy to prove more than {limit} %"
-                ));
+                let text = format!("{text}, but is too noisy to prove more than {limit} %");
+                // With full caches and no other users, memory has no excuse.
+                if resource == MEMORY && spec.aging.is_some() {
+                    self.inconclusive_reasons
+                        .push(format!("{text}; run a longer soak"));
+                } else {
+                    self.notes.push(text);
+                }
+            }
+        }
+    }
+
+    /// Keeps the highest value of all parts.
+    fn raise_figure(&mut self, name: String, value: f64) {
+        let highest = self.figures.entry(name).or_insert(f64::MIN);
+        *highest = highest.max(rounded(value));
+    }
+
+    fn judge_activities(&mut self, parts: &[Part]) {
+        let mut missing = Vec::new();
+        for (activity, name) in ACTIVITIES {
+            let count: u64 = parts
+                .iter()
+                .map(|part| part.tally.aging.count_of(*activity))
+                .sum();
+            self.figures.insert(format!("aging_{name}"), count as f64);
+            if count == 0 {
+                missing.push(*name);
+            }
+        }
+
+        if !missing.is_empty() {
+            self.inconclusive_reasons.push(format!(
+                "never observed: {}; the soak may be too short for its settings",
+                missing.join(", ")
+            ));
+        }
+    }
+
+    /// A cache that fills after the warm-up cannot be told from a leak.
+    fn judge_caches(&mut self, spec: &Soak, parts: &[Part]) {
+        for part in parts {
+            for cache in CACHES {
+                let full_at_s = part.tally.aging.caches_full_at_s.get(cache).copied();
+                if let Some(seconds) = full_at_s {
+                    self.raise_figure(format!("{cache}_full_after_seconds"), seconds as f64);
+                }
+
+                let is_late = full_at_s.is_none_or(|seconds| seconds > spec.warm_up.0.as_secs());
+                if is_late && part.tally.elapsed > spec.warm_up.0 {
+                    self.inconclusive_reasons.push(format!(
+                        "the {cache} was not full after {}; lower {cache}_mib or raise warm_up",
+                        spec.warm_up
+                    ));
+                }
             }
         }
     }
@@ -218,7 +303,7 @@ impl SoakResult {
         lines.extend(
             self.figures
                 .iter()
-                .map(|(name, value)| format!("  {name:<36} {value}")),
+                .map(|(name, value)| format!("  {name:<44} {value}")),
         );
         lines.extend(self.violations.iter().take(5).map(|found| {
             let partition = found.partition.as_deref().unwrap_or("-");
@@ -305,6 +390,10 @@ mod tests {
             ..Tally::default()
         };
 
+        for (activity, _) in ACTIVITIES {
+            tally.aging.add(*activity, 1);
+        }
+        tally.aging.caches_full_at_s = CACHES.map(|cache| (cache.to_owned(), 60)).into();
         tally
             .latencies
             .add(Duration::from_millis(latency_ms), tally.acked_records);
@@ -344,14 +433,53 @@ mod tests {
     }
 
     #[test]
+    fn an_activity_that_never_happened_or_a_cache_that_filled_late_is_no_pass() {
+        let mut idle = part(5, 0.0, 10);
+        idle.tally.aging = Observations::default();
+        let mut late = part(90, 0.0, 10);
+        late.tally
+            .aging
+            .caches_full_at_s
+            .insert("tail_cache".into(), 3_600);
+
+        for (part, expected) in [
+            (idle, "backups_verified"),
+            (late, "tail_cache was not full"),
+        ] {
+            let result = judge(&[part]);
+            assert_eq!(result.outcome, Outcome::Inconclusive);
+            assert!(
+                result.inconclusive_reasons[0].contains(expected),
+                "{result:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_growing_bucket_or_gauge_is_a_leak_and_a_sawtooth_is_none() {
+        for (leak_per_minute, failures) in [(0, 0), (2, 2)] {
+            let mut part = part(90, 0.0, 10);
+            for (number, minute) in (0..).zip(&mut part.minutes) {
+                minute.bucket_bytes = 20 + number % 5 * 10 + number * leak_per_minute;
+                minute
+                    .gauges
+                    .insert("groups".into(), minute.bucket_bytes as f64);
+            }
+
+            let result = judge(&[part]);
+            assert_eq!(result.liveness_failures.len(), failures, "{result:?}");
+        }
+    }
+
+    #[test]
     fn a_failure_in_an_earlier_part_fails_the_soak() {
         let mut slow_recovery = part(5, 0.0, 10);
         slow_recovery.tally.failures.push("n2 was not ready".into());
-        let mut no_retention = part(25, 0.0, 10);
+        let mut no_retention = part(35, 0.0, 10);
         no_retention.tally.deleted_records = 0;
 
         for (failed, expected) in [
-            (part(60, 8.0, 10), "memory of n1 grew"),
+            (part(90, 8.0, 10), "memory of n1 grew"),
             (part(5, 0.0, 5_001), "p99 is 5100 ms"),
             (slow_recovery, "not ready"),
             (no_retention, "deleted nothing"),

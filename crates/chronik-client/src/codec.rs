@@ -18,7 +18,7 @@ const MAX_RESPONSE_BYTES: usize = 128 << 20;
 /// Numbers the requests of one connection.
 #[derive(Debug)]
 pub(crate) struct Codec {
-    client_id: &'static str,
+    client_id: StrBytes,
     correlation_id: i32,
 }
 
@@ -31,9 +31,9 @@ pub struct InFlight<R> {
 }
 
 impl Codec {
-    pub(crate) fn new(client_id: &'static str) -> Self {
+    pub(crate) fn new(client_id: &str) -> Self {
         Self {
-            client_id,
+            client_id: crate::text(client_id),
             correlation_id: 0,
         }
     }
@@ -54,7 +54,7 @@ impl Codec {
             .with_request_api_key(R::KEY)
             .with_request_api_version(version)
             .with_correlation_id(self.correlation_id)
-            .with_client_id(Some(StrBytes::from_static_str(self.client_id)));
+            .with_client_id(Some(self.client_id.clone()));
         let mut frame = vec![0; LENGTH_BYTES];
         header
             .encode(&mut frame, R::header_version(version))

@@ -44,7 +44,7 @@ impl Connection {
     /// Connects in plaintext.
     pub fn open(
         address: SocketAddr,
-        client_id: &'static str,
+        client_id: &str,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
         Self::open_with(address, client_id, timeout, &Connector::default())
@@ -53,7 +53,7 @@ impl Connection {
     /// Connects to `HOST:PORT` and logs in; the timeout covers both.
     pub fn open_with(
         address: impl Display,
-        client_id: &'static str,
+        client_id: &str,
         timeout: Duration,
         connector: &Connector,
     ) -> Result<Self, ClientError> {
@@ -163,7 +163,7 @@ impl AsyncConnection {
     /// Connects to `HOST:PORT` in plaintext.
     pub async fn open(
         address: &str,
-        client_id: &'static str,
+        client_id: &str,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
         Self::open_with(address, client_id, timeout, &Connector::default()).await
@@ -172,7 +172,7 @@ impl AsyncConnection {
     /// Connects to `HOST:PORT` and logs in; the timeout applies to each of the two.
     pub async fn open_with(
         address: &str,
-        client_id: &'static str,
+        client_id: &str,
         timeout: Duration,
         connector: &Connector,
     ) -> Result<Self, ClientError> {
