@@ -179,10 +179,7 @@ impl Footprint {
     }
 
     fn delete_topics(&self) -> Result<(), BenchError> {
-        output::note(&format!(
-            "deleting the temporary topics of run {}",
-            self.owner.name()
-        ));
+        output::note(&format!("cleaning up after run {}", self.owner.name()));
         let cluster = Cluster::new(self.client.bootstrap(), &self.client)?;
 
         // Mode metadata creates topics by itself, and may have failed to delete some.
