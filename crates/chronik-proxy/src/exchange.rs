@@ -77,8 +77,10 @@ impl Exchange {
     /// Whether the connection is closed in place of a response. That is also how a broker tells a producer with `acks=0`
     /// of an error.
     pub(crate) fn closes_connection(&self) -> bool {
-        matches!(self.fault(), Some(Fault::Disconnect | Fault::LoseResponse))
-            || (!self.request.expects_response() && !self.refused.is_empty())
+        match self.fault() {
+            Some(Fault::Disconnect | Fault::LoseResponse) => self.is_confirmed,
+            _ => !self.request.expects_response() && !self.refused.is_empty(),
+        }
     }
 
     /// Chooses the fault for this request, if any, and returns the frames for the broker.

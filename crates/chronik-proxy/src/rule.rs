@@ -32,7 +32,7 @@ pub struct Rule {
 pub enum Fault {
     /// Returns this code, which also decides whether the broker gets the request.
     Error { code: ErrorCode },
-    /// Forwards the request, and closes the connection instead of answering.
+    /// Forwards the request, and closes the connection instead of answering. A write that the broker refuses is answered.
     LoseResponse,
     /// Holds the response back.
     Delay { time: Duration },

@@ -186,14 +186,17 @@ fn check_refusals(engine: &Engine) {
 }
 
 fn check_hidden_writes(engine: &Engine) {
-    // A write that the broker refuses does not use up the count.
+    // A write that the broker refuses is answered, and does not use up the count.
     let rule = engine.inject("lose_response count=1");
-    assert!(!engine.connect().gets_response(9, &produce("missing")));
+    assert!(engine.connect().gets_response(9, &produce("missing")));
     assert_eq!(engine.proxy.injected(rule), 0);
-    assert!(!engine.connect().gets_response(9, &produce("hidden")));
+    let mut wire = engine.connect();
+    wire.send(9, &produce("hidden"));
+    assert!(!wire.gets_response(9, &produce("hidden")));
     assert_eq!(engine.proxy.injected(rule), 1);
     let lost = engine.next_batch("hidden");
     assert_eq!((lost.stored, lost.error), (Stored::At(0), None));
+    assert_eq!(engine.next_batch("hidden").stored, Stored::No);
 
     engine.inject("error code=REQUEST_TIMED_OUT count=1");
     let mut wire = engine.connect();
@@ -459,6 +462,7 @@ fn the_proxy_lends_its_login_only_on_loopback_or_relays_that_of_the_client() {
     );
     let mut anonymous = Wire::from(log_in(relaying.bootstrap(), &security.anonymous()).unwrap());
     assert!(!anonymous.gets_response(9, &metadata));
+    relaying.expect_problem("must log in itself");
     let wrong = log_in(
         relaying.bootstrap(),
         &security.user(Security::ADMIN, "wrong"),

@@ -22,7 +22,7 @@ pub(super) struct Requests<'a> {
     context: &'a Context,
     session: FetchSession,
     is_announced: bool,
-    /// The rule that left a request without a response. Later requests are observed, but not forwarded.
+    /// The blackhole that swallowed a request. Later requests are observed, but not forwarded.
     cut_off_by: Option<RuleId>,
 }
 
@@ -94,9 +94,6 @@ impl<'a> Requests<'a> {
             self.cut_off_by = exchange.rule();
             return Ok(());
         }
-        if exchange.closes_connection() {
-            self.cut_off_by = exchange.rule();
-        }
         if let Some(Fault::Rebalance { .. }) = fault
             && let Some(member) = exchange.request().member()
             && self.upstream.leave_group(member).await?
@@ -104,6 +101,7 @@ impl<'a> Requests<'a> {
             exchange.confirm_fault();
         }
 
+        let may_close = exchange.closes_connection() || fault == Some(Fault::LoseResponse);
         let responses = if exchange.request().expects_response() {
             frames.len()
         } else {
@@ -116,6 +114,10 @@ impl<'a> Requests<'a> {
         };
         self.upstream.send(pending, &frames).await?;
 
+        // The requests behind this one must not reach the broker if the connection ends here.
+        if may_close {
+            self.upstream.drain().await?;
+        }
         if let Some(Fault::Throttle { time }) = fault {
             self.upstream.drain().await?;
             self.link.pause_until(Instant::now() + time).await;

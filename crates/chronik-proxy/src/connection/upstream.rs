@@ -126,7 +126,15 @@ impl<'a> Upstream<'a> {
             return Ok(());
         }
 
-        let metadata = self.call(METADATA_VERSION, cluster_request()).await?;
+        let metadata = match self.call(METADATA_VERSION, cluster_request()).await {
+            Err(Failure::Closed) if self.context.brokers.is_sasl_passthrough() => {
+                return Err(Failure::Problem(format!(
+                    "the broker at {} closed a new connection; with --sasl passthrough, the application must log in itself",
+                    self.address
+                )));
+            }
+            result => result?,
+        };
         self.context
             .brokers
             .check_cluster(&self.address, &metadata)?;
