@@ -1,6 +1,7 @@
 //! OMB's workload file: topics, clients, payloads, rate and duration.
 
 use std::num::NonZeroU32;
+use std::thread;
 
 use chronik_check::header::HEADER_LEN;
 use serde::Deserialize;
@@ -13,6 +14,7 @@ const FLAT_OUT_RATE: u64 = 10_000_000;
 const JAVA_BUFFER_BYTES: u64 = 32 << 20;
 const CONCURRENCY_MAX: u64 = 100_000;
 /// Each librdkafka client has a thread for every broker and several more.
+const CLIENTS_PER_CORE: u64 = 64;
 const CLIENTS_MAX: u64 = 512;
 
 #[derive(Debug, Deserialize)]
@@ -108,9 +110,12 @@ impl Workload {
             clients = clients.saturating_add(consumers.saturating_mul(self.groups().into()));
             options.set("consumers", consumers);
         }
-        if clients > CLIENTS_MAX {
+
+        let cores = thread::available_parallelism().map_or(1, usize::from) as u64;
+        let limit = CLIENTS_MAX.min(cores * CLIENTS_PER_CORE);
+        if clients > limit {
             return Err(format!(
-                "the workload needs {clients} clients, and one process can carry the threads of {CLIENTS_MAX}; add \
+                "the workload needs {clients} clients, and this machine can carry the threads of {limit}; add \
                  --producers 4 --consumers 4 to share fewer clients among all topics"
             ));
         }
