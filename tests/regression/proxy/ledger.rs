@@ -87,5 +87,5 @@ pub(super) fn last_progress(output: &str) -> Progress {
 }
 
 pub(super) fn is_balanced(output: &str) -> bool {
-    last_progress(output).read > 0 && output.lines().any(|line| line == "balanced")
+    last_progress(output).written > 0 && output.lines().any(|line| line == "balanced")
 }
