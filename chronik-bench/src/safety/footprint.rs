@@ -162,7 +162,10 @@ impl Footprint {
     /// Deletes the temporary topics and the groups, and says what stays.
     pub(super) fn remove(mut self) -> Result<(), BenchError> {
         self.guards.clear();
-        self.heartbeat = None;
+        // The heartbeat's producer must be gone before its topic is, and before the process unloads OpenSSL.
+        if let Some(heartbeat) = self.heartbeat.take() {
+            heartbeat.stop_and_wait();
+        }
         if self.is_disposable {
             return Ok(());
         }
