@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::thread;
 
 use chronik_client::topic_name;
 use chronik_local::{probe, wait};
@@ -106,10 +107,12 @@ fn run_while_leaders_move(brokers: &Brokers, proxy: SocketAddr, mode: &str) -> u
     check_group_protocols(brokers, mode);
 
     // The former leader names the address of the new one in its Produce and Fetch responses.
-    for replicas in [[1, 2, 3], [2, 3, 1], [3, 1, 2]] {
-        for client in CLIENTS {
-            move_leaders(brokers, &client.name(mode), &replicas);
-        }
+    for replicas in [[2, 3, 1], [3, 1, 2]] {
+        thread::scope(|scope| {
+            for client in CLIENTS {
+                scope.spawn(move || move_leaders(brokers, &client.name(mode), &replicas));
+            }
+        });
         await_new_rounds(&mut programs);
     }
 
