@@ -180,6 +180,7 @@ mod tests {
     fn a_chart_shows_what_was_measured_and_marks_an_overloaded_target() {
         let state = State {
             speed: 1.0,
+            cluster: None,
             started_utc: String::new(),
             commit: None,
             rounds: 1,
