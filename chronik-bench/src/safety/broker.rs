@@ -1,6 +1,7 @@
 //! Requests to one particular broker, which librdkafka cannot make: its disks, and the groups that it coordinates.
 
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use chronik_client::{BrokerVersions, Connection, Versioned, metadata_request, text, topic_name};
 use chronik_security::credentials::Connector;
@@ -16,6 +17,7 @@ use crate::error::BenchError;
 use crate::topic::TopicLayout;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A broker of a known cluster. Each new connection checks that the address still belongs to that cluster.
 #[derive(Clone)]
@@ -83,7 +85,15 @@ impl BrokerConnection {
     }
 
     pub(crate) fn list_groups(&mut self) -> Result<Vec<String>, BenchError> {
-        let response = self.call(&ListGroupsRequest::default())?;
+        let deadline = Instant::now() + TIMEOUT;
+        let mut response = self.call(&ListGroupsRequest::default())?;
+        while response.error_code == ResponseError::CoordinatorLoadInProgress.code()
+            && Instant::now() < deadline
+        {
+            thread::sleep(RETRY_INTERVAL);
+            response = self.call(&ListGroupsRequest::default())?;
+        }
+
         check_code("listing consumer groups", response.error_code)?;
         Ok(response
             .groups

@@ -202,8 +202,7 @@ fn find_max_reports_a_result() {
     let code = search.end();
     // The generator may have been late in a step that missed the goal, so the result is a lower bound or absent.
     assert!([0, INCONCLUSIVE].contains(&code), "{}", search.log());
-    let text = fs::read_to_string(search.out().join("find-max --min-free-disk 0.json"))
-        .expect("a search result");
+    let text = fs::read_to_string(search.out().join("find-max.json")).expect("a search result");
     let found: Value = serde_json::from_str(&text).expect("a JSON document");
     let maximum = found["maximum_per_second"].as_f64();
     assert!(maximum.is_some() || code == INCONCLUSIVE, "{found}");
@@ -217,7 +216,7 @@ fn find_max_reports_a_result() {
         };
         assert!(steps.iter().any(is_next), "{found}");
     }
-    browser::assert_opens(&search.out().join("find-max --min-free-disk 0.html"));
+    browser::assert_opens(&search.out().join("find-max.html"));
     cluster.finish();
 }
 
