@@ -21,7 +21,7 @@ use crate::span::Span;
 use crate::{output, seed};
 
 const DEFAULT_DURATION: Span = Span::from_ms(30_000);
-const QUEUED_OBSERVATIONS_MAX: usize = 256;
+const QUEUED_OBSERVATIONS_MAX: usize = 16;
 const EXIT_INTERRUPTED: u8 = 130;
 
 pub(crate) fn proxy(arguments: &ProxyArguments) -> CommandResult {

@@ -31,7 +31,8 @@ pub struct Config {
     /// Decides which requests a rule with a percentage selects.
     pub seed: u64,
     /// Receives what the proxy sees. All traffic waits while the channel is full, so that nothing is missed. It must be
-    /// read until it disconnects, which happens when the proxy is dropped.
+    /// read until it disconnects, which happens when the proxy is dropped. Keep it short: the observation of a batch
+    /// of tiny records can take 10 MB.
     pub observations: SyncSender<Observation>,
 }
 
