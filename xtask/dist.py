@@ -132,6 +132,8 @@ def stage_documents(tree, crates):
     if IS_LINUX:
         for file in (DEPLOY / "chronik.toml", DEPLOY / "systemd/chronik.service"):
             copy(file, tree / "share/chronik" / file.name)
+        for name in ("orders.py", "orders_fixed.py"):
+            copy(ROOT / "tests/regression/clients/python" / name, tree / "share/chronik/examples" / name)
         # The last one is a link, which `rglob` does not follow.
         for name in ("compose", "prometheus", "grafana", "helm", "helm/chronik/prometheus"):
             for file in (DEPLOY / name).rglob("*.*"):

@@ -29,7 +29,7 @@ const fn program(program: &'static str, debian_package: &'static str) -> Require
     }
 }
 
-/// To build the server and `chronikctl`, and for the Kafka client of the README.
+/// To build the server and `chronikctl`, and for the Kafka client of the quick start.
 pub(crate) const TO_RUN: &[Requirement] = &[program("kcat", "kcat")];
 
 const OPENSSL_HEADERS: Requirement = Requirement {
@@ -69,6 +69,13 @@ pub(crate) const TO_VERIFY: &[Requirement] = &[
         program: "env",
         probe: &["/usr/bin/python3", "-c", "import yaml"],
     },
+    Requirement {
+        name: "confluent-kafka for Python",
+        debian_package: "python3-confluent-kafka",
+        program: "env",
+        probe: &["/usr/bin/python3", "-c", "import confluent_kafka"],
+    },
+    program("tmux", "tmux"),
     program("kcat", "kcat"),
     program("curl", "curl"),
     program("openssl", "openssl"),

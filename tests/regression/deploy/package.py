@@ -1,4 +1,4 @@
-"""Checks the archive and the Debian package: content, glibc floor, quick start, and the package's life under systemd."""
+"""Checks the archive and the Debian package: content, glibc floor, first pages, and the package's life under systemd."""
 
 import re
 
@@ -83,7 +83,7 @@ def check_deb(args):
 
 
 def body(args):
-    pages.follow_quick_start(check_archive(args))
+    pages.follow_first_pages(check_archive(args))
     check_deb(args)
 
 

@@ -1,7 +1,9 @@
-"""Checks the documentation: its links, its configurations, the built site, and the commands of two guides."""
+"""Checks the documentation: its links, its configurations, the built site, and the commands of its guides."""
 
 import posixpath
 import re
+import shlex
+import shutil
 import tomllib
 from html.parser import HTMLParser
 from urllib.parse import unquote, urlsplit
@@ -70,6 +72,43 @@ def check_sources():
     anchors |= {page: markdown_anchors(text) for page, text in outer.items()}
     problems += broken_links(ROOT, {page: markdown_links(text) for page, text in outer.items()}, anchors)
     check(not problems, "\n".join(problems))
+
+
+def console_blocks(path):
+    return [content for language, content in pages.blocks(path.read_text()) if language == "console"]
+
+
+def check_front_pages():
+    step("compare the commands of README.md with those of docs/README.md, which are executed")
+    check(console_blocks(ROOT / "README.md") == console_blocks(DOCS / "README.md"), "the two front pages have different commands")
+
+
+def is_known_command(programs, command):
+    """A program reads its arguments in order, so it refuses an unknown subcommand or flag before it gets to `--help`."""
+    program, *arguments = shlex.split(command)
+    return common.attempt(programs / program, *arguments, "--help").returncode == 0
+
+
+def our_names(page):
+    """What stands in backticks in the last column of a page's tables."""
+    cells = re.findall(r"\|([^|\n]*)\|$", (DOCS / page).read_text(), re.MULTILINE)
+    names = re.findall(r"`([^`]+)`", "".join(cells))
+    check(names, f"{page} has no table")
+    return names
+
+
+def check_translations(programs):
+    step("check our commands, flags and settings in the tables for users of other tools")
+    for wrong in ("chronikctl topic lisst", "chronikctl topic list --sorted", "chronik-bench --rates 1"):
+        check(not is_known_command(programs, wrong), f"`{wrong}` is accepted")
+
+    settings = re.findall(r"^\| `([^`]+)`", (DOCS / "config.md").read_text(), re.MULTILINE)
+    for page in ("from-rpk.md", "from-chronik-stream.md"):
+        for name in our_names(page):
+            if name.startswith("chronik"):
+                check(is_known_command(programs, name), f"{page}: `{name}` has an unknown subcommand or flag")
+            else:
+                check(name.partition(" = ")[0] in settings, f"{page}: `{name}` is not in config.md")
 
 
 def check_configurations(programs):
@@ -178,25 +217,36 @@ def follow_deployment(programs, count):
         shell.run("systemctl stop chronik && rm -r /var/lib/chronik")
 
 
+def follow_first_pages(programs):
+    """Lays the files out as the archive does. `package.py` follows the same pages with the real archive."""
+    unpacked = common.temp_dir()
+    (unpacked / "bin").symlink_to(programs)
+    shutil.copytree(ROOT / "tests/regression/clients/python", unpacked / "share/chronik/examples")
+    pages.follow_first_pages(unpacked)
+
+
 def add_options(parser):
-    parser.add_argument("--only", choices=["sources", "site"], help="sources: needs neither root nor mdbook; site: builds it")
+    parser.add_argument(
+        "--only",
+        choices=["sources", "site", "first-pages"],
+        help="sources: needs neither root nor mdbook; site: builds it; first-pages: runs the front page, quick start and cookbook",
+    )
 
 
 def body(args):
-    if args.only != "site":
+    if args.only in (None, "sources"):
         check_sources()
+        check_front_pages()
+        check_translations(args.bin)
         check_configurations(args.bin)
-    if args.only != "sources":
+    if args.only in (None, "site"):
         # The whole check runs as root, whose files would be in the way of the next build.
         check_site(ROOT / "target/site" if args.only else common.temp_dir())
-    if args.only:
-        return
-    # `package.py` does the same with the real archive.
-    unpacked = common.temp_dir()
-    (unpacked / "bin").symlink_to(args.bin)
-    pages.follow_quick_start(unpacked)
-    for count in (3, 1, 5):
-        follow_deployment(args.bin, count)
+    if args.only in (None, "first-pages"):
+        follow_first_pages(args.bin)
+    if args.only is None:
+        for count in (3, 1, 5):
+            follow_deployment(args.bin, count)
 
 
 if __name__ == "__main__":
