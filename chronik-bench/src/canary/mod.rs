@@ -52,7 +52,7 @@ impl Probes {
         self.shared.metrics().set_nodes(&nodes);
 
         let mut missing = self.shared.topology().probes();
-        missing.retain(|id| !self.threads.contains_key(id));
+        missing.retain(|id| !self.threads.contains_key(id) && !self.shared.is_probe_done(*id));
         for id in missing {
             let shared = Arc::clone(&self.shared);
             let thread = thread::Builder::new()

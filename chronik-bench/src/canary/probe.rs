@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::link::ProbeError;
 use super::metrics::Labels;
 use super::shared::Shared;
-use super::topology::ProbeId;
+use super::topology::{GROUPS_PER_PARTITION, ProbeId};
 use crate::{clock, output};
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
@@ -54,12 +54,21 @@ pub(super) fn run_on_schedule(shared: &Shared, id: ProbeId, mut probe: impl Prob
     let mut has_counted = false;
 
     while shared.topology().probes().contains(&id) {
-        // A probe that is done keeps running uncounted, because the retries of the others need current Metadata.
-        let is_done = has_counted && shared.is_stopped();
-        if is_done {
-            shared.set_done(id);
+        let is_over = has_counted && shared.is_stopped();
+        let mut is_last_commit = false;
+        if is_over {
+            match id {
+                // These keep running uncounted, because the retries of the others need current Metadata.
+                ProbeId::Setup | ProbeId::Node(_) => shared.set_done(id),
+                ProbeId::Partition(_) => return shared.set_done(id),
+                // A commit after the last record leaves the group without lag.
+                ProbeId::Group(number) => {
+                    is_last_commit =
+                        shared.is_probe_done(ProbeId::Partition(number / GROUPS_PER_PARTITION));
+                }
+            }
         }
-        let is_counted = shared.is_counting() && !is_done;
+        let is_counted = shared.is_counting() && !is_over;
         has_counted |= is_counted;
 
         let began = Instant::now();
@@ -78,6 +87,9 @@ pub(super) fn run_on_schedule(shared: &Shared, id: ProbeId, mut probe: impl Prob
         if let Some(last) = outcomes.last() {
             shared.set_passing(id, last.latency.is_ok());
             log_change(id, &mut failing, last);
+        }
+        if is_last_commit {
+            return shared.set_done(id);
         }
 
         thread::sleep((settings.interval * slots).saturating_sub(began.elapsed()));

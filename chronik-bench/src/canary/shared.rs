@@ -116,6 +116,10 @@ impl Shared {
         lock(&self.done).insert(id);
     }
 
+    pub(super) fn is_probe_done(&self, id: ProbeId) -> bool {
+        lock(&self.done).contains(&id)
+    }
+
     /// Whether the counts are final after [`Shared::stop`].
     pub(crate) fn is_done(&self) -> bool {
         let probes = self.topology().probes();
