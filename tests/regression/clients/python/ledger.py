@@ -67,7 +67,8 @@ class KafkaPython:
         self.producer.send(NAME, value.encode(), key=b"%d" % partition, partition=partition)
 
     def poll(self):
-        for records in self.consumer.poll(timeout_ms=100).values():
+        # If a poll times out during a join, kafka-python 3.0.12 joins again in the next one, and may never get to fetch.
+        for records in self.consumer.poll(timeout_ms=10_000).values():
             for record in records:
                 yield record.partition, record.offset, record.value.decode()
 
