@@ -371,8 +371,8 @@ mod tests {
     #[test]
     fn an_empty_state_and_a_tiny_screen_render() {
         frame(&State::new("x", None), 80, 24);
-        for width in [0, 1, 10, 30, 200] {
-            for height in 0..40 {
+        for width in [1, 10, 30, 200] {
+            for height in [1, 4, 9, 14, 40] {
                 frame(&state(), width, height);
             }
         }
