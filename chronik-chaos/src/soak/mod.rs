@@ -2,7 +2,7 @@
 //!
 //! One idempotent producer writes to all topics and never gives up a batch, so a record's sequence equals its offset.
 //! That lets any reader verify any retained record without remembering it. `run/soak.rs` runs one cluster, and
-//! `commands/soak.rs` adds up the clusters of a resumed soak.
+//! `commands/soak.rs` adds up the clusters of a resumed soak. The workloads that come and go are in `aging`.
 
 mod aging;
 mod backlog;
