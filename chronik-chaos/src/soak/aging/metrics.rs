@@ -12,7 +12,7 @@ const ROUNDS_PER_SCRAPE: f64 = 0.7;
 /// The remote cache evicts whole blocks, so it stays somewhat below its limit.
 const REMOTE_CACHE_FULL: f64 = 0.8;
 
-const COUNTERS: [(Activity, &str); 10] = [
+const COUNTERS: [(Activity, &str); 11] = [
     (
         Activity::TransactionsTimedOut,
         "chronik_transaction_aborts_total{cause=\"timeout\"}",
@@ -29,6 +29,11 @@ const COUNTERS: [(Activity, &str); 10] = [
     (
         Activity::WalBytesMoved,
         "chronik_wal_moved_bytes_total{rule=\"small_batches\"}",
+    ),
+    // With much padding, this rule moves the records before they reach the end of the window.
+    (
+        Activity::WalBytesMoved,
+        "chronik_wal_moved_bytes_total{rule=\"waste\"}",
     ),
     (Activity::ObjectsUploaded, "chronik_tier_uploads_total"),
     (
