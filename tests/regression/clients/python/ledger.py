@@ -67,8 +67,8 @@ class KafkaPython:
         self.producer.send(NAME, value.encode(), key=b"%d" % partition, partition=partition)
 
     def poll(self):
-        # If a poll times out during a join, kafka-python 3.0.12 joins again in the next one, and may never get to fetch.
-        for records in self.consumer.poll(timeout_ms=10_000).values():
+        # If a poll times out during a join, kafka-python 3.0.12 may never apply its assignment.
+        for records in self.consumer.poll(timeout_ms=120_000).values():
             for record in records:
                 yield record.partition, record.offset, record.value.decode()
 
@@ -119,7 +119,8 @@ class Ledger:
             producer.begin_transaction()
 
         self.send_to_all(str(self.written))
-        if positions := self.check_records():
+        # A poll may wait for a record, and there is no committed one during the first transaction.
+        if self.written > 0 and (positions := self.check_records()):
             self.client.commit(positions)
         if TRANSACTIONAL:
             producer.commit_transaction()
