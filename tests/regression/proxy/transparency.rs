@@ -46,7 +46,7 @@ fn every_codec_and_admin_request_passes_through() {
         let verdict = proxy.await_verdict();
         assert_eq!(verdict.code, 0, "{}", verdict.describe());
 
-        // The drivers try every setting of `acks`.
+        // The drivers try every setting of `acks`. The seek of the Java driver beyond the end of a log skips nothing.
         let is_expected = verdict
             .findings()
             .iter()

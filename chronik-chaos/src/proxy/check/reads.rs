@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use chronik_proxy::{Event, FetchedPartition};
+use kafka_protocol::ResponseError;
 
 use super::cases::{Cases, Origin, name_partition, sanitize};
 use crate::proxy::finding::Kind;
@@ -141,7 +142,9 @@ impl Partition {
             }
 
             let expected = position.max(self.committed).max(fetched.log_start_offset);
-            if asked > expected && self.reader == origin.client {
+            // A consumer cannot go on beyond the end of the log: it has to reset its position.
+            let is_in_range = fetched.error != ResponseError::OffsetOutOfRange.code();
+            if asked > expected && is_in_range && self.reader == origin.client {
                 let record = format!(
                     "{} offset {expected}",
                     name_partition(&fetched.topic, fetched.partition)
