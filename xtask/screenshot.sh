@@ -2,6 +2,7 @@
 # Regenerates the four pictures of the front page from the real programs. It takes four minutes on an idle machine.
 # Usage, in the root of the checkout: sh xtask/screenshot.sh [BIN_DIR]
 # It needs Debian's tmux, iproute2, python3-rich and python3-confluent-kafka.
+# Check the pictures in a browser: rsvg-convert ignores the positions of single characters.
 set -eu
 
 # The script runs again in namespaces of its own, where port 9092 is free and no process can outlive it.
