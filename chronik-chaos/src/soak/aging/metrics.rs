@@ -44,7 +44,10 @@ const COUNTERS: [(Activity, &str); 11] = [
         Activity::RemoteBytesServed,
         "chronik_remote_served_bytes_total",
     ),
-    (Activity::SnapshotsTaken, "chronik_raft_snapshot_count"),
+    (
+        Activity::SnapshotsTaken,
+        "chronik_snapshot_create_seconds_count",
+    ),
     (Activity::BytesScrubbed, "chronik_scrub_bytes_total"),
 ];
 
