@@ -18,24 +18,21 @@ jobs:
         # `cargo xtask verify workflows` fails if a step of the tier is neither here nor in soak.yml.
         include:
           - { name: tests, only: test-full }
-          - { name: 4-shards, only: "test-4-shards,chaos-pr-4-shards" }
-          - { name: varying-shards, only: "test-vary-shards,chaos-pr-vary-shards" }
-          - { name: partitions, only: many-partitions }
+          - { name: partitions, only: "many-partitions,many-topics" }
           - { name: applications, only: applications }
           - { name: simulator, only: "simulator,simulator-mutants,storage-mutants,fuzz" }
-          - { name: chaos, only: "cold-start,slow-disk,topic-creation,chaos-pr,chaos-pr-secure,chaos-single" }
+          - { name: chaos, only: "cold-start,slow-disk,topic-creation,chaos-pr,chaos-single" }
           - { name: chaos-long, only: "chaos-nightly,chaos-failover,chaos-transactions,chaos-random" }
           - { name: chaos-operator, only: chaos-operator }
           - { name: chaos-mutants, only: "chaos-clock,chaos-storage,chaos-mutants" }
-          - { name: clients, only: "java-1,java-3,kafka-python-1,kafka-python-3" }
-          - { name: librdkafka, only: "librdkafka-1,librdkafka-3,librdkafka-consumer,schemathesis" }
-          - { name: packages, only: "dist,verify-image,verify-package,verify-systemd,cargo-install" }
-          - { name: kubelet, only: "verify-kubelet,verify-kubelet-secure" }
+          - { name: clients, only: "java-3,kafka-python-3" }
+          - { name: librdkafka, only: "librdkafka-3,librdkafka-consumer,schemathesis" }
+          - { name: packages, only: "dist,verify-image,verify-package,verify-systemd" }
+          - { name: kubelet, only: "verify-kubelet" }
           - { name: agent, only: "remote-faults,remote-faults-kafka,self-healing,self-healing-script" }
           - { name: game-day, only: "game-day,game-day-kafka,attached-soak" }
           - { name: deployment, only: "verify-compose,verify-helm,verify-workflows,verify-site" }
           - { name: sustained, only: sustained }
-          - { name: coverage, only: coverage }
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     container:

@@ -1,9 +1,10 @@
 //! Three nodes with many partitions: created, written to, idle, failed over and restarted.
 //!
-//! `CHRONIK_TEST_PARTITIONS` sets their number, `CHRONIK_TEST_SERVER` the program, and `CHRONIK_TEST_FIGURES` a file for
-//! the measured times and sizes, which are never asserted. The nightly step `many-partitions` runs 100,000.
+//! `CHRONIK_TEST_PARTITIONS` sets their number, `CHRONIK_TEST_TOPICS` the number of topics that share them,
+//! `CHRONIK_TEST_SERVER` the program, and `CHRONIK_TEST_FIGURES` a file for the measured times and sizes, which are never
+//! asserted. The nightly step `many-partitions` runs 100,000 partitions, and `many-topics` runs 10,000 topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,8 @@ use crate::support::{choice, server, test_dir, tolerant_options};
 
 const ALL: [usize; 3] = [1, 2, 3];
 const DEFAULT_PARTITIONS: usize = 300;
-const TOPICS: usize = 10;
+const DEFAULT_TOPICS: usize = 10;
+const TOPICS_PER_REQUEST: usize = 100;
 const PARTITIONS_PER_REQUEST: usize = 1000;
 /// Upper bound for each phase, even on a busy machine.
 const BOUND: Duration = Duration::from_mins(10);
@@ -44,6 +46,7 @@ type Offsets = BTreeMap<(usize, i32), i64>;
 
 struct Run {
     cluster: Cluster,
+    topics: usize,
     partitions: usize,
     figures: BTreeMap<String, f64>,
 }
@@ -53,6 +56,7 @@ fn many_partitions_idle_cheaply_fail_over_and_restart() {
     let dir = test_dir();
     let partitions =
         choice("CHRONIK_TEST_PARTITIONS").map(|count| count.parse().expect("a number"));
+    let topics = choice("CHRONIK_TEST_TOPICS").map(|count| count.parse().expect("a number"));
     let options = match partitions {
         Some(_) => {
             let program = choice("CHRONIK_TEST_SERVER").map_or_else(server, PathBuf::from);
@@ -62,10 +66,14 @@ fn many_partitions_idle_cheaply_fail_over_and_restart() {
     };
     let mut run = Run {
         cluster: options.cluster(ALL.len()).unwrap(),
+        topics: topics.unwrap_or(DEFAULT_TOPICS),
         partitions: partitions.unwrap_or(DEFAULT_PARTITIONS),
         figures: BTreeMap::new(),
     };
-    assert!(run.partitions.is_multiple_of(TOPICS));
+    assert!(
+        run.partitions.is_multiple_of(run.topics),
+        "CHRONIK_TEST_PARTITIONS must be a multiple of the number of topics"
+    );
     run.cluster.start().unwrap();
     run.time("creation_s", Run::create_topics);
     let first = run.time("first_write_s", |run| run.write_to_all("first"));
@@ -105,12 +113,29 @@ impl Run {
         result
     }
 
+    fn partitions_per_topic(&self) -> usize {
+        self.partitions / self.topics
+    }
+
+    /// Splits the topics into batches that share a request. A large topic is a batch of its own.
+    fn topic_batches(&self) -> Vec<Vec<usize>> {
+        let size =
+            (PARTITIONS_PER_REQUEST / self.partitions_per_topic()).clamp(1, TOPICS_PER_REQUEST);
+        let topics: Vec<usize> = (0..self.topics).collect();
+        topics.chunks(size).map(<[usize]>::to_vec).collect()
+    }
+
     fn create_topics(&mut self) {
+        let partitions = self.partitions_per_topic() as i32;
         let mut wire = Wire::connect_to(self.cluster.node(1).kafka_address());
-        for topic in 0..TOPICS {
-            let topic =
-                requests::new_topic(&name_of(topic), (self.partitions / TOPICS) as i32, 3, &[]);
-            wire.create_topic(topic, Duration::from_secs(50));
+        for topics in self.topic_batches() {
+            let topics = topics
+                .iter()
+                .map(|topic| requests::new_topic(&name_of(*topic), partitions, 3, &[]));
+            let request = requests::create_topics(topics, Duration::from_secs(50));
+            for result in wire.call(5, &request).topics {
+                assert_eq!(result.error_code, 0, "{result:?}");
+            }
         }
 
         self.await_leaders();
@@ -150,25 +175,35 @@ impl Run {
         condition: &'static str,
         mut call: impl FnMut(&mut Wire, usize, &[i32]) -> Vec<i32>,
     ) {
-        for topic in 0..TOPICS {
-            let name = name_of(topic);
-            let mut is_done = vec![false; self.partitions / TOPICS];
+        for topics in self.topic_batches() {
+            let names: Vec<String> = topics.iter().copied().map(name_of).collect();
+            let names: Vec<&str> = names.iter().map(String::as_str).collect();
+            let mut done: BTreeSet<(usize, i32)> = BTreeSet::new();
+
             let attempt = || {
-                let metadata = self.cluster.metadata(2, Some(&[name.as_str()]))?;
+                let metadata = self.cluster.metadata(2, Some(names.as_slice()))?;
                 for id in ALL {
                     let node = self.cluster.node(id);
-                    let led = metadata.partitions(&name).iter();
-                    let led = led.filter(|it| it.leader == Some(id as i32) && node.pid().is_some());
-                    let mut left: Vec<i32> = led.map(|partition| partition.index).collect();
-                    left.retain(|index| !is_done[*index as usize]);
-                    for chunk in left.chunks(PARTITIONS_PER_REQUEST) {
-                        let mut wire = Wire::connect_to(node.kafka_address());
-                        for index in call(&mut wire, topic, chunk) {
-                            is_done[index as usize] = true;
+                    if node.pid().is_none() {
+                        continue;
+                    }
+
+                    let mut wire = Wire::connect_to(node.kafka_address());
+                    for &topic in &topics {
+                        let left: Vec<i32> = metadata
+                            .partitions(&name_of(topic))
+                            .iter()
+                            .filter(|partition| partition.leader == Some(id as i32))
+                            .map(|partition| partition.index)
+                            .filter(|index| !done.contains(&(topic, *index)))
+                            .collect();
+                        for chunk in left.chunks(PARTITIONS_PER_REQUEST) {
+                            let indexes = call(&mut wire, topic, chunk);
+                            done.extend(indexes.into_iter().map(|index| (topic, index)));
                         }
                     }
                 }
-                (!is_done.contains(&false)).then_some(())
+                (done.len() == topics.len() * self.partitions_per_topic()).then_some(())
             };
             wait::until(condition, BOUND, attempt).unwrap();
         }

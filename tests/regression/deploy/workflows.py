@@ -39,13 +39,31 @@ def check_commands(text):
     check(not unknown, f"xtask has no command {unknown}")
 
 
-def check_nightly_tier(text):
-    table = (ROOT / "xtask/src/regress/steps.rs").read_text()
-    # Other tiers, and the builds, which run whenever a step needs them.
-    steps = set(re.findall(r'Step::\w+\(\s*"([^"]+)"', table)) - {"test", "soak", "build", "build-chaos"}
-    selected = {name for names in re.findall(r'(?:only: "?|--only )([a-z][\w,-]*)', text) for name in names.split(",")}
-    check(steps <= selected, f"add to the matrix of nightly.yml: {', '.join(sorted(steps - selected))}")
-    check(selected <= steps, f"the nightly tier has no step {', '.join(sorted(selected - steps))}")
+def list_steps(tier):
+    """Returns the steps of a tier without the builds, which run whenever a step needs them."""
+    source = (ROOT / "xtask/src/regress/steps.rs").read_text()
+    table = re.search(r"const STEPS.*?\n\];", source, re.DOTALL)[0]
+
+    steps = set()
+    for row in table.split("Step::")[1:]:
+        named = re.search(r"in_tiers\(&\[(.*?)\]", row)
+        tiers = named[1].lower().split(", ") if named else ["nightly"]
+        if tier in tiers:
+            steps.add(re.search(r'"(.*?)"', row)[1])
+    return steps - {"build", "build-chaos"}
+
+
+def check_tier(tier, files):
+    selected = set()
+    for file in files:
+        text = file.read_text()
+        if f"--tier {tier} --only" in text:
+            for names in re.findall(r'(?:only: "?|--only )([a-z][\w,-]*)', text):
+                selected.update(names.split(","))
+
+    steps = list_steps(tier)
+    check(steps <= selected, f"add to the matrix of {tier}.yml: {', '.join(sorted(steps - selected))}")
+    check(selected <= steps, f"the {tier} tier has no step {', '.join(sorted(selected - steps))}")
 
 
 def check_all(_args):
@@ -58,8 +76,9 @@ def check_all(_args):
     step("actions are pinned, jobs have time limits, and only the job that drafts a release may write")
     text = "".join(file.read_text() for file in files)
     check_commands(text)
-    check_nightly_tier(text)
-    step("every xtask command exists, and every step of the nightly tier is in a workflow")
+    check_tier("nightly", files)
+    check_tier("weekly", files)
+    step("every xtask command exists, and every step of the nightly and weekly tiers is in a workflow")
 
 
 if __name__ == "__main__":

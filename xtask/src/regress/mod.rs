@@ -29,6 +29,7 @@ use crate::{Outcome, setup};
 #[command(after_help = "Examples:
   cargo xtask regress --tier nightly --list
   cargo xtask regress --tier nightly --only chaos-pr
+  cargo xtask regress --tier weekly
   cargo xtask regress --tier soak --scale 0.05
   cargo xtask regress --resume .chronik/regress/20261226T020000Z-nightly")]
 pub(crate) struct Options {
@@ -83,7 +84,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
 
     // Here and not in a step, which has no terminal for the password of sudo.
     setup::install_missing(setup::TO_TEST)?;
-    if state.plan().tier == Tier::Nightly && state.plan().only.is_none() {
+    if matches!(state.plan().tier, Tier::Nightly | Tier::Weekly) && state.plan().only.is_none() {
         setup::install_missing(setup::TO_RUN_CLIENT_SUITES)?;
         setup::install_missing(setup::TO_MEASURE_COVERAGE)?;
         setup::install_missing(setup::TO_PACKAGE)?;

@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use xtask::XtaskError;
 
-use self::Tier::{Nightly, Pr, Soak};
+use self::Tier::{Nightly, Pr, Soak, Weekly};
 use super::state::Plan;
 
 #[derive(Clone, Copy, PartialEq, ValueEnum, Serialize, Deserialize)]
@@ -16,6 +16,7 @@ use super::state::Plan;
 pub(super) enum Tier {
     Pr,
     Nightly,
+    Weekly,
     Soak,
 }
 
@@ -45,14 +46,12 @@ pub(super) const STEPS: &[Step] = &[
     Step::new("test", 60, "cargo xtask test").in_tiers(&[Pr]),
 
     Step::new("build", 90, "cargo build --profile dist --locked --workspace --bins")
-        .in_tiers(&[Nightly, Soak])
+        .in_tiers(&[Nightly, Weekly, Soak])
         .building(&["dist/chronik-server", "dist/chronik-chaos", "dist/chronik-bench"]),
     Step::new("build-chaos", 60, "cargo build --profile chaos --locked -p chronik-server --features chronik-server/chaos")
         .building(&["chaos/chronik-server"]),
 
     Step::new("test-full", 180, "cargo xtask test --full"),
-    Step::new("test-4-shards", 180, "CHRONIK_TEST_SHARDS=4 cargo xtask test --full"),
-    Step::new("test-vary-shards", 180, "CHRONIK_TEST_SHARDS=vary cargo xtask test --full"),
     Step::new("applications", 90, "cargo xtask test applications::"),
     Step::new("simulator", 20, "cargo xtask sim --seeds {n}").scaled(2000, 30),
     Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
@@ -64,10 +63,9 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("topic-creation", 10, "{bin}/chronik-chaos run topic-creation --server {server} --resume --out {out}"),
     Step::released("many-partitions", 60, "CHRONIK_TEST_PARTITIONS=100000 CHRONIK_TEST_SERVER={server} CHRONIK_TEST_FIGURES={out}/figures.json \
         cargo xtask test many_partitions::"),
+    Step::released("many-topics", 60, "CHRONIK_TEST_TOPICS=10000 CHRONIK_TEST_PARTITIONS=10000 CHRONIK_TEST_SERVER={server} \
+        CHRONIK_TEST_FIGURES={out}/figures.json cargo xtask test many_partitions::"),
     Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --sample {share} --server {server} --resume --out {out}"),
-    Step::released("chaos-pr-secure", 45, "{bin}/chronik-chaos run --suite pr --secure --sample {share} --server {server} --resume --out {out}"),
-    Step::released("chaos-pr-4-shards", 45, "{bin}/chronik-chaos run --suite pr --shards 4 --sample {share} --server {server} --resume --out {out}"),
-    Step::released("chaos-pr-vary-shards", 45, "{bin}/chronik-chaos run --suite pr --shards vary --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --sample {share} --server {server} --resume --out {out}"),
@@ -87,23 +85,19 @@ pub(super) const STEPS: &[Step] = &[
     Step::new("chaos-mutants", 90, "{bin}/chronik-chaos selftest --mutants all --sample {share} --server {target}/chaos/chronik-server --resume --out {out}")
         .needing(&["build", "build-chaos"]),
 
-    Step::released("java-1", 60, "cargo xtask compat java --server {server}"),
     Step::released("java-3", 60, "cargo xtask compat java --nodes 3 --server {server}"),
-    Step::released("kafka-python-1", 45, "cargo xtask compat kafka-python --server {server}"),
     Step::released("kafka-python-3", 45, "cargo xtask compat kafka-python --nodes 3 --server {server}"),
-    Step::released("librdkafka-1", 90, "cargo xtask compat librdkafka --server {server}"),
     Step::released("librdkafka-3", 90, "cargo xtask compat librdkafka --nodes 3 --server {server}"),
     Step::released("librdkafka-consumer", 90, "cargo xtask compat librdkafka --nodes 3 --consumer-protocol --server {server}"),
     Step::released("schemathesis", 30, "cargo xtask schemathesis --requests {n} --server {server}").scaled(300, 30),
 
-    Step::released("dist", 20, "cargo xtask dist --bin {bin}"),
+    Step::released("dist", 20, "cargo xtask dist --bin {bin}").in_tiers(&[Nightly, Weekly]),
     Step::new("verify-image", 20, "cargo xtask verify image --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
     Step::new("verify-package", 20, "cargo xtask verify package --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
     Step::new("verify-systemd", 20, "cargo xtask verify systemd --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
     Step::released("verify-compose", 30, "cargo xtask verify compose --bin {bin}"),
     Step::released("verify-helm", 30, "cargo xtask verify helm --bin {bin}"),
     Step::new("verify-kubelet", 45, "cargo xtask verify kubelet --bin {bin} --dist {target}/packages").needing(&["build", "dist"]),
-    Step::new("verify-kubelet-secure", 45, "cargo xtask verify kubelet --bin {bin} --dist {target}/packages -- --secure").needing(&["build", "dist"]),
     Step::released("remote-faults", 30, "cargo xtask verify remote-faults --bin {bin}"),
     Step::released("remote-faults-kafka", 45, "cargo xtask verify remote-faults --bin {bin} -- --broker kafka"),
     Step::released("self-healing", 60, "cargo xtask verify self-healing --bin {bin}"),
@@ -113,10 +107,6 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("attached-soak", 30, "cargo xtask verify game-day --bin {bin} -- --soak 10"),
     Step::released("verify-workflows", 30, "cargo xtask verify workflows --bin {bin}"),
     Step::released("verify-site", 30, "cargo xtask verify site --bin {bin}"),
-    // In a build directory of its own: one package alone gets other features, and would replace the release binaries.
-    Step::new("cargo-install", 150, "for name in chronik-server chronikctl chronik-bench chronik-chaos; do \
-        cargo install --locked --force --path $name --root {target}/install --target-dir {target}/install \
-        && {target}/install/bin/$name --version || exit 1; done"),
 
     // The script confirms a regression with a rerun of its own.
     Step::released("performance-produce", 20, "sh xtask/performance.sh {bin} {server} {out} baseline produce-5k").without_rerun(),
@@ -124,7 +114,32 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("sustained", 100, "{bin}/chronik-bench suite builtin:sustained --scale {share} --server {server} --out {out}; status=$?; \
         for figures in {out}/*/figures.json; do cp \"$figures\" {out}; done; exit $status").without_rerun(),
 
-    Step::new("coverage", 90, "cargo xtask coverage --out {out}").without_rerun(),
+    // The weekly tier repeats what the nightly tier checks, in another configuration or with another build.
+    Step::new("test-4-shards", 180, "CHRONIK_TEST_SHARDS=4 cargo xtask test --full")
+        .in_tiers(&[Weekly]),
+    Step::new("test-vary-shards", 180, "CHRONIK_TEST_SHARDS=vary cargo xtask test --full")
+        .in_tiers(&[Weekly]),
+    Step::released("chaos-pr-secure", 45, "{bin}/chronik-chaos run --suite pr --secure --sample {share} --server {server} --resume --out {out}")
+        .in_tiers(&[Weekly]),
+    Step::released("chaos-pr-4-shards", 45, "{bin}/chronik-chaos run --suite pr --shards 4 --sample {share} --server {server} --resume --out {out}")
+        .in_tiers(&[Weekly]),
+    Step::released("chaos-pr-vary-shards", 45, "{bin}/chronik-chaos run --suite pr --shards vary --sample {share} --server {server} --resume --out {out}")
+        .in_tiers(&[Weekly]),
+    Step::released("java-1", 60, "cargo xtask compat java --server {server}")
+        .in_tiers(&[Weekly]),
+    Step::released("kafka-python-1", 45, "cargo xtask compat kafka-python --server {server}")
+        .in_tiers(&[Weekly]),
+    Step::released("librdkafka-1", 90, "cargo xtask compat librdkafka --server {server}")
+        .in_tiers(&[Weekly]),
+    Step::new("verify-kubelet-secure", 45, "cargo xtask verify kubelet --bin {bin} --dist {target}/packages -- --secure").needing(&["build", "dist"])
+        .in_tiers(&[Weekly]),
+    // In a build directory of its own: one package alone gets other features, and would replace the release binaries.
+    Step::new("cargo-install", 150, "for name in chronik-server chronikctl chronik-bench chronik-chaos; do \
+        cargo install --locked --force --path $name --root {target}/install --target-dir {target}/install \
+        && {target}/install/bin/$name --version || exit 1; done")
+        .in_tiers(&[Weekly]),
+    Step::new("coverage", 90, "cargo xtask coverage --out {out}").without_rerun()
+        .in_tiers(&[Weekly]),
 
     Step::released("soak", 30, "{bin}/chronik-chaos run soak --duration {n}s --server {server} --resume --out {out}")
         .in_tiers(&[Soak])
@@ -244,6 +259,7 @@ impl fmt::Display for Tier {
         formatter.write_str(match self {
             Pr => "pr",
             Nightly => "nightly",
+            Weekly => "weekly",
             Soak => "soak",
         })
     }

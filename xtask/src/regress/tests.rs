@@ -239,7 +239,7 @@ fn figures_are_shown_next_to_those_of_earlier_runs() {
 
 #[test]
 fn steps_have_unique_names_and_follow_the_builds_that_they_use() {
-    for tier in [Tier::Pr, Tier::Nightly, Tier::Soak] {
+    for tier in [Tier::Pr, Tier::Nightly, Tier::Weekly, Tier::Soak] {
         let mut earlier = Vec::new();
         for step in steps::select(STEPS, tier, None).unwrap() {
             let name = step.name;
