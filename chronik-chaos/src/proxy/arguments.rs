@@ -97,6 +97,9 @@ pub(crate) struct ProxyArguments {
     /// Lets the application finish by itself, instead of sending it SIGTERM once it has recovered.
     #[arg(long, requires = "command", help_heading = APPLICATION)]
     pub(crate) wait_for_exit: bool,
+    /// Maximum time that the application may run with --wait-for-exit. It is then stopped, and the run cannot pass.
+    #[arg(long, value_name = "DURATION", default_value = "30m", requires = "wait_for_exit", help_heading = APPLICATION)]
+    pub(crate) run_max: Span,
     /// Maximum time until the application's first request.
     #[arg(long, value_name = "DURATION", default_value = "2m", help_heading = APPLICATION)]
     pub(crate) start_max: Span,

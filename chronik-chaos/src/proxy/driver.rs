@@ -285,7 +285,10 @@ impl Driver<'_> {
         let Some(application) = &self.application else {
             return Ok(());
         };
+        let is_overdue =
+            self.arguments.wait_for_exit && self.proxy.elapsed() > self.arguments.run_max.0;
         match application.exit_status().map_err(CommandError::Proxy)? {
+            None if is_overdue => Err(Halt::Ended(Ending::TimedOut)),
             None => Ok(()),
             Some(status) if status.success() => Err(Halt::Ended(Ending::Finished)),
             Some(status) => Err(Halt::Ended(Ending::Crashed(status.to_string()))),
@@ -298,7 +301,12 @@ impl Driver<'_> {
             at_us: self.now_us(),
             ending: ending.clone(),
         })?;
-        if self.application.is_some() && matches!(ending, Ending::Stopped | Ending::Interrupted) {
+        if self.application.is_some()
+            && matches!(
+                ending,
+                Ending::Stopped | Ending::Interrupted | Ending::TimedOut
+            )
+        {
             self.log(&format!(
                 "sending SIGTERM to the application, and SIGKILL after {}",
                 self.arguments.stop_max

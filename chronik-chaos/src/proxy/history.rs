@@ -56,6 +56,8 @@ pub(crate) enum Ending {
     /// The run came to its planned end.
     Stopped,
     Interrupted,
+    /// The application was to exit by itself, but was still running after `--run-max`.
+    TimedOut,
     /// The application exited by itself with code 0.
     Finished,
     /// The application exited by itself with this status.

@@ -46,6 +46,9 @@ pub(crate) fn render_text(verdict: &Verdict) -> String {
         lines.push(format!("    fix     {}", first.fix));
     }
 
+    for problem in &verdict.problems {
+        lines.push(format!("  problem: {problem}"));
+    }
     for reason in &verdict.inconclusive_reasons {
         lines.push(format!("  inconclusive: {reason}"));
     }

@@ -157,19 +157,27 @@ impl Scenario {
             source: Box::new(source),
         })?;
 
-        let mut steps = Vec::new();
-        for (index, table) in file.step.into_iter().enumerate() {
-            let step =
-                parse_step(table, file.duration).map_err(|problem| ScenarioError::Wrong {
-                    name: origin.to_owned(),
-                    what: format!("step {}: {problem}", index + 1),
-                })?;
-            steps.push(step);
+        if file.step.is_empty() {
+            return Err(ScenarioError::Wrong {
+                name: origin.to_owned(),
+                what: "it has no [[step]]; to run without faults, leave out --scenario".to_owned(),
+            });
         }
 
         let mut duration = file.duration;
-        if steps.is_empty() || steps.iter().any(|step| step.length.is_none()) {
+        if file.step.iter().any(|table| table.length.is_none()) {
             duration = duration.or(Some(DEFAULT_DURATION));
+        }
+
+        let mut steps = Vec::new();
+        for (index, table) in file.step.into_iter().enumerate() {
+            let step = parse_step(table, steps.last(), duration).map_err(|problem| {
+                ScenarioError::Wrong {
+                    name: origin.to_owned(),
+                    what: format!("step {}: {problem}", index + 1),
+                }
+            })?;
+            steps.push(step);
         }
 
         // The name becomes a part of the run directory's name.
@@ -178,7 +186,7 @@ impl Scenario {
             .name
             .unwrap_or_else(|| stem.to_string_lossy().into_owned());
         Ok(Scenario {
-            name: name.replace('/', "-"),
+            name: name.replace(|letter: char| letter == '/' || letter.is_control(), "-"),
             summary: file.summary,
             duration,
             recover_max: file.expect.recover_max.unwrap_or(DEFAULT_RECOVER_MAX),
@@ -197,14 +205,29 @@ fn read_small_file(path: &Path) -> io::Result<String> {
 }
 
 /// Translates a step into the syntax of `--fault`, so that both have one parser.
-fn parse_step(mut table: StepTable, duration: Option<Span>) -> Result<Step, String> {
+fn parse_step(
+    mut table: StepTable,
+    previous: Option<&Step>,
+    duration: Option<Span>,
+) -> Result<Step, String> {
     if let Some(at) = table.at
         && let Some(duration) = duration
         && at >= duration
     {
         return Err(format!(
-            "it would start at {at}, but the scenario's duration is {duration}"
+            "it would start at {at}, but the scenario's duration is {duration}; set a longer `duration`"
         ));
+    }
+    if table.at.is_none()
+        && previous.is_some_and(|step| step.length.is_none() && step.rule.count.is_none())
+    {
+        return Err(
+            "it would never start; give it `at`, or end the previous step with `for` or `count`"
+                .to_owned(),
+        );
+    }
+    if table.length == Some(Span::default()) {
+        return Err("`for` must be longer than 0s".to_owned());
     }
 
     let broker = table.matches.get("broker").and_then(toml::Value::as_str);
@@ -215,6 +238,11 @@ fn parse_step(mut table: StepTable, duration: Option<Span>) -> Result<Step, Stri
 
     let mut words = vec![table.fault];
     for (key, value) in table.with.iter().chain(&table.matches) {
+        if value.is_array() || value.is_table() {
+            return Err(format!(
+                "`{key}` takes one value; use `*` in a name, or several steps"
+            ));
+        }
         let value = value
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned);
@@ -276,6 +304,23 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         for (text, expected) in [
+            ("", "no [[step]]"),
+            (
+                "step = [{ fault = 'duplicate', at = '10m' }]",
+                "would start",
+            ),
+            (
+                "step = [{ fault = 'duplicate', for = '0s' }]",
+                "longer than 0s",
+            ),
+            (
+                "step = [{ fault = 'duplicate' }, { fault = 'disconnect' }]",
+                "never start",
+            ),
+            (
+                "step = [{ fault = 'duplicate', match.topic = ['a'] }]",
+                "one value",
+            ),
             ("allow = ['twice']", "written-twice"),
             ("step = [{ fault = 'kill' }]", "step 1"),
             ("step = [{ fault = 'duplicate', target = 'n1' }]", "target"),

@@ -95,6 +95,11 @@ fn a_run_needs_consent_and_an_application_that_connects() {
             4,
             "no request reached the proxy",
         ),
+        (
+            "proxy -c open --wait-for-exit --run-max 1ms --stop-max 100ms -- sleep 600",
+            4,
+            "had not exited after --run-max",
+        ),
         ("proxy -c open -- false", 3, "before its first request"),
         ("proxy -c open -- ./missing", 3, "cannot start ./missing"),
     ] {

@@ -63,8 +63,14 @@ impl Cases {
 
 /// Makes a text from the wire safe to keep and to print.
 pub(super) fn sanitize(text: &str) -> String {
-    let printable = text.chars().filter(|character| !character.is_control());
+    let printable = text.chars().filter(|character| is_printable(*character));
     printable.take(TEXT_CHARS_MAX).collect()
+}
+
+fn is_printable(character: char) -> bool {
+    let changes_direction = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_invalid_in_xml = matches!(character, '\u{fffe}' | '\u{ffff}');
+    !(character.is_control() || changes_direction || is_invalid_in_xml)
 }
 
 pub(super) fn name_partition(topic: &str, partition: i32) -> String {

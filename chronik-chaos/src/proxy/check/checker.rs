@@ -37,6 +37,8 @@ pub(crate) struct Checker {
     retry_deadline: Deadline,
     is_complete: bool,
     problems: Vec<String>,
+    /// When the proxy last reported a problem, not counting the shutdown.
+    latest_problem_us: Option<u64>,
     traffic: Traffic,
     writes: Writes,
     reads: Reads,
@@ -66,6 +68,7 @@ impl Checker {
             retry_deadline: Deadline::Never,
             is_complete: false,
             problems: Vec::new(),
+            latest_problem_us: None,
             traffic: Traffic::default(),
             writes: Writes::default(),
             reads: Reads::default(),
@@ -95,12 +98,19 @@ impl Checker {
                     result.ended_ms = Some(at_us / 1000);
                 }
             }
-            Entry::Healed { at_us } => self.healed_us = Some(at_us),
+            Entry::Healed { at_us } => {
+                self.healed_us = Some(at_us);
+                if let Some(rule) = self.latest_hit.as_ref().and_then(|hit| hit.rule) {
+                    self.recovery.expect_commit(rule);
+                }
+            }
             Entry::Ended { at_us, ending } => {
                 self.retry_deadline = match ending {
                     Ending::Finished => Deadline::Passed,
                     Ending::Crashed(_) => Deadline::Never,
-                    Ending::Stopped | Ending::Interrupted => self.check_recovery(at_us),
+                    Ending::Stopped | Ending::Interrupted | Ending::TimedOut => {
+                        self.check_recovery(at_us)
+                    }
                 };
                 self.ending = Some(ending);
             }
@@ -129,6 +139,9 @@ impl Checker {
                 self.observe_fault(&origin, *api);
             }
             Event::Problem { message } => {
+                if self.ending.is_none() {
+                    self.latest_problem_us = Some(observation.at_us);
+                }
                 let message = sanitize(message);
                 if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(&message) {
                     self.problems.push(message);
@@ -239,6 +252,17 @@ impl Checker {
             return Deadline::OvertakenBy(recover_max_us);
         }
 
+        // Not even a correct application can resume or retry while a broker is really down.
+        if self.latest_problem_us.is_some() {
+            if self.is_stalled() {
+                self.cases.add_doubt(
+                    Kind::Stalled,
+                    "traffic did not resume, but the proxy's problem may be the cause",
+                );
+            }
+            return Deadline::OvertakenBy(recover_max_us);
+        }
+
         for (activity, hit) in self.recovery.interrupted() {
             let detail = format!(
                 "{recover_max} after the faults had ended, the application was still without {}",
@@ -310,13 +334,27 @@ impl Checker {
         !self.faults.is_empty() && !self.recovery.has_seen_success()
     }
 
+    /// Whether a problem, such as a dead broker or a refused login, kept the application from working until the end.
+    fn is_cut_off(&self) -> bool {
+        let Some(problem_us) = self.latest_problem_us else {
+            return false;
+        };
+        let has_finished_work =
+            self.ending == Some(Ending::Finished) && self.recovery.has_seen_success();
+        !has_finished_work && !self.recovery.has_success_since(problem_us)
+    }
+
     pub(crate) fn finish(mut self, run_dir: &Path) -> Verdict {
         // These checks conclude from what did not happen, which only a complete history shows.
         if self.is_complete {
             self.writes.finish(&self.retry_deadline, &mut self.cases);
             self.reads.finish(&mut self.cases);
         }
-        if let Some(Ending::Crashed(status)) = &self.ending {
+        let has_never_worked =
+            self.latest_problem_us.is_some() && !self.recovery.has_seen_success();
+        if let Some(Ending::Crashed(status)) = &self.ending
+            && !has_never_worked
+        {
             let origin = self.latest_hit.clone().unwrap_or_default();
             self.cases.add(
                 Kind::Crashed,
@@ -390,8 +428,22 @@ impl Checker {
         if self.ending == Some(Ending::Interrupted) {
             reasons.push("the run was interrupted".into());
         }
+        if self.ending == Some(Ending::TimedOut) {
+            reasons.push(
+                "the application had not exited after --run-max; it hangs, or needs a higher limit"
+                    .into(),
+            );
+        }
+        if self.is_cut_off() {
+            reasons.push(
+                "no write or fetch succeeded after the proxy's problem; solve it and run again"
+                    .into(),
+            );
+        }
         if !self.has_seen_client() {
-            reasons.push("no request reached the proxy; the application must connect to {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS".into());
+            if !self.is_cut_off() {
+                reasons.push("no request reached the proxy; the application must connect to {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS".into());
+            }
             return reasons;
         }
         if self.lacks_traffic() && self.cases.totals.is_empty() {

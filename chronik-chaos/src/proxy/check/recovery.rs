@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_proxy::{Api, Event, Fault};
+use chronik_proxy::{Api, Event, Fault, RuleId};
 use kafka_protocol::messages::ApiKey;
 
 use super::cases::Origin;
@@ -18,6 +18,7 @@ pub(super) enum Activity {
     Producing,
     Consuming,
     Membership,
+    Transactions,
 }
 
 /// The successful requests of one activity.
@@ -31,6 +32,7 @@ pub(super) struct Recovery {
     successes: BTreeMap<Activity, Successes>,
     /// The latest request that a fault hit, for each activity that has had no success since.
     interrupted: BTreeMap<Activity, Origin>,
+    latest_transactional_write: Option<Origin>,
 }
 
 impl Activity {
@@ -40,6 +42,7 @@ impl Activity {
             Activity::Producing => "an acknowledged write",
             Activity::Consuming => "a successful fetch or commit",
             Activity::Membership => "a new assignment from the group",
+            Activity::Transactions => "a committed transaction",
         }
     }
 }
@@ -87,6 +90,15 @@ impl Recovery {
         }
     }
 
+    /// Acknowledged writes and aborts do not show that a transactional application works. If it has written since its
+    /// latest commit when the faults end, it has to commit again.
+    pub(super) fn expect_commit(&mut self, rule: RuleId) {
+        if let Some(mut write) = self.latest_transactional_write.take() {
+            write.rule = write.rule.or(Some(rule));
+            self.interrupt(Activity::Transactions, &write);
+        }
+    }
+
     fn interrupt(&mut self, activity: Activity, origin: &Origin) {
         let successes = self.successes.get(&activity);
         if successes.is_none_or(|successes| successes.latest.requested_us < origin.requested_us) {
@@ -95,6 +107,18 @@ impl Recovery {
     }
 
     pub(super) fn observe(&mut self, origin: &Origin, event: &Event) {
+        match event {
+            Event::Produce(batch) if batch.transactional_id.is_some() => {
+                self.latest_transactional_write = Some(origin.clone());
+            }
+            Event::EndTxn {
+                commit: true,
+                error: Some(0),
+                ..
+            } => self.record_success(Activity::Transactions, origin),
+            _ => {}
+        }
+
         let activity = match event {
             Event::Produce(batch) if is_successful(batch) => Activity::Producing,
             Event::EndTxn { error: Some(0), .. } => Activity::Producing,
@@ -107,7 +131,10 @@ impl Recovery {
             Event::Assigned { .. } => Activity::Membership,
             _ => return,
         };
+        self.record_success(activity, origin);
+    }
 
+    fn record_success(&mut self, activity: Activity, origin: &Origin) {
         let first_us = self
             .successes
             .get(&activity)
@@ -133,6 +160,12 @@ impl Recovery {
     pub(super) fn has_seen_success(&self) -> bool {
         self.successes.contains_key(&Activity::Producing)
             || self.successes.contains_key(&Activity::Consuming)
+    }
+
+    pub(super) fn has_success_since(&self, time_us: u64) -> bool {
+        self.successes
+            .values()
+            .any(|successes| successes.latest.answered_us >= time_us)
     }
 
     pub(super) fn interrupted(&self) -> &BTreeMap<Activity, Origin> {

@@ -8,6 +8,7 @@ use chronik_proxy::{
 };
 use proptest::prelude::*;
 
+use super::cases::sanitize;
 use super::writes::UNACKNOWLEDGED_MAX;
 use super::{Checker, Verdict};
 use crate::proxy::finding::Kind;
@@ -502,6 +503,73 @@ fn an_outage_does_not_stall_a_producer_that_was_idle() {
             expected
         );
     }
+}
+
+#[test]
+fn a_transactional_application_has_recovered_only_once_it_commits() {
+    for (commit, expected) in [(true, vec![]), (false, vec![Kind::Stalled])] {
+        let batches = [unanswered(&[A], 0), acknowledged(&[A], 0)].map(|batch| ProducedBatch {
+            transactional_id: Some("shop".into()),
+            ..batch
+        });
+        let mut run = Run::with_batches(batches).heal_and_wait(MINUTE_US);
+        assert_eq!(
+            run.checker.awaited(run.now_us),
+            Some("a committed transaction")
+        );
+
+        let end = Event::EndTxn {
+            transactional_id: "shop".into(),
+            producer_id: 5,
+            producer_epoch: 0,
+            commit,
+            is_stored: true,
+            error: Some(0),
+        };
+        run.see(None, end);
+        assert_eq!(run.findings(Ending::Stopped), expected);
+    }
+}
+
+fn dead_broker() -> Event {
+    Event::Problem {
+        message: "cannot connect to the broker".into(),
+    }
+}
+
+#[test]
+fn a_broker_that_is_really_down_neither_fails_nor_passes_the_application() {
+    for (batches, ending) in [
+        (vec![refused(&[A])], Ending::Stopped),
+        (vec![refused(&[A]), acknowledged(&[A], 0)], Ending::Stopped),
+        (vec![refused(&[A]), acknowledged(&[B], 0)], Ending::Stopped),
+        (
+            vec![refused(&[A])],
+            Ending::Crashed("exit status: 1".into()),
+        ),
+    ] {
+        let mut run = Run::with_batches(batches);
+        run.see(None, dead_broker());
+
+        let verdict = run.heal_and_wait(MINUTE_US).end(ending);
+        assert_eq!(verdict.outcome, Outcome::Inconclusive, "{verdict:?}");
+        assert!(verdict.findings.is_empty(), "{verdict:?}");
+    }
+}
+
+#[test]
+fn an_application_that_survives_a_real_outage_passes() {
+    let mut run = Run::with_batches([refused(&[A])]);
+    run.see(None, dead_broker());
+    run.produce(acknowledged(&[A], 0));
+
+    let verdict = run.heal_and_wait(MINUTE_US).end(Ending::Stopped);
+    assert_eq!(verdict.outcome, Outcome::Pass);
+}
+
+#[test]
+fn a_client_id_cannot_break_the_xml_or_reverse_the_text_of_a_report() {
+    assert_eq!(sanitize("a\u{ffff}b\u{202e}c\n"), "abc");
 }
 
 #[test]
