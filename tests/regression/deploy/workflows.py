@@ -7,7 +7,7 @@ import yaml
 import common
 from common import ROOT, check, program, run, step
 
-MAY_WRITE = {("release", "draft")}
+MAY_WRITE = {("release", "draft"), ("publish", "registry")}
 
 
 def check_actions(files):
@@ -73,7 +73,7 @@ def check_all(_args):
     check_actions(ROOT.glob(".github/**/*.yml"))
     for file in files:
         check_jobs(file.stem, yaml.safe_load(file.read_text()))
-    step("actions are pinned, jobs have time limits, and only the job that drafts a release may write")
+    step("actions are pinned, jobs have time limits, and only the jobs that draft and publish a release may write")
     text = "".join(file.read_text() for file in files)
     check_commands(text)
     check_tier("nightly", files)
