@@ -258,7 +258,7 @@ pub(crate) struct LoadArguments {
     /// Fail if the topic does not exist
     #[arg(long, requires = "topic")]
     pub(crate) no_create: bool,
-    /// Write to the topic although it exists and its newest records are not from chronik-bench; NAME repeats --topic
+    /// Write to the topic although it exists and its records are not from chronik-bench; NAME repeats --topic
     #[arg(long, value_name = "NAME")]
     pub(crate) write_to_existing: Option<String>,
     /// Payload size: 1024, 100..2k or dist:FILE with lines of `size weight`
@@ -552,6 +552,9 @@ pub(crate) struct SuiteArguments {
         conflicts_with = "resume"
     )]
     pub(crate) speed: f64,
+    /// Allow the workloads that have this option to write to this existing topic
+    #[arg(long, value_name = "NAME")]
+    pub(crate) write_to_existing: Vec<String>,
     #[command(flatten)]
     pub(crate) output: OutputArguments,
 }

@@ -1,7 +1,6 @@
 //! The librdkafka configuration: every default that would silently change the experiment is set here.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +13,7 @@ use crate::context::ResolvedContext;
 use crate::error::BenchError;
 use crate::plan::Drive;
 use crate::secrets::{is_secret, redact_malformed, redact_value};
+use crate::text_file;
 use crate::token::{KafkaClient, TokenSource};
 
 pub(crate) const CLIENT_ID: &str = "chronik-bench";
@@ -306,7 +306,7 @@ pub(crate) fn read_properties(
     flags: &[String],
 ) -> Result<Vec<(String, String)>, BenchError> {
     let text = file
-        .map(|path| fs::read_to_string(path).map_err(BenchError::file("read", path)))
+        .map(|path| text_file::read(path).map_err(BenchError::file("read", path)))
         .transpose()?
         .unwrap_or_default();
     let lines = text.lines().map(str::trim);

@@ -37,6 +37,7 @@ mod statistics;
 mod stats;
 mod store;
 mod summary;
+mod text_file;
 mod threads;
 mod token;
 mod topic;

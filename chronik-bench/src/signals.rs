@@ -1,5 +1,6 @@
-//! SIGINT and SIGTERM stop a run gracefully, a second one stops it immediately, and SIGUSR1 requests a snapshot.
+//! SIGINT, SIGTERM and SIGHUP stop a run gracefully, a second one stops it immediately, and SIGUSR1 requests a snapshot.
 
+use std::fs;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
@@ -7,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use signal_hook::consts::{SIGINT, SIGTERM, SIGUSR1};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::flag;
 
 use crate::error::BenchError;
@@ -32,6 +33,11 @@ pub(crate) struct Signals {
 impl Signals {
     pub(crate) fn install() -> io::Result<Self> {
         let signals = Self::default();
+        // A closed terminal must not leave topics behind, but a run under `nohup` has to go on.
+        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        if is_hangup_ignored(&status) == Some(false) {
+            flag::register(SIGHUP, Arc::clone(&signals.interrupted))?;
+        }
         flag::register(SIGINT, Arc::clone(&signals.interrupted))?;
         flag::register(SIGTERM, Arc::clone(&signals.interrupted))?;
         flag::register(SIGUSR1, Arc::clone(&signals.snapshot))?;
@@ -122,9 +128,25 @@ impl Signals {
     }
 }
 
+/// Reads the mask of ignored signals in the text of `/proc/self/status`.
+fn is_hangup_ignored(status: &str) -> Option<bool> {
+    let digits = status
+        .lines()
+        .find_map(|line| line.strip_prefix("SigIgn:"))?;
+    let mask = u64::from_str_radix(digits.trim(), 16).ok()?;
+    Some(mask & (1 << (SIGHUP - 1)) != 0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nohup_is_recognised() {
+        assert_eq!(is_hangup_ignored("SigIgn:\t0000000000001001"), Some(true));
+        assert_eq!(is_hangup_ignored("SigIgn:\t0000000000001000"), Some(false));
+        assert_eq!(is_hangup_ignored(""), None);
+    }
 
     #[test]
     fn a_load_drains_after_the_first_signal_and_not_after_the_second() {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_executor::block_on;
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::client::{ClientContext, DefaultClientContext};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -267,6 +267,15 @@ impl Cluster {
             RDKafkaErrorCode::TopicAlreadyExists,
         )?;
         Ok(was_created)
+    }
+
+    /// Returns `None` if the topic's configuration cannot be read.
+    pub(crate) fn is_compacted(&self, name: &str) -> Option<bool> {
+        let topic = ResourceSpecifier::Topic(name);
+        let mut results = block_on(self.admin.describe_configs([&topic], &options())).ok()?;
+        let configs = results.pop()?.ok()?;
+        let policy = configs.get("cleanup.policy")?.value.as_ref()?;
+        Some(policy.contains("compact"))
     }
 
     pub(crate) fn delete_topic(&self, name: &str) -> Result<(), BenchError> {

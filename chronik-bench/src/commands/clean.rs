@@ -103,9 +103,9 @@ pub(crate) fn run(arguments: &CleanArguments) -> Result<Exit, BenchError> {
             .iter()
             .map(|topic| topic.name.clone())
             .collect();
-        removal::delete_topics(&cluster, &names)?;
-        for group in &leftovers.groups {
-            removal::delete_group(group)?;
+        removal::retry_after_failover(&client, |cluster| removal::delete_topics(cluster, &names))?;
+        if !leftovers.groups.is_empty() {
+            removal::delete_groups(&client, *owner)?;
         }
         output::line(&format!("cleaned up after run {}", owner.name()));
     }

@@ -111,14 +111,11 @@ pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
         return reject("--payloads");
     }
 
-    let is_harmless = |property: &&String| {
-        let name = property.split('=').next().unwrap_or_default().trim();
-        let first = name.split('.').next().unwrap_or_default();
-        // With weaker TLS or SASL settings, this host's password would go to any broker that the client names.
-        PROPERTIES.contains(&first) && !is_of_security(name)
-    };
-
-    if let Some(property) = load.properties.iter().find(|found| !is_harmless(found)) {
+    if let Some(property) = load
+        .properties
+        .iter()
+        .find(|found| !is_harmless_property(found))
+    {
         return reject(&format!("-X {}", secrets::redact_word(property)));
     }
 
@@ -128,6 +125,14 @@ pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
         )),
         _ => Ok(load),
     }
+}
+
+/// Whether `KEY=VALUE` may come from an untrusted source.
+pub(crate) fn is_harmless_property(property: &str) -> bool {
+    let name = property.split('=').next().unwrap_or_default().trim();
+    let first = name.split('.').next().unwrap_or_default();
+    // With weaker TLS or SASL settings, this host's password would go to any broker that the client names.
+    PROPERTIES.contains(&first) && !is_of_security(name)
 }
 
 /// Accepts only load options; if one is repeated, the last wins.

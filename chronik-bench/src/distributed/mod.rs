@@ -5,7 +5,7 @@ mod frame;
 mod merge;
 mod sum;
 
-pub(crate) use arguments::{parse, share_of};
+pub(crate) use arguments::{is_harmless_property, parse, share_of};
 pub(crate) use frame::{read, write};
 
 use std::fs::{self, File};

@@ -8,6 +8,7 @@ use chronik_security::credentials::Connector;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DescribeLogDirsRequest, GroupId, ListGroupsRequest,
 };
@@ -82,6 +83,13 @@ impl BrokerConnection {
         let response = self.call(&request)?;
         check_code("DescribeLogDirs", response.error_code)?;
         Ok(response.results)
+    }
+
+    pub(crate) fn describe_topics(
+        &mut self,
+        names: &[String],
+    ) -> Result<Vec<MetadataResponseTopic>, BenchError> {
+        Ok(self.call(&metadata_request(Some(names)))?.topics)
     }
 
     pub(crate) fn list_groups(&mut self) -> Result<Vec<String>, BenchError> {

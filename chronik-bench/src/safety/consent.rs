@@ -7,9 +7,10 @@ use chronik_context::{is_loopback, prompt};
 
 use super::{Broker, Owner};
 use crate::error::BenchError;
-use crate::load::{NewestRecords, read_newest_records};
+use crate::load::{SampledRecords, sample_records};
 use crate::plan::Plan;
 use crate::topic::{Cluster, TopicLayout};
+use crate::workload::KeySpec;
 
 /// The bootstrap addresses for which the user has answered the prompt, so that a suite or a search asks only once.
 static APPROVED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -52,7 +53,7 @@ fn lock_approved() -> MutexGuard<'static, BTreeSet<String>> {
     APPROVED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Fails unless the load may write to this topic: the tool has created it, its newest records are from an earlier load,
+/// Fails unless the load may write to this topic: the tool has created it, its records are from an earlier load,
 /// or the user has named it in `--write-to-existing`. Records cannot be taken back.
 pub(super) fn require_topic_consent(
     plan: &Plan,
@@ -60,12 +61,15 @@ pub(super) fn require_topic_consent(
     topic: &TopicLayout,
 ) -> Result<(), BenchError> {
     let is_ours = topic.was_created || Owner::from_name(&topic.name).is_some();
-    if is_ours || plan.writes_to_existing {
+    if is_ours {
         return Ok(());
     }
+    if plan.writes_to_existing {
+        return refuse_overwriting(plan, cluster, topic);
+    }
 
-    let newest = read_newest_records(cluster, &plan.client, topic)?;
-    match describe_doubt(newest) {
+    let sampled = sample_records(cluster, &plan.client, topic)?;
+    match describe_doubt(sampled) {
         None => Ok(()),
         Some(finding) => Err(BenchError::ExistingTopic {
             topic: topic.name.clone(),
@@ -75,16 +79,46 @@ pub(super) fn require_topic_consent(
     }
 }
 
+/// `--write-to-existing` agrees to additional records. In a compacted topic, a record also deletes the application's
+/// value for its key, and the keys of `--payloads` are usually the application's own.
+fn refuse_overwriting(
+    plan: &Plan,
+    cluster: &Cluster,
+    topic: &TopicLayout,
+) -> Result<(), BenchError> {
+    let has_keys =
+        plan.payloads.is_some() || !matches!(plan.key, KeySpec::None | KeySpec::RoundRobin);
+    if !has_keys {
+        return Ok(());
+    }
+    let finding = match cluster.is_compacted(&topic.name) {
+        Some(false) => return Ok(()),
+        Some(true) => "is compacted",
+        None => "may be compacted (reading its configuration failed, which needs DescribeConfigs)",
+    };
+
+    match sample_records(cluster, &plan.client, topic)? {
+        SampledRecords::Ours | SampledRecords::Absent => Ok(()),
+        SampledRecords::Foreign { .. } | SampledRecords::Unreadable { .. } => {
+            Err(BenchError::Usage(format!(
+                "topic {} {finding}, so test records would replace an application's records with the same keys. Nothing \
+             was written. Load a new topic with --topic-config cleanup.policy=compact instead",
+                topic.name
+            )))
+        }
+    }
+}
+
 /// Returns why the topic may be an application's, or `None` if it is known to be ours.
-fn describe_doubt(newest: NewestRecords) -> Option<String> {
-    match newest {
-        NewestRecords::Ours => None,
-        NewestRecords::Foreign { partition, offset } => Some(format!(
+fn describe_doubt(sampled: SampledRecords) -> Option<String> {
+    match sampled {
+        SampledRecords::Ours => None,
+        SampledRecords::Foreign { partition, offset } => Some(format!(
             "the record at offset {offset} of partition {partition} lacks the header of chronik-bench"
         )),
-        NewestRecords::Absent => Some("it has no record that shows who uses it".to_owned()),
-        NewestRecords::Unreadable { reason } => {
-            Some(format!("its newest records cannot be read ({reason})"))
+        SampledRecords::Absent => Some("it has no record that shows who uses it".to_owned()),
+        SampledRecords::Unreadable { reason } => {
+            Some(format!("its records cannot be read ({reason})"))
         }
     }
 }

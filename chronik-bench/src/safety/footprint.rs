@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext};
 
 use super::guard::BrokerGuard;
 use super::periodic::PeriodicTask;
+use super::topic_guard::TopicGuard;
 use super::{Broker, Owner, consent, list_brokers, removal};
 use crate::cli::Mode;
 use crate::client::ClientSettings;
@@ -72,6 +74,15 @@ impl Footprint {
             }
             layouts.push(self.prepare_topic(plan, cluster, name, number, signals)?);
         }
+
+        if plan.topic_argument.is_some() && plan.writes_records() && !self.is_disposable {
+            let mut guard = TopicGuard::new(self.brokers.clone(), &layouts);
+            let guard = signals.run_interruptible(move || {
+                guard.check_topics()?;
+                Ok(guard)
+            })?;
+            self.guards.push(guard.spawn(signals.clone()));
+        }
         Ok(layouts)
     }
 
@@ -113,7 +124,17 @@ impl Footprint {
     fn start_heartbeat(&mut self, cluster: &Cluster) -> Result<(), BenchError> {
         let topic = self.owner.heartbeat_topic();
         self.temporary_topics.insert(topic.clone());
-        cluster.ensure_topic(&topic, 1, None, &[], true)?;
+        let created = cluster.ensure_topic(&topic, 1, None, &[], true);
+        if let Err(BenchError::Rejected { code, .. }) = &created
+            && *code == RDKafkaErrorCode::TopicAuthorizationFailed.to_string()
+        {
+            self.temporary_topics.remove(&topic);
+            return Err(BenchError::CouldNotRun(format!(
+                "this user may not create topic {topic}; grant it all rights on the topics and groups with the prefix \
+                 chronik-bench-, or name a topic with --topic"
+            )));
+        }
+        created?;
 
         let producer: Arc<BaseProducer> = self
             .client
@@ -146,6 +167,16 @@ impl Footprint {
             plan.creates_topics,
         )?;
 
+        if layout.was_created
+            && number == 0
+            && plan.replication_factor.is_none()
+            && layout.replication_factor == 2
+        {
+            output::note(&format!(
+                "warning: only two brokers are up, so topic {name} has two replicas; --replication-factor sets the number"
+            ));
+        }
+
         let is_changed = layout.was_created || plan.writes_records();
         if is_changed && !is_temporary && !self.kept_topics.contains_key(name) {
             let plan = plan.clone();
@@ -172,37 +203,22 @@ impl Footprint {
 
         // The topics hold the disk space, so they go first.
         if !self.temporary_topics.is_empty() {
-            self.delete_topics()?;
+            output::note(&format!("cleaning up after run {}", self.owner.name()));
+            removal::retry_after_failover(&self.client, |cluster| self.delete_topics(cluster))?;
         }
         if self.may_have_groups {
-            self.delete_groups()?;
+            removal::delete_groups(&self.client, self.owner)?;
         }
         self.report_kept_topics();
         Ok(())
     }
 
-    fn delete_topics(&self) -> Result<(), BenchError> {
-        output::note(&format!("cleaning up after run {}", self.owner.name()));
-        let cluster = Cluster::new(self.client.bootstrap(), &self.client)?;
-
+    fn delete_topics(&self, cluster: &Cluster) -> Result<(), BenchError> {
         // Mode metadata creates topics by itself, and may have failed to delete some.
         let mut names = cluster.list_topics()?;
         names.retain(|name| self.owner.owns(name) && !self.kept_topics.contains_key(name));
         names.extend(self.temporary_topics.iter().cloned());
-        removal::delete_topics(&cluster, &Vec::from_iter(names))
-    }
-
-    fn delete_groups(&self) -> Result<(), BenchError> {
-        // A broker may have left since the load began, and its groups have then moved to the others.
-        let cluster = Cluster::new(self.client.bootstrap(), &self.client)?;
-        for broker in list_brokers(&cluster, &self.client)? {
-            for group in removal::list_own_groups(&broker)? {
-                if group.owner == self.owner {
-                    removal::delete_group(&group)?;
-                }
-            }
-        }
-        Ok(())
+        removal::delete_topics(cluster, &Vec::from_iter(names))
     }
 
     fn report_kept_topics(&self) {

@@ -10,6 +10,7 @@ mod guard;
 mod owner;
 mod periodic;
 pub(crate) mod removal;
+mod topic_guard;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

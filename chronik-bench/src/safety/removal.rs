@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 
-use super::{Broker, Owner};
+use super::{Broker, Owner, list_brokers};
+use crate::client::ClientSettings;
 use crate::error::BenchError;
 use crate::output;
 use crate::topic::{Cluster, TopicLayout};
@@ -14,31 +15,67 @@ use crate::topic::{Cluster, TopicLayout};
 /// The members of a killed run stay in their group until their session expires, by default after 45 seconds.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Together, the pauses outlast the nine seconds for which Kafka still lists a dead broker.
+const RETRIES: usize = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A consumer group that a run has created.
 pub(crate) struct OwnGroup {
     pub(crate) owner: Owner,
     pub(crate) name: String,
-    coordinator: Broker,
 }
 
 pub(crate) fn list_own_groups(broker: &Broker) -> Result<Vec<OwnGroup>, BenchError> {
     let mut groups = Vec::new();
     for name in broker.connect()?.list_groups()? {
         if let Some(owner) = Owner::from_name(&name) {
-            groups.push(OwnGroup {
-                owner,
-                name,
-                coordinator: broker.clone(),
-            });
+            groups.push(OwnGroup { owner, name });
         }
     }
     Ok(groups)
 }
 
-pub(crate) fn delete_group(group: &OwnGroup) -> Result<(), BenchError> {
-    let name = &group.name;
-    let mut connection = group.coordinator.connect()?;
+/// Repeats a deletion that a failing broker has interrupted, unless the whole cluster is unreachable. Each attempt gets
+/// a new client, because librdkafka keeps waiting for the controller that it knows.
+pub(crate) fn retry_after_failover(
+    client: &ClientSettings,
+    delete: impl Fn(&Cluster) -> Result<(), BenchError>,
+) -> Result<(), BenchError> {
+    let attempt = || delete(&Cluster::new(client.bootstrap(), client)?);
+    for _ in 0..RETRIES {
+        let failed = match attempt() {
+            Err(failed @ (BenchError::Cluster { .. } | BenchError::Broker { .. })) => failed,
+            outcome => return outcome,
+        };
+        if Cluster::connect(client.bootstrap(), client).is_err() {
+            return Err(failed);
+        }
+
+        output::note(&format!(
+            "warning: {}; trying again",
+            output::chain(&failed)
+        ));
+        thread::sleep(RETRY_PAUSE);
+    }
+    attempt()
+}
+
+/// Deletes the groups of a run. It lists the brokers again, because the groups of one that has left are now elsewhere.
+pub(crate) fn delete_groups(client: &ClientSettings, owner: Owner) -> Result<(), BenchError> {
+    retry_after_failover(client, |cluster| {
+        for broker in list_brokers(cluster, client)? {
+            for group in list_own_groups(&broker)? {
+                if group.owner == owner {
+                    delete_group(&broker, &group.name)?;
+                }
+            }
+        }
+        Ok(())
+    })
+}
+
+fn delete_group(coordinator: &Broker, name: &str) -> Result<(), BenchError> {
+    let mut connection = coordinator.connect()?;
     if connection.delete_group(name)? {
         return Ok(());
     }

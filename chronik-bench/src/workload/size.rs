@@ -1,8 +1,8 @@
 //! How long messages are: one size, a uniform range, or a distribution from a file.
 
-use std::fs;
 use std::str::FromStr;
 
+use crate::text_file;
 use crate::units::{self, UnitError};
 
 const EXPECTED: &str = "a size such as 1024, 1k, 100..2k or dist:FILE (lines of `size weight`)";
@@ -79,7 +79,7 @@ impl FromStr for SizeSpec {
     fn from_str(text: &str) -> Result<Self, UnitError> {
         let error = || UnitError::new(text, EXPECTED);
         if let Some(path) = text.strip_prefix("dist:") {
-            let table = fs::read_to_string(path).map_err(|_| error())?;
+            let table = text_file::read(path).map_err(|_| error())?;
             return Self::table(&table).ok_or_else(error);
         }
 

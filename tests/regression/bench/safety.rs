@@ -20,7 +20,8 @@ use super::{INTERRUPTED, USAGE};
 use crate::support::bench_load::{Load, run_expecting};
 use crate::support::disks::SmallDisk;
 use crate::support::security::secured_broker;
-use crate::support::{Broker, bench, test_dir, tolerant_options};
+use crate::support::topics::delete_topic;
+use crate::support::{Broker, bench, drive, test_dir, tolerant_options};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const COULD_NOT_RUN: i32 = 3;
@@ -213,6 +214,87 @@ fn a_load_stops_before_the_disk_is_full() {
     let text = run_expecting(&["clean", "-b", &bootstrap], 0);
     assert!(text.contains("nothing to delete"), "{text}");
     cluster.stop().unwrap();
+}
+
+#[test]
+#[ignore = "full: runs four loads"]
+fn consent_is_for_one_load_and_never_for_replacing_records() {
+    let cluster = TestCluster::start();
+    let record = cluster.dir().join("record");
+    fs::write(&record, "alice:real\n").unwrap();
+    for policy in ["delete", "compact"] {
+        let connection = &mut connect_to_all(&cluster)[0];
+        create_topic(
+            connection,
+            policy,
+            1,
+            1,
+            &[("cleanup.policy", policy)],
+            TIMEOUT,
+        )
+        .unwrap();
+        let mut kcat = Command::new("kcat");
+        kcat.args(["-b", &cluster.bootstrap(), "-P", "-K:", "-t", policy, "-l"]);
+        drive("kcat", kcat.arg(&record));
+    }
+
+    let load = "--key seq --rate 100 --warmup 0s --messages 50";
+    let mut allowed = cluster.load(&format!("{load} -t delete --write-to-existing delete"));
+    allowed.end();
+    assert_eq!(allowed.result()["complete"], true);
+
+    for (flags, reason) in [
+        ("-t delete", "offset 0"),
+        ("-t compact", "offset 0"),
+        ("-t compact --write-to-existing compact", "is compacted"),
+    ] {
+        let mut refused = cluster.load(&format!("{load} {flags}"));
+        assert_eq!(refused.end(), USAGE, "{}", refused.log());
+        assert!(refused.log().contains(reason), "{}", refused.log());
+    }
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "full: waits for records that cannot be delivered"]
+fn a_load_stops_when_its_named_topic_is_deleted() {
+    let dir = test_dir();
+    let mut cluster = tolerant_options(&dir).cluster(1).unwrap();
+    cluster.start().unwrap();
+    let arguments = "-t orders --partitions 1 --rate 10 --warmup 0s --duration 1h";
+    let mut load = Load::start(dir.path(), &cluster.bootstrap(), arguments);
+    load.await_window();
+
+    delete_topic(cluster.node(1), "orders");
+    assert_ne!(load.end(), 0);
+    assert!(
+        load.log().contains("topic orders was deleted"),
+        "{}",
+        load.log()
+    );
+    cluster.stop().unwrap();
+}
+
+#[test]
+fn a_suite_stays_in_its_own_directories() {
+    let dir = test_dir();
+    let foreign = dir.path().join("broker-0");
+    fs::create_dir(&foreign).unwrap();
+    let suite = dir.path().join("suite.toml");
+    let definition = "name = 's/../escaped'\nabout = ''\ntargets = [{ name = 'broker', kind = 'chronik' }]\n\
+                      workloads = [{ name = 'write', arguments = '--messages 1' }]";
+    fs::write(&suite, definition).unwrap();
+
+    let line = format!("suite {} --data {}", suite.display(), dir.path().display());
+    let mut refused = Load::subcommand(dir.path(), &line);
+    assert_eq!(refused.end(), USAGE, "{}", refused.log());
+    assert!(
+        refused.log().contains("is not from a suite"),
+        "{}",
+        refused.log()
+    );
+    assert!(foreign.exists());
+    assert!(!refused.out().join("escaped").exists());
 }
 
 fn check_disk_guard(cluster: &TestCluster) {

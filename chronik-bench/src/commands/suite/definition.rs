@@ -2,7 +2,6 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{self, PathBuf};
 
 use chronik_local::contender::Kind;
@@ -16,6 +15,7 @@ use crate::error::BenchError;
 use crate::plan::Plan;
 use crate::secrets;
 use crate::slo::Slo;
+use crate::text_file;
 use crate::workload::SizeSpec;
 
 const BUILTIN: &str = "builtin:";
@@ -135,7 +135,7 @@ impl Suite {
                     .map(|(known, _)| format!("{BUILTIN}{known}"));
                 return Err(unknown("suite", name, &names.collect::<Vec<_>>()));
             }
-            None => fs::read_to_string(name).map_err(BenchError::file("read", name))?,
+            None => text_file::read(name).map_err(BenchError::file("read", name))?,
         };
         let mut suite: Self =
             toml::from_str(&text).map_err(|wrong| BenchError::Usage(format!("{name}: {wrong}")))?;

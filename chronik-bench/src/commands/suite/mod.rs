@@ -1,6 +1,7 @@
 //! `suite`: runs several workloads against several targets, interleaved, with one combined report; can be resumed.
 
 mod charts;
+mod consent;
 mod definition;
 mod kafka_tools;
 mod report;
@@ -36,6 +37,8 @@ use crate::signals::Signals;
 use crate::store::{read_json, write_json};
 
 const STATE: &str = "suite.json";
+/// A file that proves that a suite has created the data directory, and so may delete it.
+const DATA_MARKER: &str = "created-by-chronik-bench";
 const DEFAULT_ROUNDS: u32 = 3;
 
 /// State needed to resume a suite.
@@ -92,6 +95,8 @@ pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit,
         )));
     }
 
+    consent::check_suite(&state.suite, arguments)?;
+
     let mut session = Session {
         results: Results::read(&dir)?,
         arguments,
@@ -119,7 +124,11 @@ fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), Ben
 
     let suite = Suite::read(name)?.with_overrides(arguments)?;
     let started = wall_now();
-    let folder = format!("{}-{}", utc_compact(started), suite.name);
+    let folder = format!(
+        "{}-{}",
+        utc_compact(started),
+        crate::store::plain(&suite.name)
+    );
     let dir = arguments.output.out.join(folder);
     fs::create_dir_all(&dir).map_err(BenchError::file("create the directory", &dir))?;
 
@@ -349,11 +358,19 @@ impl Session<'_> {
         let data = root.join(format!("{}-{round}", crate::store::plain(&target.name)));
 
         // Remove data left behind by a killed suite.
+        let marker = data.join(DATA_MARKER);
         if data.exists() {
+            if self.arguments.data.is_some() && !marker.exists() {
+                return Err(BenchError::Usage(format!(
+                    "{} exists and is not from a suite; name another directory with --data",
+                    data.display()
+                )));
+            }
             fs::remove_dir_all(&data).map_err(BenchError::file("remove", &data))?;
         }
 
         fs::create_dir_all(&data).map_err(BenchError::file("create the directory", &data))?;
+        fs::write(&marker, "").map_err(BenchError::file("write", &marker))?;
         // Brokers run in another working directory, so their data path must be absolute.
         let data = fs::canonicalize(&data).map_err(BenchError::file("find", &data))?;
         let server = match (&target.server, kind) {

@@ -1,5 +1,6 @@
-//! Reads the newest records of a topic, to find out whether an earlier load wrote them.
+//! Reads the newest and the oldest records of a topic, to find out whether an earlier load wrote them.
 
+use std::ops::Range;
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
@@ -13,15 +14,15 @@ use crate::error::BenchError;
 use crate::topic::{Cluster, Offsets, TopicLayout};
 use crate::workload::read_stamp;
 
-/// How many offsets are read at the end of each partition. The last few may be transaction markers, which no consumer
+/// How many offsets are read at either end of each partition. The last few may be transaction markers, which no consumer
 /// receives.
-const NEWEST_OFFSETS: i64 = 16;
+const SAMPLED_OFFSETS: i64 = 16;
 const POLL_SLICE: Duration = Duration::from_millis(50);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the newest records of a topic say about who uses it.
+/// What the sampled records of a topic say about who uses it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NewestRecords {
+pub(crate) enum SampledRecords {
     /// There are some, and all of them carry the header of this tool.
     Ours,
     /// At least this record does not carry the header.
@@ -35,24 +36,48 @@ pub(crate) enum NewestRecords {
     },
 }
 
-/// Reads the end of every partition, without joining a consumer group or committing an offset.
-pub(crate) fn read_newest_records(
+/// Reads both ends of every partition, without joining a consumer group or committing an offset.
+pub(crate) fn sample_records(
     cluster: &Cluster,
     client: &ClientSettings,
     topic: &TopicLayout,
-) -> Result<NewestRecords, BenchError> {
+) -> Result<SampledRecords, BenchError> {
+    let newest = read_ranges(cluster, client, topic, |log| {
+        log.start.max(log.end - SAMPLED_OFFSETS)..log.end
+    })?;
+    if newest != SampledRecords::Ours {
+        return Ok(newest);
+    }
+
+    // After one load with --write-to-existing, the newest records of an application's topic are ours too.
+    let oldest = read_ranges(cluster, client, topic, |log| {
+        log.start..log.end.min(log.start + SAMPLED_OFFSETS)
+    })?;
+    if oldest == SampledRecords::Absent {
+        return Ok(newest);
+    }
+    Ok(oldest)
+}
+
+fn read_ranges(
+    cluster: &Cluster,
+    client: &ClientSettings,
+    topic: &TopicLayout,
+    choose_range: impl Fn(Range<i64>) -> Range<i64>,
+) -> Result<SampledRecords, BenchError> {
     let mut from = Offsets::new();
     let mut to = Offsets::new();
     for partition in 0..topic.partitions as i32 {
         let (start, end) = cluster.watermarks(&topic.name, partition)?;
         let key = (topic.name.clone(), partition);
-        from.insert(key.clone(), start.max(end - NEWEST_OFFSETS));
-        to.insert(key, end);
+        let range = choose_range(start..end);
+        from.insert(key.clone(), range.start);
+        to.insert(key, range.end);
     }
 
     let mut ends = EndOffsetTracker::new(&from, &to);
     if ends.are_reached() {
-        return Ok(NewestRecords::Absent);
+        return Ok(SampledRecords::Absent);
     }
 
     // Records of open and aborted transactions also show who writes to the topic.
@@ -62,7 +87,7 @@ pub(crate) fn read_newest_records(
     let group = "chronik-bench-read-back-0";
     let consumer = assigned(&client, group, &ends.positions(), statistics)?;
 
-    let mut found = NewestRecords::Absent;
+    let mut found = SampledRecords::Absent;
     let mut last_progress = Instant::now();
     let mut last_error = None;
     while !ends.are_reached() {
@@ -71,12 +96,12 @@ pub(crate) fn read_newest_records(
         match polled {
             Some(Ok(message)) => {
                 if read_stamp(&message).is_err() {
-                    return Ok(NewestRecords::Foreign {
+                    return Ok(SampledRecords::Foreign {
                         partition: message.partition(),
                         offset: message.offset(),
                     });
                 }
-                found = NewestRecords::Ours;
+                found = SampledRecords::Ours;
             }
             Some(Err(KafkaError::PartitionEOF(partition))) => ends.on_eof(partition, now),
             Some(Err(error)) => last_error = Some(error.to_string()),
@@ -90,7 +115,7 @@ pub(crate) fn read_newest_records(
             last_progress = now;
         } else if now - last_progress > IDLE_TIMEOUT {
             let reason = last_error.unwrap_or_else(|| format!("no response for {IDLE_TIMEOUT:?}"));
-            return Ok(NewestRecords::Unreadable { reason });
+            return Ok(SampledRecords::Unreadable { reason });
         }
     }
 
