@@ -67,8 +67,15 @@ class KafkaPython:
         self.producer.send(NAME, value.encode(), key=b"%d" % partition, partition=partition)
 
     def poll(self):
-        # If a poll times out during a join, kafka-python 3.0.12 may never apply its assignment.
-        for records in self.consumer.poll(timeout_ms=120_000).values():
+        try:
+            # If a poll times out during a join, kafka-python 3.0.12 may never apply its assignment.
+            polled = self.consumer.poll(timeout_ms=120_000)
+        except kafka.errors.RetriableError as error:
+            # The library raises if it cannot refresh its metadata while it looks for the coordinator.
+            print("poll failed:", repr(error), flush=True)
+            return
+
+        for records in polled.values():
             for record in records:
                 yield record.partition, record.offset, record.value.decode()
 
