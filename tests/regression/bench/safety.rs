@@ -229,7 +229,7 @@ fn consent_is_for_one_load_and_never_for_replacing_records() {
             policy,
             1,
             1,
-            &[("cleanup.policy", policy)],
+            &[("cleanup.policy", policy.to_owned())],
             TIMEOUT,
         )
         .unwrap();
