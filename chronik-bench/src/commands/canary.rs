@@ -118,6 +118,7 @@ pub(crate) fn run(arguments: &CanaryArguments, signals: &Signals) -> Result<Exit
     let Some(duration) = arguments.duration else {
         shared.start_counting();
         supervisor.run_until(|| false)?;
+        supervisor.await_last_commits();
         print_table(&shared);
         return Ok(Exit::Pass);
     };
@@ -125,6 +126,7 @@ pub(crate) fn run(arguments: &CanaryArguments, signals: &Signals) -> Result<Exit
     supervisor.measure(arguments.warmup, duration)?;
     print_table(&shared);
     if signals.is_interrupted() {
+        supervisor.await_last_commits();
         return Err(BenchError::Interrupted);
     }
     Ok(print_verdict(&shared.metrics(), &arguments.slo))
@@ -147,6 +149,16 @@ impl Supervisor<'_> {
         // A node that hangs in the last second must still fail.
         shared.stop();
         self.run_until(|| shared.is_done())
+    }
+
+    /// After a signal, gives the groups a few seconds to commit the last record. Otherwise they would keep a lag of one,
+    /// and be reported as stopped consumers. A second signal ends the wait.
+    fn await_last_commits(&self) {
+        self.shared.stop();
+        self.signals.take_interrupt();
+        while !self.shared.is_done() && !self.signals.is_over() {
+            thread::sleep(POLL_INTERVAL);
+        }
     }
 
     /// Also returns at a signal.

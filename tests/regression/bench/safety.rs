@@ -18,6 +18,7 @@ use serde_json::json;
 use super::cluster::TestCluster;
 use super::{INTERRUPTED, USAGE};
 use crate::support::bench_load::{Load, run_expecting};
+use crate::support::ctl::Three;
 use crate::support::disks::SmallDisk;
 use crate::support::security::secured_broker;
 use crate::support::topics::delete_topic;
@@ -273,6 +274,27 @@ fn a_load_stops_when_its_named_topic_is_deleted() {
         load.log()
     );
     cluster.stop().unwrap();
+}
+
+#[test]
+#[ignore = "full: waits for a failover"]
+fn a_run_cleans_up_although_the_controller_hangs() {
+    let three = Three::start();
+    let cluster = &three.cluster;
+    let mut load = Load::start(three.dir.path(), &cluster.bootstrap(), COMMITTING);
+    load.await_window();
+
+    let metadata = cluster
+        .await_metadata(1, "a controller", |metadata| metadata.controller.is_some())
+        .unwrap();
+    let controller = cluster.node(metadata.controller.unwrap().try_into().unwrap());
+    load.signal(Signal::TERM);
+    wait::until("the summary", TIMEOUT, || load.log().find("run e2e:")).unwrap();
+    controller.pause().unwrap();
+
+    load.end();
+    controller.resume().unwrap();
+    assert!(!load.log().contains("may be left"), "{}", load.log());
 }
 
 #[test]
