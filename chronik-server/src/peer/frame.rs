@@ -97,10 +97,10 @@ pub enum RequestBody {
     Call(Bytes),
 }
 
-/// The newest version that this program speaks. Until the first release, every change of a frame or a request raises it.
+/// The newest version that this program speaks. A new frame or request needs a feature level, not a new version.
 pub const NEWEST_VERSION: u16 = 7;
-/// The oldest version that this program understands.
-pub const OLDEST_VERSION: u16 = NEWEST_VERSION;
+/// The oldest version that this program understands: that of Chronik 0.1.0. Raising it ends rolling upgrades from there.
+pub const OLDEST_VERSION: u16 = 7;
 
 impl PeerFrame {
     /// How many bytes [`PeerFrame::encode`] writes.

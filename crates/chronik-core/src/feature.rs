@@ -3,11 +3,11 @@
 //! The catalog holds the cluster's level, and a program supports a range of levels. A node writes only what the
 //! cluster's level allows, so every program that supports that level can read it.
 //!
-//! Everything is level 1 so far. Until the first release a format changes without a new level, and older data is refused;
-//! CONTRIBUTING.md has the steps. Level 2 exists only in the server's `chaos` build, where it lets tests perform an upgrade.
+//! Level 1 is everything that version 0.1.0 writes, and its formats are frozen. Level 2 exists only in the server's
+//! `chaos` build, where it lets tests perform an upgrade.
 //!
-//! After that release, to add something that an older program cannot read, raise [`FeatureLevel::newest`], add a row to
-//! the table of [`Feature`], and then:
+//! To add something that an older program cannot read, raise [`FeatureLevel::newest`], keep [`FeatureLevel::TEST`] above
+//! it, add a row to the table of [`Feature`], and then:
 //!
 //! - for a catalog command, name the row in `Command::feature`; proposing it too early is then refused;
 //! - for catalog state, encode it after the existing state, and only from its level on;

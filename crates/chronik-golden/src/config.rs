@@ -1,6 +1,6 @@
 //! The one setting of this crate, which comes from the environment.
 
-/// Whether the developer has asked for the golden files to be rewritten instead of compared.
+/// Whether the developer has asked for new samples to be added to the golden files.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that reads the environment"

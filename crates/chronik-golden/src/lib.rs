@@ -1,7 +1,8 @@
 //! Golden bytes: a test helper that fails when a format on disk or between nodes changes.
 //!
 //! A test encodes sample values, and [`Golden`] compares the bytes with a file that is checked in as
-//! `tests/golden/NAME.hex` of the test's crate. Running the test with `CHRONIK_BLESS=1` rewrites the file.
+//! `tests/golden/NAME.hex` of the test's crate. Running the test with `CHRONIK_BLESS=1` adds new samples to the
+//! file. It never changes or removes a recorded sample, because released programs read and write those bytes.
 //!
 //! ```text
 //! let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "frames");
@@ -21,9 +22,8 @@ use serde::de::DeserializeOwned;
 
 use variants::EnumNames;
 
-const REMEDY: &str = "If the change is intended: until the first release, regenerate the bytes by running this test with \
-CHRONIK_BLESS=1, and raise the data directory's format number so that older directories are refused. After the first \
-release, keep the old encoding and add a feature level for the new one.";
+const REMEDY: &str = "Recorded formats are frozen. Keep the old encoding and its sample, and add a feature level and \
+another sample for the new one. See \"Changing a format\" in CONTRIBUTING.md.";
 
 /// The named byte strings of one golden file.
 #[must_use = "nothing is compared until `check` is called"]
@@ -78,20 +78,38 @@ impl Golden {
     /// Panics unless the file holds exactly the samples that were added.
     #[track_caller]
     pub fn check(self) {
-        if config::should_bless() {
-            self.write_file();
+        self.check_or_extend(config::should_bless());
+    }
+
+    #[track_caller]
+    fn check_or_extend(&self, may_add_samples: bool) {
+        // A missing file is reported like an empty one: every sample is new.
+        let text = fs::read_to_string(&self.path).unwrap_or_default();
+        let recorded = parse_samples(&text);
+
+        let changes = self.list_changes(&recorded);
+        assert!(
+            changes.is_empty(),
+            "a format differs from {}:\n{}\n{REMEDY}",
+            self.path.display(),
+            changes.join("\n")
+        );
+
+        let new_names: Vec<&String> = self
+            .hex_by_name
+            .keys()
+            .filter(|name| !recorded.contains_key(name.as_str()))
+            .collect();
+        if new_names.is_empty() {
             return;
         }
 
-        // A missing file is reported like an empty one: every sample is new.
-        let text = fs::read_to_string(&self.path).unwrap_or_default();
-        let differences = self.list_differences(&text);
         assert!(
-            differences.is_empty(),
-            "a format differs from {}:\n{}\n{REMEDY}",
-            self.path.display(),
-            differences.join("\n")
+            may_add_samples,
+            "{} lacks the samples {new_names:?}. Run this test with CHRONIK_BLESS=1 to add them.",
+            self.path.display()
         );
+        self.write_file();
     }
 
     fn write_file(&self) {
@@ -105,27 +123,26 @@ impl Golden {
         fs::write(&self.path, text).expect("the golden file can be written");
     }
 
-    fn list_differences(&self, text: &str) -> Vec<String> {
-        let mut recorded: BTreeMap<&str, &str> = text
-            .lines()
-            .filter_map(|line| line.rsplit_once(" ="))
-            .map(|(name, hex)| (name, hex.trim()))
-            .collect();
-
-        let mut differences = Vec::new();
-        for (name, hex) in &self.hex_by_name {
-            match recorded.remove(name.as_str()) {
-                Some(old) if old == hex => {}
-                Some(old) => differences.push(format!("`{name}` was {old} and is {hex}")),
-                None => differences.push(format!("`{name}` is new")),
+    /// Describes each recorded sample that now has other bytes, or is no longer added.
+    fn list_changes(&self, recorded: &BTreeMap<&str, &str>) -> Vec<String> {
+        let mut changes = Vec::new();
+        for (&name, &old) in recorded {
+            match self.hex_by_name.get(name) {
+                Some(hex) if hex.as_str() == old => {}
+                Some(hex) => changes.push(format!("`{name}` was {old} and is {hex}")),
+                None => changes.push(format!("`{name}` is gone")),
             }
         }
-        for name in recorded.keys() {
-            differences.push(format!("`{name}` is gone"));
-        }
 
-        differences
+        changes
     }
+}
+
+fn parse_samples(text: &str) -> BTreeMap<&str, &str> {
+    text.lines()
+        .filter_map(|line| line.rsplit_once(" ="))
+        .map(|(name, hex)| (name, hex.trim()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -140,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_new_and_missing_samples_are_reported() {
+    fn changed_and_missing_samples_are_reported() {
         let mut golden = Golden::new("", "unused");
         golden.add("changed", [1, 0xab]);
         golden.add("empty", []);
@@ -148,11 +165,28 @@ mod tests {
         golden.add("same", [2]);
 
         let text = "changed = 01\nempty = \ngone = 04\nsame = 02\n";
-        let expected = [
-            "`changed` was 01 and is 01ab",
-            "`new` is new",
-            "`gone` is gone",
-        ];
-        assert_eq!(golden.list_differences(text), expected);
+        let expected = ["`changed` was 01 and is 01ab", "`gone` is gone"];
+        assert_eq!(golden.list_changes(&parse_samples(text)), expected);
+    }
+
+    #[test]
+    fn blessing_adds_samples_but_never_changes_or_removes_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let passes = |samples: &[(&str, u8)], may_add_samples: bool| {
+            let mut golden = Golden::new(dir.path().to_str().unwrap(), "format");
+            for &(name, byte) in samples {
+                golden.add(name, [byte]);
+            }
+            std::panic::catch_unwind(|| golden.check_or_extend(may_add_samples)).is_ok()
+        };
+
+        assert!(passes(&[("first", 1)], true));
+        assert!(!passes(&[("first", 1), ("second", 2)], false));
+        assert!(passes(&[("first", 1), ("second", 2)], true));
+        assert!(!passes(&[("first", 9), ("second", 2), ("third", 3)], true));
+        assert!(!passes(&[("second", 2)], true));
+
+        let text = fs::read_to_string(dir.path().join("tests/golden/format.hex")).unwrap();
+        assert_eq!(text, "first = 01\nsecond = 02\n");
     }
 }

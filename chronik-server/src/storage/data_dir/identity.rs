@@ -306,7 +306,7 @@ pub(super) fn damaged_file(directory: &Path) -> Option<PathBuf> {
 
 /// The format of everything in the data directory. No other one is read.
 ///
-/// Until the first release, raise it whenever golden bytes change. After that, a new format needs a feature level.
+/// It is frozen, because raising it would refuse every existing directory. A new format needs a feature level.
 pub(super) const FORMAT: u64 = 8;
 
 /// The last line is the CRC-32C of all lines before it.

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use super::part::{self, Part};
 use crate::config::SnapshotCompression;
 
-/// The only format that is read and written. Until the first release, raise it whenever the encoding of a part changes.
+/// The only format that is read and written. It is frozen: a new encoding of a part needs a feature level.
 pub const VERSION: u32 = 6;
 
 const MAGIC: [u8; 8] = *b"CHRONSNP";
