@@ -16,7 +16,7 @@ use crate::units::UnitError;
 pub(crate) const RUNS_MIN: usize = 5;
 /// Share of the baseline's maximum rate up to which latencies are gated.
 const LATENCY_SHARE_MAX: f64 = 0.7;
-const THROUGHPUT: &str = "throughput";
+pub(crate) const THROUGHPUT: &str = "throughput";
 const EXPECTED: &str = "gates such as throughput=-10,p99=+20 (percent)";
 
 /// Regression thresholds.

@@ -37,7 +37,7 @@ impl Progress {
         if second >= last + 5 {
             self.last_second.store(second, Ordering::Relaxed);
             self.log(&format!(
-                "{second:>4} s  {acked} batches acknowledged, {faults} active faults"
+                "{second:>4} s  {} acknowledged, {}", count_noun(acked, "batch"), count_noun(faults as u64, "active fault")
             ));
         }
     }
@@ -62,4 +62,26 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
+}
+
+/// Formats a count with its noun, such as `1 batch` or `2 batches`.
+pub(crate) fn count_noun(count: u64, noun: &str) -> String {
+    if count == 1 {
+        return format!("1 {noun}");
+    }
+
+    let ending = if noun.ends_with("tch") { "es" } else { "s" };
+    format!("{count} {noun}{ending}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_noun_agrees_with_its_count() {
+        assert_eq!(count_noun(0, "record"), "0 records");
+        assert_eq!(count_noun(1, "fetch"), "1 fetch");
+        assert_eq!(count_noun(2, "fetch"), "2 fetches");
+    }
 }

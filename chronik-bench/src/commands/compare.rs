@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::CompareArguments;
 use crate::comparable::{ResultSet, require_one_workload, workload_differences};
-use crate::compare::{Comparison, Gates, Outcome, compare};
+use crate::compare::{Comparison, Gates, Outcome, THROUGHPUT, compare};
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::import::import;
 use crate::model::BenchResult;
 use crate::output;
 use crate::store::read_result;
-use crate::units::grouped;
+use crate::units::{grouped, latency};
 
 pub(crate) fn run(arguments: &CompareArguments) -> Result<Exit, BenchError> {
     let gates: Gates = arguments.fail_on.parse()?;
@@ -145,8 +145,8 @@ pub(crate) fn print(comparison: &Comparison) {
         output::line(&format!(
             "  {word:<13} {:<10} {} -> {}  x{:.3} [{:.3}, {:.3}], threshold x{:.2}: {}",
             finding.metric,
-            grouped(finding.base_median),
-            grouped(finding.candidate_median),
+            format_median(&finding.metric, finding.base_median),
+            format_median(&finding.metric, finding.candidate_median),
             finding.ratio.value,
             finding.ratio.low,
             finding.ratio.high,
@@ -157,5 +157,25 @@ pub(crate) fn print(comparison: &Comparison) {
 
     for remark in &comparison.remarks {
         output::line(&format!("  {remark}"));
+    }
+}
+
+/// Every metric other than the throughput is a latency in microseconds.
+fn format_median(metric: &str, median: f64) -> String {
+    if metric == THROUGHPUT {
+        format!("{}/s", grouped(median))
+    } else {
+        latency(median)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_median_has_its_unit() {
+        assert_eq!(format_median(THROUGHPUT, 1_500.0), "1,500/s");
+        assert_eq!(format_median("p99", 97_727.0), "97.73 ms");
     }
 }

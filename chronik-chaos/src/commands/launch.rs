@@ -261,15 +261,15 @@ fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
 /// Prints a one-line verdict and its evidence.
 pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
     output::line(format!(
-        "{:<13} {} on {}{}, seed {}: {} batches acknowledged, {} records read at the end, {} faults, longest gap {} ms, longest election {} ms, recovery {} ms",
+        "{:<13} {} on {}{}, seed {}: {} acknowledged, {} read at the end, {}, longest gap {} ms, longest election {} ms, recovery {} ms",
         verdict.outcome.name().to_uppercase(),
         verdict.scenario,
         if verdict.secure { "secured " } else { "" },
         verdict.target,
         verdict.seed,
-        verdict.acked_batches,
-        verdict.final_records,
-        verdict.injections.len(),
+        output::count_noun(verdict.acked_batches, "batch"),
+        output::count_noun(verdict.final_records, "record"),
+        output::count_noun(verdict.injections.len() as u64, "fault"),
         verdict.gap_ms,
         verdict
             .election_ms
@@ -281,8 +281,8 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
 
     if verdict.skipped_faults > 0 {
         output::line(format!(
-            "  stopped early; {} faults were skipped",
-            verdict.skipped_faults
+            "  stopped early; {} skipped",
+            output::count_noun(verdict.skipped_faults as u64, "fault")
         ));
     }
 

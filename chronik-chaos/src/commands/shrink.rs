@@ -62,8 +62,8 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
 
     let tries = tries_for(hits);
     output::line(format!(
-        "{} faults, {hits} of {SURVEY_RUNS} runs reproduced the violation; {tries} tries for each removal",
-        best.len()
+        "{}, {hits} of {SURVEY_RUNS} runs reproduced the violation; {tries} tries for each removal",
+        output::count_noun(best.len() as u64, "fault")
     ));
 
     let mut chunk = best.len().div_ceil(2);
@@ -75,7 +75,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
                 Some(dir) => {
                     best = fewer;
                     best_dir = dir;
-                    output::line(format!("still reproduces with {} faults", best.len()));
+                    output::line(format!("still reproduces with {}", output::count_noun(best.len() as u64, "fault")));
                 }
                 None => from += chunk,
             }
@@ -92,7 +92,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
         (best, best_dir) = (closer, dir);
     }
 
-    output::line(format!("{} faults are left after {runs} runs:", best.len()));
+    output::line(format!("{} left after {runs} runs:", output::count_noun(best.len() as u64, "fault")));
     for injection in &best {
         output::line(format!(
             "  {} {} n{:?}",

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 
 use super::check::Verdict;
 use super::finding::{Finding, Kind};
+use crate::output::count_noun;
 use crate::commands::CommandError;
 use crate::report::write;
 use crate::verdict::Outcome;
@@ -75,11 +76,6 @@ pub(crate) fn render_text(verdict: &Verdict) -> String {
 fn summarize(verdict: &Verdict) -> String {
     let injected: u64 = verdict.faults.iter().map(|result| result.matched).sum();
     format!("{}, {}", verdict.traffic, count_noun(injected, "fault"))
-}
-
-fn count_noun(count: u64, noun: &str) -> String {
-    let ending = if count == 1 { "" } else { "s" };
-    format!("{count} {noun}{ending}")
 }
 
 fn group_findings(verdict: &Verdict) -> impl Iterator<Item = &[Finding]> {

@@ -12,6 +12,7 @@ use crate::nemesis::{EXPIRED_CERTIFICATE_LOADED, REVOKED_USER_SERVED};
 use crate::operator::{
     BACKUP_BROKEN, DOCTOR_COMMAND_FAILS, HEALTH_UNTRUE, LOST_BEFORE_RETENTION, NO_LIVE_MAJORITY,
 };
+use crate::output::count_noun;
 use crate::scenario::{Expect, Fault};
 use crate::workload::{HEALTHY_BUT_UNREADABLE, VALID_USER_REFUSED};
 
@@ -123,42 +124,42 @@ enum Input {
 }
 
 impl Input {
-    /// Returns the unit in which it is counted, and why a run may have none.
+    /// Returns the unit in which it is counted, in the singular, and why a run may have none.
     fn describe(self) -> (&'static str, &'static str) {
         const NO_GROUP: &str = "no consumer group got this far; `workload.group` adds one";
         const NO_TRANSACTIONS: &str =
             "no transaction got this far; `workload.transactions` adds them";
 
         match self {
-            Input::Acks => ("acknowledged batches", "no batch was acknowledged"),
+            Input::Acks => ("acknowledged batch", "no batch was acknowledged"),
             Input::IdempotentSends => (
-                "idempotent batches",
+                "idempotent batch",
                 "no producer was idempotent; see `workload.idempotent`",
             ),
-            Input::Reads => ("records read", "no record was read"),
+            Input::Reads => ("fetched record", "no record was read"),
             Input::Epochs => (
-                "records read with a leader epoch",
+                "fetched leader epoch",
                 "no record was read with a leader epoch",
             ),
-            Input::FinalReads => ("partitions read at the end", "there was no final read"),
+            Input::FinalReads => ("final partition read", "there was no final read"),
             Input::EndOffsets => (
-                "reported offsets",
+                "reported offset",
                 "no end offset or high watermark was reported",
             ),
-            Input::Transactions => ("transactions", NO_TRANSACTIONS),
-            Input::Zombies => ("fenced transactions", NO_TRANSACTIONS),
-            Input::StableOffsets => ("last stable offsets", NO_TRANSACTIONS),
-            Input::CompactedKeys => ("keys", NO_TRANSACTIONS),
-            Input::Leaders => ("leader reports", "no node reported a leader"),
-            Input::Assignments => ("assignments", NO_GROUP),
-            Input::GroupReads => ("records read in a consumer group", NO_GROUP),
-            Input::Commits => ("offset commits", NO_GROUP),
+            Input::Transactions => ("transaction", NO_TRANSACTIONS),
+            Input::Zombies => ("fenced transaction", NO_TRANSACTIONS),
+            Input::StableOffsets => ("last stable offset", NO_TRANSACTIONS),
+            Input::CompactedKeys => ("key", NO_TRANSACTIONS),
+            Input::Leaders => ("leader report", "no node reported a leader"),
+            Input::Assignments => ("assignment", NO_GROUP),
+            Input::GroupReads => ("consumer group read", NO_GROUP),
+            Input::Commits => ("offset commit", NO_GROUP),
             Input::FetchedCommits => (
-                "fetched committed offsets",
+                "fetched committed offset",
                 "no consumer group member fetched a committed offset",
             ),
             Input::ReplicaPairs => (
-                "pairs of replicas",
+                "replica pair",
                 "no partition was read from two replicas; only Chronik's followers are read",
             ),
         }
@@ -223,7 +224,7 @@ impl Coverage {
             let (unit, absence) = input.describe();
             match self.counts.get(input) {
                 None | Some(0) => Err(absence.to_owned()),
-                Some(count) => Ok(format!("{count} {unit}")),
+                Some(count) => Ok(count_noun(*count, unit)),
             }
         };
         let parts: Result<Vec<String>, String> = inputs.iter().map(describe).collect();
@@ -351,7 +352,7 @@ pub(super) fn security_checks(report: &Report, coverage: &Coverage, facts: &Fact
         });
         match proven.count() {
             0 => Err(format!("no {fault} exercised it")),
-            count => Ok(format!("{count} faults")),
+            count => Ok(count_noun(count as u64, "fault")),
         }
     };
 
@@ -378,7 +379,7 @@ pub(super) fn operator_checks(report: &Report, facts: &Facts) -> Vec<Check> {
     let executed = facts.injections.iter().filter(|step| step.proof.is_some());
     let (commands, faults): (Vec<_>, Vec<_>) =
         executed.partition(|step| step.fault == Fault::Command);
-    let basis = format!("{} commands, {} faults", commands.len(), faults.len());
+    let basis = format!("{}, {}", count_noun(commands.len() as u64, "command"), count_noun(faults.len() as u64, "fault"));
 
     #[rustfmt::skip]
     let guarantees = [
@@ -521,7 +522,7 @@ mod tests {
         let (report, coverage) = check_history();
         let check = |name: &str| find(&report, &coverage, name);
         assert_eq!(check("aborted-read").0, Status::Violated);
-        assert_eq!(check("corrupt"), (Status::Held, "1 records read".into()));
+        assert_eq!(check("corrupt"), (Status::Held, "1 fetched record".into()));
         assert_eq!(
             check("lost-write"),
             (Status::NotChecked, "no batch was acknowledged".into())

@@ -6,6 +6,7 @@ use std::fmt;
 use chronik_proxy::Rule;
 use serde::Serialize;
 
+use crate::output::count_noun;
 use crate::proxy::finding::{Finding, Kind};
 use crate::verdict::Outcome;
 
@@ -60,8 +61,8 @@ impl fmt::Display for Traffic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} records acknowledged, {} fetches, {} offsets committed",
-            self.stored_records, self.fetches, self.commits
+            "{} acknowledged, {}, {} committed",
+            count_noun(self.stored_records, "record"), count_noun(self.fetches, "fetch"), count_noun(self.commits, "offset")
         )
     }
 }

@@ -81,7 +81,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let text = report.json();
         fs::write(file, text)
             .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
-        note(&format!("chronikctl rebalance apply {}", file.display()));
+        if !plan.reassignments.is_empty() {
+note(&format!("chronikctl rebalance apply {}", file.display()));
+}
     }
     Ok(report)
 }
