@@ -37,7 +37,9 @@ impl Progress {
         if second >= last + 5 {
             self.last_second.store(second, Ordering::Relaxed);
             self.log(&format!(
-                "{second:>4} s  {} acknowledged, {}", count_noun(acked, "batch"), count_noun(faults as u64, "active fault")
+                "{second:>4} s  {} acknowledged, {}",
+                count_noun(acked, "batch"),
+                count_noun(faults as u64, "active fault")
             ));
         }
     }

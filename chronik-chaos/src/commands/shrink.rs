@@ -75,7 +75,10 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
                 Some(dir) => {
                     best = fewer;
                     best_dir = dir;
-                    output::line(format!("still reproduces with {}", output::count_noun(best.len() as u64, "fault")));
+                    output::line(format!(
+                        "still reproduces with {}",
+                        output::count_noun(best.len() as u64, "fault")
+                    ));
                 }
                 None => from += chunk,
             }
@@ -92,7 +95,10 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
         (best, best_dir) = (closer, dir);
     }
 
-    output::line(format!("{} left after {runs} runs:", output::count_noun(best.len() as u64, "fault")));
+    output::line(format!(
+        "{} left after {runs} runs:",
+        output::count_noun(best.len() as u64, "fault")
+    ));
     for injection in &best {
         output::line(format!(
             "  {} {} n{:?}",

@@ -7,8 +7,8 @@ use clap::ValueEnum;
 
 use super::check::Verdict;
 use super::finding::{Finding, Kind};
-use crate::output::count_noun;
 use crate::commands::CommandError;
+use crate::output::count_noun;
 use crate::report::write;
 use crate::verdict::Outcome;
 

@@ -379,7 +379,11 @@ pub(super) fn operator_checks(report: &Report, facts: &Facts) -> Vec<Check> {
     let executed = facts.injections.iter().filter(|step| step.proof.is_some());
     let (commands, faults): (Vec<_>, Vec<_>) =
         executed.partition(|step| step.fault == Fault::Command);
-    let basis = format!("{}, {}", count_noun(commands.len() as u64, "command"), count_noun(faults.len() as u64, "fault"));
+    let basis = format!(
+        "{}, {}",
+        count_noun(commands.len() as u64, "command"),
+        count_noun(faults.len() as u64, "fault")
+    );
 
     #[rustfmt::skip]
     let guarantees = [

@@ -62,7 +62,9 @@ impl fmt::Display for Traffic {
         write!(
             f,
             "{} acknowledged, {}, {} committed",
-            count_noun(self.stored_records, "record"), count_noun(self.fetches, "fetch"), count_noun(self.commits, "offset")
+            count_noun(self.stored_records, "record"),
+            count_noun(self.fetches, "fetch"),
+            count_noun(self.commits, "offset")
         )
     }
 }

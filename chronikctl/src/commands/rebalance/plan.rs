@@ -82,8 +82,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         fs::write(file, text)
             .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
         if !plan.reassignments.is_empty() {
-note(&format!("chronikctl rebalance apply {}", file.display()));
-}
+            note(&format!("chronikctl rebalance apply {}", file.display()));
+        }
     }
     Ok(report)
 }

@@ -126,7 +126,9 @@ impl BackupService {
         let mut next_poll = Instant::now();
         loop {
             tokio::time::sleep(TICK).await;
-            let is_responsible = self.is_leader() && !self.bucket.is_default();
+            // The first leader is elected before the cluster has an id, and so before it has a prefix in the bucket.
+            let has_prefix = !self.broker.view().catalog.cluster_id.is_empty();
+            let is_responsible = has_prefix && self.is_leader() && !self.bucket.is_default();
             if is_responsible && self.schedule.every_ms.is_none() && Instant::now() >= next_poll {
                 schedule.every_ms = Box::pin(self.find_interval_of_peers()).await;
                 next_poll = Instant::now() + SURVEY_INTERVAL;
