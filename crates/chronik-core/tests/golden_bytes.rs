@@ -1,5 +1,5 @@
-//! Golden bytes of the hand-written formats: the state of a Raft group, a partition's entries and state, and the records
-//! of the group coordinator.
+//! Golden bytes of the hand-written formats: the state of a Raft group, a partition's entries and state, the records
+//! of the group coordinator, and the keys in the bucket.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +14,12 @@ use chronik_core::consumer_group::records::{
 use chronik_core::consumer_group::{Image, Record};
 use chronik_core::ids::TopicId;
 use chronik_core::partition::control::Expiry;
+use chronik_core::partition::manifest::ObjectName;
 use chronik_core::partition::{Control, Log, Open};
 use chronik_core::pool::Tenant;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{HardState, Install, Members, Stored, TermStart, Trim};
+use chronik_core::tier::backup::layout;
 use chronik_core::transaction::{ProducerEpoch, Serial};
 use chronik_core::wire::Writer;
 use chronik_golden::Golden;
@@ -288,5 +290,29 @@ fn the_group_coordinator_has_its_golden_bytes() {
 
     image.apply_transactional(6, offset_record(2, None));
     golden.add("snapshot", image.snapshot());
+    golden.check();
+}
+
+#[test]
+fn the_keys_in_the_bucket_have_their_golden_bytes() {
+    let object = ObjectName {
+        first_offset: 10,
+        term: 11,
+        random: 12,
+        is_page: false,
+    };
+    let page = ObjectName {
+        is_page: true,
+        ..object
+    };
+
+    let mut golden = new_golden("bucket_keys");
+    golden.add("object", object.to_string());
+    golden.add("page", page.to_string());
+    golden.add("backup", layout::root_key(13));
+    golden.add("started backup", layout::intent_key(13));
+    golden.add("damaged backup", layout::flag_key(13));
+    golden.add("part of a backup", layout::part_key(13, 14));
+    golden.add("damage note", layout::damage_note_key("object"));
     golden.check();
 }

@@ -155,6 +155,13 @@ fn every_frame_has_its_golden_bytes() {
     for (name, frame) in frames {
         golden.add(name, encoded(&frame));
     }
+
+    // The receiver skips the content of this frame, so only its kind and its length matter.
+    let padding = encoded(&PeerFrame::Padding);
+    golden.add(
+        &format!("padding of {} bytes", padding.len()),
+        &padding[..1],
+    );
     golden.check();
 }
 

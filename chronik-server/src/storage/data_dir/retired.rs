@@ -65,6 +65,16 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn the_file_has_its_golden_bytes() {
+        let retired = RetiredAddresses::from([(NodeId(12), "a:9192".to_owned())]);
+
+        let mut golden =
+            chronik_golden::Golden::new(env!("CARGO_MANIFEST_DIR"), "retired_addresses");
+        golden.add(FILE, format(&retired));
+        golden.check();
+    }
+
     proptest! {
         #[test]
         fn addresses_round_trip_and_no_text_panics(
