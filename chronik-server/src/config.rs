@@ -269,7 +269,7 @@ config_table! {
         /// Time without a heartbeat after which a member with the consumer protocol (KIP-848) is removed, unless its group sets `consumer.session.timeout.ms`.
         consumer_session_timeout: Duration = "45s", range "1s" to "30m", change Restart;
         /// Time between the heartbeats of a member with the consumer protocol, and so until it learns of a rebalance, unless its group sets `consumer.heartbeat.interval.ms`; at most a third of the session timeout is used.
-        consumer_heartbeat_interval: Duration = "500ms", range "50ms" to "10m", change Restart;
+        consumer_heartbeat_interval: Duration = "5s", range "50ms" to "10m", change Restart;
         /// Minimum time between two computations of the assignment of a group with the consumer protocol. Members that join or leave within it share one computation.
         consumer_assignment_interval: Duration = "500ms", range "0s" to "15s", change Restart;
         /// Maximum number of members of one consumer group.

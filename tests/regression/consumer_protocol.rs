@@ -18,7 +18,11 @@ const HEARTBEAT_INTERVAL: &str = "consumer.heartbeat.interval.ms";
 
 #[test]
 fn librdkafka_consumes_and_migrates() {
-    let broker = Broker::start();
+    // Each of the script's rebalances takes one heartbeat interval.
+    let broker = Broker::start_with(&[
+        ("group.initial_rebalance_delay", "0ms"),
+        ("group.consumer_heartbeat_interval", "500ms"),
+    ]);
     drive(
         "librdkafka",
         python("consumer_protocol.py").arg(broker.bootstrap()),
@@ -88,6 +92,7 @@ fn wrong_requests_get_the_errors_of_kafka() {
     }
 
     let successor = wire.call(1, &fixed("b"));
+    assert_eq!(successor.heartbeat_interval_ms, 5_000);
     assert_eq!(
         (successor.member_epoch, partitions(&successor)),
         (epoch, vec![0, 1])

@@ -26,10 +26,7 @@ pub(super) struct Brokers {
 impl Brokers {
     pub(super) fn chronik(nodes: usize) -> Self {
         let dir = test_dir();
-        // librdkafka reconnects when a heartbeat takes longer than the interval, so a busy machine needs Kafka's default.
-        let options = tolerant_options(&dir)
-            .with("group.initial_rebalance_delay", "0ms")
-            .with("group.consumer_heartbeat_interval", "5s");
+        let options = tolerant_options(&dir).with("group.initial_rebalance_delay", "0ms");
         let mut cluster = options.cluster(nodes).unwrap();
         cluster.start().unwrap();
         Self { cluster, dir }
