@@ -12,7 +12,10 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from collections import namedtuple
 from pathlib import Path
+
+from sbom import Sbom, crate_ref
 
 ROOT = Path(__file__).resolve().parents[1]
 DEPLOY = ROOT / "deploy"
@@ -38,6 +41,8 @@ LIBRARIES = {
 }
 # What the chaos agent runs, and the Debian package of each.
 AGENT_TOOLS = {"nft": "nftables", "ip": "iproute2"}
+
+DebianPackage = namedtuple("DebianPackage", ["name", "version", "architecture", "source"])
 
 
 def run(*command, **options):
@@ -95,20 +100,37 @@ def stage_programs(built, tree, symbols):
             write(tree / "share" / path.format(name), script)
 
 
+def read_dependency_edges():
+    """What each crate depends on. `cargo metadata` would add dependencies that only the features of tests enable."""
+    selection = "--workspace" if IS_LINUX else "--package=chronikctl"
+    tree = run("cargo", "tree", "--locked", selection, "--edges=normal", "--prefix=depth", "--color=never", cwd=ROOT)
+
+    edges = {}
+    ancestors = []
+    for depth, name, version in re.findall(r"^(\d+)(\S+) v(\S+)", tree, re.MULTILINE):
+        ref = crate_ref(name, version)
+        edges.setdefault(ref, set())
+        del ancestors[int(depth) :]
+        if ancestors:
+            edges[ancestors[-1]].add(ref)
+        ancestors.append(ref)
+    return edges
+
+
 def find_crates():
-    """The third-party crates that the programs depend on, without those of only tests and build scripts."""
+    """The programs and the crates that they depend on, without those of only tests and build scripts."""
     target = f"{CPU}-unknown-linux-gnu" if IS_LINUX else f"{CPU}-apple-darwin"
     metadata = json.loads(run("cargo", "metadata", "--locked", "--format-version=1", "--filter-platform", target, cwd=ROOT))
-    packages = {package["id"]: package for package in metadata["packages"]}
-    edges = {node["id"]: node["deps"] for node in metadata["resolve"]["nodes"]}
-    pending = [member for member in metadata["workspace_members"] if packages[member]["name"] in PROGRAMS]
+    packages = {crate_ref(package["name"], package["version"]): package for package in metadata["packages"]}
+    edges = read_dependency_edges()
+
+    pending = [ref for ref, package in packages.items() if package["name"] in PROGRAMS]
     reached = set()
     while pending:
-        if (package := pending.pop()) not in reached:
-            reached.add(package)
-            pending += [edge["pkg"] for edge in edges[package] if any(not use["kind"] for use in edge["dep_kinds"])]
-    crates = [packages[package] for package in reached if packages[package]["source"]]
-    return sorted(crates, key=lambda crate: (crate["name"], crate["version"]))
+        if (ref := pending.pop()) not in reached:
+            reached.add(ref)
+            pending += edges[ref]
+    return [packages[ref] | {"depends_on": edges[ref]} for ref in sorted(reached)]
 
 
 def collect_licences(crates):
@@ -128,7 +150,7 @@ def stage_documents(tree, crates):
     documents = tree / "share/doc/chronik"
     for name in ("LICENSE", "CHANGELOG.md"):
         copy(ROOT / name, documents / name)
-    write(documents / "THIRD-PARTY-LICENSES", collect_licences(crates))
+    write(documents / "THIRD-PARTY-LICENSES", collect_licences(crate for crate in crates if crate["source"]))
     if IS_LINUX:
         for file in (DEPLOY / "chronik.toml", DEPLOY / "systemd/chronik.service"):
             copy(file, tree / "share/chronik" / file.name)
@@ -189,23 +211,23 @@ def write_deb(tree, root, version, libraries, glibc, out):
     run("dpkg-deb", "--root-owner-group", "-Zxz", "-z1", "--build", root, out / f"chronik_{version}_{ARCHITECTURE}.deb")
 
 
-def stage_libraries(root, image, other_packages):
-    """Adds the libraries of an image's programs. Returns a dependency row for each Debian package that it takes from."""
+def stage_libraries(root, other_packages):
+    """Adds the libraries of an image's programs. Returns the Debian packages from which the image takes files."""
     packages = set(other_packages)
     for library in list_libraries(root / "usr/bin"):
         copy(library, root / library.relative_to("/"), 0o755)
         # By pattern: dpkg knows a file under either /lib or /usr/lib.
         packages.add(run("dpkg-query", "--search", f"*/{CPU}-linux-gnu/{library.name}").split(": ")[0])
-    rows = []
+    described = []
     for package in sorted(packages):
         name = package.split(":")[0]
         copy(Path("/usr/share/doc", name, "copyright"), root / "usr/share/doc" / name / "copyright")
         # Vulnerability scanners read this directory and os-release.
         write(root / "var/lib/dpkg/status.d" / name, run("dpkg-query", "--status", package))
-        version = run("dpkg-query", "--show", "--showformat=${Version}", package)
-        rows.append((image, name, version, f"see /usr/share/doc/{name}/copyright"))
+        fields = run("dpkg-query", "--show", "--showformat=${Version} ${Architecture} ${source:Package}", package)
+        described.append(DebianPackage(name, *fields.split()))
     copy("/etc/os-release", root / "etc/os-release")
-    return rows
+    return described
 
 
 def stage_system_files(root):
@@ -231,7 +253,7 @@ def stage_image(tree, context):
     (context / "empty").mkdir()
     copy(DEPLOY / "container/Dockerfile", context / "Dockerfile")
     stage_system_files(root)
-    return stage_libraries(root, "image", ["ca-certificates"])
+    return stage_libraries(root, ["ca-certificates"])
 
 
 def stage_agent_image(tree, context):
@@ -247,7 +269,7 @@ def stage_agent_image(tree, context):
     write(root / "etc/protocols", "tcp 6 TCP\n")
     (root / "run").mkdir()
     copy(DEPLOY / "container/agent.Dockerfile", context / "Dockerfile")
-    return stage_libraries(root, "agent image", AGENT_TOOLS.values())
+    return stage_libraries(root, AGENT_TOOLS.values())
 
 
 def write_image(context, version, commit, file):
@@ -277,8 +299,8 @@ def main():
         work = Path(work)
         tree, symbols = work / name, work / f"{name}-debug"
         crates = find_crates()
-        rows = [("source", "name", "version", "licence")]
-        rows += [("crate", crate["name"], crate["version"], crate["license"] or "see its files") for crate in crates]
+        sbom = Sbom(name, version, commit)
+        sbom.add_crates(crates, PROGRAMS, ROOT / "Cargo.lock")
         stage_programs(built, tree, symbols)
         stage_documents(tree, crates)
         if not args.only_images:
@@ -289,11 +311,11 @@ def main():
             if not args.only_images:
                 write_archive(symbols, out)
                 write_deb(tree, work / "deb", version, libraries, glibc, out)
-            rows += stage_image(tree, work / "chronik")
+            sbom.add_image("chronik", PROGRAMS, stage_image(tree, work / "chronik"))
             write_image(work / "chronik", version, commit, out / f"{name}-image.tar")
-            rows += stage_agent_image(tree, work / "chronik-chaos-agent")
+            sbom.add_image("chronik-chaos-agent", ["chronik-chaos"], stage_agent_image(tree, work / "chronik-chaos-agent"))
             write_image(work / "chronik-chaos-agent", version, commit, out / f"{name}-chaos-agent.tar")
-    write(out / f"{name}-dependencies.tsv", "".join("\t".join(row) + "\n" for row in rows))
+    write(out / f"{name}.cdx.json", sbom.to_json())
 
     files = sorted(out.glob("chronik*"))
     write(out / "SHA256SUMS", "".join(f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in files))

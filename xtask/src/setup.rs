@@ -75,6 +75,12 @@ pub(crate) const TO_VERIFY: &[Requirement] = &[
         program: "env",
         probe: &["/usr/bin/python3", "-c", "import confluent_kafka"],
     },
+    Requirement {
+        name: "venv for the system's Python",
+        debian_package: "python3-venv",
+        program: "env",
+        probe: &["/usr/bin/python3", "-c", "import ensurepip, venv"],
+    },
     program("tmux", "tmux"),
     program("kcat", "kcat"),
     program("curl", "curl"),

@@ -135,6 +135,17 @@ def program(name, package=None):
     return path
 
 
+def python_with(name, requirement):
+    """The Python of the environment `target/tools/NAME`, with a package from PyPI."""
+    prefix = ROOT / "target/tools" / name
+    python = prefix / "bin/python"
+    if not (prefix / "bin/pip").exists():
+        step(f"installing {requirement} from PyPI")
+        run(sys.executable, "-m", "venv", prefix, timeout=INSTALL_TIMEOUT)
+    run(python, "-m", "pip", "install", "--disable-pip-version-check", requirement, timeout=INSTALL_TIMEOUT)
+    return python
+
+
 def unpack_debian(*packages):
     """A directory with the files of Debian's packages. Installing them would start their services on this machine."""
     root = ROOT / "target/tools/debian" / "+".join(packages)

@@ -1,6 +1,9 @@
-"""Checks the archive and the Debian package: content, glibc floor, first pages, and the package's life under systemd."""
+"""Checks the archive and the Debian package: content, SBOM, glibc floor, first pages, and the package's life under systemd."""
 
+import json
 import re
+import tarfile
+from pathlib import Path
 
 import common
 import pages
@@ -12,6 +15,7 @@ PROGRAMS = ["chronik-server", "chronikctl", "chronik-bench", "chronik-chaos"]
 GLIBC_MINOR = 34
 KAFKA = "127.0.0.1:9092"
 CONFIG = "/etc/chronik/chronik.toml"
+VALIDATOR = "cyclonedx-python-lib[json-validation]==11.14.0"
 
 
 def check_archive(args):
@@ -39,8 +43,43 @@ def check_archive(args):
     missing = [file for file in files if not (tree / "share" / file).is_file()]
     check(not missing, f"the archive lacks {missing}")
     check("librdkafka" in (tree / "share/doc/chronik/THIRD-PARTY-LICENSES").read_text(), "a licence is missing")
-    check("\traft\t" in (args.dist / f"{name}-dependencies.tsv").read_text(), "a dependency is not listed")
     return tree
+
+
+def list_image_packages(file):
+    """The names of the Debian packages that are registered in the layers of an image."""
+    paths = []
+    with tarfile.open(file) as image:
+        for layer in json.load(image.extractfile("manifest.json"))[0]["Layers"]:
+            with tarfile.open(fileobj=image.extractfile(layer)) as files:
+                paths += map(Path, files.getnames())
+    return {path.name for path in paths if path.parent.name == "status.d"}
+
+
+def check_sbom(args):
+    step("validate the SBOM, and compare it with the images")
+    file = find_one(args.dist, "*.cdx.json")
+    python = common.python_with("cyclonedx", VALIDATOR)
+    run(python, "-I", Path(__file__).with_name("validate_sbom.py"), file, timeout=600)
+
+    sbom = json.loads(file.read_text())
+    components = {component["bom-ref"]: component for component in sbom["components"]}
+    edges = {entry["ref"]: entry["dependsOn"] for entry in sbom["dependencies"]}
+    used = {ref for targets in edges.values() for ref in targets}
+    check(used == set(components), f"the components and the dependency graph differ in {used ^ set(components)}")
+
+    def list_dependencies(name):
+        refs = [ref for ref, component in components.items() if component["name"] == name]
+        return {components[target]["name"] for ref in refs for target in edges[ref]}
+
+    for user, dependency in [("chronik-core", "raft"), ("rdkafka-sys", "librdkafka"), ("zstd-sys", "zstd")]:
+        check(dependency in list_dependencies(user), f"the SBOM does not say that {user} depends on {dependency}")
+    check("proptest" not in list_dependencies("chronik-core"), "the SBOM lists a dependency of the tests")
+
+    for image, pattern in [("chronik", "*-image.tar"), ("chronik-chaos-agent", "*-chaos-agent.tar")]:
+        listed = list_dependencies(image) - set(PROGRAMS)
+        present = list_image_packages(find_one(args.dist, pattern))
+        check(present and listed == present, f"the image {image} has {present}, but the SBOM lists {listed}")
 
 
 def check_deb(args):
@@ -83,6 +122,7 @@ def check_deb(args):
 
 
 def body(args):
+    check_sbom(args)
     pages.follow_first_pages(check_archive(args))
     check_deb(args)
 
