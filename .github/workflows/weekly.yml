@@ -30,7 +30,8 @@ jobs:
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
-        with: { persist-credentials: false }
+        # The upgrade test builds the released server from the history.
+        with: { persist-credentials: false, fetch-depth: 0 }
       - uses: ./.github/actions/setup
       - run: cargo xtask regress --tier weekly --only "$ONLY"
         env:

@@ -1,16 +1,20 @@
-//! Rolling upgrades between two programs. The older one is the ordinary build, and the newer one a `chaos` build that
-//! also supports feature level 2.
+//! Rolling upgrades: from the released server to the current one, and from that to a newer one, which is a `chaos` build
+//! that also supports feature level 2.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use chronik_local::probe::{self, Metadata};
 use chronik_local::{ChronikOptions, Cluster, Node, wait};
 use serde_json::{Value, json};
 
-use crate::support::ctl::{run_upgrade, upgrade_status};
+use crate::support::cold_files::with_window;
+use crate::support::ctl::{run_ctl, run_json, run_upgrade, upgrade_status};
 use crate::support::kills::assert_nothing_is_lost_with;
-use crate::support::{TestDir, chaos_server, modification_times, server, test_dir};
+use crate::support::{
+    TestDir, chaos_server, counter, drive, modification_times, python, released, server, test_dir,
+};
 
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);
@@ -19,7 +23,8 @@ const REFUSAL: &str = "the cluster is at feature level 2, and this program suppo
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
-    Older,
+    Released,
+    Current,
     Newer,
     /// The newer one with one feature gate removed.
     Ungated,
@@ -36,28 +41,123 @@ enum Shutdown {
     Wipe,
 }
 
+/// The records, transactions, groups, configs and users that `upgrade_state.py` has written.
+#[derive(Default)]
+struct ClientState {
+    rounds: u32,
+}
+
+impl ClientState {
+    fn write_round(&mut self, cluster: &Cluster) {
+        run_driver(cluster, &["write", &self.rounds.to_string()]);
+        self.rounds += 1;
+    }
+
+    /// Writes until the running processes have stored records in cold files and in the bucket.
+    fn write_beyond_the_wal(&mut self, cluster: &Cluster) {
+        wait::until("cold files and objects", 3 * BOUND, || {
+            self.write_round(cluster);
+            let moved = ALL.map(|id| counter(cluster.node(id), "chronik_cold_moved_bytes_total"));
+            let uploads = ALL.map(|id| counter(cluster.node(id), "chronik_tier_uploads_total"));
+            (!moved.contains(&0) && uploads != [0; 3]).then_some(())
+        })
+        .unwrap();
+    }
+
+    fn verify(&self, cluster: &Cluster) {
+        run_driver(cluster, &["verify", &self.rounds.to_string()]);
+        wait::until("the transaction that was left open", BOUND, || {
+            let described = run_json(cluster.node(1), &["txn", "describe", "upgrade"]);
+            described.stdout.contains("Ongoing").then_some(())
+        })
+        .unwrap();
+    }
+}
+
+fn run_driver(cluster: &Cluster, arguments: &[&str]) {
+    let mut driver = python("upgrade_state.py");
+    drive(
+        &arguments.join(" "),
+        driver.arg(cluster.bootstrap()).args(arguments),
+    );
+}
+
+#[test]
+#[ignore = "full: builds the released server"]
+fn upgrading_the_released_version_and_rolling_back_under_load_lose_nothing() {
+    use Shutdown::{Graceful, Kill, Wipe};
+
+    let dir = test_dir();
+    let bucket = format!("file://{}", dir.path().join("bucket").display());
+    let options = with_window(options_of(released::server(), &dir), 8 << 20)
+        .with("wal.index_bytes", "0B")
+        .with("group.initial_rebalance_delay", "0ms")
+        .with("object_store.url", &bucket)
+        .with("retention.check_interval", "500ms")
+        .with("tier.check_interval", "500ms")
+        .with("tier.upload_after", "500ms");
+
+    assert_nothing_is_lost_with(&options, |cluster| {
+        let mut state = ClientState::default();
+        let mut restarts = 0;
+        for program in [Program::Current, Program::Released] {
+            state.write_beyond_the_wal(cluster);
+            let backup = run_json(cluster.node(1), &["backup", "create", "--yes"]).data();
+            let rounds_in_backup = state.rounds.to_string();
+
+            // The wiped node is first, so that all its data comes from the other version.
+            for (id, shutdown) in ALL.into_iter().zip([Wipe, Graceful, Kill]) {
+                replace_and_lead(cluster, id, program, shutdown);
+                restarts += 1;
+                state.verify(cluster);
+                state.write_round(cluster);
+            }
+
+            // Each version restores the backup that the other has made.
+            let address = backup["address"].as_str().unwrap();
+            let copy = format!("restored-by-{program:?}");
+            run_ctl(
+                cluster.node(1),
+                &[
+                    "backup", "restore", address, "--topic", "plain", "--as", &copy, "--yes",
+                ],
+            );
+            run_driver(cluster, &["verify-topic", &rounds_in_backup, &copy]);
+        }
+
+        state.verify(cluster);
+        assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
+        restarts
+    });
+}
+
+/// Blessing cannot change a sample, but a golden file could be edited, or deleted and recorded again.
+#[test]
+#[ignore = "full: needs the history of the repository"]
+fn the_golden_bytes_of_the_released_version_are_unchanged() {
+    let lost = released::list_lost_lines("*/tests/golden/*.hex");
+    assert!(
+        lost.is_empty(),
+        "restore these samples, and see \"Changing a format\" in CONTRIBUTING.md: {lost:#?}"
+    );
+}
+
 #[test]
 #[ignore = "full: builds a second server"]
 fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
     use Shutdown::{Graceful, Kill, Wipe};
 
     let dir = test_dir();
-    assert_nothing_is_lost_with(&older_options(&dir), |cluster| {
+    assert_nothing_is_lost_with(&current_options(&dir), |cluster| {
         let mut topics = Vec::new();
         // Node 1 is first, so that after a wipe its snapshots come from the other version.
         for (program, shutdowns) in [
             (Program::Newer, [Wipe, Graceful, Kill]),
-            (Program::Older, [Wipe, Kill, Graceful]),
+            (Program::Current, [Wipe, Kill, Graceful]),
             (Program::Newer, [Graceful, Kill, Graceful]),
         ] {
             for (id, shutdown) in ALL.into_iter().zip(shutdowns) {
-                replace(cluster.node_mut(id), program, shutdown);
-                cluster.node_mut(id).await_ready().unwrap();
-                // Each version leads the metadata group while the other follows.
-                wait::until("the metadata leadership", BOUND, || {
-                    request_metadata_leadership(cluster, id).then_some(())
-                })
-                .unwrap();
+                replace_and_lead(cluster, id, program, shutdown);
                 topics.push(format!("step-{}", topics.len()));
                 create_topic(cluster.node(id), topics.last().unwrap());
                 if id == 2 {
@@ -92,7 +192,7 @@ fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
 #[ignore = "full: builds a second server"]
 fn a_single_node_keeps_its_level_until_finalizing_and_never_lowers_it() {
     let dir = test_dir();
-    let mut node = older_options(&dir).start().unwrap();
+    let mut node = current_options(&dir).start().unwrap();
     assert_eq!(
         probe::create_topic(node.kafka_address(), "orders", 1, 1).unwrap(),
         0
@@ -131,7 +231,7 @@ fn a_single_node_keeps_its_level_until_finalizing_and_never_lowers_it() {
 #[ignore = "full: builds a second server"]
 fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
     let dir = test_dir();
-    let mut cluster = older_options(&dir).cluster(ALL.len()).unwrap();
+    let mut cluster = current_options(&dir).cluster(ALL.len()).unwrap();
     cluster.start().unwrap();
     replace(cluster.node_mut(1), Program::Ungated, Shutdown::Graceful);
 
@@ -153,12 +253,26 @@ fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
     assert_eq!(cluster.unexpected_errors(&[reason]).unwrap(), [""; 0]);
 }
 
-fn older_options(dir: &TestDir) -> ChronikOptions {
+fn current_options(dir: &TestDir) -> ChronikOptions {
     // Compiles the newer program before any node runs.
     chaos_server();
-    ChronikOptions::new(server(), dir.path())
+    options_of(server(), dir)
+}
+
+fn options_of(program: PathBuf, dir: &TestDir) -> ChronikOptions {
+    ChronikOptions::new(program, dir.path())
         .with("peer.failure_timeout", "5s")
         .with("raft.election_ticks", "20")
+}
+
+/// Replaces a node's program and gives it the metadata leadership, so that each version leads while the other follows.
+fn replace_and_lead(cluster: &mut Cluster, id: usize, program: Program, shutdown: Shutdown) {
+    replace(cluster.node_mut(id), program, shutdown);
+    cluster.node_mut(id).await_ready().unwrap();
+    wait::until("the metadata leadership", BOUND, || {
+        request_metadata_leadership(cluster, id).then_some(())
+    })
+    .unwrap();
 }
 
 /// Ends a node and starts it with another program, without waiting for it.
@@ -171,12 +285,13 @@ fn replace(node: &mut Node, program: Program, shutdown: Shutdown) {
     }
 
     let (path, skips_gate) = match program {
-        Program::Older => (server(), ""),
+        Program::Released => (released::server(), ""),
+        Program::Current => (server(), ""),
         Program::Newer => (chaos_server(), ""),
         Program::Ungated => (chaos_server(), "1"),
     };
 
-    // The ordinary build ignores both.
+    // Ordinary builds ignore both.
     let variables = [
         ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", "2"),
         ("CHRONIK_CHAOS_SKIP_VERSION_GATE", skips_gate),
@@ -255,7 +370,7 @@ fn assert_older_program_is_refused(cluster: &mut Cluster) {
 
     let node = cluster.node_mut(3);
     let assert_refused = |node: &mut Node, shutdown: Shutdown, action: &str| {
-        replace(node, Program::Older, shutdown);
+        replace(node, Program::Current, shutdown);
         wait::until("the exit", BOUND, || (!node.is_running()).then_some(())).unwrap();
         let errors = node.unexpected_errors(&[]).unwrap();
         let is_refusal = |line: &String| line.contains(action) && line.contains(REFUSAL);

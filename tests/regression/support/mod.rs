@@ -30,6 +30,7 @@ pub(crate) mod program;
 pub(crate) mod random;
 pub(crate) mod reassignment;
 pub(crate) mod recovery;
+pub(crate) mod released;
 pub(crate) mod s3_proxy;
 pub(crate) mod security;
 pub(crate) mod tenants;
