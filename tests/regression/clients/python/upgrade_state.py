@@ -60,9 +60,7 @@ def write(bootstrap, number):
     write_metadata(bootstrap, number)
     offsets = [TopicPartition("plain", 0, number)]
 
-    # The message timeout would follow that of the transaction. With an hour, librdkafka gives up requests after 100 ms.
-    timeouts = {"transaction.timeout.ms": 3_600_000, "message.timeout.ms": 300_000}
-    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": "upgrade"} | timeouts)
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": "upgrade", "transaction.timeout.ms": 900_000})
     producer.init_transactions(TIMEOUT_SECONDS)
     first = number * RECORDS_PER_ROUND
     begin_transaction(producer, [value_of(first + index) for index in range(RECORDS_PER_ROUND)])
