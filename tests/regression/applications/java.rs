@@ -8,7 +8,7 @@ use chronik_local::{Cluster, KafkaOptions, free_port, kafka};
 
 use super::harness::{Harness, Kind};
 use super::input::{FileInput, IN, Input, OUT, PARTITIONS, TopicInput, connect, read_committed};
-use super::jvm::{LOGGER, class_path, flink_job, java};
+use super::jvm::{LOGGER, class_path, flink_job, java, smoke_driver};
 use crate::support::connect::{await_rest, connector, create, worker, worker_command};
 use crate::support::program::Program;
 use crate::support::topics::{alter_configs, describe_configs};
@@ -71,9 +71,11 @@ fn streams_smoke_test_passes() {
         FUTURE.1
     );
     fs::write(&properties, settings).unwrap();
-    let spawn = |role| harness.spawn(role, java(&jars, MAIN).arg(&properties).arg(role));
-    let mut streams = spawn("process");
-    let mut input = SmokeTestDriver(spawn("run"));
+
+    let mut driver_command = smoke_driver(&jars);
+    driver_command.arg(harness.cluster().bootstrap());
+    let mut streams = harness.spawn("process", java(&jars, MAIN).arg(&properties).arg("process"));
+    let mut input = SmokeTestDriver(harness.spawn("driver", &driver_command));
     harness.check(Kind::Application, &mut streams, &mut input);
 
     // The driver produces the rest, and then verifies the aggregations and joins too.
@@ -83,11 +85,17 @@ fn streams_smoke_test_passes() {
             (fed >= wanted).then_some(()).ok_or(format!("{fed} so far"))
         });
     }
+
     let SmokeTestDriver(mut driver) = input;
+    let verdict_start = harness.await_condition("the complete output", &mut streams, |_| {
+        let position = driver.output().find("VERIFYING-EXACTLY-ONCE");
+        position.ok_or("the application is still behind".into())
+    });
     harness.await_condition("the smoke test's verdict", &mut streams, |_| {
         driver.exit_status().ok_or("its driver still runs".into())
     });
-    let verdict = driver.output();
+    let output = driver.output();
+    let verdict = &output[verdict_start..];
     assert!(verdict.contains("\nALL-RECORDS-DELIVERED\n") && verdict.contains("\nSUCCESS\n"));
     assert!(!verdict.contains("PROCESSED-MORE-THAN-GENERATED"));
     assert!(!streams.output().contains("SMOKE-TEST-CLIENT-EXCEPTION"));

@@ -26,6 +26,15 @@ pub(super) fn flink_job() -> Command {
     java(&format!("{}:{jars}", classes.display()), "CopyJob")
 }
 
+/// Compiles `clients/streams/SmokeDriver.java`, and returns its command without the arguments.
+pub(super) fn smoke_driver(jars: &str) -> Command {
+    let source = clients_dir().join("streams/SmokeDriver.java");
+    let classes = regression::javac::compile("smoke-driver", &[source], jars);
+    let classes = classes.unwrap_or_else(|failed| panic!("{failed}"));
+
+    java(&format!("{}:{jars}", classes.display()), "SmokeDriver")
+}
+
 pub(super) fn class_path(name: &str, artifacts: &[Coordinate<'_>]) -> String {
     maven::class_path(name, artifacts).unwrap_or_else(|failed| panic!("{failed}"))
 }
