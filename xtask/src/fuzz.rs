@@ -57,7 +57,7 @@ fn build_dir() -> PathBuf {
 
 /// Naming the target keeps the instrumentation out of build scripts and procedural macros.
 fn build(triple: &str) -> Outcome {
-    let mut build = Command::new("cargo");
+    let mut build = step::create_build_command("cargo");
     build
         .current_dir(fuzz_dir())
         .env("CARGO_ENCODED_RUSTFLAGS", INSTRUMENTATION.join("\x1f"))

@@ -42,9 +42,9 @@ impl Profile {
     }
 }
 
-/// `cargo` in the root of the checkout, building into the folder this program was built into.
-pub fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new("cargo");
+/// Creates the command for a program that may start a build, without the variables that would make earlier builds stale.
+pub fn create_build_command(program: &str) -> Command {
+    let mut command = Command::new(program);
     // Cargo sets these for the program that it runs. The build script of `ring` watches them, so an inherited value
     // would rebuild it and everything above it.
     for name in [
@@ -59,7 +59,12 @@ pub fn cargo(arguments: &[&str]) -> Command {
     }
     // `cargo xtask test` sets this for the test harness, and several build scripts watch it.
     command.env_remove("RUSTC_BOOTSTRAP");
+    command
+}
 
+/// `cargo` in the root of the checkout, building into the folder this program was built into.
+pub fn cargo(arguments: &[&str]) -> Command {
+    let mut command = create_build_command("cargo");
     command
         .current_dir(workspace_dir())
         .env("CARGO_TARGET_DIR", target_dir())

@@ -47,7 +47,7 @@ impl Group {
                 .stdin(Stdio::piped())
                 .process_group(0)
                 .spawn()?;
-            let child = Command::new("sh")
+            let child = step::create_build_command("sh")
                 .args(["-c", script])
                 .current_dir(workspace_dir())
                 .env("PATH", step::search_path())

@@ -95,6 +95,18 @@ fn wait_for_exit(pid: &str) {
     });
 }
 
+/// Both `cargo test` and `cargo xtask test` set `CARGO_MANIFEST_DIR` for this program, as `cargo xtask` does for the runner.
+#[test]
+fn a_step_does_not_inherit_the_variables_that_cause_a_rebuild() {
+    let root = create_root();
+    let table = [step(
+        "build",
+        r#"test -z "$CARGO_MANIFEST_DIR$CARGO_PKG_NAME""#,
+    )];
+
+    run_table(root.path(), "run", &table).unwrap();
+}
+
 #[test]
 fn every_outcome_is_reported_and_a_failure_stops_nothing() {
     let root = create_root();
