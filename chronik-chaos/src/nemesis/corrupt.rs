@@ -172,25 +172,12 @@ fn read_replicas(world: &World, node: u32) -> Result<Option<String>, wait::Timed
     {
         let index = partition.index;
         let mut offset = 0;
-        let wrong = wait::until("the end of a partition", TIMEOUT, || {
+        let outcome = wait::until("the end of a partition", TIMEOUT, || {
             let mut connection = open()?;
-            loop {
-                match read_at(&mut connection, index, offset) {
-                    // Under load the end moves on, so one read that reaches it is enough.
-                    ReadOutcome::Records {
-                        is_at_end: true, ..
-                    } => return Some(None),
-                    ReadOutcome::Records { next, .. } => offset = next,
-                    ReadOutcome::Wrong(what) => return Some(Some(what)),
-                    // A replica serves nothing until its leader has contacted it, nor while it knows of damage.
-                    ReadOutcome::Empty | ReadOutcome::Rejected(_) | ReadOutcome::NoResponse => {
-                        return None;
-                    }
-                }
-            }
+            read_to_end(&mut offset, |from| read_at(&mut connection, index, from))
         })?;
 
-        if let Some(what) = wrong {
+        if let Err(what) = outcome {
             return Ok(Some(format!(
                 "n{node} returns damaged data for {TOPIC}/{index} from offset {offset}: {what}"
             )));
@@ -198,6 +185,29 @@ fn read_replicas(world: &World, node: u32) -> Result<Option<String>, wait::Timed
     }
 
     Ok(None)
+}
+
+/// Reads up to the high watermark of the first response. The load keeps writing, so a slow reader might never reach a
+/// later one. Returns `None` if the read has to be continued later, and an error if the replica serves damaged data.
+fn read_to_end(
+    offset: &mut u64,
+    mut read: impl FnMut(u64) -> ReadOutcome,
+) -> Option<Result<(), String>> {
+    let mut first_high_watermark = None;
+    loop {
+        match read(*offset) {
+            ReadOutcome::Records { next, high_watermark } => {
+                *offset = next;
+                let end = *first_high_watermark.get_or_insert(high_watermark);
+                if next.cast_signed() >= end {
+                    return Some(Ok(()));
+                }
+            }
+            ReadOutcome::Wrong(what) => return Some(Err(what)),
+            // A replica serves nothing until its leader has contacted it, nor while it knows of damage.
+            ReadOutcome::Empty | ReadOutcome::Rejected(_) | ReadOutcome::NoResponse => return None,
+        }
+    }
 }
 
 /// A range of a file before and after the damage. That of a removed directory is empty.
@@ -358,4 +368,24 @@ fn collect_files(dir: &Path, files: &mut Vec<(u64, PathBuf)>) -> io::Result<()> 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_ends_although_the_log_grows_faster_than_it_is_read() {
+        let mut offset = 0;
+        let outcome = read_to_end(&mut offset, |from| {
+            assert!(from < 100, "the read follows the growing log");
+            ReadOutcome::Records {
+                next: from + 10,
+                high_watermark: 100 + 2 * from.cast_signed(),
+            }
+        });
+
+        assert_eq!(outcome, Some(Ok(())));
+        assert_eq!(offset, 100);
+    }
 }

@@ -30,7 +30,7 @@ const FETCH_BYTES: i32 = 256 << 10;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ReadOutcome {
     /// Intact records without a gap, up to this offset.
-    Records { next: u64, is_at_end: bool },
+    Records { next: u64, high_watermark: i64 },
     /// No error and no record.
     Empty,
     /// A Kafka error code.
@@ -72,9 +72,9 @@ pub(crate) fn read_at(connection: &mut Connection, partition: i32, offset: u64) 
         next += 1;
     }
 
-    let is_at_end = next.cast_signed() >= fetched.high_watermark;
+    let high_watermark = fetched.high_watermark;
     if next > offset {
-        ReadOutcome::Records { next, is_at_end }
+        ReadOutcome::Records { next, high_watermark }
     } else {
         ReadOutcome::Empty
     }
