@@ -96,13 +96,17 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandError> {
         None => arguments.scenarios.clone(),
     };
     let mut scenarios = Vec::new();
+    let mut has_fault_injection = None;
     for name in names {
         let mut scenario = Scenario::find(&name)?;
         let has_clock_fault = scenario.faults().any(|fault| fault == Fault::Clock);
         let is_in_suite = arguments.suite.is_some();
-        if (scenario.has_stages() || is_in_suite && has_clock_fault)
-            && !target(&arguments.options)?.has_fault_injection()
-        {
+        let needs_fault_injection = scenario.has_stages() || is_in_suite && has_clock_fault;
+        if needs_fault_injection && has_fault_injection.is_none() {
+            // This searches the whole server program, so it is done only once.
+            has_fault_injection = Some(target(&arguments.options)?.has_fault_injection());
+        }
+        if needs_fault_injection && has_fault_injection == Some(false) {
             let text = format!("{name}: it needs a server built with the feature `chaos`");
             if !is_in_suite {
                 return Err(CommandError::Usage(format!("cannot run {text}")));

@@ -95,6 +95,11 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> Comm
         (best, best_dir) = (closer, dir);
     }
 
+    if !has_time_left() {
+        output::line(format!(
+            "the search has used up its {within}; a longer --within may find fewer faults"
+        ));
+    }
     output::line(format!(
         "{} left after {runs} runs:",
         output::count_noun(best.len() as u64, "fault")

@@ -196,7 +196,10 @@ fn read_to_end(
     let mut first_high_watermark = None;
     loop {
         match read(*offset) {
-            ReadOutcome::Records { next, high_watermark } => {
+            ReadOutcome::Records {
+                next,
+                high_watermark,
+            } => {
                 *offset = next;
                 let end = *first_high_watermark.get_or_insert(high_watermark);
                 if next.cast_signed() >= end {

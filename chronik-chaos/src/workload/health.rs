@@ -74,7 +74,10 @@ pub(crate) fn read_at(connection: &mut Connection, partition: i32, offset: u64) 
 
     let high_watermark = fetched.high_watermark;
     if next > offset {
-        ReadOutcome::Records { next, high_watermark }
+        ReadOutcome::Records {
+            next,
+            high_watermark,
+        }
     } else {
         ReadOutcome::Empty
     }
