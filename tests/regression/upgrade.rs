@@ -102,8 +102,12 @@ fn upgrading_the_released_version_and_rolling_back_under_load_lose_nothing() {
         let mut restarts = 0;
         for program in [Program::Current, Program::Released] {
             state.write_beyond_the_wal(cluster);
+
+            // A backup waits for open transactions. The round after it opens one again.
+            run_driver(cluster, &["fence"]);
             let backup = run_json(cluster.node(1), &["backup", "create", "--yes"]).data();
             let rounds_in_backup = state.rounds.to_string();
+            state.write_round(cluster);
 
             // The wiped node is first, so that all its data comes from the other version.
             for (id, shutdown) in ALL.into_iter().zip([Wipe, Graceful, Kill]) {

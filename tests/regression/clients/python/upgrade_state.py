@@ -1,6 +1,7 @@
 """Writes the kinds of state that must survive an upgrade in numbered rounds, and reads all of it back, with librdkafka.
 
 upgrade_state.py BOOTSTRAP write ROUND
+upgrade_state.py BOOTSTRAP fence
 upgrade_state.py BOOTSTRAP verify ROUNDS
 upgrade_state.py BOOTSTRAP verify-topic ROUNDS TOPIC
 
@@ -32,6 +33,13 @@ def new_consumer(bootstrap, group, extra=None):
     return Consumer(config | {"auto.offset.reset": "earliest", "fetch.wait.max.ms": 50} | (extra or {}))
 
 
+def new_producer(bootstrap):
+    """Fences the previous producer, which aborts its open transaction."""
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": "upgrade", "transaction.timeout.ms": 900_000})
+    producer.init_transactions(TIMEOUT_SECONDS)
+    return producer
+
+
 def await_all(futures):
     return [future.result() for future in futures.values()]
 
@@ -60,8 +68,7 @@ def write(bootstrap, number):
     write_metadata(bootstrap, number)
     offsets = [TopicPartition("plain", 0, number)]
 
-    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": "upgrade", "transaction.timeout.ms": 900_000})
-    producer.init_transactions(TIMEOUT_SECONDS)
+    producer = new_producer(bootstrap)
     first = number * RECORDS_PER_ROUND
     begin_transaction(producer, [value_of(first + index) for index in range(RECORDS_PER_ROUND)])
     consumer = new_consumer(bootstrap, "transactional")
@@ -124,5 +131,6 @@ def verify(bootstrap, rounds):
     until("all users", lambda: set(client.describe_user_scram_credentials().result()) == users)
 
 
-bootstrap, action, number, *rest = sys.argv[1:]
-{"write": write, "verify": verify, "verify-topic": verify_topic}[action](bootstrap, int(number), *rest)
+ACTIONS = {"write": write, "fence": new_producer, "verify": verify, "verify-topic": verify_topic}
+arguments = [int(word) if word.isdigit() else word for word in sys.argv[3:]]
+ACTIONS[sys.argv[2]](sys.argv[1], *arguments)
