@@ -116,7 +116,7 @@ config_table! {
         failure_timeout: Duration = "1s", range "100ms" to "1m", change Restart;
         /// Replaces `peer.failure_timeout` for nodes in another zone, which are those with another `node.rack`; empty means no difference. Raft's election timeout must be at least as long.
         remote_failure_timeout: Option<Duration> = "", range "100ms" to "1m", change Restart;
-        /// Time allowed for connecting to another node, which takes up to four round trips. A node is suspected after two failed attempts.
+        /// Time allowed for connecting to another node, which takes up to four round trips. A node is suspected after two failed attempts. If only the handshake is slow, later attempts get up to ten seconds.
         connect_timeout: Duration = "1s", range "100ms" to "10s", change Restart;
         /// Time allowed for a simple request to another node, such as a forwarded metadata change. Other requests have their own limits, which grow by as much as this exceeds one second.
         rpc_timeout: Duration = "1s", range "1s" to "10s", change Restart;

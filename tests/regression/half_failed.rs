@@ -53,6 +53,10 @@ fn a_tls_handshake_that_loses_large_packets_is_named() {
         log.contains("LARGE_PACKETS_LOST").then_some(())
     });
     warned.unwrap();
+
+    // The probes of node 1 must not look like a peer with wrong TLS settings.
+    let log = std::fs::read_to_string(cluster.node(FILTERED).log()).unwrap();
+    assert!(!log.contains("TLS_HANDSHAKE_FAILED"), "{log}");
 }
 
 #[test]

@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::{Code, Request, Status, Streaming};
@@ -29,8 +29,8 @@ use super::backoff::Backoff;
 use super::codec::{FrameCodec, Received};
 use super::frame::{Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{
-    BULK_PING, BULK_TIMEOUT, CALL_BYTES, CONTROL_TIMEOUT_FACTOR, FAILED_DIALS, PADDING_INTERVAL,
-    STREAM_WINDOW_BYTES,
+    BULK_PING, BULK_TIMEOUT, CALL_BYTES, CONTROL_TIMEOUT_FACTOR, FAILED_DIALS, PADDING_BYTES,
+    PADDING_INTERVAL, STREAM_WINDOW_BYTES,
 };
 use super::link::{ConnectFailure, Link};
 use super::liveness::{Liveness, LivenessSignal};
@@ -59,6 +59,9 @@ enum DialError {
     Connect(#[source] io::Error),
     #[error("connecting timed out after {0:?}")]
     TimedOut(Duration),
+    /// The peer's machine accepted the connection, but the TLS handshake or the hello was not completed.
+    #[error("the handshake timed out after {0:?}; one of the two nodes may be overloaded")]
+    HandshakeTimedOut(Duration),
     #[error("the connection failed: {0}")]
     Http(#[from] hyper::Error),
     #[error("invalid address: {0}")]
@@ -94,6 +97,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
     let mut backoff = Backoff::new(shared.options().limits.backoff_max);
     let mut log = ConnectionLog::default();
     let mut large_packets_lost: u32 = 0;
+    let mut slow_handshakes: u32 = 0;
     loop {
         // Created before the attempt, so that a peer that appears during it is not missed.
         let peer_appeared = link.next_contact();
@@ -102,7 +106,8 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
             link.signal(LivenessSignal::Dialing);
         }
 
-        let error = match connect(shared, link, lane).await {
+        let allowed = shared.options().limits.dial_timeout(slow_handshakes);
+        let error = match connect(shared, link, lane, allowed).await {
             Ok(connection) => {
                 backoff.reset();
                 log.connected(link, lane);
@@ -120,6 +125,10 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
             }
         };
 
+        slow_handshakes = match error {
+            DialError::HandshakeTimedOut(_) => slow_handshakes.saturating_add(1),
+            _ => 0,
+        };
         if lane == LaneId::CONTROL {
             large_packets_lost = match error {
                 DialError::LargePacketLost => large_packets_lost.saturating_add(1),
@@ -129,7 +138,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
         }
 
         tokio::select! {
-            () = tokio::time::sleep(backoff.next()) => {}
+            () = sleep(backoff.next()) => {}
             () = peer_appeared => {}
         }
     }
@@ -180,6 +189,8 @@ struct Target<'a> {
     /// `HOST:PORT`.
     address: &'a str,
     resolved: Vec<SocketAddr>,
+    /// Set once its machine has accepted the TCP connection.
+    has_accepted: AtomicBool,
     /// Set while a TLS handshake with it is in progress.
     is_in_handshake: AtomicBool,
 }
@@ -193,6 +204,7 @@ impl Target<'_> {
         Ok(Target {
             address,
             resolved: resolver.resolve(address, max_wait).await?,
+            has_accepted: AtomicBool::new(false),
             is_in_handshake: AtomicBool::new(false),
         })
     }
@@ -200,27 +212,78 @@ impl Target<'_> {
     async fn connect(&self) -> io::Result<TcpStream> {
         TcpStream::connect(&self.resolved[..]).await
     }
+
+    /// Returns when the peer's machine does not accept a TCP connection in time: that of the attempt, or one of those
+    /// that are opened here while the attempt lasts. The kernel accepts them however busy the process is.
+    async fn await_unreachable(&self, connect_timeout: Duration) {
+        sleep(connect_timeout).await;
+        if !self.has_accepted.load(Ordering::Relaxed) {
+            return;
+        }
+
+        while let Ok(Ok(tcp)) = timeout(connect_timeout, self.connect()).await {
+            drop(tcp);
+            sleep(connect_timeout).await;
+        }
+    }
+
+    /// Whether the TLS port responds to a small probe, but not to a large one that was sent earlier. Neither needs any
+    /// cryptography, so a node that is merely slow responds to both or to none.
+    async fn loses_large_packets(&self, max_wait: Duration) -> bool {
+        let Ok(Ok(mut large)) = timeout(max_wait, self.send_probes()).await else {
+            return false;
+        };
+        timeout(max_wait, large.read_u8()).await.is_err()
+    }
+
+    /// Returns the connection of the large probe, once the small one has got its response.
+    async fn send_probes(&self) -> io::Result<TcpStream> {
+        let mut large = self.connect().await?;
+        large.write_all(&Port::probe(PADDING_BYTES as u16)).await?;
+
+        let mut small = self.connect().await?;
+        small.write_all(&Port::probe(0)).await?;
+        small.read_u8().await?;
+        Ok(large)
+    }
 }
 
-async fn connect(shared: &Shared, link: &Link, lane: LaneId) -> Result<Connection, DialError> {
+/// The attempt may take the time `allowed` only while the peer's machine is reachable. So a long attempt outlasts
+/// neither a network partition nor the replacement of that machine, which `cluster::bootstrap` relies on.
+async fn connect(
+    shared: &Shared,
+    link: &Link,
+    lane: LaneId,
+    allowed: Duration,
+) -> Result<Connection, DialError> {
     let options = shared.options();
     let port = &options.security.port;
-    let deadline = options.limits.connect_timeout;
-    let target = Target::resolve(shared.resolver(), &link.member().peer_address, deadline).await?;
+    let connect_timeout = options.limits.connect_timeout;
+    let target = Target::resolve(
+        shared.resolver(),
+        &link.member().peer_address,
+        connect_timeout,
+    )
+    .await?;
 
     let opening = Box::pin(open(shared, link, lane, &target));
-    let result = attempt(port, &target, deadline, opening).await;
+    let result = tokio::select! {
+        biased;
+        result = attempt(port, &target, allowed, opening) => result,
+        () = target.await_unreachable(connect_timeout) => return Err(DialError::TimedOut(connect_timeout)),
+    };
+
+    let has_timed_out = matches!(result, Err(DialError::TimedOut(_)));
+    if !has_timed_out || !target.has_accepted.load(Ordering::Relaxed) {
+        return result;
+    }
 
     // Certificates can fill a packet, so with TLS a wrong MTU may stop a connection before its first padding frame.
-    let is_stuck_in_handshake = matches!(result, Err(DialError::TimedOut(_)))
-        && target.is_in_handshake.load(Ordering::Relaxed);
-    if is_stuck_in_handshake
-        && lane == LaneId::CONTROL
-        && let Ok(Ok(_)) = timeout(deadline, expects_tls(&target)).await
-    {
+    let is_stuck_in_tls = target.is_in_handshake.load(Ordering::Relaxed);
+    if is_stuck_in_tls && target.loses_large_packets(connect_timeout).await {
         return Err(DialError::LargePacketLost);
     }
-    result
+    Err(DialError::HandshakeTimedOut(allowed))
 }
 
 /// Bounds an attempt to connect, the TLS handshake included, and finds out whether it failed for lack of TLS.
@@ -303,6 +366,7 @@ async fn open_client(
 ) -> Result<(Grpc<Requests>, Socket), DialError> {
     let tcp = target.connect().await.map_err(DialError::Connect)?;
     tcp.set_nodelay(true).map_err(DialError::Connect)?;
+    target.has_accepted.store(true, Ordering::Relaxed);
 
     target
         .is_in_handshake

@@ -11,8 +11,10 @@ pub struct Limits {
     pub bulk_lanes: usize,
     /// Maximum size of a received frame: the largest batch or Raft snapshot, plus overhead.
     pub frame_bytes: usize,
-    /// Timeout for connecting and the handshake.
+    /// Timeout for connecting. At first it includes the handshake.
     pub connect_timeout: Duration,
+    /// The most time that a dialing node allows for a slow handshake. An accepting node always allows it.
+    pub handshake_timeout: Duration,
     /// Timeout for a simple request. What it has above its default is added to the timeout of every request.
     pub call_timeout: Duration,
     /// Replaces the failure timeout for nodes in other zones.
@@ -30,11 +32,26 @@ impl Default for Limits {
             bulk_lanes: 1,
             frame_bytes: RECEIVED_FRAME_BYTES,
             connect_timeout: Duration::from_secs(1),
+            handshake_timeout: Duration::from_secs(10),
             call_timeout: CALL_TIMEOUT,
             remote_failure_timeout: None,
             backoff_max: Duration::from_secs(1),
             connections: 256,
         }
+    }
+}
+
+impl Limits {
+    /// The time allowed for an attempt to connect, after this many in a row have timed out in the handshake.
+    ///
+    /// The attempts that decide whether the peer is suspected get `connect_timeout`. Then the time doubles: overloaded
+    /// nodes would otherwise never connect, and every handshake that they abandon adds to their load.
+    pub(super) fn dial_timeout(&self, slow_handshakes: u32) -> Duration {
+        let doublings = slow_handshakes.saturating_sub(FAILED_DIALS - 1);
+        let grown = self
+            .connect_timeout
+            .saturating_mul(2_u32.saturating_pow(doublings));
+        grown.min(self.handshake_timeout).max(self.connect_timeout)
     }
 }
 

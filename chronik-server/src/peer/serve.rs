@@ -106,7 +106,7 @@ async fn accept_connection(
     let options = shared.options();
     if options.security.port.mode() == TlsMode::Off {
         let mut first = [0; 2];
-        let peeked = timeout(options.limits.connect_timeout, tcp.peek(&mut first));
+        let peeked = timeout(options.limits.handshake_timeout, tcp.peek(&mut first));
         peeked.await.ok()?.ok()?;
         // HTTP/2 closes it, with a response that tells the other side.
         if starts_tls_record(&first) {
@@ -129,7 +129,7 @@ async fn serve_http(
 ) {
     let mut phases = phase.subscribe();
     let address = caller.address;
-    let hello_timeout = shared.options().limits.connect_timeout;
+    let hello_timeout = shared.options().limits.handshake_timeout;
     let service = service_fn(move |request| {
         handle_http(shared.clone(), phase.clone(), caller.clone(), request)
     });
@@ -260,8 +260,8 @@ async fn accept_stream(
     caller: Arc<Caller>,
     end: Option<EndOfStream>,
 ) -> Result<Response<Responses>, Status> {
-    let connect_timeout = shared.options().limits.connect_timeout;
-    let first = timeout(connect_timeout, frames.message())
+    let handshake_timeout = shared.options().limits.handshake_timeout;
+    let first = timeout(handshake_timeout, frames.message())
         .await
         .map_err(|_| Status::deadline_exceeded("timed out waiting for the hello frame"))??;
     let Some(Received {

@@ -39,6 +39,8 @@ const WARNINGS_PER_SECOND: f64 = 0.1;
 const WARNING_BURST_MS: u32 = 100_000;
 /// The type of the record that a TLS client sends first. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
+/// The type of the handshake message in a probe. TLS does not assign it.
+const PROBE_MESSAGE: u8 = 0xff;
 
 /// A cheap handle to one port. The default has no TLS.
 #[derive(Clone, Default)]
@@ -100,6 +102,21 @@ impl Port {
 
     pub fn dials_tls(&self) -> bool {
         matches!(self.mode(), TlsMode::Prefer | TlsMode::Require)
+    }
+
+    /// A TLS record with up to 16,000 bytes of padding, which tests whether packets of that size arrive. A peer port
+    /// responds with an alert once it has the whole record, and does not report a failed handshake.
+    pub(crate) fn probe(padding_bytes: u16) -> Vec<u8> {
+        // The length of a handshake message has three bytes.
+        let mut message = vec![PROBE_MESSAGE, 0];
+        message.extend(padding_bytes.to_be_bytes());
+        message.resize(message.len() + usize::from(padding_bytes), 0);
+
+        // The records of TLS 1.2 and 1.3 both have the version 3.3.
+        let mut record = vec![TLS_HANDSHAKE, 3, 3];
+        record.extend((message.len() as u16).to_be_bytes());
+        record.extend(message);
+        record
     }
 
     /// The server's side of a new connection, in bounded time. A failure is logged and counted here, and returns nothing.
@@ -241,6 +258,10 @@ impl SecuredPort {
     }
 
     fn report_failure(&self, error: &io::Error, client: SocketAddr) {
+        if self.settings.kind == Listener::Peer && is_probe(error) {
+            return;
+        }
+
         self.count_failure();
         let Some(cause) = explain(error) else {
             let listener = &*self.settings.name;
@@ -288,6 +309,14 @@ impl SecuredPort {
 
 fn rustls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
+}
+
+/// Whether a handshake has failed because the other side sent a [`Port::probe`].
+fn is_probe(error: &io::Error) -> bool {
+    matches!(
+        rustls_error(error),
+        Some(rustls::Error::InappropriateHandshakeMessage { got_type, .. }) if u8::from(*got_type) == PROBE_MESSAGE
+    )
 }
 
 impl Trust {

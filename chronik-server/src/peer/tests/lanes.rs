@@ -595,7 +595,12 @@ async fn a_removed_member_is_unknown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_closes_the_connection() {
-    let one = Node::start(1, None).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let limits = Limits {
+        handshake_timeout: Duration::from_secs(1),
+        ..Limits::default()
+    };
+    let one = Node::start_on(1, None, listener, limits);
     for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 64], b""] {
         let mut tcp = TcpStream::connect(one.address).await.unwrap();
         tcp.write_all(bytes).await.unwrap();
@@ -612,7 +617,7 @@ async fn idle_connections_do_not_lock_a_member_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     // The idle connections outlast the test, as if they kept reconnecting.
     let limits = Limits {
-        connect_timeout: Duration::from_secs(3_600),
+        handshake_timeout: Duration::from_secs(3_600),
         connections: 8,
         ..Limits::default()
     };
@@ -633,7 +638,7 @@ async fn idle_connections_do_not_lock_a_member_out() {
 async fn a_flood_from_one_address_evicts_only_itself() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let limits = Limits {
-        connect_timeout: Duration::from_secs(3_600),
+        handshake_timeout: Duration::from_secs(3_600),
         connections: 8,
         ..Limits::default()
     };
@@ -650,4 +655,47 @@ async fn a_flood_from_one_address_evicts_only_itself() {
     assert!(evicted.expect("in time").is_err());
     slow.write_all(b"PRI").await.unwrap();
     slow.read_u8().await.expect("the settings of HTTP/2");
+}
+
+#[test]
+fn the_dial_timeout_grows_only_after_the_peer_is_suspected() {
+    let limits = Limits::default();
+    let seconds =
+        [0, 1, 2, 3, 4, 5, u32::MAX].map(|failures| limits.dial_timeout(failures).as_secs());
+    assert_eq!(seconds, [1, 1, 2, 4, 8, 10, 10]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_connect_although_every_handshake_outlasts_the_connect_timeout() {
+    let limits = Limits {
+        connect_timeout: Duration::from_millis(200),
+        ..Limits::default()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut one = Node::start_on(1, Some("c"), listener, limits);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let two = Node::start_on(2, Some("c"), listener, limits);
+
+    // Both nodes have their TCP connection at once, and then wait for the first bytes.
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer_address = proxy.local_addr().unwrap().to_string();
+    let target = two.address;
+    let delay = limits.connect_timeout * 3;
+    tokio::spawn(async move {
+        while let Ok((dialer, _)) = proxy.accept().await {
+            let (requests, to_dialer) = dialer.into_split();
+            let (responses, to_target) = TcpStream::connect(target).await.unwrap().into_split();
+            tokio::spawn(forward(responses, to_dialer, |_| {}));
+            tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                forward(requests, to_target, |_| {}).await;
+            });
+        }
+    });
+
+    one.peers.set_members(vec![Member {
+        node: two.id,
+        peer_address,
+    }]);
+    one.await_alive().await;
 }
