@@ -36,6 +36,9 @@ BUNDLED = {
     ],
     # Its C code is maintained in the crate, and has no version of its own.
     "ring": [],
+    "tikv-jemalloc-sys": [
+        Library("jemalloc", "jemalloc", "BSD-2-Clause", "Cargo.toml", r'name = "tikv-jemalloc-sys"\nversion = ".+\+([\d.]+)'),
+    ],
     "zstd-sys": [Library("zstd", "facebook", "BSD-3-Clause OR GPL-2.0-only", "zstd/lib/zstd.h")],
 }
 

@@ -28,6 +28,10 @@ use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tracing::{error, info, warn};
 
+/// glibc's allocator kept three times the live heap in freed memory. jemalloc's background thread returns it.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Something went wrong while running.
 const FAILED: u8 = 1;
 /// The command line or the configuration is wrong: trying again does not help.

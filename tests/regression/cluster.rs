@@ -364,6 +364,8 @@ fn nodes_sized_for_different_machines_replicate_and_throttle_a_wiped_one() {
     let count = |wanted| names.iter().filter(|name| name.trim() == wanted).count();
     assert_eq!(count("chronik-worker"), 8, "{names:?}");
     assert!(count("replication") >= 4, "{names:?}");
+    // Without this thread, an idle node would keep the memory that it has freed.
+    assert!(count("jemalloc_bg_thd") >= 1, "{names:?}");
 
     three.await_settled();
     // Only reads from the disk are throttled, and a restart empties the cache.

@@ -30,7 +30,7 @@ const fn program(program: &'static str, debian_package: &'static str) -> Require
 }
 
 /// To build the server and `chronikctl`, and for the Kafka client of the quick start.
-pub(crate) const TO_RUN: &[Requirement] = &[program("kcat", "kcat")];
+pub(crate) const TO_RUN: &[Requirement] = &[program("make", "make"), program("kcat", "kcat")];
 
 const OPENSSL_HEADERS: Requirement = Requirement {
     name: "the headers of OpenSSL",
@@ -39,7 +39,7 @@ const OPENSSL_HEADERS: Requirement = Requirement {
     probe: &["--exists", "openssl"],
 };
 
-/// To build the librdkafka of `chronik-bench`.
+/// To build the server's jemalloc and the librdkafka of `chronik-bench`.
 pub(crate) const TO_BUILD: &[Requirement] = &[
     program("g++", "g++"),
     program("make", "make"),
