@@ -29,7 +29,7 @@ pub(super) struct Driver<'a> {
     pub(super) paused_ns: u64,
     /// Only for a deployed cluster.
     pub(super) guard: Option<Guard>,
-    /// How much longer the run lasts because faults have waited at the health gate.
+    /// How much longer the run lasts because faults have waited at the health gate, or for black-box producers.
     pub(super) gate_delay: Duration,
     pub(super) journal: &'a Journal,
     pub(super) progress: &'a Progress,
@@ -40,10 +40,14 @@ pub(super) struct Driver<'a> {
     pub(super) done: Vec<Injection>,
     pub(super) seed: u64,
     pub(super) keep_going: bool,
+    /// The number of black-box producers.
+    black_boxes: u64,
 }
 
 /// Grace period after healing a fault that may terminate a node, during which an exit is still attributed to the fault.
 const EXIT_GRACE_NS: u64 = 5_000_000_000;
+/// Maximum time for the black-box producers to start and have a record acknowledged.
+const BLACK_BOX_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl<'a> Driver<'a> {
     pub(super) fn new(
@@ -78,6 +82,7 @@ impl<'a> Driver<'a> {
             done: Vec::new(),
             seed: plan.seed,
             keep_going: plan.keep_going,
+            black_boxes: plan.scenario.workload.black_box.len() as u64,
         })
     }
 
@@ -89,6 +94,7 @@ impl<'a> Driver<'a> {
         let seed = self.seed;
         self.run_check(|operator, world| operator.prepare_cluster(world, seed));
         self.resume_schedule_at(0);
+        self.await_black_boxes()?;
 
         while !self.is_decided() && !self.is_aborted() && !self.has_operator_timed_out() {
             let expires = self.active.iter().any(|(_, _, ends_ns)| ends_ns.is_some());
@@ -117,6 +123,44 @@ impl<'a> Driver<'a> {
             sleep(TICK);
         }
 
+        Ok(())
+    }
+
+    /// Holds the faults back until every black-box producer writes: a JVM can take so long to start that it would miss
+    /// them. If that delays the first step, the other steps and the end of the run keep their distance from it.
+    fn await_black_boxes(&mut self) -> Result<(), RunError> {
+        if self.black_boxes == 0 {
+            return Ok(());
+        }
+        let first_due = self
+            .planned
+            .iter()
+            .filter_map(|step| self.time_of(&step.when))
+            .min();
+        let Some(first_due) = first_due else {
+            return Ok(());
+        };
+
+        let deadline = Instant::now() + BLACK_BOX_TIMEOUT;
+        while self.progress.acked_black_boxes() < self.black_boxes {
+            self.check_exits()?;
+            if self.is_decided() || self.is_aborted() {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(RunError::BlackBox(BLACK_BOX_TIMEOUT));
+            }
+            sleep(TICK);
+        }
+
+        let delay = Duration::from_nanos(self.schedule_now_ns()).saturating_sub(first_due);
+        self.gate_delay += delay;
+        for step in &mut self.planned {
+            // A step that follows another moves with it.
+            if let When::At(at) = &mut step.when {
+                *at += delay;
+            }
+        }
         Ok(())
     }
 

@@ -114,6 +114,10 @@ pub(crate) enum RunError {
     Operator(#[source] io::Error),
     #[error("cannot start a thread")]
     Thread(#[source] io::Error),
+    #[error(
+        "a producer of `workload.black_box` got no acknowledgement within {0:?}, so no fault was injected; check that the machine is not overloaded"
+    )]
+    BlackBox(Duration),
     #[error("the workload's user was not created: {0}")]
     User(String),
     #[error("the topic was not created within {0:?}: {1}")]

@@ -289,6 +289,7 @@ struct OutcomeReader {
 
 impl OutcomeReader {
     fn read_outcomes(mut self, output: ChildStdout) {
+        let mut has_ack = false;
         for line in BufReader::new(output).lines().map_while(Result::ok) {
             let mut fields = line.split(' ');
             let op = fields.next().and_then(|field| field.parse::<u64>().ok());
@@ -308,6 +309,10 @@ impl OutcomeReader {
             if let Some(open) = self.open.remove(&op) {
                 let acked_offset = if outcome == "ok" { offset } else { None };
                 self.end(&open, acked_offset);
+                if acked_offset.is_some() && !has_ack {
+                    has_ack = true;
+                    self.clients.progress.note_first_black_box_ack();
+                }
             }
         }
     }

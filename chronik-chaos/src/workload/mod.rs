@@ -83,6 +83,8 @@ pub(crate) struct Progress {
     /// When the group last began a commit that was acknowledged.
     committed_ns: AtomicU64,
     pub(crate) read_records: AtomicU64,
+    /// How many black-box producers have had a record acknowledged.
+    acked_black_boxes: AtomicU64,
     /// Incremented whenever a fault begins or ends.
     fault_changes: AtomicU64,
 }
@@ -118,6 +120,7 @@ impl Progress {
                 .collect(),
             committed_ns: AtomicU64::new(0),
             read_records: AtomicU64::new(0),
+            acked_black_boxes: AtomicU64::new(0),
             fault_changes: AtomicU64::new(0),
         }
     }
@@ -131,6 +134,14 @@ impl Progress {
         batches
             .map(|partition| partition.acked_batches.load(Ordering::Relaxed))
             .sum()
+    }
+
+    pub(crate) fn acked_black_boxes(&self) -> u64 {
+        self.acked_black_boxes.load(Ordering::Relaxed)
+    }
+
+    fn note_first_black_box_ack(&self) {
+        self.acked_black_boxes.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Whether a partition has acknowledged something that was sent after this.
