@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use rdkafka::statistics::{Statistics, Window};
 use serde::{Deserialize, Serialize};
 
-/// A latency or size over all reports of a run: means weighted by count, the worst percentiles.
+use crate::measurement_window::Window as MeasurementWindow;
+
+/// A latency or size over the reports of the measurement window: means weighted by count, the worst percentiles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct Spread {
     pub(crate) count: u64,
@@ -55,16 +57,16 @@ struct Wire {
 }
 
 impl ClientStatistics {
-    /// Takes one report of one client.
-    pub(crate) fn add(&mut self, json: &[u8]) {
+    /// Takes one report of one client, which has arrived at `now_ns`.
+    pub(crate) fn add(&mut self, json: &[u8], now_ns: u64, window: &MeasurementWindow) {
         let Ok(report) = serde_json::from_slice::<Statistics>(json) else {
             self.unreadable += 1;
             return;
         };
-        self.take(report);
+        self.take(report, now_ns, window);
     }
 
-    fn take(&mut self, report: Statistics) {
+    fn take(&mut self, report: Statistics, now_ns: u64, window: &MeasurementWindow) {
         self.reports += 1;
         let waiting = u64::try_from(report.replyq).unwrap_or(0);
         self.reply_queue_max = self.reply_queue_max.max(waiting);
@@ -86,12 +88,17 @@ impl ClientStatistics {
             ..Counts::default()
         };
 
+        // Latencies and batch sizes cover the time since the client's previous report. If that began in the warm-up, they
+        // include connection setup and the first requests to a cold broker, which the run's percentiles leave out.
+        let covered_us = before.map_or(report.age, |before| report.ts - before.wire.at_us);
+        let covered_ns = u64::try_from(covered_us).unwrap_or(0) * 1_000;
+        let is_measured = report.client_type == "producer" && window.contains(now_ns.saturating_sub(covered_ns));
+
         for broker in report.brokers.values() {
             counts.retries += broker.txretries;
             counts.timeouts += broker.req_timeouts;
             counts.disconnects += broker.disconnects.unwrap_or(0);
-            let is_producer = report.client_type == "producer";
-            if is_producer && broker.nodeid >= 0 {
+            if is_measured && broker.nodeid >= 0 {
                 self.queue_us.add(broker.int_latency.as_ref(), 1.0);
                 self.socket_us.add(broker.outbuf_latency.as_ref(), 1.0);
                 self.broker_us.add(broker.rtt.as_ref(), 1.0);
@@ -100,7 +107,7 @@ impl ClientStatistics {
             }
         }
 
-        if report.client_type == "producer" {
+        if is_measured {
             for topic in report.topics.values() {
                 self.batch_bytes.add(Some(&topic.batchsize), 1.0);
                 self.batch_messages.add(Some(&topic.batchcnt), 1.0);
@@ -156,6 +163,8 @@ impl Spread {
 
 #[cfg(test)]
 mod tests {
+    use rdkafka::statistics::Broker;
+
     use super::*;
 
     #[test]
@@ -187,16 +196,39 @@ mod tests {
                 rx_bytes: bytes,
                 ..Statistics::default()
             };
-            statistics.take(report);
+            statistics.take(report, 0, &MeasurementWindow::undecided());
         }
 
         assert_eq!(statistics.wire_bytes_per_second(), 1_000.0);
     }
 
     #[test]
+    fn the_warm_up_is_left_out_of_the_latencies() {
+        let window = MeasurementWindow::fixed(5_000_000_000, 15_000_000_000);
+        let mut statistics = ClientStatistics::default();
+        // The second report arrives in the window, but covers two seconds of the warm-up.
+        for (second, rtt_us) in [(3_u32, 250_000), (6, 90_000), (9, 4_000), (12, 6_000)] {
+            let broker = Broker {
+                rtt: Some(Window { cnt: 1, sum: rtt_us, ..Window::default() }),
+                ..Broker::default()
+            };
+            let report = Statistics {
+                client_type: "producer".to_owned(),
+                ts: i64::from(second) * 1_000_000,
+                age: i64::from(second) * 1_000_000,
+                brokers: [("broker".to_owned(), broker)].into(),
+                ..Statistics::default()
+            };
+            statistics.take(report, u64::from(second) * 1_000_000_000, &window);
+        }
+
+        assert_eq!(statistics.broker_us.mean, 5_000.0);
+    }
+
+    #[test]
     fn garbage_is_counted() {
         let mut statistics = ClientStatistics::default();
-        statistics.add(b"{");
+        statistics.add(b"{", 0, &MeasurementWindow::undecided());
         assert_eq!(statistics.unreadable, 1);
     }
 }

@@ -176,7 +176,7 @@ impl<'a> Monitor<'a> {
         }
 
         while let Ok(json) = receivers.statistics.try_recv() {
-            self.measurement.statistics.add(&json);
+            self.measurement.statistics.add(&json, self.clock.now_ns(), &self.shared.window);
         }
         while let Ok(row) = receivers.host_rows.try_recv() {
             sink.host(&row);

@@ -74,11 +74,11 @@ fn print_decomposition(result: &BenchResult) {
     }
 
     line(&format!(
-        "  of a request  {} in the client's queue, {} at its socket, {} in network and broker (means; {} messages per batch)",
+        "  of a request  {} in the client's queue, {} at its socket, {} in network and broker (means; {:.1} messages per batch)",
         latency(parts.client_queue.mean),
         latency(parts.client_socket.mean),
         latency(parts.network_and_broker.mean),
-        grouped(result.batches.messages.mean),
+        result.batches.messages.mean,
     ));
 }
 
