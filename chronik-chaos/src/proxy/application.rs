@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -17,12 +17,15 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, wait};
 
+use super::check::sanitize;
 use crate::span::Span;
 use crate::{output, sys};
 
 /// The internal subcommand that runs the supervisor.
 pub(crate) const SUPERVISOR: &str = "inside-supervisor";
 pub(crate) const LOG: &str = "application.log";
+const TAIL_BYTES_MAX: u64 = 16 * 1024;
+const TAIL_LINES_MAX: usize = 10;
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Once the proxy is gone, the application has no broker to flush its records to.
 const ORPHAN_STOP_MAX: Duration = Duration::from_secs(2);
@@ -89,6 +92,34 @@ impl Drop for Application {
         drop(self.supervisor.stdin.take());
         _ = self.supervisor.wait();
     }
+}
+
+/// Quotes the last lines of the application's log, which usually say why it has failed.
+pub(super) fn describe_output(run_dir: &Path) -> String {
+    let log = run_dir.join(LOG);
+    match read_last_lines(&log) {
+        Ok(lines) if lines.is_empty() => "it printed nothing".to_owned(),
+        Ok(lines) => format!("its output ends with:\n  | {}\n  All of it is in {}", lines.join("\n  | "), log.display()),
+        Err(error) => format!("cannot read {}: {error}", log.display()),
+    }
+}
+
+fn read_last_lines(log: &Path) -> io::Result<Vec<String>> {
+    let mut file = File::open(log)?;
+    let start = file.metadata()?.len().saturating_sub(TAIL_BYTES_MAX);
+    file.seek(SeekFrom::Start(start))?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES_MAX).read_to_end(&mut bytes)?;
+
+    let text = String::from_utf8_lossy(&bytes).replace('\t', "    ");
+    let mut lines: Vec<String> = text
+        .rsplit(['\n', '\r'])
+        .map(sanitize)
+        .filter(|line| !line.trim().is_empty())
+        .take(TAIL_LINES_MAX)
+        .collect();
+    lines.reverse();
+    Ok(lines)
 }
 
 /// The main function of the supervisor. It returns when it has no descendants left.
@@ -171,4 +202,24 @@ fn read_parent(pid: u32) -> Option<u32> {
     // The state and the parent follow the program's name, which is in parentheses and may contain anything.
     let (_, fields) = text.rsplit_once(')')?;
     fields.split_whitespace().nth(1)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quoted_output_is_bounded_and_cannot_control_the_terminal() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join(LOG);
+        let mut bytes = "early\n".repeat(10_000).into_bytes();
+        bytes.extend_from_slice(&[b'x'; 5_000]);
+        bytes.extend_from_slice(b"\n\x1b\x07No module\xff\r\n\n");
+        fs::write(&log, bytes).unwrap();
+
+        let lines = read_last_lines(&log).unwrap();
+        assert_eq!(lines.len(), TAIL_LINES_MAX);
+        assert!(lines.concat().len() < 1_000);
+        assert_eq!(lines[TAIL_LINES_MAX - 1], "No module\u{fffd}");
+    }
 }

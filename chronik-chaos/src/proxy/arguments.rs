@@ -100,7 +100,7 @@ pub(crate) struct ProxyArguments {
     /// Maximum time that the application may run with --wait-for-exit. It is then stopped, and the run cannot pass.
     #[arg(long, value_name = "DURATION", default_value = "30m", requires = "wait_for_exit", help_heading = APPLICATION)]
     pub(crate) run_max: Span,
-    /// Maximum time until the application's first request.
+    /// Maximum time until the application's first request, and also of the wait for its consumers to get partitions.
     #[arg(long, value_name = "DURATION", default_value = "2m", help_heading = APPLICATION)]
     pub(crate) start_max: Span,
     /// Time between SIGTERM and SIGKILL.

@@ -6,13 +6,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use chronik_proxy::{Observation, Proxy, RuleId};
+use chronik_proxy::{Observation, Proxy};
 
 use super::application::{self, Application};
 use super::arguments::ProxyArguments;
 use super::check::{Checker, Verdict};
 use super::history::{self, Ending, Entry, Header, Writer};
 use super::scenario::Scenario;
+use super::schedule::Schedule;
 use crate::commands::CommandError;
 use crate::output::{self, Progress};
 use crate::sys;
@@ -21,17 +22,8 @@ const TICK: Duration = Duration::from_millis(20);
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
 /// How long a recovered application keeps running. One that is about to crash may still have had a request in flight.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum StepState {
-    Waiting,
-    /// `since` counts from the first request.
-    Active {
-        id: RuleId,
-        since: Duration,
-    },
-    Ended,
-}
+/// A wait for the application that lasts longer than this gets a hint about its usual cause.
+const HINT_DELAY: Duration = Duration::from_secs(10);
 
 /// Why the phases were left early.
 enum Halt {
@@ -60,7 +52,9 @@ struct Driver<'a> {
     proxy: Proxy,
     arguments: &'a ProxyArguments,
     scenario: &'a Scenario,
-    steps: Vec<StepState>,
+    schedule: Schedule<'a>,
+    /// The total time spent waiting for consumers to join, which `--start-max` limits.
+    consumer_wait: Duration,
     is_interrupted: &'static AtomicBool,
     progress: Progress,
     last_progress: Instant,
@@ -85,7 +79,8 @@ pub(crate) fn run(
         proxy,
         arguments,
         scenario: &header.scenario,
-        steps: vec![StepState::Waiting; header.scenario.steps.len()],
+        schedule: Schedule::new(&header.scenario),
+consumer_wait: Duration::ZERO,
         is_interrupted: sys::survive_first_interrupt(),
         progress: Progress::new(arguments.quiet),
         last_progress: Instant::now(),
@@ -101,7 +96,7 @@ pub(crate) fn run(
 impl Driver<'_> {
     fn run_phases(&mut self) -> Result<(), Halt> {
         // The first steps are active before a client can know the address, so that they see its very first request.
-        self.advance_steps(Duration::ZERO)?;
+        self.advance_steps()?;
         let bootstrap = self.proxy.bootstrap();
         output::stderr_line(format!("proxy listening on {bootstrap}"));
 
@@ -140,10 +135,20 @@ impl Driver<'_> {
             && self.arguments.duration.is_none()
     }
 
+    fn hint_delay(&self) -> Duration {
+        HINT_DELAY.min(self.arguments.start_max.0 / 2)
+    }
+
     fn await_first_request(&mut self) -> Result<(), Halt> {
         let start = Instant::now();
+        let mut has_hinted = false;
         while !self.recorder.checker.has_seen_client() {
-            if self.application.is_some() && start.elapsed() > self.arguments.start_max.0 {
+            let waited = start.elapsed();
+            if !has_hinted && waited > self.hint_delay() {
+                has_hinted = true;
+                self.explain_missing_request();
+            }
+            if self.application.is_some() && waited > self.arguments.start_max.0 {
                 return Err(Halt::Ended(Ending::Stopped));
             }
             self.tick("waiting for the first request")?;
@@ -151,18 +156,57 @@ impl Driver<'_> {
         Ok(())
     }
 
-    fn inject_faults(&mut self) -> Result<(), Halt> {
+    fn explain_missing_request(&self) {
+        let mut hint = format!(
+            "no request yet: the application must connect to the proxy at {}, and not to a broker.",
+            self.proxy.bootstrap()
+        );
+        if self.application.is_some() {
+            hint.push_str("\n  Have it read $KAFKA_BOOTSTRAP_SERVERS, or write {bootstrap} in its arguments. Ctrl-C ends the run.");
+        }
+        output::stderr_line(hint);
+    }
+
+    /// The group of a consumer that has no partitions yet, unless the run has waited long enough.
+    fn awaited_group(&self) -> Option<String> {
+        if self.consumer_wait >= self.arguments.start_max.0 {
+            return None;
+        }
+        self.recorder.checker.joining_group().map(str::to_owned)
+    }
+
+    /// Spends one tick waiting for a consumer of this group.
+    fn tick_for_consumer(&mut self, group: &str) -> Result<(), Halt> {
         let start = Instant::now();
-        while self
-            .scenario
-            .duration
-            .is_none_or(|duration| start.elapsed() < duration.0)
-        {
-            self.advance_steps(start.elapsed())?;
-            if !self.steps.is_empty() && self.steps.iter().all(|state| *state == StepState::Ended) {
-                break;
+        let start_max = self.arguments.start_max;
+        self.tick(&format!("waiting up to {start_max} for the first fetch of group {group}"))?;
+
+        let has_hinted = self.consumer_wait > self.hint_delay();
+        self.consumer_wait += start.elapsed();
+        if !has_hinted && self.consumer_wait > self.hint_delay() {
+            output::stderr_line(format!(
+                "the run waits for a consumer that is joining group {group}.\n  \
+                 A member from an earlier run keeps its partitions until its session times out, usually after 45 s.\n  \
+                 To avoid that wait, close the consumer on SIGTERM."
+            ));
+        }
+        Ok(())
+    }
+
+    fn inject_faults(&mut self) -> Result<(), Halt> {
+        let mut previous = Instant::now();
+        while !self.schedule.is_over() {
+            match self.awaited_group() {
+                Some(group) => self.tick_for_consumer(&group)?,
+                None => self.tick("running")?,
             }
-            self.tick("running")?;
+
+            let now = Instant::now();
+            let awaits_consumer = self.awaited_group().is_some();
+            let checker = &self.recorder.checker;
+            self.schedule.advance(now.duration_since(previous), awaits_consumer, |step| checker.matched(step));
+            previous = now;
+            self.advance_steps()?;
         }
 
         self.end_all_steps()?;
@@ -186,39 +230,25 @@ impl Driver<'_> {
         while recovered.elapsed() < SETTLE_TIME {
             self.tick("recovered")?;
         }
+        while let Some(group) = self.awaited_group() {
+            self.tick_for_consumer(&group)?;
+        }
         Ok(())
     }
 
-    /// Starts and ends the steps that are due at this time after the first request.
-    fn advance_steps(&mut self, elapsed: Duration) -> Result<(), CommandError> {
-        for (index, step) in self.scenario.steps.iter().enumerate() {
-            match self.steps[index] {
-                StepState::Waiting => {
-                    let is_due = match step.at {
-                        Some(at) => elapsed >= at.0,
-                        None => index == 0 || self.steps[index - 1] == StepState::Ended,
-                    };
-                    if is_due {
-                        self.start_step(index, elapsed)?;
-                    }
-                }
-                StepState::Active { since, .. } => {
-                    let is_over = step
-                        .length
-                        .is_some_and(|length| elapsed >= since + length.0);
-                    let matched = self.recorder.checker.matched(index);
-                    let is_used_up = step.rule.count.is_some_and(|count| matched >= count);
-                    if is_over || is_used_up {
-                        self.end_step(index)?;
-                    }
-                }
-                StepState::Ended => {}
+    /// Starts and ends the steps that are due.
+    fn advance_steps(&mut self) -> Result<(), CommandError> {
+        for step in 0..self.scenario.steps.len() {
+            if self.schedule.must_start(step) {
+                self.start_step(step)?;
+            } else if self.schedule.must_end(step, self.recorder.checker.matched(step)) {
+                self.end_step(step)?;
             }
         }
         Ok(())
     }
 
-    fn start_step(&mut self, step: usize, since: Duration) -> Result<(), CommandError> {
+    fn start_step(&mut self, step: usize) -> Result<(), CommandError> {
         let mut rule = self.scenario.steps[step].rule.clone();
         if self.scenario.steps[step].hits_busiest_broker {
             let first_broker = self.proxy.brokers().into_keys().next();
@@ -230,7 +260,7 @@ impl Driver<'_> {
             .proxy
             .add_rule(rule.clone())
             .map_err(|error| CommandError::Usage(error.to_string()))?;
-        self.steps[step] = StepState::Active { id, since };
+        self.schedule.start_step(step, id);
         self.log(&format!("start: {rule}"));
         self.recorder.record(Entry::FaultStarted {
             at_us,
@@ -241,12 +271,11 @@ impl Driver<'_> {
     }
 
     fn end_step(&mut self, step: usize) -> Result<(), CommandError> {
-        let StepState::Active { id, .. } = self.steps[step] else {
+        let Some(id) = self.schedule.end_step(step) else {
             return Ok(());
         };
 
         self.proxy.remove_rule(id);
-        self.steps[step] = StepState::Ended;
         self.log(&format!(
             "end:   {} (matched {})",
             self.scenario.steps[step].rule,
@@ -259,7 +288,7 @@ impl Driver<'_> {
     }
 
     fn end_all_steps(&mut self) -> Result<(), CommandError> {
-        (0..self.steps.len()).try_for_each(|step| self.end_step(step))
+        (0..self.scenario.steps.len()).try_for_each(|step| self.end_step(step))
     }
 
     /// Records traffic for a moment, and then checks whether the run goes on.
@@ -313,6 +342,8 @@ impl Driver<'_> {
             ));
         }
 
+        let has_application = self.application.is_some();
+
         // The application flushes its records through the proxy while it stops, so this thread has to keep recording.
         let Driver {
             mut recorder,
@@ -332,13 +363,17 @@ impl Driver<'_> {
         recorder.record(Entry::Closed)?;
         recorder.flush()?;
 
-        if let Ending::Crashed(status) = ending
-            && !recorder.checker.has_seen_client()
+        let has_seen_client = recorder.checker.has_seen_client();
+        if let Ending::Crashed(status) = &ending
+            && !has_seen_client
         {
             return Err(CommandError::Proxy(format!(
-                "the application ended before its first request ({status}); its output is in {}",
-                recorder.run_dir.join(application::LOG).display()
+                "the application ended before its first request ({status}); {}",
+                application::describe_output(recorder.run_dir)
             )));
+        }
+        if has_application && (!has_seen_client || matches!(ending, Ending::Crashed(_))) {
+            output::stderr_line(format!("the application has ended; {}", application::describe_output(recorder.run_dir)));
         }
         Ok(recorder.checker.finish(recorder.run_dir))
     }

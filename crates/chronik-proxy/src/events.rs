@@ -375,6 +375,19 @@ pub(crate) fn describe_client(request: &Request) -> Event {
     Event::Connected { software }
 }
 
+/// The event for a consumer's request to join. Members of other groups, such as Kafka Connect's workers, need not fetch.
+pub(crate) fn describe_join(request: &Request) -> Option<Event> {
+    let is_joining = match &request.body {
+        RequestBody::JoinGroup(body) => body.protocol_type.as_str() == "consumer",
+        RequestBody::ConsumerGroupHeartbeat(body) => body.member_epoch == 0,
+        _ => false,
+    };
+    if !is_joining {
+        return None;
+    }
+    Some(Event::Joining { group: group_of(request) })
+}
+
 fn group_of(request: &Request) -> String {
     printable(request.groups().pop().unwrap_or_default())
 }

@@ -23,7 +23,7 @@ impl Api {
         ApiKey::try_from(self.0).ok()
     }
 
-    pub(crate) fn is_any(self, keys: &[ApiKey]) -> bool {
+    pub fn is_any(self, keys: &[ApiKey]) -> bool {
         self.key().is_some_and(|key| keys.contains(&key))
     }
 

@@ -71,6 +71,9 @@ pub enum Event {
         is_stored: bool,
         error: Option<i16>,
     },
+    /// A consumer asked to join a group, in either group protocol. This is emitted when the request arrives, because the
+    /// coordinator can take minutes to answer.
+    Joining { group: String },
     /// A member received an assignment, in either group protocol.
     Assigned { group: String, generation: i32 },
     /// A member asked to leave its group.

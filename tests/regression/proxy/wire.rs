@@ -95,6 +95,11 @@ impl Engine {
         }
     }
 
+    fn expect_join(&self, group: &str) {
+        let expected = Event::Joining { group: group.to_owned() };
+        while self.next_event() != expected {}
+    }
+
     fn expect_problem(&self, expected: &str) {
         loop {
             if let Event::Problem { message } = self.next_event() {
@@ -298,6 +303,7 @@ fn check_outages(engine: &Engine) {
 fn check_classic_group(engine: &Engine) {
     let connection = &mut engine.open();
     let (generation, member) = join_classic_group(connection);
+    engine.expect_join("classic");
     let member = (generation, member.as_str());
     engine.inject("error code=NOT_COORDINATOR group=classic count=1");
     engine.inject("error code=REQUEST_TIMED_OUT group=classic count=1");
@@ -380,6 +386,7 @@ fn check_consumer_group(engine: &Engine) {
             (joined.error_code == 0).then_some(joined.member_epoch)
         })
         .unwrap();
+        engine.expect_join("modern");
 
         let error = if redeliver {
             let commit = requests::offset_commit("modern", "hidden", [(0, 1)])

@@ -61,8 +61,8 @@ impl Cases {
     }
 }
 
-/// Makes a text from the wire safe to keep and to print.
-pub(super) fn sanitize(text: &str) -> String {
+/// Makes a text from the wire or from the application safe to keep and to print.
+pub(crate) fn sanitize(text: &str) -> String {
     let printable = text.chars().filter(|character| is_printable(*character));
     printable.take(TEXT_CHARS_MAX).collect()
 }

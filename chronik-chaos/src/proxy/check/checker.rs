@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use chronik_proxy::{Api, Event, Fault, Observation, ProducedBatch, RuleId};
+use kafka_protocol::messages::ApiKey;
 
 use super::cases::{Case, Cases, Origin, name_partition, sanitize};
+use super::joins::Joins;
 use super::reads::Reads;
 use super::recovery::{Activity, Recovery};
 use super::verdict::{FaultResult, NOT_CHECKED, Traffic, Verdict};
@@ -42,6 +44,11 @@ pub(crate) struct Checker {
     traffic: Traffic,
     writes: Writes,
     reads: Reads,
+    joins: Joins,
+    /// A fault has failed a request other than a write, and so may itself have kept a consumer from fetching.
+    may_have_blocked_consumer: bool,
+    /// A group that was still joining when the faults that were meant for it ended.
+    late_group: Option<String>,
     recovery: Recovery,
     cases: Cases,
 }
@@ -72,6 +79,9 @@ impl Checker {
             traffic: Traffic::default(),
             writes: Writes::default(),
             reads: Reads::default(),
+joins: Joins::default(),
+may_have_blocked_consumer: false,
+late_group: None,
             recovery: Recovery::default(),
             cases: Cases::default(),
         }
@@ -100,6 +110,9 @@ impl Checker {
             }
             Entry::Healed { at_us } => {
                 self.healed_us = Some(at_us);
+if self.have_faults_missed_consumers() {
+self.late_group = self.joins.pending_group().map(str::to_owned);
+}
                 if let Some(rule) = self.latest_hit.as_ref().and_then(|hit| hit.rule) {
                     self.recovery.expect_commit(rule);
                 }
@@ -161,6 +174,10 @@ impl Checker {
             *self.requests_by_broker.entry(broker).or_default() += 1;
         }
         self.recovery.observe(&origin, event);
+// A consumer that starts during the shutdown is no part of the run.
+if self.ending.is_none() || !matches!(event, Event::Joining { .. }) {
+self.joins.observe(&origin, event);
+}
 
         // A consumer makes its mistake in a request that follows the one that the fault hit.
         if let Some(hit) = &self.latest_hit
@@ -198,6 +215,11 @@ impl Checker {
             self.recovery.observe_outage(origin);
         }
         self.recovery.observe_fault(origin, fault, api);
+
+let is_write = api.is_some_and(|api| api.is_any(&[ApiKey::Produce]));
+if !is_write && matches!(fault, Fault::Error { .. } | Fault::Disconnect | Fault::Blackhole) {
+self.may_have_blocked_consumer = true;
+}
 
         // A connection that is refused at once has not told its client id.
         let mut hit = origin.clone();
@@ -330,6 +352,20 @@ impl Checker {
         }
     }
 
+    /// A group that the application has asked to join, and in which it has not fetched yet.
+    pub(crate) fn joining_group(&self) -> Option<&str> {
+        self.joins.pending_group()
+    }
+
+    fn have_faults_missed_consumers(&self) -> bool {
+        let concerns_consumers = self.faults.iter().any(|result| match result.fault.matches.api {
+            Some(api) => api.is_any(&[ApiKey::Fetch, ApiKey::OffsetCommit]),
+            // A fault with a count is meant for the requests that come first.
+            None => result.fault.count.is_none(),
+        });
+        concerns_consumers && self.traffic.fetches == 0 && !self.may_have_blocked_consumer
+    }
+
     fn lacks_traffic(&self) -> bool {
         !self.faults.is_empty() && !self.recovery.has_seen_success()
     }
@@ -448,6 +484,18 @@ impl Checker {
         }
         if self.lacks_traffic() && self.cases.totals.is_empty() {
             reasons.push("the application neither wrote nor fetched successfully".into());
+        }
+
+        if let Some(group) = self.joining_group() {
+            reasons.push(format!(
+                "a consumer tried to join group {group} and never fetched; check that its topics exist and that no other \
+                 member holds their partitions, or raise --start-max"
+            ));
+        } else if let Some(group) = &self.late_group {
+            reasons.push(format!(
+                "the consumer of group {group} got its partitions only after the faults; run again when the group is \
+                 empty, or let the faults last longer"
+            ));
         }
 
         let has_any_match = self.faults.iter().any(|result| result.matched > 0);

@@ -4,6 +4,7 @@
 
 mod cases;
 mod checker;
+mod joins;
 mod reads;
 mod recovery;
 #[cfg(test)]
@@ -11,5 +12,6 @@ mod tests;
 mod verdict;
 mod writes;
 
+pub(crate) use cases::sanitize;
 pub(crate) use checker::Checker;
 pub(crate) use verdict::Verdict;

@@ -582,6 +582,60 @@ fn a_fault_that_matched_nothing_is_inconclusive() {
     );
 }
 
+/// The producer has survived a fault, and the consumer is waiting for the coordinator.
+fn run_with_joining_consumer(fault: &str) -> Run {
+    let mut run = Run::new(fault, &[]);
+    run.see(None, joining());
+    run.produce(idempotent(0, unanswered(&[A], 0)));
+    run.produce(idempotent(0, acknowledged(&[A], 0)));
+    run
+}
+
+fn joining() -> Event {
+    Event::Joining { group: "billing".into() }
+}
+
+fn assignment() -> Event {
+    Event::Assigned { group: "billing".into(), generation: 1 }
+}
+
+#[test]
+fn a_consumer_that_tried_to_join_and_never_fetched_is_inconclusive() {
+    // A fetch before the assignment is that of another consumer.
+    for events in [vec![], vec![assignment()], vec![fetch(0, 1), assignment()]] {
+        let mut run = run_with_joining_consumer("lose_response");
+        for event in events {
+            run.see(None, event);
+        }
+
+        let verdict = run.end(Ending::Stopped);
+        assert_eq!(verdict.outcome, Outcome::Inconclusive);
+        assert!(verdict.inconclusive_reasons[0].contains("group billing and never fetched"));
+    }
+}
+
+#[test]
+fn only_the_first_join_of_a_group_is_awaited() {
+    let mut run = run_with_joining_consumer("lose_response");
+    assert_eq!(run.checker.joining_group(), Some("billing"));
+
+    for event in [assignment(), fetch(0, 1), joining()] {
+        run.see(None, event);
+    }
+    assert_eq!(run.checker.joining_group(), None);
+    assert_eq!(run.end(Ending::Stopped).outcome, Outcome::Pass);
+}
+
+#[test]
+fn a_consumer_that_has_missed_its_faults_is_inconclusive() {
+    for (fault, expected) in [("lose_response", Outcome::Inconclusive), ("lose_response api=produce", Outcome::Pass)] {
+        let mut run = run_with_joining_consumer(fault).heal_and_wait(10);
+        run.see(None, assignment());
+        run.see(None, fetch(0, 1));
+        assert_eq!(run.end(Ending::Stopped).outcome, expected, "{fault}");
+    }
+}
+
 #[test]
 fn more_failed_records_than_can_be_followed_are_inconclusive() {
     let records: Vec<RecordHash> = (0..=UNACKNOWLEDGED_MAX as u64).map(record).collect();

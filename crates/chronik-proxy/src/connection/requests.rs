@@ -64,6 +64,9 @@ impl<'a> Requests<'a> {
             self.is_announced = true;
             shared.emit(&request.origin, None, events::describe_client(&request));
         }
+        if let Some(event) = events::describe_join(&request) {
+            shared.emit(&request.origin, None, event);
+        }
 
         let exchange = Box::new(Exchange::new(request, shared.clone())?);
         let state = self.link.refresh_state();
