@@ -181,7 +181,8 @@ def find_glibc_floor(tree):
 
 
 def write_deb(tree, root, version, libraries, glibc, out):
-    shutil.copytree(tree, root / "usr")
+    for name in ("bin", "share"):
+        shutil.copytree(tree / name, root / "usr" / name)
     share = root / "usr/share"
     (share / "zsh/site-functions").rename(share / "zsh/vendor-completions")
     (share / "doc/chronik/LICENSE").rename(share / "doc/chronik/copyright")
@@ -304,6 +305,8 @@ def main():
         stage_programs(built, tree, symbols)
         stage_documents(tree, crates)
         if not args.only_images:
+            if IS_LINUX:
+                copy(ROOT / "xtask/archive-readme.md", tree / "README.md")
             write_archive(tree, out)
         if IS_LINUX:
             libraries, glibc = find_libraries(tree), find_glibc_floor(tree)

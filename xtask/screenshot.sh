@@ -53,10 +53,10 @@ draw cluster 92
 echo "watching the demo traffic for 75 seconds"
 # A leader change shortly before the end shows in the map and the events.
 (sleep 69 && chronikctl raft step-down --group shop.orders/2 --yes) &
-chronikctl tui -b localhost:9092 --snapshot --svg --size 160x44 --for 75s >overview.svg
+chronikctl tui -c local --snapshot --svg --size 160x44 --for 75s >overview.svg
 wait $!
 
-start bench 100 27 "chronik-bench -b localhost:9092 --rate 1k --duration 30s --tui"
+start bench 100 27 "chronik-bench -c local --rate 1k --duration 30s --tui"
 # The live view closes at the end of the run, so the picture is taken in its last seconds.
 timeout 120 sh -c 'until tmux capture-pane -p -t bench | grep -q "3[2-5] of 35 s"; do sleep 0.5; done'
 draw bench 100

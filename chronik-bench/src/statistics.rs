@@ -92,7 +92,8 @@ impl ClientStatistics {
         // include connection setup and the first requests to a cold broker, which the run's percentiles leave out.
         let covered_us = before.map_or(report.age, |before| report.ts - before.wire.at_us);
         let covered_ns = u64::try_from(covered_us).unwrap_or(0) * 1_000;
-        let is_measured = report.client_type == "producer" && window.contains(now_ns.saturating_sub(covered_ns));
+        let is_measured =
+            report.client_type == "producer" && window.contains(now_ns.saturating_sub(covered_ns));
 
         for broker in report.brokers.values() {
             counts.retries += broker.txretries;
@@ -209,7 +210,11 @@ mod tests {
         // The second report arrives in the window, but covers two seconds of the warm-up.
         for (second, rtt_us) in [(3_u32, 250_000), (6, 90_000), (9, 4_000), (12, 6_000)] {
             let broker = Broker {
-                rtt: Some(Window { cnt: 1, sum: rtt_us, ..Window::default() }),
+                rtt: Some(Window {
+                    cnt: 1,
+                    sum: rtt_us,
+                    ..Window::default()
+                }),
                 ..Broker::default()
             };
             let report = Statistics {

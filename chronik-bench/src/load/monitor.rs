@@ -176,7 +176,9 @@ impl<'a> Monitor<'a> {
         }
 
         while let Ok(json) = receivers.statistics.try_recv() {
-            self.measurement.statistics.add(&json, self.clock.now_ns(), &self.shared.window);
+            self.measurement
+                .statistics
+                .add(&json, self.clock.now_ns(), &self.shared.window);
         }
         while let Ok(row) = receivers.host_rows.try_recv() {
             sink.host(&row);

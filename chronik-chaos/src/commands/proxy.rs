@@ -196,7 +196,9 @@ fn describe_plan(header: &Header) -> String {
     }
 
     if let Some(duration) = scenario.duration {
-        lines.push(format!("  The faults end after {duration} at the latest, plus any wait for a consumer to join."));
+        lines.push(format!(
+            "  The faults end after {duration} at the latest, plus any wait for a consumer to join."
+        ));
     }
     if scenario.steps.iter().any(|step| step.rule.needs_consent()) {
         lines.push("  Faults with ! can leave duplicates in real topics, or rebalance real groups with all their members.".into());

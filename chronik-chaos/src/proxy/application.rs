@@ -99,7 +99,11 @@ pub(super) fn describe_output(run_dir: &Path) -> String {
     let log = run_dir.join(LOG);
     match read_last_lines(&log) {
         Ok(lines) if lines.is_empty() => "it printed nothing".to_owned(),
-        Ok(lines) => format!("its output ends with:\n  | {}\n  All of it is in {}", lines.join("\n  | "), log.display()),
+        Ok(lines) => format!(
+            "its output ends with:\n  | {}\n  All of it is in {}",
+            lines.join("\n  | "),
+            log.display()
+        ),
         Err(error) => format!("cannot read {}: {error}", log.display()),
     }
 }

@@ -80,7 +80,7 @@ pub(crate) fn run(
         arguments,
         scenario: &header.scenario,
         schedule: Schedule::new(&header.scenario),
-consumer_wait: Duration::ZERO,
+        consumer_wait: Duration::ZERO,
         is_interrupted: sys::survive_first_interrupt(),
         progress: Progress::new(arguments.quiet),
         last_progress: Instant::now(),
@@ -179,7 +179,9 @@ impl Driver<'_> {
     fn tick_for_consumer(&mut self, group: &str) -> Result<(), Halt> {
         let start = Instant::now();
         let start_max = self.arguments.start_max;
-        self.tick(&format!("waiting up to {start_max} for the first fetch of group {group}"))?;
+        self.tick(&format!(
+            "waiting up to {start_max} for the first fetch of group {group}"
+        ))?;
 
         let has_hinted = self.consumer_wait > self.hint_delay();
         self.consumer_wait += start.elapsed();
@@ -204,7 +206,10 @@ impl Driver<'_> {
             let now = Instant::now();
             let awaits_consumer = self.awaited_group().is_some();
             let checker = &self.recorder.checker;
-            self.schedule.advance(now.duration_since(previous), awaits_consumer, |step| checker.matched(step));
+            self.schedule
+                .advance(now.duration_since(previous), awaits_consumer, |step| {
+                    checker.matched(step)
+                });
             previous = now;
             self.advance_steps()?;
         }
@@ -241,7 +246,10 @@ impl Driver<'_> {
         for step in 0..self.scenario.steps.len() {
             if self.schedule.must_start(step) {
                 self.start_step(step)?;
-            } else if self.schedule.must_end(step, self.recorder.checker.matched(step)) {
+            } else if self
+                .schedule
+                .must_end(step, self.recorder.checker.matched(step))
+            {
                 self.end_step(step)?;
             }
         }
@@ -373,7 +381,10 @@ impl Driver<'_> {
             )));
         }
         if has_application && (!has_seen_client || matches!(ending, Ending::Crashed(_))) {
-            output::stderr_line(format!("the application has ended; {}", application::describe_output(recorder.run_dir)));
+            output::stderr_line(format!(
+                "the application has ended; {}",
+                application::describe_output(recorder.run_dir)
+            ));
         }
         Ok(recorder.checker.finish(recorder.run_dir))
     }

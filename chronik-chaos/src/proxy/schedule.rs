@@ -50,14 +50,22 @@ impl<'a> Schedule<'a> {
     }
 
     /// Lets time pass. `matched` gives the number of requests that a step has hit.
-    pub(super) fn advance(&mut self, passed: Duration, awaits_consumer: bool, matched: impl Fn(usize) -> u64) {
+    pub(super) fn advance(
+        &mut self,
+        passed: Duration,
+        awaits_consumer: bool,
+        matched: impl Fn(usize) -> u64,
+    ) {
         self.is_paused = awaits_consumer && !self.has_waiting_join_fault();
         if !self.is_paused {
             self.elapsed += passed;
         }
 
         for (index, state) in self.steps.iter_mut().enumerate() {
-            if let StepState::Active { remaining: Some(remaining), .. } = state
+            if let StepState::Active {
+                remaining: Some(remaining),
+                ..
+            } = state
                 && (!self.is_paused || matched(index) > 0)
             {
                 *remaining = remaining.saturating_sub(passed);
@@ -67,9 +75,18 @@ impl<'a> Schedule<'a> {
 
     /// A fault that is aimed at the join would come too late after a pause.
     fn has_waiting_join_fault(&self) -> bool {
-        self.scenario.steps.iter().zip(&self.steps).any(|(step, state)| {
-            *state == StepState::Waiting && step.rule.matches.api.is_some_and(|api| api.is_any(&JOIN_APIS))
-        })
+        self.scenario
+            .steps
+            .iter()
+            .zip(&self.steps)
+            .any(|(step, state)| {
+                *state == StepState::Waiting
+                    && step
+                        .rule
+                        .matches
+                        .api
+                        .is_some_and(|api| api.is_any(&JOIN_APIS))
+            })
     }
 
     pub(super) fn must_start(&self, index: usize) -> bool {
@@ -106,7 +123,8 @@ impl<'a> Schedule<'a> {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        let have_all_ended = !self.steps.is_empty() && self.steps.iter().all(|state| *state == StepState::Ended);
+        let have_all_ended =
+            !self.steps.is_empty() && self.steps.iter().all(|state| *state == StepState::Ended);
         have_all_ended || self.remaining() == Some(Duration::ZERO)
     }
 
@@ -124,7 +142,10 @@ mod tests {
 
     /// Thirty seconds with two faults, of which the second starts after five.
     fn scenario(second_fault: &str) -> Scenario {
-        let mut scenario = Scenario::from_rules(&["lose_response".parse().unwrap(), second_fault.parse().unwrap()]);
+        let mut scenario = Scenario::from_rules(&[
+            "lose_response".parse().unwrap(),
+            second_fault.parse().unwrap(),
+        ]);
         scenario.duration = Some(Span::from_ms(30_000));
         scenario.steps[1].at = Some(Span::from_ms(5_000));
         scenario

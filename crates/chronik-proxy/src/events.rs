@@ -385,7 +385,9 @@ pub(crate) fn describe_join(request: &Request) -> Option<Event> {
     if !is_joining {
         return None;
     }
-    Some(Event::Joining { group: group_of(request) })
+    Some(Event::Joining {
+        group: group_of(request),
+    })
 }
 
 fn group_of(request: &Request) -> String {

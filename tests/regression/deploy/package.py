@@ -27,6 +27,7 @@ def check_archive(args):
     for archive in (name, f"{name}-debug"):
         run("tar", "-xzf", args.dist / f"{archive}.tar.gz", cwd=directory)
     tree = directory / name
+    check((tree / "README.md").is_file(), "the archive has no README.md")
     files = ["doc/chronik/LICENSE", "chronik/chronik.toml", "chronik/chronik.service", "chronik/prometheus/alerts.yml"]
     for program in PROGRAMS:
         path = tree / "bin" / program

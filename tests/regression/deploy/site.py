@@ -80,7 +80,8 @@ def console_blocks(path):
 
 def check_front_pages():
     step("compare the commands of README.md with those of docs/README.md, which are executed")
-    check(console_blocks(ROOT / "README.md") == console_blocks(DOCS / "README.md"), "the two front pages have different commands")
+    for page in ("README.md", "xtask/archive-readme.md"):
+        check(console_blocks(ROOT / page) == console_blocks(DOCS / "README.md"), f"{page} has other commands than docs/README.md")
 
 
 def is_known_command(programs, command):

@@ -103,7 +103,11 @@ fn a_run_needs_consent_and_an_application_that_connects() {
         ("proxy -c open -- false", 3, "before its first request"),
         ("proxy -c open -- cat absent.py", 3, "| cat: absent.py"),
         ("proxy -c open -- echo usage", 4, "| usage"),
-        ("proxy -c open --start-max 100ms --stop-max 100ms -- sleep 600", 4, "no request yet: the application must connect"),
+        (
+            "proxy -c open --start-max 100ms --stop-max 100ms -- sleep 600",
+            4,
+            "no request yet: the application must connect",
+        ),
         ("proxy -c open -- ./missing", 3, "cannot start ./missing"),
     ] {
         let mut command = Command::new(chaos());

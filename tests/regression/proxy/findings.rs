@@ -110,7 +110,7 @@ fn check_all_pairs(brokers: &Brokers) {
 
 /// Runs the pair for `written-twice`, which is the example in `docs/proxy.md`.
 fn check_example(brokers: &Brokers, flags: &[&str]) {
-    brokers.create_topic("orders", 1);
+    brokers.create_topic("chronik-example-orders", 1);
 
     let proxy = brokers.start_proxy("orders", flags, Some(&python("orders.py")));
     let faulty = proxy.await_verdict();
@@ -126,7 +126,7 @@ fn check_example(brokers: &Brokers, flags: &[&str]) {
     for (field, expected) in [
         ("client", "checkout"),
         ("library", "librdkafka"),
-        ("record", "orders/0"),
+        ("record", "chronik-example-orders/0"),
         ("fault", "lose_response"),
         ("fix", "enable.idempotence"),
     ] {

@@ -96,7 +96,9 @@ impl Engine {
     }
 
     fn expect_join(&self, group: &str) {
-        let expected = Event::Joining { group: group.to_owned() };
+        let expected = Event::Joining {
+            group: group.to_owned(),
+        };
         while self.next_event() != expected {}
     }
 

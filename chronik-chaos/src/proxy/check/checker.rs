@@ -79,9 +79,9 @@ impl Checker {
             traffic: Traffic::default(),
             writes: Writes::default(),
             reads: Reads::default(),
-joins: Joins::default(),
-may_have_blocked_consumer: false,
-late_group: None,
+            joins: Joins::default(),
+            may_have_blocked_consumer: false,
+            late_group: None,
             recovery: Recovery::default(),
             cases: Cases::default(),
         }
@@ -110,9 +110,9 @@ late_group: None,
             }
             Entry::Healed { at_us } => {
                 self.healed_us = Some(at_us);
-if self.have_faults_missed_consumers() {
-self.late_group = self.joins.pending_group().map(str::to_owned);
-}
+                if self.have_faults_missed_consumers() {
+                    self.late_group = self.joins.pending_group().map(str::to_owned);
+                }
                 if let Some(rule) = self.latest_hit.as_ref().and_then(|hit| hit.rule) {
                     self.recovery.expect_commit(rule);
                 }
@@ -174,10 +174,10 @@ self.late_group = self.joins.pending_group().map(str::to_owned);
             *self.requests_by_broker.entry(broker).or_default() += 1;
         }
         self.recovery.observe(&origin, event);
-// A consumer that starts during the shutdown is no part of the run.
-if self.ending.is_none() || !matches!(event, Event::Joining { .. }) {
-self.joins.observe(&origin, event);
-}
+        // A consumer that starts during the shutdown is no part of the run.
+        if self.ending.is_none() || !matches!(event, Event::Joining { .. }) {
+            self.joins.observe(&origin, event);
+        }
 
         // A consumer makes its mistake in a request that follows the one that the fault hit.
         if let Some(hit) = &self.latest_hit
@@ -216,10 +216,15 @@ self.joins.observe(&origin, event);
         }
         self.recovery.observe_fault(origin, fault, api);
 
-let is_write = api.is_some_and(|api| api.is_any(&[ApiKey::Produce]));
-if !is_write && matches!(fault, Fault::Error { .. } | Fault::Disconnect | Fault::Blackhole) {
-self.may_have_blocked_consumer = true;
-}
+        let is_write = api.is_some_and(|api| api.is_any(&[ApiKey::Produce]));
+        if !is_write
+            && matches!(
+                fault,
+                Fault::Error { .. } | Fault::Disconnect | Fault::Blackhole
+            )
+        {
+            self.may_have_blocked_consumer = true;
+        }
 
         // A connection that is refused at once has not told its client id.
         let mut hit = origin.clone();
@@ -358,11 +363,14 @@ self.may_have_blocked_consumer = true;
     }
 
     fn have_faults_missed_consumers(&self) -> bool {
-        let concerns_consumers = self.faults.iter().any(|result| match result.fault.matches.api {
-            Some(api) => api.is_any(&[ApiKey::Fetch, ApiKey::OffsetCommit]),
-            // A fault with a count is meant for the requests that come first.
-            None => result.fault.count.is_none(),
-        });
+        let concerns_consumers = self
+            .faults
+            .iter()
+            .any(|result| match result.fault.matches.api {
+                Some(api) => api.is_any(&[ApiKey::Fetch, ApiKey::OffsetCommit]),
+                // A fault with a count is meant for the requests that come first.
+                None => result.fault.count.is_none(),
+            });
         concerns_consumers && self.traffic.fetches == 0 && !self.may_have_blocked_consumer
     }
 

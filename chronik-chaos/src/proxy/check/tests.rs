@@ -592,11 +592,16 @@ fn run_with_joining_consumer(fault: &str) -> Run {
 }
 
 fn joining() -> Event {
-    Event::Joining { group: "billing".into() }
+    Event::Joining {
+        group: "billing".into(),
+    }
 }
 
 fn assignment() -> Event {
-    Event::Assigned { group: "billing".into(), generation: 1 }
+    Event::Assigned {
+        group: "billing".into(),
+        generation: 1,
+    }
 }
 
 #[test]
@@ -628,7 +633,10 @@ fn only_the_first_join_of_a_group_is_awaited() {
 
 #[test]
 fn a_consumer_that_has_missed_its_faults_is_inconclusive() {
-    for (fault, expected) in [("lose_response", Outcome::Inconclusive), ("lose_response api=produce", Outcome::Pass)] {
+    for (fault, expected) in [
+        ("lose_response", Outcome::Inconclusive),
+        ("lose_response api=produce", Outcome::Pass),
+    ] {
         let mut run = run_with_joining_consumer(fault).heal_and_wait(10);
         run.see(None, assignment());
         run.see(None, fetch(0, 1));

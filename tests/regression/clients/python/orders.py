@@ -12,6 +12,6 @@ producer = Producer({
 })
 
 for number in itertools.count():
-    producer.produce("orders", key=f"order-{number}", value="paid")
+    producer.produce("chronik-example-orders", key=f"order-{number}", value="paid")
     producer.flush()
     time.sleep(0.1)
