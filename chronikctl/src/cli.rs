@@ -308,11 +308,17 @@ pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandO
         _ => true,
     };
 
-    if needs_quorum {
+    let outcome = if needs_quorum {
         commands::explain_outcome(session, outcome).await
     } else {
         outcome
+    };
+
+    let mut output = outcome.map_err(|failure| session.settings.add_cluster_flags(failure))?;
+    if let CommandOutput::Report(report) = &mut output {
+        report.set_invocation(&session.settings.invocation());
     }
+    Ok(output)
 }
 
 async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput, Failure> {

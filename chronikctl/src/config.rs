@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use crate::args::Global;
 use crate::exit::Failure;
-use crate::output::{Colour, Format, Paint, Printer, note, quoted};
+use crate::output::{Colour, Format, Paint, Printer, note, quoted, with_invocation};
 
 /// The environment variables that this program reads, with their meanings.
 pub(crate) const VARIABLES: &[(&str, &str)] = &[
@@ -73,6 +73,8 @@ pub(crate) struct Environment {
     data_dir: PathBuf,
     path: Vec<PathBuf>,
     user: String,
+    /// The context that the command creates. It may be selected before it exists.
+    pub(crate) created_context: Option<String>,
 }
 
 /// Everything a command needs to know before it begins.
@@ -162,6 +164,7 @@ impl Environment {
             data_dir: directory("XDG_DATA_HOME", ".local/share"),
             path: std::env::split_paths(&path).collect(),
             user: text("USER").unwrap_or_else(|| "unknown".to_owned()),
+            created_context: None,
         }
     }
 
@@ -246,12 +249,17 @@ impl Settings {
         })
     }
 
-    /// Adds the flags that selected the cluster to a suggested command, so that it reaches the same cluster.
-    pub(crate) fn with_cluster_flags(&self, command: &str) -> String {
-        let Some(arguments) = command.strip_prefix("chronikctl ") else {
-            return command.to_owned();
-        };
+    /// Adds the flags that selected the cluster to the commands that a failure suggests.
+    pub(crate) fn add_cluster_flags(&self, mut failure: Failure) -> Failure {
+        let invocation = self.invocation();
+        let error = &mut failure.error;
+        error.message = with_invocation(&error.message, &invocation);
+        error.hint = with_invocation(&error.hint, &invocation);
+        failure
+    }
 
+    /// The program's name and the flags that selected the cluster. A command that starts so reaches the same cluster.
+    pub(crate) fn invocation(&self) -> String {
         let context = &self.context;
         let sources = &self.sources;
         let flags = [
@@ -267,7 +275,9 @@ impl Settings {
         }
         words.extend(self.typed_access.arguments());
 
-        format!("chronikctl {}{arguments}", shell_words(&words))
+        format!("chronikctl {}", shell_words(&words))
+            .trim_end()
+            .to_owned()
     }
 
     /// Returns these settings for another stored context, as if it had been chosen with `-c`.
@@ -373,6 +383,9 @@ fn context(
     };
     let mut context = match chosen {
         None => Context::named("default"),
+        Some((_, name)) if environment.created_context.as_ref() == Some(name) => {
+            Context::named(name)
+        }
         Some((place, name)) => {
             sources.context = place.to_owned();
             let context = known.get(name).map_err(|mut error| {

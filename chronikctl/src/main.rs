@@ -30,6 +30,7 @@ use std::process::ExitCode;
 use tokio::runtime::Builder;
 
 use cli::{Cli, Command};
+use commands::cluster::Cluster;
 use commands::{CommandOutput, check};
 use config::{Environment, Settings};
 use exit::{Failure, Verdict};
@@ -39,11 +40,15 @@ use session::Session;
 fn main() -> ExitCode {
     records::run_filter_if_requested();
     complete::complete_if_requested();
-    let environment = Environment::from_process();
+    let mut environment = Environment::from_process();
     let cli = match Cli::parse_words(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => return usage::report_clap_error(&error, &environment),
     };
+    if let Command::Cluster(Cluster::Up(args)) = &cli.command {
+        environment.created_context = Some(args.name().to_owned());
+    }
+
     let printer = match config::printer(&cli.global, &environment) {
         Ok(printer) => printer,
         Err(failure) => return fail(&cli, &Printer::default(), &failure),
@@ -56,6 +61,7 @@ fn main() -> ExitCode {
 
 fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
     let settings = Settings::new(&cli.global, environment)?;
+    output::set_note_invocation(settings.invocation());
     let runtime = Builder::new_current_thread()
         .enable_all()
         .build()

@@ -8,10 +8,10 @@ use clap::{CommandFactory, Parser};
 use serde_json::{Value, json};
 
 use crate::cli::Cli;
-use crate::commands::catalog::{COMMANDS, KINDS};
+use crate::commands::catalog::{COMMANDS, KINDS, Needs};
 use crate::commands::{help_json, output_schema};
 use crate::exit::{EXITS, Failure};
-use crate::output::Report;
+use crate::output::{Report, with_invocation};
 
 #[test]
 fn the_clap_definition_is_valid() {
@@ -233,4 +233,30 @@ fn only_a_seek_takes_a_relative_number() {
     parse("topic add-partitions orders --total 2").unwrap();
     parse("group seek billing --to +1").unwrap();
     parse("group seek billing --to -1").unwrap();
+}
+
+#[test]
+fn every_suggested_command_that_uses_a_cluster_keeps_the_target() {
+    for entry in COMMANDS
+        .iter()
+        .filter(|entry| entry.needs != Needs::Nothing)
+    {
+        let path = entry.path;
+        assert_eq!(
+            with_invocation(
+                &format!("run `chronikctl {path}`, or chronikctl {path}"),
+                "chronikctl -b a:1"
+            ),
+            format!("run `chronikctl -b a:1 {path}`, or chronikctl -b a:1 {path}")
+        );
+    }
+
+    for text in [
+        "chronikctl cluster up",
+        "chronikctl context add NAME -b HOST:PORT",
+        "chronikctl -c other status",
+        "another chronikctl waits",
+    ] {
+        assert_eq!(with_invocation(text, "chronikctl -b a:1"), text);
+    }
 }

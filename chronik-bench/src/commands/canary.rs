@@ -173,7 +173,7 @@ impl Supervisor<'_> {
     }
 }
 
-/// Unlike the other commands, this sends no request: the canary has to start during an outage too.
+/// Unlike the other commands, this sends no request to a deployed cluster: the canary has to start during an outage too.
 fn read_context(arguments: &CanaryArguments) -> Result<Context, BenchError> {
     let Some(name) = &arguments.context else {
         return Ok(Context {
@@ -193,6 +193,11 @@ fn read_context(arguments: &CanaryArguments) -> Result<Context, BenchError> {
         return Err(BenchError::Usage(format!(
             "context {name} has no Kafka address; repeat `chronikctl context add {name}` with -b HOST:PORT"
         )));
+    }
+
+    // A local cluster that does not respond has no outage to measure: the user has yet to start it.
+    if context.start_command().is_some() {
+        Target::connect(name, "chronik-bench", Interaction::Allowed)?;
     }
     Ok(context)
 }

@@ -42,7 +42,7 @@ pub(crate) enum AttachError {
     Context(#[from] chronik_context::Error),
     #[error("name the cluster either by a context, or by an address and its client properties")]
     Ambiguous,
-    #[error("no broker responds ({0}); a secured cluster needs a context or --client-config")]
+    #[error("{0}")]
     Unreachable(String),
     #[error("the addresses lead to different clusters: {0}; correct them")]
     SeveralClusters(String),
@@ -68,6 +68,11 @@ impl Attachment {
                 }
             };
 
+            if context.start_command().is_some() {
+                // The remedy for a local cluster is to start it, also if only one of its ports has been taken.
+                context.check_cluster(&described.cluster_id, &contexts_path())?;
+            }
+
             let cluster_id = described.cluster_id.clone();
             let first = found.get_or_insert(described);
             if first.cluster_id != cluster_id {
@@ -78,7 +83,7 @@ impl Attachment {
             }
         }
 
-        let attachment = found.ok_or_else(|| AttachError::Unreachable(problems.join("; ")))?;
+        let attachment = found.ok_or_else(|| describe_outage(&context, &problems))?;
         context.check_cluster(&attachment.cluster_id, &contexts_path())?;
         Ok(attachment)
     }
@@ -160,6 +165,21 @@ impl Attachment {
         }
         Ok(nodes)
     }
+}
+
+fn describe_outage(context: &Context, problems: &[String]) -> AttachError {
+    let advice = match context.start_command() {
+        Some(command) => format!("next: {command}"),
+        None if context.is_ad_hoc => {
+            "check that it is running; a secured cluster needs a context or --client-config"
+                .to_owned()
+        }
+        None => format!("next: chronikctl context validate -c {}", context.name),
+    };
+    AttachError::Unreachable(format!(
+        "no broker responds ({}); {advice}",
+        problems.join("; ")
+    ))
 }
 
 pub(crate) fn read_context(inventory: &Inventory) -> Result<Context, AttachError> {

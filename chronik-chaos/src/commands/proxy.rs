@@ -137,8 +137,9 @@ fn find_cluster(arguments: &ProxyArguments) -> Result<Context, AttachError> {
         context.check_change(arguments.consent.confirm.as_deref())?;
     }
 
-    // With a relayed login, only the application is able to ask the cluster.
-    if arguments.sasl == SaslMode::Proxy {
+    // With a relayed login, only the application is able to ask the cluster. But the context of a local cluster always
+    // has a login of its own.
+    if arguments.sasl == SaslMode::Proxy || context.start_command().is_some() {
         context.cluster_id = Some(Attachment::discover(&inventory)?.cluster_id);
     }
     Ok(context)

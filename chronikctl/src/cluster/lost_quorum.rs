@@ -74,7 +74,7 @@ pub(crate) async fn probe(session: &Session) -> Option<Failure> {
         let (message, hint) = match admin::view(session).await {
             Ok((_, view)) => (
                 reported_loss(&view)?.to_owned(),
-                settings.with_cluster_flags("chronikctl doctor"),
+                "chronikctl doctor".to_owned(),
             ),
             Err(_) => (
                 probe_brokers(session).await?,

@@ -40,7 +40,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         Part::HangingTransactions,
     ]);
     let cluster = poller.refresh(&want).await?;
-    Ok(render(&session.settings, "live", cluster))
+    Ok(render("live", cluster))
 }
 
 async fn examine_bundle(session: &Session, args: &Args) -> Result<Report, Failure> {
@@ -57,7 +57,7 @@ async fn examine_bundle(session: &Session, args: &Args) -> Result<Report, Failur
     let mut evidence = Evidence::read(&files);
     evidence.taken_at = collected.taken_at;
     evidence.gaps.extend(gaps);
-    let mut report = render(&session.settings, "live", &evidence.into_cluster());
+    let mut report = render("live", &evidence.into_cluster());
     report.warnings = collected.warnings;
 
     // The findings include the unreachable nodes.

@@ -28,11 +28,15 @@ pub(crate) fn findings(cluster: &Cluster) -> Vec<Finding> {
     if cluster.admin.is_none()
         && let Some(largest) = undecided.iter().max_by_key(|row| row.lag)
     {
-        let groups = plural(undecided.len() as u64, "consumer group");
-        let message = format!(
-            "it takes longer to judge the lag of {groups}; {} has the most",
-            largest.group
+        let mut message = format!(
+            "consumer group {} is {} behind, and one look cannot tell whether it keeps up",
+            largest.group,
+            plural(largest.lag, "record")
         );
+        if undecided.len() > 1 {
+            let others = plural(undecided.len() as u64 - 1, "other group");
+            message = format!("{message}; the same goes for {others} with less lag");
+        }
         findings.push(point_to(
             Finding::new(FindingCode::ConsumerUndecided, message),
             largest,

@@ -40,15 +40,30 @@ pub(crate) fn rejection(error_code: i16, what: &str, message: Option<&str>) -> F
         Some(message) if code == Code::PermissionDenied && message.starts_with("Request ") => {
             format!("{what}: {name}")
         }
-        // A message that already names the subject needs no prefix.
-        Some(message) if message.contains(what) => format!("{message} ({name})"),
-        Some(message) if !message.is_empty() => format!("{what}: {message} ({name})"),
+        Some(message) if !message.is_empty() => quote_broker(what, message, &name),
         _ => format!("{what}: {name}"),
     };
     if error_code == ResponseError::UnsupportedVersion.code() {
         return Failure::not_offered(text);
     }
     Failure::new(code, text).hint(hint)
+}
+
+/// Adds the subject and the name of the error to a broker's message, unless it has their words already.
+fn quote_broker(what: &str, message: &str, name: &str) -> String {
+    // Kafka writes `Topic 'orders' already exists.`
+    let plain = message.to_lowercase().replace('\'', "");
+    let text = if plain.contains(&what.to_lowercase()) {
+        message.to_owned()
+    } else {
+        format!("{what}: {message}")
+    };
+
+    let words: Vec<&str> = plain.split([' ', '.', ',', ':']).collect();
+    if name.split(' ').all(|word| words.contains(&word)) {
+        return text;
+    }
+    format!("{text} ({name})")
 }
 
 /// Whether a retry may succeed, for example after a leader change or topic creation.
@@ -100,6 +115,23 @@ fn lowercase_words(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rejection_says_nothing_twice() {
+        for message in [
+            "topic orders already exists",
+            "Topic 'orders' already exists.",
+        ] {
+            let failure = rejection(36, "topic orders", Some(message));
+            assert_eq!(failure.error.message, message);
+        }
+
+        let failure = rejection(44, "topic orders", Some("too large"));
+        assert_eq!(
+            failure.error.message,
+            "topic orders: too large (policy violation)"
+        );
+    }
 
     #[test]
     fn a_denial_leaves_out_the_dump_of_the_request() {

@@ -67,7 +67,7 @@ impl Kafka {
     }
 
     /// Passes over the brokers of other clusters, unless the id is empty.
-    async fn connect_to_cluster(
+    pub(crate) async fn connect_to_cluster(
         bootstrap: &[String],
         cluster_id: &str,
         timeouts: Timeouts,

@@ -4,11 +4,13 @@
 mod human;
 mod progress;
 mod style;
+mod suggestion;
 mod table;
 mod units;
 mod yaml;
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
@@ -22,6 +24,7 @@ pub(crate) use chronik_tui::{Tone, bytes};
 pub(crate) use human::{LAYOUT, duration_ms, escape, listed, nodes_are, operand, plural, quoted};
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
 pub(crate) use style::Paint;
+pub(crate) use suggestion::with_invocation;
 pub(crate) use table::{Cell, Column, Table};
 pub(crate) use units::{UNLIMITED, readable_value, unlimited_value};
 
@@ -140,6 +143,26 @@ impl Report {
         Report {
             document: Some(toml::to_string(data).expect("documents serialize to TOML")),
             ..Report::of(kind, cluster_id, data)
+        }
+    }
+
+    /// Starts the commands that the report suggests with `invocation`.
+    pub(crate) fn set_invocation(&mut self, invocation: &str) {
+        for (_, line) in self.headlines.iter_mut().chain(&mut self.footers) {
+            *line = with_invocation(line, invocation);
+        }
+        for warning in &mut self.warnings {
+            warning.message = with_invocation(&warning.message, invocation);
+        }
+        for table in &mut self.tables {
+            table.set_invocation(invocation);
+        }
+
+        suggestion::set_invocation(&mut self.data, invocation);
+        if let Rows::Custom(rows) = &mut self.rows {
+            for row in rows {
+                suggestion::set_invocation(row, invocation);
+            }
         }
     }
 
@@ -307,10 +330,18 @@ impl Printer {
 
 /// Whether a full-screen view owns the terminal, which a printed line would corrupt.
 static IS_MUTED: AtomicBool = AtomicBool::new(false);
+/// How the commands that a note suggests begin.
+static NOTE_INVOCATION: OnceLock<String> = OnceLock::new();
+
+/// Starts the commands that later notes suggest with `invocation`.
+pub(crate) fn set_note_invocation(invocation: String) {
+    _ = NOTE_INVOCATION.set(invocation);
+}
 
 /// One line on standard error. It may quote a name that a client has chosen, or a broker's message.
 pub(crate) fn note(line: &str) {
-    write_note(&escape(line, &[]));
+    let invocation = NOTE_INVOCATION.get().map_or("chronikctl", String::as_str);
+    write_note(&escape(&with_invocation(line, invocation), &[]));
 }
 
 fn write_note(line: &str) {

@@ -1,5 +1,6 @@
 //! Tables: aligned for reading, or tab-separated for scripts.
 
+use super::suggestion::{ADVICE_FIELDS, with_invocation};
 use super::{Paint, Tone};
 use crate::exit::Failure;
 
@@ -116,6 +117,17 @@ impl Table {
     pub(crate) fn row(&mut self, row: Vec<Cell>) {
         assert_eq!(row.len(), self.columns.len(), "a cell for each column");
         self.rows.push(row);
+    }
+
+    /// Starts the commands that the table suggests with `invocation`.
+    pub(super) fn set_invocation(&mut self, invocation: &str) {
+        for (index, column) in self.columns.iter().enumerate() {
+            if ADVICE_FIELDS.contains(&column.name) {
+                for row in &mut self.rows {
+                    row[index].text = with_invocation(&row[index].text, invocation);
+                }
+            }
+        }
     }
 
     /// Hides columns that this broker cannot fill.

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use chronik_admin::client::{self, Client};
-use chronik_admin::v1::{ClusterView, Identity, KafkaListener, WhoAmIRequest};
+use chronik_admin::v1::{ClusterView, Identity, KafkaListener, NodeStatusRequest, WhoAmIRequest};
 use chronik_admin::{AdminError, Code, lag};
 use chronik_context::{Login, Port};
 use chronik_security::credentials::Credentials;
@@ -188,12 +188,29 @@ impl Session {
             response = client::first_response(&addresses, timeouts, &connector, &request).await;
         }
 
-        response.map_err(|errors| match errors.first() {
+        let response = response.map_err(|errors| match errors.first() {
             Some(first) if errors.iter().all(|error| names_refusal(&error.message)) => {
                 Failure::from(login.tls_failure(&first.message))
             }
             _ => combine(errors, &addresses).report_refusal(login, Port::Admin),
-        })
+        });
+        let (client, answer) = response.map_err(|failure| self.suggest_start(failure))?;
+        Box::pin(self.check_local_node(&client)).await?;
+        Ok((client, answer))
+    }
+
+    /// The ports of a stopped local cluster go to the next one, and not every response names its cluster. So this asks
+    /// the node once. With TLS, the cluster's own CA has identified it already.
+    async fn check_local_node(&self, client: &Client) -> Result<(), Failure> {
+        let is_local = self.settings.context.start_command().is_some();
+        if !is_local || self.settings.login.uses_tls() || self.cluster_id.get().is_some() {
+            return Ok(());
+        }
+
+        let status = client
+            .with_timeout(client.node().status(NodeStatusRequest {}))
+            .await?;
+        self.check_cluster(&status.cluster_id)
     }
 
     /// Connects to the admin API of one node.
@@ -255,6 +272,9 @@ impl Session {
 
         let connected = Kafka::connect(&addresses, settings.timeouts, &settings.login).await;
         let kafka = connected.map_err(|failure| self.name_context(failure))?;
+        if settings.context.start_command().is_some() {
+            self.check_cluster(&kafka.cluster_id)?;
+        }
         self.known_brokers.replace(kafka.addresses());
         Ok(kafka)
     }
@@ -298,9 +318,16 @@ impl Session {
         let error = &mut failure.error;
         if !context.is_ad_hoc && matches!(error.code, Code::Unreachable | Code::Deadline) {
             error.message = format!("context {}: {}", context.name, error.message);
-            error.hint = self.settings.with_cluster_flags(&error.hint);
         }
-        failure
+        self.suggest_start(failure)
+    }
+
+    /// If a local cluster does not respond, the next step is to start it.
+    fn suggest_start(&self, failure: Failure) -> Failure {
+        match self.settings.context.start_command() {
+            Some(command) if failure.error.code == Code::Unreachable => failure.hint(command),
+            _ => failure,
+        }
     }
 }
 

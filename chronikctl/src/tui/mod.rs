@@ -181,10 +181,7 @@ fn create_state(settings: &Settings, args: &Args) -> State {
     let known = ContextFile::read(&settings.paths.contexts).unwrap_or_default();
     let options = Options {
         context: name_cluster(settings),
-        program: settings
-            .with_cluster_flags("chronikctl ")
-            .trim_end()
-            .to_owned(),
+        program: settings.invocation(),
         other_contexts: known
             .contexts
             .into_keys()

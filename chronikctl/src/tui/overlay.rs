@@ -16,7 +16,7 @@ use super::screens::Screen;
 use super::state::{Click, Effect, Page, Scope, State};
 use super::verdict;
 use crate::diagnosis::{Subject, raft};
-use crate::output::Tone;
+use crate::output::{Tone, with_invocation};
 use crate::records::LogPosition;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -464,13 +464,13 @@ impl State {
                 .iter()
                 .find(|finding| finding.subject == Subject::Group(name.clone()))
         {
-            return Overlay::text(name, verdict::explain_finding(finding));
+            return self.advise(name, verdict::explain_finding(finding));
         }
         if let Some(name) = self.selected_partition()
             && let Some(group) = self.raft_group(&name)
             && !group.problems.is_empty()
         {
-            return Overlay::text(name, evidence(group));
+            return self.advise(name, evidence(group));
         }
 
         let mut lines: Vec<_> = findings.iter().flat_map(verdict::explain_finding).collect();
@@ -483,7 +483,15 @@ impl State {
         if lines.is_empty() {
             lines.push((Tone::Good, "no problems found".to_owned()));
         }
-        Overlay::text("Findings".to_owned(), lines)
+        self.advise("Findings".to_owned(), lines)
+    }
+
+    /// Shows lines whose commands reach this dashboard's cluster.
+    fn advise(&self, title: String, mut lines: Vec<(Tone, String)>) -> Overlay {
+        for (_, line) in &mut lines {
+            *line = with_invocation(line, &self.options.program);
+        }
+        Overlay::text(title, lines)
     }
 
     /// Handles a key that steers reassignments, or reports why it does not apply.

@@ -12,7 +12,7 @@ use super::series::{Unit, format_reading};
 use super::state::State;
 use crate::cluster::{Cluster, Node, NodeId, NodeState, Part, Reading};
 use crate::diagnosis::{Finding, HEALTH_PARTS, Subject, restart};
-use crate::output::{Tone, duration_ms, plural};
+use crate::output::{Tone, duration_ms, plural, with_invocation};
 use crate::views::groups::status_tone;
 
 pub(crate) struct Verdict {
@@ -47,6 +47,12 @@ impl Verdict {
 const NOT_RESPONDING: &str = "the cluster does not respond";
 
 pub(crate) fn assess_cluster(state: &State) -> Verdict {
+    let mut verdict = assess_responses(state);
+    verdict.next = with_invocation(&verdict.next, &state.options.program);
+    verdict
+}
+
+fn assess_responses(state: &State) -> Verdict {
     let is_new = state.cluster().at_ms == 0;
     let age = duration_ms(state.age_ms());
     let mut verdict = match &state.failure {

@@ -8,7 +8,6 @@ use super::reading::report_unavailable;
 use crate::clock;
 use crate::cluster::admin::evidence::{Evidence, Gap};
 use crate::cluster::{Cluster, History, Why};
-use crate::config::Settings;
 use crate::diagnosis::{Consequence, Finding, diagnose, is_complete};
 use crate::exit::Verdict;
 use crate::output::{Report, Rows, Tone, plural};
@@ -35,20 +34,17 @@ struct NumberedFinding {
 }
 
 /// Diagnoses a cluster as it was at one moment.
-pub(crate) fn render(settings: &Settings, source: &str, cluster: &Cluster) -> Report {
+pub(crate) fn render(source: &str, cluster: &Cluster) -> Report {
     let evidence = cluster
         .admin
         .as_ref()
         .and_then(|admin| admin.evidence.as_deref());
     let problems = diagnose(cluster, &History::default());
     let numbered = problems.into_iter().zip(1..);
-    let findings = numbered.map(|(mut problem, number)| {
-        problem.next = settings.with_cluster_flags(&problem.next);
-        NumberedFinding {
-            number,
-            severity: problem.severity(),
-            problem,
-        }
+    let findings = numbered.map(|(problem, number)| NumberedFinding {
+        number,
+        severity: problem.severity(),
+        problem,
     });
 
     let diagnosis = Diagnosis {

@@ -13,7 +13,7 @@ use crate::cluster::admin::direct::probe_unreachable_nodes;
 use crate::cluster::{Cluster, Part, Poller, Want};
 use crate::diagnosis::HEALTH_PARTS;
 use crate::exit::Failure;
-use crate::output::{Cell, Column, Report, Table, Tone, bytes, duration_ms, plural};
+use crate::output::{Cell, Column, Format, Report, Table, Tone, bytes, duration_ms, plural};
 use crate::session::Session;
 
 #[derive(Debug, Default, clap::Args)]
@@ -85,6 +85,13 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let view = &admin.view;
     let mut report = render(view);
+    if session.settings.printer.format == Format::Wide && !view.history_id.is_empty() {
+        let line = format!(
+            "history id {} (a cluster that is created again with the same cluster id gets a new one)",
+            view.history_id
+        );
+        report.headlines.push((Tone::Dim, line));
+    }
     if args.extra {
         let extra = fetch_extra(&client, view).await?;
         report.tables.push(extra_table(&extra));
@@ -179,13 +186,10 @@ pub(crate) fn nodes(rows: &[NodeRow]) -> Table {
 }
 
 fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
-    let mut title = match view.cluster_id.as_str() {
+    let title = match view.cluster_id.as_str() {
         "" => "cluster (not bootstrapped yet)".to_owned(),
         id => format!("cluster {id}"),
     };
-    if !view.history_id.is_empty() {
-        title = format!("{title}   history {}", view.history_id);
-    }
 
     let (tone, verdict) = if view.health.as_ref().is_some_and(|health| health.healthy) {
         (Tone::Good, "healthy")

@@ -13,6 +13,8 @@ use crate::{Access, Error, ErrorKind, Properties, RegistryAccess};
 
 /// In place of the admin addresses: use only the Kafka port.
 pub const NO_ADMIN: &str = "none";
+/// The context that `chronikctl cluster up` creates, unless it is given another name.
+pub const LOCAL_CONTEXT: &str = "local";
 
 /// The file of contexts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -40,6 +42,9 @@ pub struct Context {
     /// Pinned at first use: a response from another cluster is rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// For a cluster on this machine, the command that starts it. Errors suggest it; it is never run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_by: Option<String>,
     /// Changes must be confirmed with the context's name, not just a yes.
     pub protect: bool,
     /// Changes are rejected.
@@ -88,6 +93,14 @@ impl Context {
         self.admin.clone()
     }
 
+    /// The command that starts the cluster, if the addresses in use are those of a local one.
+    pub fn start_command(&self) -> Option<&str> {
+        if self.is_ad_hoc {
+            return None;
+        }
+        self.started_by.as_deref()
+    }
+
     /// Rejects a read-only context and a wrong `--confirm`; returns whether `--confirm` names the context.
     pub fn check_change(&self, confirm: Option<&str>) -> Result<bool, Error> {
         let name = &self.name;
@@ -118,6 +131,13 @@ impl Context {
         let name = &self.name;
         match &self.cluster_id {
             Some(pinned) if pinned != cluster_id => {
+                if let Some(command) = self.start_command() {
+                    let message = format!(
+                        "context {name} is for a local cluster that has stopped, and its address now belongs to another cluster ({cluster_id})"
+                    );
+                    return Err(Error::new(ErrorKind::WrongCluster, message).hint(command));
+                }
+
                 let message = format!(
                     "context {name} is for cluster {pinned}, but its address belongs to cluster {cluster_id}"
                 );
@@ -197,8 +217,7 @@ impl ContextFile {
     /// Returns the named context, ready for connecting.
     pub fn get(&self, name: &str) -> Result<Context, Error> {
         let Some(stored) = self.contexts.get(name) else {
-            return Err(Error::usage(format!("there is no context {name:?}"))
-                .hint("chronikctl context list"));
+            return Err(Error::unknown_context(name));
         };
 
         let mut context = stored.clone();

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::LOCAL_CONTEXT;
+
 /// A problem and the next step. Neither ever quotes a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
@@ -39,6 +41,15 @@ impl Error {
 
     pub(crate) fn usage(message: impl Into<String>) -> Error {
         Error::new(ErrorKind::Usage, message)
+    }
+
+    pub fn unknown_context(name: &str) -> Error {
+        let hint = if name == LOCAL_CONTEXT {
+            "chronikctl cluster up"
+        } else {
+            "chronikctl context list"
+        };
+        Error::usage(format!("there is no context {name:?}")).hint(hint)
     }
 
     #[must_use]

@@ -18,7 +18,7 @@ mod target;
 
 pub use access::{Access, flag_name};
 pub use config::contexts_path;
-pub use context::{Context, ContextFile, NO_ADMIN, is_loopback};
+pub use context::{Context, ContextFile, LOCAL_CONTEXT, NO_ADMIN, is_loopback};
 pub use error::{Error, ErrorKind};
 pub use login::{Login, Port, UNATTENDED};
 pub use prompt::prompt;

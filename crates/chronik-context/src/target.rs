@@ -80,8 +80,9 @@ impl Target {
             "no broker of context {name} responds: {}",
             problems.join("; ")
         );
-        Err(Error::new(ErrorKind::Unreachable, message)
-            .hint(format!("chronikctl context validate -c {name}")))
+        let validate = format!("chronikctl context validate -c {name}");
+        let hint = context.start_command().unwrap_or(&validate);
+        Err(Error::new(ErrorKind::Unreachable, message).hint(hint))
     }
 
     /// Refuses a read-only context. A protected one needs its name, as the value of `--confirm` or at a prompt.

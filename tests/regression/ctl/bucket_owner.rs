@@ -458,10 +458,15 @@ impl Site {
                 .find(|finding| finding["code"] == code)
                 .cloned()
         });
-        finding.unwrap()["hint"]
-            .as_str()
-            .unwrap()
-            .replace("chronikctl ", "")
+        let finding = finding.unwrap();
+
+        // `run` adds the flags that select the cluster again.
+        let words: Vec<&str> = finding["hint"].as_str().unwrap().split(' ').collect();
+        let mut arguments = &words[1..];
+        while arguments[0].starts_with('-') {
+            arguments = &arguments[2..];
+        }
+        arguments.join(" ")
     }
 
     /// Makes this cluster delete in every way: by sweeps, trimming, the deletion of a topic, and the pruning of snapshots.

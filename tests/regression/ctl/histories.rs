@@ -37,7 +37,11 @@ fn old_volumes_that_return_after_an_accidental_bootstrap_do_not_mix_with_it() {
     await_output(&three, &["doctor"], "OTHER_CLUSTER: node 3 has the data");
     assert_ne!(new["history_id"], old["history_id"]);
     await_output(&three, &["doctor"], old["history_id"].as_str().unwrap());
-    await_output(&three, &["status"], new["history_id"].as_str().unwrap());
+    await_output(
+        &three,
+        &["status", "-o", "wide"],
+        new["history_id"].as_str().unwrap(),
+    );
 
     // Node 1 is now the last of its bootstrap, but that does not make its data the one to keep.
     three.cluster.node_mut(2).kill().unwrap();

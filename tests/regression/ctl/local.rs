@@ -1,17 +1,147 @@
 //! Clusters that the tool starts itself.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use chronik_local::{process_exists, terminate, wait};
+use chronik_local::{Cluster, Listeners, probe, process_exists, terminate, wait};
 use serde_json::Value;
 
 use super::{CHANGE_BOUND, Ended, command, run};
 use crate::support::ctl::LOCAL_PORTS;
-use crate::support::{server, test_dir};
+use crate::support::{TestDir, bench, chaos, chronikctl, server, test_dir, tolerant_options};
+
+/// A home directory whose local cluster is stopped even if the test fails.
+struct LocalHome {
+    dir: TestDir,
+}
+
+impl LocalHome {
+    fn run(&self, line: &str) -> Ended {
+        run(command(&self.dir).args(line.split(' ')), &self.dir)
+    }
+
+    fn assert_all_tools_suggest_cluster_up(&self) {
+        for (program, line) in [
+            (chronikctl(), "-c local status"),
+            (chronikctl(), "-c local whoami"),
+            (chronikctl(), "-c local topic create stray --yes"),
+            (bench(), "run -c local --messages 1"),
+            (bench(), "canary -c local --for 1s"),
+            (chaos(), "proxy -c local --scenario lost-acks --yes -- true"),
+        ] {
+            let mut tool = Command::new(program);
+            tool.env_clear()
+                .envs(crate::support::coverage_environment());
+            tool.env("HOME", self.dir.path())
+                .current_dir(self.dir.path());
+
+            let ended = run(tool.args(line.split(' ')), &self.dir);
+            assert!(
+                ended.code != 0 && ended.stderr.contains("next: chronikctl cluster up"),
+                "{line}: {ended:?}"
+            );
+        }
+    }
+}
+
+impl Drop for LocalHome {
+    fn drop(&mut self) {
+        self.run("cluster down");
+    }
+}
+
+#[test]
+fn a_local_context_never_reaches_the_cluster_that_takes_its_ports() {
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let home = LocalHome { dir: test_dir() };
+    home.assert_all_tools_suggest_cluster_up();
+
+    // No command uses the context before the cluster stops.
+    let first = home.run("-c local cluster up --nodes 1 -o json").data();
+    home.run("cluster down -o json").data();
+    home.assert_all_tools_suggest_cluster_up();
+
+    let other_dir = test_dir();
+    let taken = first_listeners(&first);
+    let _other = start_other_cluster(&other_dir, taken);
+    home.assert_all_tools_suggest_cluster_up();
+
+    home.run("cluster reset --yes -o json").data();
+    home.assert_all_tools_suggest_cluster_up();
+    let current = home.run("topic create stray --yes -o json");
+    assert_eq!(current.error_code(), (11, "WRONG_CLUSTER".to_owned()));
+    assert!(
+        probe::metadata(taken.kafka, None)
+            .unwrap()
+            .topics
+            .is_empty()
+    );
+    let left = fs::read_dir(first["directory"].as_str().unwrap()).unwrap();
+    assert_eq!(left.count(), 0);
+
+    // A suggestion for the other cluster must not lead to the current context.
+    let missing = home.run(&format!("topic describe stray -b {}", taken.kafka));
+    let hint = format!("next: chronikctl -b {} topic list", taken.kafka);
+    assert!(missing.stderr.contains(&hint), "{missing:?}");
+}
+
+#[test]
+fn a_local_cluster_moves_from_taken_ports_and_keeps_its_data() {
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let home = LocalHome { dir: test_dir() };
+    let first = home.run("cluster up --nodes 1 -o json").data();
+    home.run("topic create kept --yes -o json").data();
+    home.run("cluster down -o json").data();
+
+    let other_dir = test_dir();
+    let _other = start_other_cluster(&other_dir, first_listeners(&first));
+    let moved = home.run("cluster up -o json").data();
+
+    assert_ne!(moved["bootstrap"], first["bootstrap"]);
+    let topics = home.run("topic list");
+    assert!(topics.stdout.contains("kept"), "{topics:?}");
+}
+
+#[test]
+fn a_failed_start_shows_only_its_own_errors_and_leaves_no_node_running() {
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let home = LocalHome { dir: test_dir() };
+    let node = home
+        .dir
+        .path()
+        .join(".local/share/chronik/clusters/local/node-2");
+    fs::create_dir_all(&node).unwrap();
+    fs::write(node.join("chronik-server.log"), "an earlier error\n").unwrap();
+    fs::write(node.join("data"), "not a directory").unwrap();
+
+    let up = home.run("cluster up --nodes 2");
+
+    for part in ["node 2 exited", "node-2/data", "chronikctl cluster logs 2"] {
+        assert!(up.stderr.contains(part), "{up:?}");
+    }
+    for part in ["an earlier error", "timestamp"] {
+        assert!(!up.stderr.contains(part), "{up:?}");
+    }
+
+    let other_data = node.with_file_name("node-1").display().to_string();
+    for process in fs::read_dir("/proc").unwrap().flatten() {
+        let line = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        assert!(!line.contains(&other_data), "{line}");
+    }
+}
+
+#[test]
+fn cluster_up_refuses_the_name_of_a_context_for_another_cluster() {
+    let home = LocalHome { dir: test_dir() };
+    home.run("context add local -b 127.0.0.1:1 -o json").data();
+
+    let up = home.run("cluster up --program none -o json");
+    assert_eq!(up.error_code(), (1, "ALREADY_EXISTS".to_owned()));
+}
 
 #[test]
 fn a_local_cluster_shows_its_logs_and_is_reset() {
@@ -214,6 +344,19 @@ fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
     for part in ["customer-", "total_cents", "trace-id"] {
         assert!(record.stdout.contains(part), "{record:?}");
     }
+}
+
+fn first_listeners(cluster: &Value) -> Listeners {
+    let node = &cluster["nodes"][0];
+    let [kafka, peer, admin]: [SocketAddr; 3] =
+        ["kafka", "peer", "admin"].map(|port| node[port].as_str().unwrap().parse().unwrap());
+    Listeners { kafka, peer, admin }
+}
+
+fn start_other_cluster(dir: &TestDir, listeners: Listeners) -> Cluster {
+    let mut cluster = tolerant_options(dir).cluster_at(&[listeners]).unwrap();
+    cluster.start().unwrap();
+    cluster
 }
 
 fn demo_pid(up: &Ended) -> u32 {

@@ -626,7 +626,7 @@ fn assert_survives_interrupt(four: &Three, id: &str) {
     assert_eq!(ended.unwrap().code(), Some(INTERRUPTED));
 
     stderr.read_to_string(&mut line).unwrap();
-    let next = format!("chronikctl rebalance wait {id}");
+    let next = format!(" rebalance wait {id}");
     assert!(line.contains(&next), "{line}");
 }
 

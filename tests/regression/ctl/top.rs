@@ -96,7 +96,7 @@ fn the_noisiest_client_is_found_through_any_node_and_throttled() {
         RUN_BOUND,
         || {
             let ranked = three.run_on(&[follower], &split("top partitions --sample 10ms"));
-            ranked.stderr.find("is unknown; see `chronikctl health`")
+            ranked.stderr.find("is unknown; see `chronikctl --admin ")
         },
     )
     .unwrap();

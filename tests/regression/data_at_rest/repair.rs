@@ -119,7 +119,7 @@ fn a_single_replica_goes_on_after_its_last_record_is_skipped() {
     let health = chronikctl(&node, &dir, &["health"]).stdout;
     let doctor = chronikctl(&node, &dir, &["doctor"]).stdout;
     for report in [health, doctor, fs::read_to_string(node.log()).unwrap()] {
-        for part in ["offsets 9 to 9 are lost", "chronikctl storage skip"] {
+        for part in ["offsets 9 to 9 are lost", " storage skip"] {
             assert!(report.contains(part), "{report}");
         }
     }

@@ -350,10 +350,7 @@ fn a_running_consumer_logs_in_with_a_replaced_token() {
     _ = child.kill();
 
     let error = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
-    assert!(
-        exited.is_ok() && error.contains("chronikctl can-i"),
-        "{error}"
-    );
+    assert!(exited.is_ok() && error.contains(" can-i"), "{error}");
     broker.finish();
 }
 

@@ -132,7 +132,7 @@ fn access_is_managed_through_the_kafka_port_and_journalled_with_its_values() {
 
 fn check_acls(home: &Home) {
     let produce = format!("produce orders --file input {AS_ALICE}");
-    home.fail(&produce, 1, "chronikctl can-i");
+    home.fail(&produce, 1, " can-i");
     home.fail(
         &format!("can-i write topic:orders {AS_ALICE}"),
         10,
@@ -210,10 +210,7 @@ fn check_roles_and_tokens(home: &Home) -> String {
         created.status.success() && token.lines().count() == 1,
         "{notes}"
     );
-    assert!(
-        notes.contains("chronikctl role set User:alice viewer")
-            && !notes.contains(token.trim_end())
-    );
+    assert!(notes.contains(" role set User:alice viewer") && !notes.contains(token.trim_end()));
 
     fs::write(home.path("token"), &token).unwrap();
     let caller = home.data(&format!("whoami {AS_TOKEN}"));

@@ -6,7 +6,6 @@ use super::archive;
 use crate::cluster::admin::evidence::Evidence;
 use crate::exit::Failure;
 use crate::output::Report;
-use crate::session::Session;
 use crate::views::diagnosis;
 
 #[derive(Debug, clap::Args)]
@@ -16,7 +15,7 @@ pub(crate) struct Args {
     file: PathBuf,
 }
 
-pub(super) fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+pub(super) fn run(args: &Args) -> Result<Report, Failure> {
     let path = args.file.display();
     let hint = "chronikctl bundle create";
     let files = archive::read(&args.file)
@@ -28,7 +27,6 @@ pub(super) fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
 
     let evidence = Evidence::read(&files);
     Ok(diagnosis::render(
-        &session.settings,
         &path.to_string(),
         &evidence.into_cluster(),
     ))

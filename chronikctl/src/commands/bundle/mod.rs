@@ -29,6 +29,6 @@ pub(crate) enum Bundle {
 pub(crate) async fn run(session: &Session, bundle: &Bundle) -> Result<Report, Failure> {
     match bundle {
         Bundle::Create(args) => create::run(session, args).await,
-        Bundle::Analyze(args) => analyze::run(session, args),
+        Bundle::Analyze(args) => analyze::run(args),
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_admin::Code;
-use chronik_context::Access;
+use chronik_context::{Access, LOCAL_CONTEXT};
 use chronik_local::{Listeners, process_exists, terminate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use crate::session::Session;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClusterArgs {
     /// Name of the cluster and of its context
-    #[arg(long, value_name = "NAME", default_value = DEFAULT_NAME)]
+    #[arg(long, value_name = "NAME", default_value = LOCAL_CONTEXT)]
     pub(super) name: String,
     /// Directory for the cluster's data, instead of the user's data folder
     #[arg(long, value_name = "DIR")]
@@ -59,8 +59,6 @@ pub(super) struct LocalNode {
     pub(super) log: PathBuf,
 }
 
-/// The default cluster name.
-const DEFAULT_NAME: &str = "local";
 /// Longer than the server's own drain timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -99,7 +97,7 @@ impl ClusterArgs {
     /// Returns the command line that runs `verb` on this cluster.
     pub(super) fn command(&self, verb: &str) -> String {
         let mut words = vec![format!("chronikctl cluster {verb}")];
-        if self.name != DEFAULT_NAME {
+        if self.name != LOCAL_CONTEXT {
             words.push(format!("--name {}", quoted(&self.name)));
         }
         if let Some(dir) = &self.dir {
@@ -124,6 +122,17 @@ impl LocalNode {
         self.log.with_file_name("data")
     }
 
+    /// Reads the cluster id from the data directory, which has one once the node has joined its cluster.
+    pub(super) fn read_cluster_id(&self) -> Option<String> {
+        let text = fs::read_to_string(self.data().join("meta.toml")).ok()?;
+        let identity: toml::Table = text.parse().ok()?;
+        let id = identity.get("cluster_id")?.as_str()?;
+        if id.is_empty() {
+            return None;
+        }
+        Some(id.to_owned())
+    }
+
     pub(super) fn listeners(&self) -> Listeners {
         Listeners {
             kafka: self.kafka,
@@ -146,6 +155,18 @@ impl LocalCluster {
         let demo = [OsStr::new(demo::COMMAND), cluster.directory.as_os_str()];
         cluster.demo_pid = cluster.demo_pid.filter(|pid| runs_with(*pid, &demo));
         Some(cluster)
+    }
+
+    /// Reads the cluster id from the nodes' files. A response on one of their ports could be from another cluster.
+    pub(super) fn read_id(&self) -> Result<String, Failure> {
+        let id = self.nodes.iter().find_map(LocalNode::read_cluster_id);
+        id.ok_or_else(|| {
+            let message = format!(
+                "no node in {} has joined a cluster",
+                self.directory.display()
+            );
+            Failure::new(Code::NotFound, message)
+        })
     }
 
     /// How its administrator connects.
@@ -216,7 +237,8 @@ impl LocalCluster {
     }
 }
 
-fn file(directory: &Path) -> PathBuf {
+/// The path of the saved description.
+pub(super) fn file(directory: &Path) -> PathBuf {
     directory.join("cluster.json")
 }
 

@@ -7,6 +7,7 @@ mod logs;
 mod reset;
 mod rolling_restart;
 mod secure;
+mod startup;
 mod up;
 
 use clap::Subcommand;

@@ -1,11 +1,16 @@
-//! `chronikctl cluster reset`: stops a local cluster and deletes all its data.
+//! `chronikctl cluster reset`: stops a local cluster and deletes its data, its logs and its description.
+//!
+//! The context stays, pinned to the deleted cluster, so it reaches no cluster until the next `cluster up`. Without the pin
+//! it would adopt any broker that takes port 9092, and without the context commands would fall back to that port.
 
-use std::fs;
+use std::path::Path;
+use std::{fs, io};
 
 use chronik_admin::Code;
 use chronik_context::{Context, ContextFile};
 
-use super::local::ClusterArgs;
+use super::demo;
+use super::local::{self, ClusterArgs, LocalCluster};
 use crate::args::Consent;
 use crate::change::{self, Plan};
 use crate::exit::Failure;
@@ -47,19 +52,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             data.display()
         ));
     }
+    plan.change("delete the logs, and forget the ports");
 
     let act = async {
         cluster.stop_all()?;
-        for node in &cluster.nodes {
-            let data = node.data();
-            remove_dir_if_exists(&data).map_err(|error| {
-                let message = format!("cannot delete {}: {error}", data.display());
-                Failure::new(Code::Internal, message)
-            })?;
-        }
+        delete_files(&cluster)?;
 
-        cluster.write()?;
-        unpin(session, &cluster.name)?;
         let mut report = cluster.report();
         let line = format!(
             "cluster {} was reset; start a new one with: {up}",
@@ -71,21 +69,29 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     change::execute(&own, &args.consent, plan, act).await
 }
 
-/// Removes a folder; a missing one is not an error.
-fn remove_dir_if_exists(folder: &std::path::Path) -> std::io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        outcome => outcome,
+/// Deletes only what `cluster up` has created, because `--dir` may name a directory with other files.
+fn delete_files(cluster: &LocalCluster) -> Result<(), Failure> {
+    for node in &cluster.nodes {
+        delete_if_exists(&node.data())?;
+        delete_if_exists(&node.log)?;
     }
+    delete_if_exists(&cluster.directory.join(demo::LOG_FILE))?;
+
+    // The description goes last, so that a failed reset can be repeated.
+    delete_if_exists(&local::file(&cluster.directory))
 }
 
-/// Unpins the context's cluster id: the next cluster at these addresses will have a different one.
-fn unpin(session: &Session, name: &str) -> Result<(), Failure> {
-    let file = &session.settings.paths.contexts;
-    let mut known = ContextFile::read(file)?;
-    let context = known.contexts.get_mut(name);
-    match context.and_then(|context| context.cluster_id.take()) {
-        Some(_) => Ok(known.write(file)?),
-        None => Ok(()),
+fn delete_if_exists(path: &Path) -> Result<(), Failure> {
+    let outcome = if path.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    };
+    match outcome {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            let message = format!("cannot delete {}: {error}", path.display());
+            Err(Failure::new(Code::Internal, message))
+        }
+        _ => Ok(()),
     }
 }

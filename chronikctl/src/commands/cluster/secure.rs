@@ -14,6 +14,9 @@ use super::local::LocalCluster;
 use crate::exit::Failure;
 use crate::output::quoted;
 
+const CERTS_DIR: &str = "certs";
+const KCAT_FILE: &str = "kcat.properties";
+
 /// The files with which clients reach a secured local cluster as its administrator.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(super) struct SecurityFiles {
@@ -27,7 +30,11 @@ pub(super) struct SecurityFiles {
 }
 
 /// Whether to start the cluster secured. One that was secured stays so, and one with data cannot be secured here.
-pub(super) fn decide(is_wanted: bool, known: Option<&LocalCluster>) -> Result<bool, Failure> {
+pub(super) fn decide(
+    is_wanted: bool,
+    known: Option<&LocalCluster>,
+    directory: &Path,
+) -> Result<bool, Failure> {
     let is_used = |cluster: &LocalCluster| {
         let mut nodes = cluster.nodes.iter();
         nodes.any(|node| node.pid.is_some() || node.data().exists())
@@ -39,13 +46,15 @@ pub(super) fn decide(is_wanted: bool, known: Option<&LocalCluster>) -> Result<bo
             let hint = "chronikctl cluster up --secure --name OTHER, or delete its data first with cluster reset";
             Err(Failure::new(Code::AlreadyExists, message).hint(hint))
         }
-        _ => Ok(is_wanted),
+        Some(_) => Ok(is_wanted),
+        // A reset keeps the certificates.
+        None => Ok(is_wanted || directory.join(CERTS_DIR).join(KCAT_FILE).exists()),
     }
 }
 
 /// Creates the CA and the administrator, unless the cluster's directory has them.
 pub(super) fn open(directory: &Path) -> Result<Security, LocalError> {
-    Security::open(&directory.join("certs"), SecurityLevel::Full)
+    Security::open(&directory.join(CERTS_DIR), SecurityLevel::Full)
 }
 
 impl SecurityFiles {
@@ -74,7 +83,7 @@ impl SecurityFiles {
             password_file: security.password_file(),
             ca: security.ca(),
             java_properties: write("java.properties", java)?,
-            kcat_properties: write("kcat.properties", kcat.into())?,
+            kcat_properties: write(KCAT_FILE, kcat.into())?,
         })
     }
 

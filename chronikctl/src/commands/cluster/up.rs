@@ -7,27 +7,27 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
-use chronik_context::{Context, ContextFile, Login, Port};
-use chronik_local::probe::Endpoint;
-use chronik_local::{ChronikOptions, Launch, Listeners, LocalError, probe, process_exists};
-use chronik_security::credentials::Connector;
+use chronik_context::{ContextFile, Login};
+use chronik_local::{ChronikOptions, Launch, Listeners, LocalError, free_port};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::demo;
 use super::local::{self, ClusterArgs, LocalCluster, LocalNode};
 use super::secure::{self, SecurityFiles};
+use super::startup::{self, POLL_INTERVAL, StartedNode};
 use crate::args::duration;
 use crate::config;
 use crate::exit::Failure;
-use crate::output::{Report, Tone, note, plural};
+use crate::kafka::Kafka;
+use crate::output::{Report, Tone, note, plural, quoted};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Number of nodes
-    #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
-    nodes: u16,
+    /// Number of nodes; a new cluster has 3 by default
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=9))]
+    nodes: Option<u16>,
     /// Also run sample traffic until the cluster is stopped: four topics named shop.*, and two consumer groups
     #[arg(long)]
     demo: bool,
@@ -44,12 +44,20 @@ pub(crate) struct Args {
     within: Duration,
 }
 
+impl Args {
+    /// The name of the cluster and of its context.
+    pub(crate) fn name(&self) -> &str {
+        &self.target.name
+    }
+}
+
+const DEFAULT_NODES: u16 = 3;
 /// The first node's ports, equal to the server's defaults; each further node uses the next ones.
 const KAFKA_PORT: u16 = 9092;
 const PEER_PORT: u16 = 9192;
 const ADMIN_PORT: u16 = 9292;
-/// Polling interval while a node starts.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A node that has just been killed holds its ports for a moment.
+const PORT_RELEASE_TIME: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     if args.demo {
@@ -57,8 +65,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     }
     let directory = args.target.directory(session);
     let known = LocalCluster::read(&directory);
-    let nodes = usize::from(args.nodes);
-    if let Some(known) = known.as_ref().filter(|known| known.nodes.len() != nodes) {
+    check_context(session, args.name(), known.as_ref())?;
+    if let Some(known) = &known
+        && let Some(nodes) = args.nodes
+        && known.nodes.len() != usize::from(nodes)
+    {
         let name = &args.target.name;
         let count = known.nodes.len();
         let message =
@@ -68,7 +79,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         )));
     }
 
-    let is_secure = secure::decide(args.secure, known.as_ref())?;
+    let is_secure = secure::decide(args.secure, known.as_ref(), &directory)?;
     fs::create_dir_all(&directory)
         .map_err(|error| failed(format!("cannot create {}: {error}", directory.display())))?;
 
@@ -76,8 +87,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let directory = fs::canonicalize(&directory)
         .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
     let listeners = match &known {
-        Some(known) => known.nodes.iter().map(LocalNode::listeners).collect(),
-        None => free_listeners(args.nodes)?,
+        Some(known) => reuse_listeners(known).await?,
+        None => free_listeners(args.nodes.unwrap_or(DEFAULT_NODES))?,
     };
     let program = config::server_program(&session.settings.paths, args.program.as_deref())?;
     let mut options = ChronikOptions::with_server_defaults(program, &directory);
@@ -107,72 +118,102 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     // From here on SIGINT is handled, so it cannot fall between starting a node and recording its pid.
     let mut interrupts = signal(SignalKind::interrupt())
         .map_err(|error| failed(format!("cannot install the SIGINT handler: {error}")))?;
+    let has_moved = known.is_some_and(|known| known.bootstrap != cluster.bootstrap);
     let mut started = Vec::new();
-    for (node, launch) in launches.iter().enumerate() {
-        if cluster.nodes[node].pid.is_none() {
-            let pid = launch.spawn_detached().map_err(start_failure)?;
-            cluster.nodes[node].pid = Some(pid);
-            started.push(pid);
+    let start = Box::pin(async {
+        spawn_nodes(&mut cluster, &launches, &mut started)?;
+        let deadline = Instant::now() + args.within;
+        let cluster_id = startup::await_ready(&cluster, &started, &args.target, deadline).await?;
+        if has_moved {
+            await_advertised(session, &cluster, deadline).await?;
         }
-        // Written immediately, so that `down` also finds the nodes left running after another node failed to start.
-        cluster.write()?;
-    }
+        save_context(session, &cluster, &args.target, cluster_id)?;
 
-    tokio::select! {
+        if args.demo && cluster.demo_pid.is_none() {
+            let launch = demo::prepare(session, &cluster, args.within).await?;
+            cluster.demo_pid = Some(launch.spawn_detached().map_err(start_failure)?);
+        }
+        cluster.write()
+    });
+    let outcome = tokio::select! {
         biased;
         _ = interrupts.recv() => {
-            return Err(roll_back_start(&mut cluster, &started)?.hint(args.target.command("up")));
+            let verb = if args.demo { "up --demo" } else { "up" };
+            Err(Failure::interrupted("interrupted").hint(args.target.command(verb)))
         }
-        ready = await_all(&cluster, &launches, args) => ready?,
-    }
-    save_context(session, &cluster)?;
+        outcome = start => outcome,
+    };
 
-    if args.demo && cluster.demo_pid.is_none() {
-        let launch = tokio::select! {
-            biased;
-            _ = interrupts.recv() => {
-                let again = format!("{} --demo", args.target.command("up"));
-                return Err(roll_back_start(&mut cluster, &started)?.hint(again));
-            }
-            launch = demo::prepare(session, &cluster, args.within) => launch?,
-        };
-        cluster.demo_pid = Some(launch.spawn_detached().map_err(start_failure)?);
-        cluster.write()?;
+    if let Err(failure) = outcome {
+        if let Err(leftover) = roll_back_start(&mut cluster, &started) {
+            note(&format!("warning: {}", leftover.error.message));
+        }
+        return Err(failure);
     }
-
     Ok(render(&cluster, &args.target, started.len()))
 }
 
-/// Rolls back an interrupted start: stops the nodes that it started, and leaves those that were already running.
-fn roll_back_start(cluster: &mut LocalCluster, started: &[u32]) -> Result<Failure, Failure> {
-    note("interrupted: stopping the nodes that this command started");
-    local::stop(started)?;
-    for node in &mut cluster.nodes {
-        node.pid = node.pid.filter(|pid| !started.contains(pid));
-    }
+/// Starts the nodes that are not running, and adds them to `started`.
+fn spawn_nodes(
+    cluster: &mut LocalCluster,
+    launches: &[Launch],
+    started: &mut Vec<StartedNode>,
+) -> Result<(), Failure> {
+    for (index, launch) in launches.iter().enumerate() {
+        let node = &mut cluster.nodes[index];
+        if node.pid.is_none() {
+            let process = StartedNode::spawn(node.node_id, launch).map_err(start_failure)?;
+            node.pid = Some(process.pid);
+            started.push(process);
 
-    cluster.write()?;
-    let message = format!(
-        "interrupted: stopped {}; data is kept in {}",
-        plural(started.len() as u64, "node"),
-        cluster.directory.display()
-    );
-    Ok(Failure::interrupted(message))
+            // Written immediately, so that `down` finds the node even if this command is killed.
+            cluster.write()?;
+        }
+    }
+    Ok(())
 }
 
-async fn await_all(
+/// Stops the nodes that a failed or interrupted command has started, and leaves those that were already running.
+fn roll_back_start(cluster: &mut LocalCluster, started: &[StartedNode]) -> Result<(), Failure> {
+    if started.is_empty() {
+        return Ok(());
+    }
+
+    let pids: Vec<u32> = started.iter().map(|node| node.pid).collect();
+    let nodes = plural(pids.len() as u64, "node");
+    note(&format!(
+        "stopping the {nodes} that this command started; the data is kept"
+    ));
+    local::stop(&pids)?;
+
+    for node in &mut cluster.nodes {
+        node.pid = node.pid.filter(|pid| !pids.contains(pid));
+    }
+    cluster.write()
+}
+
+/// Waits until no node advertises a former Kafka address, which would send clients to the program that has taken it.
+async fn await_advertised(
+    session: &Session,
     cluster: &LocalCluster,
-    launches: &[Launch],
-    args: &Args,
+    deadline: Instant,
 ) -> Result<(), Failure> {
-    let deadline = Instant::now() + args.within;
-    // The probes need no login.
-    let connector = Login::new(cluster.access())
-        .connector(Port::Admin)?
-        .without_login();
-    for (node, launch) in cluster.nodes.iter().zip(launches) {
-        let ready = await_ready(node, launch, &connector, deadline).await;
-        ready.map_err(|failure| failure.hint(args.target.command("down")))?;
+    let login = Login::new(cluster.access());
+    let own: Vec<String> = cluster.bootstrap.split(',').map(str::to_owned).collect();
+
+    for address in &own {
+        loop {
+            let bootstrap = std::slice::from_ref(address);
+            let problem = match Kafka::connect(bootstrap, session.settings.timeouts, &login).await {
+                Ok(kafka) if own.iter().all(|node| kafka.addresses().contains(node)) => break,
+                Ok(_) => failed(format!("{address} does not advertise the new ports yet")),
+                Err(failure) => failure,
+            };
+            if Instant::now() >= deadline {
+                return Err(problem.hint("allow more time with --within"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
     Ok(())
 }
@@ -223,7 +264,6 @@ fn free_listeners(nodes: u16) -> Result<Vec<Listeners>, Failure> {
         }
     };
     let defaults: Vec<Listeners> = (0..nodes).map(defaults).collect();
-    let is_free = |address: SocketAddr| TcpListener::bind(address).is_ok();
     let mut taken = defaults.iter().flat_map(Listeners::all);
 
     match taken.find(|address| !is_free(*address)) {
@@ -239,68 +279,108 @@ fn free_listeners(nodes: u16) -> Result<Vec<Listeners>, Failure> {
     }
 }
 
-async fn await_ready(
-    node: &LocalNode,
-    launch: &Launch,
-    connector: &Connector,
-    until: Instant,
-) -> Result<(), Failure> {
-    let pid = node.pid.expect("every node was started");
-    let name = &launch.name;
-    let why = loop {
-        if !process_exists(pid) {
-            break format!("{name} exited during startup");
-        }
-        // The probes block, and the blocking HTTP client must not run inside an async task.
-        let [kafka, admin] =
-            [node.kafka, node.admin].map(|address| Endpoint::new(address, connector));
-        let is_ready =
-            move || probe::serves_kafka(kafka) && probe::http_ok(admin, "/readyz").is_some();
-        if tokio::task::spawn_blocking(is_ready).await.unwrap_or(false) {
-            return Ok(());
-        }
-        if Instant::now() >= until {
-            break format!("{name} did not become ready in time");
-        }
-        sleep(POLL_INTERVAL).await;
-    };
+/// Returns the ports of the last start, and replaces those that another program has taken since.
+async fn reuse_listeners(known: &LocalCluster) -> Result<Vec<Listeners>, Failure> {
+    let deadline = Instant::now() + PORT_RELEASE_TIME;
+    let mut all: Vec<Listeners> = known.nodes.iter().map(LocalNode::listeners).collect();
+    let former: Vec<SocketAddr> = all.iter().flat_map(Listeners::all).collect();
 
-    Err(failed(format!(
-        "{why}; last log lines:\n{}",
-        launch.log_tail()
-    )))
+    for (node, listeners) in known.nodes.iter().zip(&mut all) {
+        if node.pid.is_some() {
+            continue;
+        }
+        for address in [
+            &mut listeners.kafka,
+            &mut listeners.peer,
+            &mut listeners.admin,
+        ] {
+            while !is_free(*address) && Instant::now() < deadline {
+                sleep(POLL_INTERVAL).await;
+            }
+            if is_free(*address) {
+                continue;
+            }
+
+            // The ports of the other stopped nodes look free too.
+            let taken = *address;
+            while former.contains(address) {
+                address.set_port(free_port().map_err(start_failure)?);
+            }
+            note(&format!(
+                "{taken} is already in use: node {} will use {address} from now on",
+                node.node_id
+            ));
+        }
+    }
+    Ok(all)
 }
 
-/// Creates a context for the cluster; one that the user wrote is left alone.
-fn save_context(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
-    let file = &session.settings.paths.contexts;
-    let mut known = ContextFile::read(file)?;
-    let name = &cluster.name;
-    let present = known.contexts.get(name).cloned().unwrap_or_default();
+fn is_free(address: SocketAddr) -> bool {
+    TcpListener::bind(address).is_ok()
+}
 
-    // The ports of local clusters change occasionally.
-    if !present
-        .admin
-        .iter()
-        .all(|address| address.starts_with("127.0.0.1:"))
-    {
-        let message =
-            format!("warning: context {name} points to another cluster and was not changed");
-        note(&message);
+/// Refuses the name of a context that the user has added for another cluster. The commands that this one prints would
+/// go there.
+fn check_context(
+    session: &Session,
+    name: &str,
+    known: Option<&LocalCluster>,
+) -> Result<(), Failure> {
+    let stored = ContextFile::read(&session.settings.paths.contexts)?;
+    let Some(context) = stored.contexts.get(name) else {
+        return Ok(());
+    };
+    if context.started_by.is_some() {
         return Ok(());
     }
 
-    let access = cluster.access();
-    if present.admin != cluster.admin || present.access.tls_ca != access.tls_ca {
-        let context = Context {
-            access,
-            admin: cluster.admin.clone(),
-            bootstrap: cluster.bootstrap.split(',').map(str::to_owned).collect(),
-            cluster_id: None,
-            ..present
+    // The user may have added the context of this cluster again, for example to protect it.
+    if let Some(known) = known {
+        let is_same_cluster = match &context.cluster_id {
+            Some(pinned) => known.read_id().is_ok_and(|id| id == *pinned),
+            None => known.nodes.iter().any(|node| {
+                context.admin.contains(&node.admin.to_string())
+                    || context.bootstrap.contains(&node.kafka.to_string())
+            }),
         };
-        known.contexts.insert(name.clone(), context);
+        if is_same_cluster {
+            return Ok(());
+        }
     }
+
+    let message = format!("context {name} already exists, and is for another cluster");
+    let hint = format!(
+        "chronikctl cluster up --name OTHER, or first chronikctl context delete {}",
+        quoted(name)
+    );
+    Err(Failure::new(Code::AlreadyExists, message).hint(hint))
+}
+
+/// Creates or updates the cluster's context. It is pinned from the start, because at its first use the cluster may be
+/// down, and another broker may have its ports.
+fn save_context(
+    session: &Session,
+    cluster: &LocalCluster,
+    target: &ClusterArgs,
+    cluster_id: String,
+) -> Result<(), Failure> {
+    // The suggested command must work in any directory.
+    let mut target = target.clone();
+    if target.dir.is_some() {
+        target.dir = Some(cluster.directory.clone());
+    }
+
+    let file = &session.settings.paths.contexts;
+    let mut known = ContextFile::read(file)?;
+    let context = known.contexts.entry(cluster.name.clone()).or_default();
+    let access = cluster.access();
+    if context.access.tls_ca != access.tls_ca {
+        context.access = access;
+    }
+    context.admin.clone_from(&cluster.admin);
+    context.bootstrap = cluster.bootstrap.split(',').map(str::to_owned).collect();
+    context.cluster_id = Some(cluster_id);
+    context.started_by = Some(target.command("up"));
 
     known.current.get_or_insert_with(|| cluster.name.clone());
     Ok(known.write(file)?)

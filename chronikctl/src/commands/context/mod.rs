@@ -368,5 +368,5 @@ fn describe_login(access: &Access) -> String {
 }
 
 fn unknown(name: &str) -> Failure {
-    Failure::usage(format!("there is no context {name:?}")).hint("chronikctl context list")
+    chronik_context::Error::unknown_context(name).into()
 }

@@ -83,6 +83,13 @@ pub(super) async fn run(session: &Session) -> Report {
         identity,
     };
     let mut report = render(&checked);
+    if report.verdict != Verdict::Yes
+        && let Some(command) = context.start_command()
+    {
+        report
+            .footers
+            .push((Tone::Dim, format!("to start its nodes: {command}")));
+    }
     if let Some(broker) = broker
         && context.admin.is_empty()
     {

@@ -19,7 +19,7 @@ use crate::views::groups::lag_text;
 pub(crate) struct Args {
     /// The consumer group
     group: String,
-    /// Watch for this long, unless a problem shows earlier. By default Chronik answers at once, and another broker is watched until the verdict is sure
+    /// Watch for this long, unless a problem shows earlier; 0s answers at once. By default Chronik answers at once, and another broker is watched until the verdict is sure
     #[arg(long = "for", value_name = "TIME", value_parser = crate::args::duration)]
     duration: Option<Duration>,
 }
@@ -40,14 +40,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         state: describe_state(group),
         causes: diagnosis::groups::explain(group)
             .into_iter()
-            .map(|finding| point_to_stalled_record(session, group, finding))
+            .map(|finding| point_to_stalled_record(group, finding))
             .collect(),
     };
-    Ok(render(&session.settings, &cluster.id, explanation))
+    Ok(render(&cluster.id, explanation))
 }
 
 /// Adds the commands that show and skip the record at which a group is stalled.
-fn point_to_stalled_record(session: &Session, group: &Group, finding: Finding) -> Finding {
+fn point_to_stalled_record(group: &Group, finding: Finding) -> Finding {
     let Some(verdict) = &group.verdict else {
         return finding;
     };
@@ -68,12 +68,12 @@ fn point_to_stalled_record(session: &Session, group: &Group, finding: Finding) -
         offset.committed,
         operand(&offset.topic)
     );
-    let skip = session.settings.with_cluster_flags(&format!(
+    let skip = format!(
         "chronikctl group seek --topic {} --partition {} --to +1 {}",
         offset.topic,
         offset.partition,
         operand(&group.group)
-    ));
+    );
     finding
         .advise(format!(
             "look at the record first; to skip it, stop the consumers and run `{skip}`"
@@ -111,7 +111,7 @@ async fn watch_group(poller: &mut Poller<'_>, args: &Args) -> Result<(), Failure
             return Ok(());
         }
         progress.show(&format!(
-            "watching for up to {}s more: {}",
+            "watching for up to {}s more (--for 0s answers at once): {}",
             left.as_secs(),
             escape(&message, &[])
         ));

@@ -76,11 +76,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     }
     let nodes = latency::load(session, &view, span).await;
 
-    let mut latency = diagnose(nodes, args.node);
-    for cause in &mut latency.causes {
-        cause.next = session.settings.with_cluster_flags(&cause.next);
-    }
-
+    let latency = diagnose(nodes, args.node);
     let mut report = render(&view.cluster_id, &latency);
     if view.health.as_ref().is_some_and(|health| !health.healthy) {
         report.warnings.push(Warning {

@@ -12,7 +12,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
-use crate::config::Settings;
 use crate::diagnosis::{Finding, is_complete};
 use crate::exit::Failure;
 use crate::output::{Report, Tone, plural};
@@ -64,8 +63,8 @@ pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Report, 
 }
 
 /// Renders an explanation together with what the cluster did not tell.
-fn render_with_gaps(settings: &Settings, cluster: &Cluster, explanation: Explanation) -> Report {
-    let mut report = render(settings, &cluster.id, explanation);
+fn render_with_gaps(cluster: &Cluster, explanation: Explanation) -> Report {
+    let mut report = render(&cluster.id, explanation);
     if !is_complete(cluster) {
         report.headlines[0].0 = Tone::Strong;
     }
@@ -73,10 +72,7 @@ fn render_with_gaps(settings: &Settings, cluster: &Cluster, explanation: Explana
     report
 }
 
-fn render(settings: &Settings, cluster_id: &str, mut explanation: Explanation) -> Report {
-    for cause in &mut explanation.causes {
-        cause.next = settings.with_cluster_flags(&cause.next);
-    }
+fn render(cluster_id: &str, explanation: Explanation) -> Report {
     let Explanation {
         subject,
         state,

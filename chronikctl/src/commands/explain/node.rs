@@ -45,7 +45,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         state,
         causes: general::explain_node(cluster, args.node),
     };
-    Ok(render_with_gaps(&session.settings, cluster, explanation))
+    Ok(render_with_gaps(cluster, explanation))
 }
 
 async fn explain_with_admin(session: &Session, args: &Args) -> Result<Report, Failure> {
@@ -73,5 +73,5 @@ async fn explain_with_admin(session: &Session, args: &Args) -> Result<Report, Fa
         state,
         causes,
     };
-    Ok(render(&session.settings, &view.cluster_id, explanation))
+    Ok(render(&view.cluster_id, explanation))
 }

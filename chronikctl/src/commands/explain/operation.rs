@@ -31,5 +31,5 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .map(|reassignment| reassignment_cause(id, reassignment))
             .collect(),
     };
-    Ok(render(&session.settings, &list.cluster_id, explanation))
+    Ok(render(&list.cluster_id, explanation))
 }

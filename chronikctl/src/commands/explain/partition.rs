@@ -24,7 +24,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         return explain_with_admin(session, args).await;
     }
     if args.partition == META {
-        return explain_controllers(session, &mut poller).await;
+        return explain_controllers(&mut poller).await;
     }
 
     let mut want = Want::of(&HEALTH_PARTS).topic(general::topic_of(&args.partition)?);
@@ -38,13 +38,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         state: describe_leader(state.partition.leader),
         causes: general::explain_partition(cluster, state),
     };
-    Ok(render_with_gaps(&session.settings, cluster, explanation))
+    Ok(render_with_gaps(cluster, explanation))
 }
 
-async fn explain_controllers(
-    session: &Session,
-    poller: &mut Poller<'_>,
-) -> Result<Report, Failure> {
+async fn explain_controllers(poller: &mut Poller<'_>) -> Result<Report, Failure> {
     let cluster = poller
         .refresh(&Want::of(&[Part::Nodes, Part::Quorum]))
         .await?;
@@ -53,7 +50,7 @@ async fn explain_controllers(
         state: describe_leader(general::find_controller(cluster)?),
         causes: Vec::from_iter(general::check_quorum(cluster)),
     };
-    Ok(render_with_gaps(&session.settings, cluster, explanation))
+    Ok(render_with_gaps(cluster, explanation))
 }
 
 fn describe_leader(leader: Option<u64>) -> String {
@@ -79,5 +76,5 @@ async fn explain_with_admin(session: &Session, args: &Args) -> Result<Report, Fa
         state: format!("{leader}{}", in_term(group.term)),
         causes: causes(group, &view, &list.operations),
     };
-    Ok(render(&session.settings, &status.cluster_id, explanation))
+    Ok(render(&status.cluster_id, explanation))
 }

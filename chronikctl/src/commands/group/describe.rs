@@ -105,10 +105,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     if row.is_problem() || row.status() == Status::Watching {
         let command = format!("chronikctl explain group {}", operand(&group.group));
-        report.footers.push((
-            Tone::Dim,
-            format!("$ {}", session.settings.with_cluster_flags(&command)),
-        ));
+        report.footers.push((Tone::Dim, format!("$ {command}")));
     }
     report_unavailable(&mut report, &cluster);
     if !cluster.groups.unreadable_topics.is_empty() {

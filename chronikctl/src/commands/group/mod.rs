@@ -16,6 +16,7 @@ use crate::cluster::{Cluster, Part, groups};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Warning, note};
 use crate::session::Session;
+use crate::views::groups::explain_watching;
 use crate::views::reading::report_unavailable;
 
 pub(crate) use describe::GroupDescription;
@@ -78,9 +79,12 @@ fn sort_rows(cluster: &Cluster, order: Order) -> Result<Vec<&GroupLag>, Failure>
     Ok(rows)
 }
 
-/// Says which groups are missing from a list, and whose lag is too low.
+/// Says which groups are missing from a list, which have no verdict, and whose lag is too low.
 fn report_gaps(report: &mut Report, cluster: &Cluster) {
     report_unavailable(report, cluster);
+    report
+        .footers
+        .extend(explain_watching(cluster.groups.rows.iter()));
     if cluster.why_unavailable(Part::Groups).is_some() {
         report.verdict = Verdict::SomeFailed;
     }

@@ -98,7 +98,12 @@ impl Selection {
             return Err(Failure::usage(message).hint("name the target with -c"));
         }
         let target = Cluster::connect(session).await?;
-        Ok((Cluster::connect(&Session::new(source)).await?, target))
+
+        let source_session = Session::new(source);
+        let source = Cluster::connect(&source_session)
+            .await
+            .map_err(|failure| source_session.settings.add_cluster_flags(failure))?;
+        Ok((source, target))
     }
 
     fn includes(&self, topic: &str) -> bool {

@@ -134,12 +134,7 @@ async fn start(session: &Session, poller: &mut Poller<'_>, args: &Args) -> Resul
                     Tone::Good,
                     format!("node {node} is in maintenance, leads nothing, and is safe to stop"),
                 ));
-                format!(
-                    "afterwards: {}",
-                    session
-                        .settings
-                        .with_cluster_flags(&format!("chronikctl node maintenance stop {node}"))
-                )
+                format!("afterwards: chronikctl node maintenance stop {node}")
             }
             Some(obstacle) => {
                 report.verdict = Verdict::No;
@@ -147,12 +142,7 @@ async fn start(session: &Session, poller: &mut Poller<'_>, args: &Args) -> Resul
                     Tone::Bad,
                     format!("node {node} is in maintenance, but NOT ready to stop: {obstacle}"),
                 ));
-                format!(
-                    "details: {}",
-                    session
-                        .settings
-                        .with_cluster_flags(&format!("chronikctl node restart-check {node}"))
-                )
+                format!("details: chronikctl node restart-check {node}")
             }
         };
         report.footers.push((Tone::Dim, next));

@@ -72,12 +72,12 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
                 quoted(principal)
             );
             // Only with --as are this command's credentials known to be an administrator's.
-            let grant = if args.principal.is_some() {
-                session.settings.with_cluster_flags(&grant)
+            let login = if args.principal.is_some() {
+                ""
             } else {
-                grant
+                " with their own login"
             };
-            format!("no ACL allows it; an administrator can add one: {grant}")
+            format!("no ACL allows it; an administrator can add one{login}: {grant}")
         }
     };
 

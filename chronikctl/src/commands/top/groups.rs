@@ -13,7 +13,7 @@ use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms, note, operand};
 use crate::session::Session;
 use crate::views::clients::{first_and_count, rate_text};
-use crate::views::groups::{lag_cell, status_cell};
+use crate::views::groups::{explain_watching, lag_cell, status_cell};
 use crate::views::reading::report_unavailable;
 
 #[derive(Debug, clap::Args)]
@@ -95,6 +95,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         );
         footers.push((Tone::Dim, line));
     }
+    footers.extend(explain_watching(ranked.iter().copied()));
     if rows.is_empty() && cluster.why_unavailable(Part::Groups).is_none() {
         note("no consumer group was found");
     }

@@ -90,7 +90,7 @@ pub(super) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Finding {
     let since = row.unreachable_ms.map(duration_ms);
     let since = since.map(|since| {
         format!(
-            "node {} has received no heartbeat for {since}",
+            "node {} has considered it unreachable for {since}",
             view.queried_node
         )
     });
@@ -284,7 +284,7 @@ mod tests {
 
         let render = [
             "not connected",
-            "node 1 has received no heartbeat for 900ms",
+            "node 1 has considered it unreachable for 900ms",
             "node 2 can reach it, which suggests a network partition",
         ];
         assert_eq!(found[0].evidence, render);

@@ -41,7 +41,7 @@ pub(crate) fn causes(
         let since = row.unreachable_ms.map(duration_ms);
         let since = since.map(|since| {
             format!(
-                "node {} has received no heartbeat for {since}",
+                "node {} has considered it unreachable for {since}",
                 view.queried_node
             )
         });
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(found[0].evidence.len(), 3);
         assert_eq!(
             found[1].evidence[1],
-            "node 1 has received no heartbeat for 12.3s"
+            "node 1 has considered it unreachable for 12.3s"
         );
         assert_eq!(found[2].next, "chronikctl wait operation 9");
     }

@@ -29,23 +29,32 @@ const FETCH_BYTES: i32 = 8 << 10;
 /// The cluster that gets the traffic.
 pub(super) struct Target {
     bootstrap: Vec<String>,
+    /// Another broker may take the port of a stopped node.
+    cluster_id: String,
     timeouts: Timeouts,
     login: Login,
     started: Instant,
 }
 
 impl Target {
-    pub(super) fn new(session: &Session, cluster: &LocalCluster) -> Target {
-        Target {
+    pub(super) fn new(session: &Session, cluster: &LocalCluster) -> Result<Target, Failure> {
+        Ok(Target {
+            cluster_id: cluster.read_id()?,
             bootstrap: cluster.bootstrap.split(',').map(str::to_owned).collect(),
             timeouts: session.settings.timeouts,
             login: Login::new(cluster.access()),
             started: Instant::now(),
-        }
+        })
     }
 
     pub(super) async fn connect(&self) -> Result<Kafka, Failure> {
-        Kafka::connect(&self.bootstrap, self.timeouts, &self.login).await
+        Kafka::connect_to_cluster(
+            &self.bootstrap,
+            &self.cluster_id,
+            self.timeouts,
+            &self.login,
+        )
+        .await
     }
 
     fn elapsed_seconds(&self) -> f64 {

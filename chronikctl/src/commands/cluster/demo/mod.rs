@@ -32,7 +32,7 @@ pub(crate) struct Args {
 
 /// The hidden subcommand of `chronikctl cluster` that the process runs.
 pub(super) const COMMAND: &str = "demo-traffic";
-const LOG_FILE: &str = "demo.log";
+pub(super) const LOG_FILE: &str = "demo.log";
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,15 +57,18 @@ pub(super) async fn prepare(
     cluster: &LocalCluster,
     within: Duration,
 ) -> Result<Launch, Failure> {
-    let target = Target::new(session, cluster);
+    let target = Target::new(session, cluster)?;
     let replicas = cluster.nodes.len().min(3) as i16;
     let deadline = Instant::now() + within;
     // A node that is ready may not know yet that the others have registered.
     while let Err(failure) = create_topics(&target, replicas).await {
         if Instant::now() >= deadline {
             let cause = failure.error.message;
-            let message = format!("the cluster is up, but has no sample traffic: {cause}");
-            let hint = format!("chronikctl -c {} doctor", cluster.name);
+            let message = format!("cannot create the topics of the sample traffic: {cause}");
+            let hint = format!(
+                "start the cluster without --demo, then run chronikctl -c {} doctor",
+                cluster.name
+            );
             return Err(Failure::new(failure.error.code, message).hint(hint));
         }
         sleep(RETRY_INTERVAL).await;
@@ -126,7 +129,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let message = format!("cannot install the SIGTERM handler: {error}");
         Failure::new(Code::Internal, message)
     })?;
-    let target = &Target::new(session, &cluster);
+    let target = &Target::new(session, &cluster)?;
     let mut members = Vec::new();
 
     for subscriber in &SUBSCRIBERS {

@@ -21,7 +21,9 @@ const ADMIN: &str = "[::1]:9292,b:9292";
 fn report(evidence: &Evidence) -> Report {
     let cli = Cli::try_parse_from(["chronikctl", "--admin", ADMIN, "doctor"]).unwrap();
     let settings = Settings::new(&cli.global, &Environment::default()).unwrap();
-    render(&settings, "live", &evidence.clone().into_cluster())
+    let mut report = render("live", &evidence.clone().into_cluster());
+    report.set_invocation(&settings.invocation());
+    report
 }
 
 /// Asserts that every finding has a remedy, and that its command passes a shell and the parser as printed.
