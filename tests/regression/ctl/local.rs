@@ -93,7 +93,8 @@ fn a_local_context_never_reaches_the_cluster_that_takes_its_ports() {
 fn a_local_cluster_moves_from_taken_ports_and_keeps_its_data() {
     let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let home = LocalHome { dir: test_dir() };
-    let first = home.run("cluster up --nodes 1 -o json").data();
+    let first = home.run("cluster up -o json").data();
+    home.run("health --wait=1m -o json").data();
     home.run("topic create kept --yes -o json").data();
     home.run("cluster down -o json").data();
 
@@ -101,7 +102,8 @@ fn a_local_cluster_moves_from_taken_ports_and_keeps_its_data() {
     let _other = start_other_cluster(&other_dir, first_listeners(&first));
     let moved = home.run("cluster up -o json").data();
 
-    assert_ne!(moved["bootstrap"], first["bootstrap"]);
+    assert_ne!(moved["nodes"][0]["kafka"], first["nodes"][0]["kafka"]);
+    assert_ne!(moved["nodes"][2]["peer"], first["nodes"][2]["peer"]);
     let topics = home.run("topic list");
     assert!(topics.stdout.contains("kept"), "{topics:?}");
 }

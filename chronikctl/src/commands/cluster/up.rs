@@ -87,7 +87,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let directory = fs::canonicalize(&directory)
         .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
     let listeners = match &known {
-        Some(known) => reuse_listeners(known).await?,
+        Some(known) => reuse_listeners(known, &args.target).await?,
         None => free_listeners(args.nodes.unwrap_or(DEFAULT_NODES))?,
     };
     let program = config::server_program(&session.settings.paths, args.program.as_deref())?;
@@ -280,39 +280,75 @@ fn free_listeners(nodes: u16) -> Result<Vec<Listeners>, Failure> {
 }
 
 /// Returns the ports of the last start, and replaces those that another program has taken since.
-async fn reuse_listeners(known: &LocalCluster) -> Result<Vec<Listeners>, Failure> {
-    let deadline = Instant::now() + PORT_RELEASE_TIME;
+async fn reuse_listeners(
+    known: &LocalCluster,
+    target: &ClusterArgs,
+) -> Result<Vec<Listeners>, Failure> {
+    let taken = find_taken_addresses(known).await;
+
+    // Nodes prefer their configured peers to the ones they remember only if all of those addresses are new.
+    let taken_peer = known
+        .nodes
+        .iter()
+        .map(|node| node.peer)
+        .find(|peer| taken.contains(peer));
+    if let Some(peer) = taken_peer {
+        if !known.node_pids().is_empty() {
+            let message = format!(
+                "{peer} is already in use, and the nodes can change their peer ports only together"
+            );
+            let hint = format!("{} && {}", target.command("down"), target.command("up"));
+            return Err(failed(message).hint(hint));
+        }
+        note(&format!(
+            "{peer} is already in use: all nodes will use other peer ports from now on"
+        ));
+    }
+
     let mut all: Vec<Listeners> = known.nodes.iter().map(LocalNode::listeners).collect();
     let former: Vec<SocketAddr> = all.iter().flat_map(Listeners::all).collect();
-
     for (node, listeners) in known.nodes.iter().zip(&mut all) {
-        if node.pid.is_some() {
-            continue;
+        if taken_peer.is_some() {
+            listeners.peer = choose_address(&former)?;
         }
-        for address in [
-            &mut listeners.kafka,
-            &mut listeners.peer,
-            &mut listeners.admin,
-        ] {
-            while !is_free(*address) && Instant::now() < deadline {
-                sleep(POLL_INTERVAL).await;
+        for address in [&mut listeners.kafka, &mut listeners.admin] {
+            if taken.contains(address) {
+                let new = choose_address(&former)?;
+                note(&format!(
+                    "{address} is already in use: node {} will use {new} from now on",
+                    node.node_id
+                ));
+                *address = new;
             }
-            if is_free(*address) {
-                continue;
-            }
-
-            // The ports of the other stopped nodes look free too.
-            let taken = *address;
-            while former.contains(address) {
-                address.set_port(free_port().map_err(start_failure)?);
-            }
-            note(&format!(
-                "{taken} is already in use: node {} will use {address} from now on",
-                node.node_id
-            ));
         }
     }
     Ok(all)
+}
+
+/// Returns the addresses of stopped nodes on which another program listens.
+async fn find_taken_addresses(known: &LocalCluster) -> Vec<SocketAddr> {
+    let stopped = known.nodes.iter().filter(|node| node.pid.is_none());
+    let mut taken: Vec<SocketAddr> = stopped.flat_map(|node| node.listeners().all()).collect();
+
+    let deadline = Instant::now() + PORT_RELEASE_TIME;
+    loop {
+        taken.retain(|address| !is_free(*address));
+        if taken.is_empty() || Instant::now() >= deadline {
+            return taken;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns a free address. The `former` ones are left out, because those of stopped nodes look free too.
+fn choose_address(former: &[SocketAddr]) -> Result<SocketAddr, Failure> {
+    loop {
+        let port = free_port().map_err(start_failure)?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        if !former.contains(&address) {
+            return Ok(address);
+        }
+    }
 }
 
 fn is_free(address: SocketAddr) -> bool {
