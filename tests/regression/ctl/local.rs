@@ -146,6 +146,65 @@ fn cluster_up_refuses_the_name_of_a_context_for_another_cluster() {
 }
 
 #[test]
+fn cluster_up_takes_over_no_file_of_the_user() {
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    for name in [
+        "data/thesis.txt",
+        "cluster.json",
+        "demo.log",
+        "certs/ca.key",
+    ] {
+        let home = LocalHome { dir: test_dir() };
+        let file = home
+            .dir
+            .path()
+            .join(".local/share/chronik/clusters/local")
+            .join(name);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(&file, "mine").unwrap();
+
+        let up = home.run("cluster up --nodes 1 --secure -o json");
+        home.run("cluster reset --yes");
+
+        assert_eq!(up.error_code(), (1, "ALREADY_EXISTS".to_owned()), "{name}");
+        assert_eq!(fs::read_to_string(&file).unwrap(), "mine", "{name}");
+    }
+}
+
+#[test]
+fn a_reset_spares_the_original_of_a_copy_and_a_cluster_that_is_in_use() {
+    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let home = LocalHome { dir: test_dir() };
+    let up = home.run("cluster up --nodes 1 -o json").data();
+    let original = home.dir.path().join(".local/share/chronik/clusters/local");
+    let description = original.join("cluster.json");
+
+    let copy = original.with_file_name("copy");
+    fs::create_dir_all(copy.join("data")).unwrap();
+    fs::copy(&description, copy.join("cluster.json")).unwrap();
+    home.run("cluster reset --name copy --yes -o json").data();
+    assert!(!copy.join("data").exists());
+
+    // Another command is at work.
+    let lock = fs::File::open(&original).unwrap();
+    lock.lock().unwrap();
+    let codes =
+        ["cluster up", "cluster down", "cluster reset --yes"].map(|line| home.run(line).code);
+    lock.unlock().unwrap();
+    assert_eq!(codes, [11, 11, 11]);
+
+    // The description does not know the running node, as if that had been started by hand.
+    let mut without_pid = up.clone();
+    without_pid["nodes"][0]["pid"] = Value::Null;
+    fs::write(&description, without_pid.to_string()).unwrap();
+    let reset = home.run("cluster reset --yes");
+    fs::write(&description, up.to_string()).unwrap();
+
+    assert!(reset.stderr.contains("still uses"), "{reset:?}");
+    assert!(original.join("data/meta.toml").exists());
+}
+
+#[test]
 fn a_local_cluster_shows_its_logs_and_is_reset() {
     let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = test_dir();

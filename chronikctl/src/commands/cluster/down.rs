@@ -12,7 +12,7 @@ pub(crate) struct Args {
 }
 
 pub(super) fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let mut cluster = args.target.cluster(session)?;
+    let (mut cluster, _lock) = args.target.lock_cluster(session)?;
     let mut stopped = plural(cluster.node_pids().len() as u64, "node");
     if cluster.demo_pid.is_some() {
         stopped.push_str(" and the sample traffic");

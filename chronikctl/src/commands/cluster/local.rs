@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::demo;
+use super::ownership;
 use super::secure::SecurityFiles;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Table, Tone, quoted};
@@ -106,6 +107,17 @@ impl ClusterArgs {
         words.join(" ")
     }
 
+    /// Loads the cluster in order to change it. Other commands cannot do so until the returned file is dropped.
+    pub(super) fn lock_cluster(
+        &self,
+        session: &Session,
+    ) -> Result<(LocalCluster, fs::File), Failure> {
+        let lock = ownership::lock_directory(&self.cluster(session)?.directory)?;
+
+        // The previous holder of the lock may have changed the description since it was read.
+        Ok((self.cluster(session)?, lock))
+    }
+
     /// Loads the cluster that was started in this directory.
     pub(super) fn cluster(&self, session: &Session) -> Result<LocalCluster, Failure> {
         let directory = self.directory(session);
@@ -147,7 +159,13 @@ impl LocalCluster {
     pub(super) fn read(directory: &Path) -> Option<LocalCluster> {
         let text = fs::read_to_string(file(directory)).ok()?;
         let mut cluster: LocalCluster = serde_json::from_str(&text).ok()?;
+
+        // In a directory that was copied or moved, the saved paths and pids are those of the original.
+        let original = std::mem::replace(&mut cluster.directory, fs::canonicalize(directory).ok()?);
         for node in &mut cluster.nodes {
+            node.log = cluster
+                .directory
+                .join(node.log.strip_prefix(&original).ok()?);
             node.pid = node
                 .pid
                 .filter(|pid| runs_with(*pid, &[node.data().as_os_str()]));
@@ -186,7 +204,10 @@ impl LocalCluster {
     pub(super) fn stop_all(&mut self) -> Result<(), Failure> {
         let demo = stop(self.demo_pid.take().as_slice());
         stop(&self.node_pids())?;
-        self.nodes.iter_mut().for_each(|node| node.pid = None);
+        for node in &mut self.nodes {
+            node.pid = None;
+            ownership::check_no_server(&node.data())?;
+        }
         demo
     }
 

@@ -4,6 +4,7 @@ mod demo;
 mod down;
 mod local;
 mod logs;
+mod ownership;
 mod reset;
 mod rolling_restart;
 mod secure;

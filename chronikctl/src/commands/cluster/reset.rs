@@ -26,7 +26,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let mut cluster = args.target.cluster(session)?;
+    let (mut cluster, _lock) = args.target.lock_cluster(session)?;
     // The target is this cluster, regardless of the current context, so its own protection settings apply.
     let mut settings = session.settings.clone();
     let mut known = ContextFile::read(&settings.paths.contexts)?;
@@ -72,7 +72,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 /// Deletes only what `cluster up` has created, because `--dir` may name a directory with other files.
 fn delete_files(cluster: &LocalCluster) -> Result<(), Failure> {
     for node in &cluster.nodes {
-        delete_if_exists(&node.data())?;
+        if node.data().is_dir() {
+            delete_if_exists(&node.data())?;
+        }
         delete_if_exists(&node.log)?;
     }
     delete_if_exists(&cluster.directory.join(demo::LOG_FILE))?;

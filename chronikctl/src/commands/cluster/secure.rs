@@ -11,10 +11,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::local::LocalCluster;
+use super::ownership;
 use crate::exit::Failure;
 use crate::output::quoted;
 
 const CERTS_DIR: &str = "certs";
+const PASSWORD_FILE: &str = "admin.password";
 const KCAT_FILE: &str = "kcat.properties";
 
 /// The files with which clients reach a secured local cluster as its administrator.
@@ -50,6 +52,15 @@ pub(super) fn decide(
         // A reset keeps the certificates.
         None => Ok(is_wanted || directory.join(CERTS_DIR).join(KCAT_FILE).exists()),
     }
+}
+
+/// Refuses certificates that were not created for a local cluster, because [`open`] would overwrite their CA's key.
+pub(super) fn check_certs_directory(directory: &Path) -> Result<(), Failure> {
+    let certs = directory.join(CERTS_DIR);
+    if certs.join(PASSWORD_FILE).exists() {
+        return Ok(());
+    }
+    ownership::check_empty(&certs)
 }
 
 /// Creates the CA and the administrator, unless the cluster's directory has them.

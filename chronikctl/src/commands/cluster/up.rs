@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::demo;
 use super::local::{self, ClusterArgs, LocalCluster, LocalNode};
+use super::ownership;
 use super::secure::{self, SecurityFiles};
 use super::startup::{self, POLL_INTERVAL, StartedNode};
 use crate::args::duration;
@@ -64,6 +65,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         demo::check_context(session, &args.target.name)?;
     }
     let directory = args.target.directory(session);
+    fs::create_dir_all(&directory)
+        .map_err(|error| failed(format!("cannot create {}: {error}", directory.display())))?;
+
+    // The processes use it as their working directory, where a relative path would resolve differently.
+    let directory = fs::canonicalize(&directory)
+        .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
+    let _lock = ownership::lock_directory(&directory)?;
+
     let known = LocalCluster::read(&directory);
     check_context(session, args.name(), known.as_ref())?;
     if let Some(known) = &known
@@ -80,12 +89,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     }
 
     let is_secure = secure::decide(args.secure, known.as_ref(), &directory)?;
-    fs::create_dir_all(&directory)
-        .map_err(|error| failed(format!("cannot create {}: {error}", directory.display())))?;
+    if is_secure {
+        secure::check_certs_directory(&directory)?;
+    }
 
-    // The processes use it as their working directory, where a relative path would resolve differently.
-    let directory = fs::canonicalize(&directory)
-        .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
     let listeners = match &known {
         Some(known) => reuse_listeners(known, &args.target).await?,
         None => free_listeners(args.nodes.unwrap_or(DEFAULT_NODES))?,
@@ -112,6 +119,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         &listeners,
         known.as_ref(),
     );
+    if known.is_none() {
+        check_paths_are_unused(&cluster)?;
+    }
     let files = security.map(|security| SecurityFiles::write(&security, &cluster.bootstrap));
     cluster.security = files.transpose()?;
 
@@ -153,12 +163,25 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Ok(render(&cluster, &args.target, started.len()))
 }
 
+/// Makes sure that a new cluster takes over none of the user's files, which `cluster reset` would then delete.
+fn check_paths_are_unused(cluster: &LocalCluster) -> Result<(), Failure> {
+    ownership::check_absent(&local::file(&cluster.directory))?;
+    ownership::check_absent(&cluster.directory.join(demo::LOG_FILE))?;
+    for node in &cluster.nodes {
+        ownership::check_empty(&node.data())?;
+    }
+    Ok(())
+}
+
 /// Starts the nodes that are not running, and adds them to `started`.
 fn spawn_nodes(
     cluster: &mut LocalCluster,
     launches: &[Launch],
     started: &mut Vec<StartedNode>,
 ) -> Result<(), Failure> {
+    // The description proves that the data directories belong to this cluster, so it has to exist before them.
+    cluster.write()?;
+
     for (index, launch) in launches.iter().enumerate() {
         let node = &mut cluster.nodes[index];
         if node.pid.is_none() {
