@@ -363,15 +363,26 @@ impl Checker {
     }
 
     fn have_faults_missed_consumers(&self) -> bool {
-        let concerns_consumers = self
-            .faults
-            .iter()
-            .any(|result| match result.fault.matches.api {
+        if self.may_have_blocked_consumer {
+            return false;
+        }
+
+        self.faults.iter().any(|result| {
+            let rule = &result.fault;
+            let concerns_consumers = match rule.matches.api {
                 Some(api) => api.is_any(&[ApiKey::Fetch, ApiKey::OffsetCommit]),
                 // A fault with a count is meant for the requests that come first.
-                None => result.fault.count.is_none(),
-            });
-        concerns_consumers && self.traffic.fetches == 0 && !self.may_have_blocked_consumer
+                None => rule.count.is_none(),
+            };
+
+            // A narrower fault may have been meant for another consumer, if there is one that has fetched.
+            let concerns_all = rule.count.is_none()
+                && rule.matches.group.is_none()
+                && rule.matches.topic.is_none()
+                && rule.matches.client.is_none()
+                && rule.matches.broker.is_none();
+            concerns_consumers && (concerns_all || self.traffic.fetches == 0)
+        })
     }
 
     fn lacks_traffic(&self) -> bool {

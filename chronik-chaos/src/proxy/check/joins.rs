@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_proxy::Event;
+use kafka_protocol::messages::ApiKey;
 
 use super::cases::{Origin, sanitize};
 
@@ -36,12 +37,20 @@ impl Joins {
                     clients.insert(origin.client.clone());
                 }
             }
-            // A full list may lack the client that fetches.
-            Event::Fetch { .. } => self.pending.retain(|_, clients| {
-                !clients.contains(&origin.client) && clients.len() < CLIENTS_PER_GROUP_MAX
-            }),
+            Event::Fetch { .. } => self.observe_fetch(origin),
+            // A fetch shows that the consumer has partitions, even if a fault takes its response away.
+            Event::Injected { api: Some(api) } if api.is_any(&[ApiKey::Fetch]) => {
+                self.observe_fetch(origin)
+            }
             _ => {}
         }
+    }
+
+    fn observe_fetch(&mut self, origin: &Origin) {
+        // A full list may lack the client that fetches.
+        self.pending.retain(|_, clients| {
+            !clients.contains(&origin.client) && clients.len() < CLIENTS_PER_GROUP_MAX
+        });
     }
 
     pub(super) fn pending_group(&self) -> Option<&str> {

@@ -17,6 +17,7 @@ use crate::proxy::scenario::Scenario;
 use crate::verdict::Outcome;
 
 const PRODUCE: Api = Api(0);
+const FETCH: Api = Api(1);
 const MESSAGE_TOO_LARGE: i16 = 10;
 const NOT_ENOUGH_REPLICAS: i16 = 19;
 const MINUTE_US: u64 = 60_000_000;
@@ -642,6 +643,31 @@ fn a_consumer_that_has_missed_its_faults_is_inconclusive() {
         run.see(None, fetch(0, 1));
         assert_eq!(run.end(Ending::Stopped).outcome, expected, "{fault}");
     }
+}
+
+#[test]
+fn the_fetches_of_another_consumer_do_not_excuse_one_that_has_missed_its_faults() {
+    for (fault, expected) in [
+        ("lose_response", Outcome::Inconclusive),
+        ("lose_response topic=orders", Outcome::Pass),
+    ] {
+        let mut run = run_with_joining_consumer(fault);
+        run.see(None, fetch(0, 1));
+
+        let mut run = run.heal_and_wait(10);
+        run.see(None, assignment());
+        run.see(None, fetch(1, 2));
+        assert_eq!(run.end(Ending::Stopped).outcome, expected, "{fault}");
+    }
+}
+
+#[test]
+fn a_fetch_whose_response_is_lost_ends_the_wait_for_its_group() {
+    let mut run = Run::new("lose_response api=fetch", &[]);
+    run.see(None, joining());
+    run.see(None, assignment());
+    run.inject(Some(FETCH));
+    assert_eq!(run.checker.joining_group(), None);
 }
 
 #[test]
