@@ -13,7 +13,7 @@ use crate::recorder::Tag;
 const LITTLE_TOLERANCE: f64 = 0.05;
 /// Minimum mean number of messages in flight for Little's law, a law of averages, to be checked.
 const LITTLE_MIN_IN_FLIGHT: f64 = 0.5;
-const LITTLE_MIN_SAMPLES: u64 = 500;
+pub(crate) const LITTLE_MIN_SAMPLES: u64 = 500;
 const LATENESS_P99_MAX_US: f64 = 1_000.0;
 const ACHIEVED_MIN: f64 = 0.99;
 const DRIFT_MAX_US_PER_S: f64 = 200.0;
@@ -456,9 +456,12 @@ fn ranges(facts: &Facts) -> Entry {
 /// Only counts messages that found capacity in the queue: with a full queue, the cluster causes the lateness.
 fn lateness(facts: &Facts) -> Entry {
     let name = SEND_LATENESS;
-    let p99_us = match facts.lateness_p99_us {
-        Some(p99_us) if facts.is_open_loop => p99_us,
-        _ => return entry(name, Light::Skipped, "not an open loop".to_owned()),
+    if !facts.is_open_loop {
+        return entry(name, Light::Skipped, "not an open loop".to_owned());
+    }
+    let Some(p99_us) = facts.lateness_p99_us else {
+        let reason = "no message was sent without backpressure";
+        return entry(name, Light::Skipped, reason.to_owned());
     };
 
     let detail = format!(

@@ -137,9 +137,10 @@ impl TestEnv {
     pub(super) fn format_golden(&self, invocation: &Invocation) -> String {
         let mut golden = format!("{}{}\n", text::PROMPT, invocation.line);
         golden.push_str(&text::normalized(&invocation.stdout, &self.names));
-        if !invocation.stderr.is_empty() {
+        let stderr = text::without_progress(&invocation.stderr);
+        if !stderr.is_empty() {
             golden.push_str("--- standard error\n");
-            golden.push_str(&text::normalized(&invocation.stderr, &self.names));
+            golden.push_str(&text::normalized(&stderr, &self.names));
         }
         golden.push_str(&format!("--- exit {}\n\n", invocation.code));
         golden

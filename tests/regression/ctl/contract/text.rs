@@ -83,6 +83,21 @@ pub(super) fn normalized(text: &str, names: &BTreeMap<String, String>) -> String
     lines.collect()
 }
 
+/// Removes lines like `23 of 33 requests, 9.1/s, about 1s left`, which appear only if the machine is slow.
+pub(super) fn without_progress(text: &str) -> String {
+    let lines = text.split_inclusive('\n');
+    lines.filter(|line| !is_progress(line)).collect()
+}
+
+fn is_progress(line: &str) -> bool {
+    let count = line.split([',', ';']).next().unwrap_or_default();
+    let words: Vec<&str> = count.split_whitespace().collect();
+    let [done, "of", total, _noun] = words[..] else {
+        return false;
+    };
+    done.parse::<u64>().is_ok() && total.parse::<u64>().is_ok()
+}
+
 /// Fake timestamps are in other years.
 fn is_now(time: &str) -> bool {
     !["2025-", "2100-"].iter().any(|year| time.starts_with(year))
