@@ -65,7 +65,7 @@ fn read_node(
                     let next = replica.next;
                     let end = read.end;
                     behind.push(format!(
-                        "n{node} replicated {name} only up to offset {next} of {end}"
+                        "{name} could be read from n{node} only up to offset {next} of {end}"
                     ));
                     break;
                 }
