@@ -77,7 +77,9 @@ fn win_election(replica: &mut Replica<()>) {
 
 /// Drains the replica with a disk that has no latency.
 fn persist(replica: &mut Replica<()>) {
-    loop {
+    const MAX_WRITES: usize = 1000;
+
+    for _ in 0..MAX_WRITES {
         let mut actions = Vec::new();
         replica.drain(&mut actions);
         let newest = actions.iter().rev().find_map(|order| match order {
@@ -89,6 +91,7 @@ fn persist(replica: &mut Replica<()>) {
             None => return,
         }
     }
+    panic!("the replica keeps writing without any input");
 }
 
 fn batch_bytes(base_offset: i64, leader_epoch: i32, producer_id: i64) -> Vec<u8> {

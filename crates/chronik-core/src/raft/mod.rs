@@ -1177,6 +1177,14 @@ impl RaftGroup {
     /// log below a snapshot, so it must wait while one is being written to disk.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
+
+        // A snapshot can bring a membership from beyond the end of this log, and changes up to there are ignored. As the
+        // leader of a joint state, this replica would append the entry that leaves it, ignore it, and append it again.
+        // It lacks committed entries, so only a false snapshot could let it win.
+        if self.members_as_of > log.last_index() && self.node.store().conf_state().auto_leave {
+            return false;
+        }
+
         self.installing.is_none() && (!self.is_sole_voter() || log.persisted == log.last_index())
     }
 

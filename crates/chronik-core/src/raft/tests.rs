@@ -92,6 +92,25 @@ fn a_single_voter_leads_after_its_own_sync_and_not_before() {
 }
 
 #[test]
+fn a_replica_does_not_lead_a_joint_membership_that_its_log_has_not_reached() {
+    let members = Members {
+        voters: vec![1],
+        voters_outgoing: vec![1],
+        auto_leave: true,
+        ..Members::default()
+    };
+    let mut stored = Stored::new(vec![1]);
+    stored.members(1000, members);
+    let mut group = RaftGroup::new(&SETTINGS, stored.clone());
+
+    group.campaign();
+    execute(&mut group, &mut stored);
+
+    assert_eq!(group.last_index(), 1);
+    assert!(!group.is_leader());
+}
+
+#[test]
 fn a_read_before_the_first_commit_waits_only_for_that_commit() {
     let mut stored = Stored::new(vec![1]);
     let mut group = RaftGroup::new(&SETTINGS, stored.clone());
