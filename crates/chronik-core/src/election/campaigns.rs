@@ -170,8 +170,7 @@ impl<T: Time> Campaigns<T> {
             .groups
             .get(&group)
             .map_or(0, |election| election.votes.saturating_sub(1));
-        let doublings = failed.min(self.settings.max_vote_timeout_doublings);
-        self.stretch(self.settings.other_election_timeout) * 2_u32.pow(doublings)
+        self.back_off(self.settings.other_election_timeout, failed)
     }
 
     pub(super) fn mark_wanted(&mut self, group: GroupUid) {
@@ -243,10 +242,7 @@ impl<T: Time> Campaigns<T> {
     /// Whether the votes that this node requested may still arrive. Campaigning again would start another term.
     pub(super) fn awaits_votes(&self, now: T, group: GroupUid) -> bool {
         self.groups.get(&group).is_some_and(|election| {
-            let doublings = election
-                .timeouts
-                .min(self.settings.max_vote_timeout_doublings);
-            let timeout = self.stretch(self.settings.vote_timeout) * 2_u32.pow(doublings);
+            let timeout = self.back_off(self.settings.vote_timeout, election.timeouts);
             let timeout = self.add_jitter(timeout, group, election.timeouts);
             election
                 .campaigned
@@ -286,6 +282,18 @@ impl<T: Time> Campaigns<T> {
         };
         let delay = self.settings.retry_delay * 2_u32.pow(doublings);
         self.add_jitter(delay, group, attempts)
+    }
+
+    /// Doubles a timeout for each failed election. It has to outgrow two fsyncs in a row, first the candidate's and then
+    /// the voter's, or slow disks would never elect a leader.
+    fn back_off(&self, timeout: Duration, failed: u32) -> Duration {
+        if self.has_backlog {
+            let doublings = failed.min(self.settings.max_vote_timeout_doublings);
+            return self.stretch(timeout) * 2_u32.pow(doublings);
+        }
+
+        let doubled = timeout.saturating_mul(2_u32.saturating_pow(failed));
+        doubled.min(self.settings.max_vote_timeout)
     }
 
     /// Under a backlog, lengthens a timeout: there is other work to do meanwhile, and a retry would add to it.

@@ -18,6 +18,7 @@ pub struct Settings {
     /// Timeout for requested votes, since campaigning again starts another term. It doubles with each retry, because
     /// every vote waits for an fsync.
     pub vote_timeout: Duration,
+    /// How often a timeout doubles if a backlog of elections has already stretched it.
     pub max_vote_timeout_doublings: u32,
     /// Time that the target of a leadership transfer gets before the transfer is considered failed.
     pub transfer_timeout: Duration,
@@ -25,7 +26,7 @@ pub struct Settings {
     pub startup_delay: Duration,
     /// Time allowed for an election that another node started.
     pub other_election_timeout: Duration,
-    /// The longest time that a backlog of slow elections can stretch these timeouts to.
+    /// The longest time that retries alone, or a backlog of slow elections alone, can stretch these timeouts to.
     pub max_vote_timeout: Duration,
     /// Maximum campaigns per timer event, so that the failure of a node that led many groups does not stall everything
     /// else.

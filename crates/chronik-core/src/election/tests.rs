@@ -60,6 +60,24 @@ fn a_group_that_keeps_failing_does_not_starve_the_others() {
 }
 
 #[test]
+fn repeated_elections_wait_for_two_slow_fsyncs_but_not_forever() {
+    let two_fsyncs = 2 * Duration::from_secs(3);
+    let minute = Duration::from_secs(60);
+    let settings = Settings::new(NodeId(1), Duration::from_secs(1));
+    let mut candidate = Campaigns::new(settings.clone());
+    let mut voter = Campaigns::new(settings);
+
+    for _ in 0..100 {
+        candidate.record_campaign(NOW, GROUP, true);
+        voter.on_voted_for_other(NOW, GROUP);
+    }
+
+    assert!(candidate.awaits_votes(NOW + two_fsyncs, GROUP));
+    assert!(!candidate.awaits_votes(NOW + minute, GROUP));
+    assert!((two_fsyncs..minute).contains(&voter.other_election_timeout(GROUP)));
+}
+
+#[test]
 fn only_an_uninterrupted_loss_of_the_quorum_counts() {
     let mut contact = QuorumContact::new(Duration::from_secs(6));
     let mut is_lost =
