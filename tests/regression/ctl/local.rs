@@ -314,6 +314,7 @@ fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
     let noted = fs::read(dir.path().join("Ann's nodes/cluster.json")).unwrap();
     let noted: Value = serde_json::from_slice(&noted).unwrap();
     let pid = u32::try_from(noted["nodes"][0]["pid"].as_u64().unwrap()).unwrap();
+    let renamed = typed(r#"chronikctl cluster up --dir "Ann's nodes" --name other"#);
     let down = typed(up.stdout.lines().last().unwrap());
     if process_exists(pid) {
         terminate(pid, Duration::from_secs(60)).unwrap();
@@ -321,6 +322,7 @@ fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
     }
 
     assert_eq!(down.code, 0, "{down:?}");
+    assert!(renamed.stderr.contains("is named local"), "{renamed:?}");
 }
 
 #[test]

@@ -74,6 +74,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let _lock = ownership::lock_directory(&directory)?;
 
     let known = LocalCluster::read(&directory);
+    if let Some(known) = &known {
+        check_name(&args.target, known)?;
+    }
     check_context(session, args.name(), known.as_ref())?;
     if let Some(known) = &known
         && let Some(nodes) = args.nodes
@@ -376,6 +379,23 @@ fn choose_address(former: &[SocketAddr]) -> Result<SocketAddr, Failure> {
 
 fn is_free(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_ok()
+}
+
+/// Refuses to start the cluster in `--dir` under a second name, because it would take over the context of that name.
+fn check_name(target: &ClusterArgs, known: &LocalCluster) -> Result<(), Failure> {
+    if target.dir.is_none() || target.name == known.name {
+        return Ok(());
+    }
+
+    let message = format!(
+        "the cluster in that directory is named {}, not {}",
+        known.name, target.name
+    );
+    let corrected = ClusterArgs {
+        name: known.name.clone(),
+        dir: target.dir.clone(),
+    };
+    Err(Failure::new(Code::AlreadyExists, message).hint(corrected.command("up")))
 }
 
 /// Refuses the name of a context that the user has added for another cluster. The commands that this one prints would
