@@ -130,6 +130,9 @@ impl Tools {
 
     fn run(&self, class: &str, arguments: &str) -> String {
         let mut tool = kafka::tool(self.broker.dir(), class).unwrap();
+        // The tool sends a few requests and exits. On a busy machine, the JVM's optimizing compiler took so much of
+        // its CPU time that the login timed out.
+        tool.env("JDK_JAVA_OPTIONS", "-XX:TieredStopAtLevel=1");
         tool.args([
             "--bootstrap-server",
             &self.broker.bootstrap(),
