@@ -49,6 +49,7 @@ final class Groups {
         try (KafkaConsumer<String, String> one = Clients.consumer(bootstrap, group, settings)) {
             one.subscribe(List.of(topic));
             pollUntil("one owns all", () -> one.assignment().size() == PARTITIONS, one);
+            pollUntil("the member has fetched", () -> hasFetched(one), one);
             try (KafkaConsumer<String, String> two = Clients.consumer(bootstrap, group, settings)) {
                 two.subscribe(List.of(topic));
                 pollUntil(
@@ -65,6 +66,13 @@ final class Groups {
         }
     }
 
+    /** Behind the proxy, a run is inconclusive if a group has never fetched. */
+    private static boolean hasFetched(KafkaConsumer<String, String> consumer) {
+        return consumer.metrics().values().stream()
+                .filter(metric -> metric.metricName().name().equals("fetch-total"))
+                .anyMatch(metric -> (double) metric.metricValue() > 0);
+    }
+
     private void staticMember(String group) throws Exception {
         Map<String, Object> settings = Map.of("group.instance.id", "instance-1", "heartbeat.interval.ms", 200);
         Set<TopicPartition> before;
@@ -72,6 +80,7 @@ final class Groups {
         try (KafkaConsumer<String, String> one = Clients.consumer(bootstrap, group, settings)) {
             one.subscribe(List.of(topic));
             pollUntil("the member owns all", () -> one.assignment().size() == PARTITIONS, one);
+            pollUntil("the member has fetched", () -> hasFetched(one), one);
             before = Set.copyOf(one.assignment());
             memberBefore = one.groupMetadata().memberId();
         }
