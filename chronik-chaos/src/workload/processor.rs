@@ -37,6 +37,9 @@ pub(crate) const TRANSACTIONAL_ID_PREFIX: &str = "chaos-processor-";
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Long enough for the coordinator to have aborted the transaction.
 const STALL: Duration = Duration::from_millis(3_800);
+/// The share of transactions whose first batch has one record. A fetch returns only whole batches, so a larger batch
+/// would hide a last stable offset that is too high by one.
+const SINGLE_RECORD_PERCENT: u32 = 25;
 /// Maximum time for all attempts of a request.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_millis(40);
@@ -180,7 +183,11 @@ impl Processor {
         self.position = None;
         self.incarnation += 1;
 
-        let middle = start + (end - start).div_ceil(2);
+        let middle = if self.happens(SINGLE_RECORD_PERCENT) {
+            start + 1
+        } else {
+            start + (end - start).div_ceil(2)
+        };
         self.write_output(session, transaction, self.partition, start..middle)?;
         if let Some(mut connection) = self.delayed_commit.take() {
             // KAFKA-17754. The history has this commit already, under the previous transaction.
