@@ -9,7 +9,8 @@ use std::time::Duration;
 use chronik_local::Cluster;
 use chronik_local::foreign::run_within;
 
-use crate::support::partitions::try_produce;
+use crate::support::batches::{batch_at, now_ms};
+use crate::support::partitions::try_append;
 use crate::support::wire::Wire;
 
 pub(super) const PARTITIONS: usize = 3;
@@ -47,7 +48,9 @@ impl Input for TopicInput {
             // A failed request may have been stored, so a number is never sent again.
             self.sent += 1;
             let value = self.sent.to_string();
-            let error = try_produce(&mut connect(cluster, leader), IN, partition, &value);
+            // The default timestamp is in 1970, and a slow run lasts until the first check of the retention.
+            let batch = batch_at(value.as_bytes(), now_ms());
+            let error = try_append(&mut connect(cluster, leader), IN, partition, batch);
             self.acknowledged += usize::from(error == 0);
         }
         self.acknowledged
