@@ -26,7 +26,9 @@ def install_from_archive(machine, packages):
     step("install the archive and the unit as the documentation says")
     archive = find_one(packages, "*-debug.tar.gz").name.replace("-debug", "")
     for page, heading in (("install.md", "## Archive"), ("systemd.md", "## Without the package")):
-        _, commands = pages.blocks((pages.DOCS / page).read_text().partition(heading)[2])[0]
+        blocks = pages.blocks((pages.DOCS / page).read_text().partition(heading)[2])
+        # An earlier block can be for a single user.
+        commands = next(content for _, content in blocks if content.startswith("sudo "))
         machine.shell(commands.replace("sudo ", "").replace("chronik-VERSION-linux-ARCH.tar.gz", f"/mnt/{archive}"))
 
 
