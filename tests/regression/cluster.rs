@@ -259,8 +259,9 @@ fn a_frozen_leader_leaves_the_metadata_and_its_clients_are_disconnected() {
 
     three.produce(rest[1], 0, "without it");
     three.node(leader).resume().unwrap();
-    three.await_records(0, &["before", "without it"]);
+    // At first, the node still names itself as the leader, and its watchdog may still close a connection.
     three.await_same_metadata();
+    three.await_records(0, &["before", "without it"]);
     three.produce(leader, 0, "with it");
     three.finish();
 }
