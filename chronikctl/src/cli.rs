@@ -386,7 +386,9 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
         Command::OutputSchema(args) => output_schema::run(args).map(CommandOutput::Printed),
         Command::HelpJson(_) => Ok(help_json::run(&Cli::command())),
         Command::Completions(args) => Ok(completions::run(args)),
-        Command::Doctor(args) => doctor::run(session, args).await.map(CommandOutput::from),
+        Command::Doctor(args) => Box::pin(doctor::run(session, args))
+            .await
+            .map(CommandOutput::from),
         Command::Bundle(bundle) => bundle::run(session, bundle).await.map(CommandOutput::from),
         Command::Journal(args) => journal::run(session, args).await.map(CommandOutput::from),
         Command::Export(args) => files::export::run(session, args)

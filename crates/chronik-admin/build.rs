@@ -49,16 +49,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(out.join("methods.rs"), generate_table(&pool, &files)?)?;
     std::fs::write(out.join("for_each_method.rs"), generate_macro(&pool)?)?;
 
-    let mut builder = tonic_prost_build::configure()
-        .build_transport(false)
+    let mut builder = prost_build::Config::new();
+    builder
         .type_attribute(".", JSON)
         .message_attribute(".", "#[serde(default)]")
         .skip_debug(SECRET.map(|name| format!(".chronik.admin.v1.{name}")))
-        .btree_map(".");
+        .btree_map(["."]);
 
     // A misspelt field in a request must not be silently ignored.
     for request in request_messages(&files) {
-        builder = builder.message_attribute(request, "#[serde(deny_unknown_fields)]");
+        builder.message_attribute(request, "#[serde(deny_unknown_fields)]");
     }
 
     builder.compile_fds(files)?;
@@ -169,7 +169,7 @@ fn read_comment(method: &MethodDescriptor, files: &FileDescriptorSet) -> Option<
     Some(words.join(" "))
 }
 
-/// Generates the macro from which the server implements the unary methods on both transports.
+/// Generates the macro from which the server and the client implement the unary methods.
 fn generate_macro(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut sections = String::new();
     for service in pool.services() {

@@ -156,7 +156,7 @@ pub(crate) async fn list_for_topic(
 }
 
 async fn fetch(client: Client, request: &ClientListRequest) -> Result<ClientList, AdminError> {
-    let mut service = client.clients();
+    let service = client.clients();
     client.with_timeout(service.list(request.clone())).await
 }
 

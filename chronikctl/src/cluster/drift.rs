@@ -38,7 +38,7 @@ pub(crate) async fn load(session: &Session, all: bool) -> Result<ConfigDiff, Fai
 
 async fn by_admin(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
     let call = |client: Client| async move {
-        let mut configs = client.configs();
+        let configs = client.configs();
         client
             .with_timeout(configs.diff(ConfigDiffRequest { all }))
             .await

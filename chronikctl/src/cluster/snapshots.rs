@@ -40,7 +40,7 @@ async fn query(
     request: SnapshotListRequest,
 ) -> Result<(Client, SnapshotList), Failure> {
     let call = |client: Client| async move {
-        let mut snapshots = client.snapshots();
+        let snapshots = client.snapshots();
         client.with_timeout(snapshots.list(request)).await
     };
     let (client, list) = session.query(call).await?;

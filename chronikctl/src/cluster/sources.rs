@@ -115,7 +115,7 @@ impl<'a> Sources<'a> {
 
     async fn connect_admin(&mut self, cluster: &mut Cluster) -> Result<(), Failure> {
         let call = |client: Client| async move {
-            let mut node = client.node();
+            let node = client.node();
             client.with_timeout(node.status(NodeStatusRequest {})).await
         };
         let failure = match Box::pin(self.session.query(call)).await {

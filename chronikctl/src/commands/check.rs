@@ -221,7 +221,7 @@ async fn take_measurement(
     let has_admin = poller.uses_admin().await?;
     if has_admin && matches!(metric, Metric::Clock) {
         let call = |client: Client| async move {
-            let mut node = client.node();
+            let node = client.node();
             client.with_timeout(node.clock(ClockRequest {})).await
         };
         let (_, clocks) = session.query(call).await?;

@@ -38,7 +38,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     if args.nodes {
         let view = |client: Client| async move {
-            let mut cluster = client.cluster();
+            let cluster = client.cluster();
             client
                 .with_timeout(cluster.view(ClusterViewRequest {}))
                 .await

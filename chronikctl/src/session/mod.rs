@@ -289,7 +289,7 @@ impl Session {
     /// Returns the addresses of one Kafka listener, and the part of the login that it takes.
     async fn discover_kafka(&self) -> Result<(Vec<String>, Login), Failure> {
         let view = |client: Client| async move {
-            let mut cluster = client.cluster();
+            let cluster = client.cluster();
             let call = cluster.view(chronik_admin::v1::ClusterViewRequest {});
             client.with_timeout(call).await
         };

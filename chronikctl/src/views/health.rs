@@ -106,7 +106,7 @@ async fn ask_nodes(session: &Session, args: &Args) -> Result<Health, Failure> {
         max_lag_entries: args.max_lag,
     };
     let health = |client: Client| async move {
-        let mut cluster = client.cluster();
+        let cluster = client.cluster();
         client.with_timeout(cluster.health(request)).await
     };
     let (_, mut health) = session.query(health).await?;

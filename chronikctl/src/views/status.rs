@@ -126,7 +126,7 @@ async fn fetch_extra(client: &Client, view: &ClusterView) -> Result<Extra, Failu
         let node_id = Some(row.node_id);
         let client = client.clone();
         async move {
-            let mut node = client.node();
+            let node = client.node();
             let system = client
                 .with_timeout(node.system(SystemRequest { node_id }))
                 .await;

@@ -1,6 +1,7 @@
 //! The admin API client: tries nodes until one responds, follows the leader for changes, and never exceeds the caller's
 //! timeout.
 
+pub mod services;
 mod watched;
 
 use std::error::Error;
@@ -25,21 +26,6 @@ use tower_service::Service;
 
 use self::watched::Watched;
 use crate::error::{AdminError, Code};
-use crate::v1::backup_client::BackupClient;
-use crate::v1::clients_client::ClientsClient;
-use crate::v1::cluster_client::ClusterClient;
-use crate::v1::configs_client::ConfigsClient;
-use crate::v1::groups_client::GroupsClient;
-use crate::v1::node_client::NodeClient;
-use crate::v1::placement_client::PlacementClient;
-use crate::v1::raft_client::RaftClient;
-use crate::v1::restores_client::RestoresClient;
-use crate::v1::security_client::SecurityClient;
-use crate::v1::snapshots_client::SnapshotsClient;
-use crate::v1::storage_client::StorageClient;
-use crate::v1::topics_client::TopicsClient;
-use crate::v1::transactions_client::TransactionsClient;
-use crate::v1::upgrade_client::UpgradeClient;
 
 /// Timeouts.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +44,7 @@ pub struct Client {
     channel: Channel,
 }
 
-/// The HTTP/2 connection in the form that the generated clients need.
+/// The HTTP/2 connection in the form that tonic needs.
 #[derive(Clone, Debug)]
 pub struct Channel {
     sender: SendRequest<Body>,
@@ -76,39 +62,6 @@ pub type Events = tonic::Streaming<crate::v1::ClusterEvent>;
 const STAGGER: Duration = Duration::from_millis(150);
 /// Maximum number of redirects; leadership may change while a request is in flight.
 const MAX_HOPS: usize = 2;
-
-/// Maximum response size; a response may list every Raft group of a large cluster.
-const MAX_RESPONSE_BYTES: usize = 64 << 20;
-
-/// A method for each service, over the same connection.
-macro_rules! services {
-    ($($name:ident: $client:ident,)+) => {
-        impl Client {
-            $(pub fn $name(&self) -> $client<Channel> {
-                $client::with_origin(self.channel.clone(), self.origin.clone())
-                    .max_decoding_message_size(MAX_RESPONSE_BYTES)
-            })+
-        }
-    };
-}
-
-services! {
-    node: NodeClient,
-    cluster: ClusterClient,
-    raft: RaftClient,
-    placement: PlacementClient,
-    topics: TopicsClient,
-    configs: ConfigsClient,
-    groups: GroupsClient,
-    clients: ClientsClient,
-    transactions: TransactionsClient,
-    snapshots: SnapshotsClient,
-    storage: StorageClient,
-    backup: BackupClient,
-    restores: RestoresClient,
-    upgrade: UpgradeClient,
-    security: SecurityClient,
-}
 
 /// Tries one node after another until one responds; an unresponsive node adds little delay if others are up. Only for
 /// reads, since several nodes may receive the request. An error that every node would return ends the attempt;
@@ -299,7 +252,7 @@ impl Service<Request<Body>> for Channel {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
-        // A closed connection also fails the call, and there the generated clients keep the error's text as it is.
+        // A closed connection also fails the call, and there tonic keeps the error's text as it is.
         match self.refusal.get() {
             Some(_) => Poll::Ready(Ok(())),
             None => self

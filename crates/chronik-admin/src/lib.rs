@@ -2,13 +2,17 @@
 //!
 //! The messages come from `proto/`; the same types are the bodies of the HTTP/JSON API and the `data` of `chronikctl`.
 
+// First, because the client uses its macro `for_each_method`.
+#[macro_use]
+mod methods;
+
 #[cfg(feature = "client")]
 pub mod client;
+pub mod codec;
 mod error;
 mod finding;
 pub mod lag;
 mod log_code;
-mod methods;
 mod openapi;
 pub mod placement;
 #[cfg(test)]
@@ -28,7 +32,7 @@ pub use openapi::document as openapi;
     reason = "this code is generated"
 )]
 pub mod v1 {
-    tonic::include_proto!("chronik.admin.v1");
+    include!(concat!(env!("OUT_DIR"), "/chronik.admin.v1.rs"));
 }
 
 macro_rules! hide_fields {

@@ -1,145 +1,92 @@
-//! The admin API over gRPC: each method unwraps the request, calls the admin service, and wraps the response.
+//! The admin API over gRPC. tonic frames the messages, and handles them as bytes.
 
-use chronik_admin::v1::backup_server::{Backup, BackupServer};
-use chronik_admin::v1::clients_server::{Clients, ClientsServer};
-use chronik_admin::v1::cluster_server::{Cluster, ClusterServer};
-use chronik_admin::v1::configs_server::{Configs, ConfigsServer};
-use chronik_admin::v1::groups_server::{Groups, GroupsServer};
-use chronik_admin::v1::node_server::{Node, NodeServer};
-use chronik_admin::v1::placement_server::{Placement, PlacementServer};
-use chronik_admin::v1::raft_server::{Raft, RaftServer};
-use chronik_admin::v1::restores_server::{Restores, RestoresServer};
-use chronik_admin::v1::security_server::{Security, SecurityServer};
-use chronik_admin::v1::snapshots_server::{Snapshots, SnapshotsServer};
-use chronik_admin::v1::storage_server::{Storage, StorageServer};
-use chronik_admin::v1::topics_server::{Topics, TopicsServer};
-use chronik_admin::v1::transactions_server::{Transactions, TransactionsServer};
-use chronik_admin::v1::upgrade_server::{Upgrade, UpgradeServer};
-use chronik_admin::v1::*;
-use chronik_admin::{Form, Method, for_each_method};
+use bytes::Bytes;
+use chronik_admin::codec::BytesCodec;
+use chronik_admin::{AdminError, Form, Method};
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
-use http_body_util::BodyExt;
-use hyper::body::{Body as _, Incoming};
-use hyper::{Request, Response};
+use hyper::body::Incoming;
+use prost::Message;
 use tonic::body::Body;
-use tonic::{Response as Reply, Status};
-use tower_service::Service;
+use tonic::server::{Grpc, ServerStreamingService, UnaryService};
+use tonic::{Request, Response, Status};
 
-use super::dispatch::dispatch;
+use super::dispatch::{self, RawRequest};
 use crate::admin::call::Call;
 use crate::admin::service::Api;
 use crate::limits;
 
+type Messages = BoxStream<'static, Result<Vec<u8>, Status>>;
+
 /// Serves one gRPC request for a method of the table.
 pub(super) async fn serve(
-    api: Api,
-    call: Call,
+    api: &Api,
+    call: &Call,
     method: &Method,
-    request: Request<Incoming>,
-) -> Response<Body> {
-    let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-    let api = GrpcService(api, call);
-    let max_bytes = limits::ADMIN_BODY_BYTES;
-    macro_rules! serve {
-        ($server:ident, $max_bytes:expr) => {
-            $server::new(api)
-                .max_decoding_message_size($max_bytes)
-                .call(request)
-                .await
-        };
-    }
-
-    let response = match service {
-        "chronik.admin.v1.Node" => serve!(NodeServer, max_bytes),
-        "chronik.admin.v1.Cluster" => serve!(ClusterServer, max_bytes),
-        "chronik.admin.v1.Upgrade" => serve!(UpgradeServer, max_bytes),
-        "chronik.admin.v1.Raft" => serve!(RaftServer, max_bytes),
-        "chronik.admin.v1.Placement" => serve!(PlacementServer, limits::ADMIN_PLAN_BYTES),
-        "chronik.admin.v1.Topics" => serve!(TopicsServer, max_bytes),
-        "chronik.admin.v1.Configs" => serve!(ConfigsServer, max_bytes),
-        "chronik.admin.v1.Groups" => serve!(GroupsServer, max_bytes),
-        "chronik.admin.v1.Clients" => serve!(ClientsServer, max_bytes),
-        "chronik.admin.v1.Transactions" => serve!(TransactionsServer, max_bytes),
-        "chronik.admin.v1.Snapshots" => serve!(SnapshotsServer, max_bytes),
-        "chronik.admin.v1.Storage" => serve!(StorageServer, max_bytes),
-        "chronik.admin.v1.Backup" => serve!(BackupServer, max_bytes),
-        "chronik.admin.v1.Restores" => serve!(RestoresServer, max_bytes),
-        "chronik.admin.v1.Security" => serve!(SecurityServer, max_bytes),
-        _ => Ok(Status::unimplemented("unknown service").into_http()),
-    };
-
-    let Ok(response) = response;
-    if method.form == Form::Object && !response.body().is_end_stream() {
-        encode_now(response).await
+    request: hyper::Request<Incoming>,
+) -> hyper::Response<Body> {
+    // A request to this service may contain a plan with a move for every partition.
+    let max_bytes = if method.service == "Placement" {
+        limits::ADMIN_PLAN_BYTES
     } else {
-        response
+        limits::ADMIN_BODY_BYTES
+    };
+    let mut grpc = Grpc::new(BytesCodec).max_decoding_message_size(max_bytes);
+
+    let handler = Handler { api, call, method };
+    match method.form {
+        Form::Object => grpc.unary(handler, request).await,
+        Form::Lines | Form::Bytes => grpc.server_streaming(handler, request).await,
     }
 }
 
-/// tonic encodes a message only when its body is read, which would be on the thread of the connection.
-async fn encode_now(response: Response<Body>) -> Response<Body> {
-    let (head, body) = response.into_parts();
-    match body.collect().await {
-        Ok(encoded) => Response::from_parts(head, Body::new(encoded)),
-        Err(status) => status.into_http(),
+#[derive(Clone, Copy)]
+struct Handler<'a> {
+    api: &'a Api,
+    call: &'a Call,
+    method: &'a Method,
+}
+
+impl<'a> UnaryService<Bytes> for Handler<'a> {
+    type Response = Vec<u8>;
+    type Future = BoxFuture<'a, Result<Response<Vec<u8>>, Status>>;
+
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        let Handler { api, call, method } = *self;
+        let raw = RawRequest::Protobuf(request.into_inner());
+        Box::pin(async move {
+            let response = dispatch::call_unary(api, call, method, raw).await?;
+            Ok(Response::new(response))
+        })
     }
 }
 
-struct GrpcService(Api, Call);
+/// Two methods stream: the cluster's events without end, and a snapshot file in chunks.
+impl<'a> ServerStreamingService<Bytes> for Handler<'a> {
+    type Response = Vec<u8>;
+    type ResponseStream = Messages;
+    type Future = BoxFuture<'a, Result<Response<Messages>, Status>>;
 
-/// All methods are unary except cluster events, an endless stream, and snapshot downloads, which are streamed in
-/// chunks.
-macro_rules! implement {
-    ($($service:ident in $field:ident {
-        $($name:ident: $rpc:ident($request:ident) -> $response:ident;)+
-    })+) => {
-        $(implement!(@one $service { $($field.$rpc($request) -> $response;)+ });)+
-    };
-    (@one Cluster { $($row:tt)+ }) => {
-        implement!(@service Cluster { $($row)+ } {
-            type EventsStream = BoxStream<'static, Result<ClusterEvent, Status>>;
-
-            async fn events(
-                &self,
-                request: tonic::Request<EventsRequest>,
-            ) -> Result<Reply<Self::EventsStream>, Status> {
-                let events = self.0.events(&self.1, &request.into_inner());
-                Ok(Reply::new(events.map_err(Status::from).boxed()))
-            }
-        });
-    };
-    (@one Snapshots { $($row:tt)+ }) => {
-        implement!(@service Snapshots { $($row)+ } {
-            type DownloadStream = BoxStream<'static, Result<SnapshotChunk, Status>>;
-
-            async fn download(
-                &self,
-                request: tonic::Request<SnapshotDownloadRequest>,
-            ) -> Result<Reply<Self::DownloadStream>, Status> {
-                let chunks = self.0.download(&self.1, request.into_inner()).await?;
-                Ok(Reply::new(chunks.map_err(Status::from).boxed()))
-            }
-        });
-    };
-    (@one $service:ident { $($row:tt)+ }) => {
-        implement!(@service $service { $($row)+ } {});
-    };
-    (@service $service:ident {
-        $($field:ident.$rpc:ident($request:ident) -> $response:ident;)+
-    } { $($more:tt)* }) => {
-        #[tonic::async_trait]
-        impl $service for GrpcService {
-            $(async fn $rpc(
-                &self,
-                request: tonic::Request<$request>,
-            ) -> Result<Reply<$response>, Status> {
-                Ok(Reply::new(dispatch!(&self.0, &self.1, $field.$rpc(request.into_inner()))?))
-            })+
-
-            $($more)*
-        }
-    };
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        let Handler { api, call, method } = *self;
+        let raw = RawRequest::Protobuf(request.into_inner());
+        Box::pin(async move {
+            let messages = if method.form == Form::Lines {
+                encode_each(api.events(call, &raw.parse()?))
+            } else {
+                encode_each(api.download(call, raw.parse()?).await?)
+            };
+            Ok(Response::new(messages))
+        })
+    }
 }
 
-for_each_method!(implement);
+fn encode_each<T: Message + 'static>(
+    messages: BoxStream<'static, Result<T, AdminError>>,
+) -> Messages {
+    messages
+        .map_ok(|message| message.encode_to_vec())
+        .map_err(Status::from)
+        .boxed()
+}

@@ -1,26 +1,22 @@
 //! The admin port without gRPC: probes and metrics, and the admin API as JSON.
 
 use bytes::Bytes;
-use chronik_admin::{AdminError, Code, Form, METHODS, Method, Verb, for_each_method, openapi};
+use chronik_admin::{AdminError, Code, Form, METHODS, Method, Verb, openapi};
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Request, StatusCode};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::dispatch::dispatch;
+use super::dispatch::{self, RawRequest, SEE_OPENAPI};
 use super::{Response, State};
 use crate::admin::call::Call;
 use crate::admin::service::Api;
 use crate::limits;
 use crate::progress::describe_frozen;
-
-const SEE_OPENAPI: &str = "see GET /openapi.json for the request format";
 
 /// Every route that is not an admin API method, with its description.
 const ROUTES: &[(&str, &str)] = &[
@@ -39,14 +35,6 @@ const ROUTES: &[(&str, &str)] = &[
         "the OpenAPI description of the routes under /v1",
     ),
 ];
-
-/// A request that has not been parsed yet.
-enum RawRequest {
-    Query(String),
-    Body(Bytes),
-    /// A body with a password, which a parser's error message could quote.
-    SecretBody(Bytes),
-}
 
 /// Serves the routes that are not admin API methods. Only a viewer learns why the node is not ready.
 pub(super) async fn serve_page(
@@ -99,9 +87,9 @@ pub(super) async fn serve_method(
     };
 
     let result = match method.form {
-        Form::Object => call_unary(api, call, method, raw)
+        Form::Object => dispatch::call_unary(api, call, method, raw)
             .await
-            .map(|response| text(StatusCode::OK, "application/json", format!("{response}\n"))),
+            .map(|line| text(StatusCode::OK, "application/json", line)),
         Form::Lines => stream_events(api, call, &raw)
             .map(|body| response_with(StatusCode::OK, "application/x-ndjson", body)),
         Form::Bytes => stream_file(api, call, &raw)
@@ -111,66 +99,19 @@ pub(super) async fn serve_method(
     result.unwrap_or_else(|error| error_response(&error))
 }
 
-async fn call_unary(
-    api: &Api,
-    call: &Call,
-    method: &Method,
-    raw: RawRequest,
-) -> Result<String, AdminError> {
-    macro_rules! call {
-        ($($service:ident in $field:ident {
-            $($name:ident: $rpc:ident($request:ident) -> $response:ident;)+
-        })+) => {
-            match (method.service, method.rpc) {
-                $($((stringify!($service), stringify!($name)) => {
-                    to_json(dispatch!(api, call, $field.$rpc(parse(&raw)?))?)
-                })+)+
-                (service, rpc) => Err(AdminError::new(
-                    Code::Internal,
-                    format!("{service}.{rpc} is not implemented"),
-                )),
-            }
-        };
-    }
-    for_each_method!(call)
-}
-
 /// Streams events, one line of JSON each, until the client disconnects.
 fn stream_events(api: &Api, call: &Call, raw: &RawRequest) -> Result<Body, AdminError> {
-    let lines = api.events(call, &parse(raw)?).map(|event| {
-        let line = event.and_then(to_json)?;
-        Ok::<_, Status>(Frame::data(Bytes::from(format!("{line}\n"))))
+    let lines = api.events(call, &raw.parse()?).map(|event| {
+        let line = dispatch::to_json_line(&event?)?;
+        Ok::<_, Status>(Frame::data(Bytes::from(line)))
     });
     Ok(Body::new(StreamBody::new(lines)))
 }
 
 async fn stream_file(api: &Api, call: &Call, raw: &RawRequest) -> Result<Body, AdminError> {
-    let chunks = api.download(call, parse(raw)?).await?;
+    let chunks = api.download(call, raw.parse()?).await?;
     let frames = chunks.map_ok(|chunk| Frame::data(Bytes::from(chunk.data)));
     Ok(Body::new(StreamBody::new(frames.map_err(Status::from))))
-}
-
-fn parse<T: DeserializeOwned>(raw: &RawRequest) -> Result<T, AdminError> {
-    let parsed = match raw {
-        RawRequest::Query(query) => {
-            serde_urlencoded::from_str(query).map_err(|error| error.to_string())
-        }
-        RawRequest::Body(body) => serde_json::from_slice(body).map_err(|error| error.to_string()),
-        RawRequest::SecretBody(body) => serde_json::from_slice(body).map_err(|error| {
-            let line = error.line();
-            let column = error.column();
-            format!("bad syntax, an unknown field or a wrong type at line {line} column {column}")
-        }),
-    };
-    parsed.map_err(|error| {
-        AdminError::new(Code::InvalidArgument, format!("invalid request: {error}"))
-            .hint(SEE_OPENAPI)
-    })
-}
-
-fn to_json(response: impl Serialize) -> Result<String, AdminError> {
-    let text = serde_json::to_string(&response);
-    text.map_err(|error| AdminError::new(Code::Internal, error.to_string()))
 }
 
 async fn read_body(request: Request<Incoming>) -> Result<Bytes, Response> {

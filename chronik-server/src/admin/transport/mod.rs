@@ -278,7 +278,7 @@ async fn dispatch(
     }
     let api = state.api.borrow().clone();
     match (is_grpc, method) {
-        (true, Some(method)) => grpc::serve(api, call, method, request).await,
+        (true, Some(method)) => grpc::serve(&api, &call, method, request).await,
         (true, None) => Status::unimplemented("unknown method").into_http(),
         (false, Some(method)) => http::serve_method(&api, &call, method, request).await,
         (false, None) => http::serve_page(&state, &request, call.caller().role.is_some()).await,

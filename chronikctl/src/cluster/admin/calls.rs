@@ -16,7 +16,7 @@ use crate::session::Session;
 
 pub(crate) async fn view(session: &Session) -> Result<(Client, ClusterView), Failure> {
     let view = |client: Client| async move {
-        let mut cluster = client.cluster();
+        let cluster = client.cluster();
         client
             .with_timeout(cluster.view(ClusterViewRequest {}))
             .await
@@ -48,7 +48,7 @@ pub(crate) async fn raft_status(
     let status = |client: Client| {
         let request = request.clone();
         async move {
-            let mut raft = client.raft();
+            let raft = client.raft();
             client.with_timeout(raft.status(request)).await
         }
     };

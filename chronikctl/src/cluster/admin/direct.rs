@@ -47,7 +47,7 @@ async fn query_status(session: &Session, address: &str) -> Option<(String, NodeS
         .await
         .ok()?;
 
-    let mut node = client.node();
+    let node = client.node();
     let status = client.with_timeout(node.status(NodeStatusRequest {})).await;
     Some((address.to_owned(), status.ok()?))
 }

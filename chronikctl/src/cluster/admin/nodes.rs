@@ -8,7 +8,7 @@ use crate::exit::Failure;
 
 pub(crate) async fn load(sources: &mut Sources<'_>, cluster: &mut Cluster) -> Result<(), Failure> {
     let call = |client: Client| async move {
-        let mut service = client.cluster();
+        let service = client.cluster();
         client
             .with_timeout(service.view(ClusterViewRequest {}))
             .await

@@ -60,7 +60,7 @@ pub(crate) async fn load_operations(
     cluster: &mut Cluster,
 ) -> Result<(), Failure> {
     let call = |client: Client| async move {
-        let mut service = client.placement();
+        let service = client.placement();
         client
             .with_timeout(service.operations(OperationsRequest::default()))
             .await
@@ -87,7 +87,7 @@ pub(crate) async fn load_operations(
 
 async fn fetch(sources: &mut Sources<'_>, group: &str, all: bool) -> Result<RaftStatus, Failure> {
     let call = |client: Client| async move {
-        let mut service = client.raft();
+        let service = client.raft();
         let request = RaftStatusRequest {
             group: group.to_owned(),
             all,

@@ -74,7 +74,7 @@ async fn fetch(
     request: &PartitionStatesRequest,
 ) -> Result<Vec<TopicState>, Failure> {
     let call = |client: Client| async move {
-        let mut service = client.topics();
+        let service = client.topics();
         client
             .with_timeout(service.partitions(request.clone()))
             .await

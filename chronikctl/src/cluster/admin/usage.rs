@@ -79,7 +79,7 @@ impl Counters {
 
 async fn fetch(sources: &mut Sources<'_>) -> Result<TopicList, Failure> {
     let call = |client: Client| async move {
-        let mut service = client.topics();
+        let service = client.topics();
         let request = TopicListRequest {
             internal: true,
             usage: true,

@@ -244,7 +244,7 @@ async fn load_from_admin(
     want: &Want,
     detailed: &[String],
 ) -> Result<Groups, AdminError> {
-    let mut service = client.groups();
+    let service = client.groups();
     let mut groups = Groups::default();
     if want.groups.is_none() {
         groups = client

@@ -114,7 +114,7 @@ pub(crate) async fn request_plan(
     let plan = |client: Client| {
         let request = request.clone();
         async move {
-            let mut placement = client.placement();
+            let placement = client.placement();
             client.with_timeout(placement.plan(request)).await
         }
     };
@@ -137,7 +137,7 @@ pub(crate) async fn plan_traffic(
     }
 
     let call = |client: Client| async move {
-        let mut placement = client.placement();
+        let placement = client.placement();
         client
             .with_timeout(placement.plan_traffic(request.clone()))
             .await
@@ -157,7 +157,7 @@ pub(crate) async fn verify(
     }
 
     let call = |client: Client| async move {
-        let mut placement = client.placement();
+        let placement = client.placement();
         client
             .with_timeout(placement.verify(VerifyRequest {
                 reassignments: plan.reassignments.clone(),
@@ -179,7 +179,7 @@ pub(crate) async fn operations(
     }
 
     let call = |client: Client| async move {
-        let mut placement = client.placement();
+        let placement = client.placement();
         let request = OperationsRequest { operation_id };
         client.with_timeout(placement.operations(request)).await
     };

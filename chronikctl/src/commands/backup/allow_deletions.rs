@@ -65,7 +65,7 @@ async fn await_release(
     request: AllowDeletionsRequest,
 ) -> Result<DeletionsAllowed, AdminError> {
     let started = Instant::now();
-    let mut backup = client.backup();
+    let backup = client.backup();
     let mut progress = Progress::new();
     let result = loop {
         let response = client

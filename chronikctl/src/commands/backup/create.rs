@@ -101,7 +101,7 @@ async fn follow(
 /// Several nodes may receive the request. That is harmless, because its id starts only one backup.
 async fn submit(session: &Session, request: &BackupCreateRequest) -> Result<BackupRun, Failure> {
     let call = |client: Client| async move {
-        let mut backup = client.backup();
+        let backup = client.backup();
         client.with_timeout(backup.create(request.clone())).await
     };
     let (_, run) = session.query(call).await?;
@@ -113,7 +113,7 @@ async fn fetch_progress(session: &Session, request_id: &str) -> Result<BackupRun
         let request = BackupProgressRequest {
             create_request_id: request_id.to_owned(),
         };
-        let mut backup = client.backup();
+        let backup = client.backup();
         client.with_timeout(backup.progress(request)).await
     };
     let (_, run) = session.query(call).await?;

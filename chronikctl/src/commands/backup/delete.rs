@@ -26,7 +26,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             dry_run: true,
             ..BackupDeleteRequest::default()
         };
-        let mut backup = client.backup();
+        let backup = client.backup();
         client.with_timeout(backup.delete(request)).await
     };
     let (client, planned) = session.query(dry_run).await?;
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let act = async {
         // Nodes close old connections, and the operator may have spent a long time reading the plan.
         let client = session.connect(client.address()).await?;
-        let mut backup = client.backup();
+        let backup = client.backup();
         let deleted = client.with_timeout(backup.delete(request)).await?;
 
         let mut report = Report::of("BackupDeleted", &deleted.cluster_id, &deleted);

@@ -29,7 +29,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let request = BackupListRequest {
             address: args.address.clone().unwrap_or_default(),
         };
-        let mut backup = client.backup();
+        let backup = client.backup();
         client.with_timeout(backup.list(request)).await
     };
     let (_, list) = session.query(call).await?;

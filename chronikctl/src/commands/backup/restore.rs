@@ -93,7 +93,7 @@ async fn send_start(
     request: &RestoreStartRequest,
 ) -> Result<RestoreStatus, Failure> {
     let (client, _) = restore_status::fetch(session).await?;
-    let mut restores = client.restores();
+    let restores = client.restores();
     let Ok(response) = timeout(START_TIMEOUT, restores.start(request.clone())).await else {
         let message = format!(
             "{} has not responded; the bucket may be unreachable",

@@ -74,7 +74,7 @@ pub(super) fn render(status: &RestoreStatus) -> Report {
 
 pub(super) async fn fetch(session: &Session) -> Result<(Client, RestoreStatus), Failure> {
     let query = |client: Client| async move {
-        let mut restores = client.restores();
+        let restores = client.restores();
         client
             .with_timeout(restores.status(RestoreStatusRequest {}))
             .await

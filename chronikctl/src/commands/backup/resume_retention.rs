@@ -23,7 +23,7 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (client, status) = restore_status::fetch(session).await?;
-    let mut restores = client.restores();
+    let restores = client.restores();
     let mut request = ResumeRetentionRequest {
         expect: Some(Expect {
             cluster_id: Some(status.cluster_id.clone()),

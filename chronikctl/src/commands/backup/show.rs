@@ -32,7 +32,7 @@ pub(super) async fn run(session: &Session, args: &Selection) -> Result<Report, F
             address: args.address.clone().unwrap_or_default(),
             backup_id: args.backup,
         };
-        let mut backup = client.backup();
+        let backup = client.backup();
         client.with_timeout(backup.show(request)).await
     };
     let (_, content) = session.query(call).await?;

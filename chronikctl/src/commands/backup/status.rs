@@ -142,7 +142,7 @@ fn summarize_records(status: &BackupStatus) -> (Tone, String) {
 
 pub(super) async fn fetch(session: &Session) -> Result<(Client, BackupStatus), Failure> {
     let query = |client: Client| async move {
-        let mut backup = client.backup();
+        let backup = client.backup();
         let status = backup.status(BackupStatusRequest {});
         client.with_timeout(status).await
     };

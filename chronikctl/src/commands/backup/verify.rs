@@ -68,14 +68,14 @@ async fn verify_step(
 ) -> Result<BackupVerification, Failure> {
     // A quick request chooses the node. A slow one would be sent to all nodes in turn, and each would download.
     let probe = |client: Client| async move {
-        let mut security = client.security();
+        let security = client.security();
         client
             .with_timeout(security.who_am_i(WhoAmIRequest {}))
             .await
     };
     let (client, _) = session.query(probe).await?;
 
-    let mut backup = client.backup();
+    let backup = client.backup();
     let response = tokio::time::timeout(STEP_TIMEOUT, backup.verify(request.clone())).await;
     let response = response.map_err(|_| {
         let message = format!(

@@ -245,7 +245,7 @@ async fn leaderless(client: &Client, group: &str, term: Option<u64>) -> Option<u
         group: group.to_owned(),
         ..RaftHistoryRequest::default()
     };
-    let mut raft = client.raft();
+    let raft = client.raft();
     let history = client.with_timeout(raft.history(request)).await.ok()?;
     let mut changes = history.changes.iter();
     let change = changes.find(|change| Some(change.term) == term && change.leader.is_some())?;

@@ -45,7 +45,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let history = |client: Client| {
         let request = request.clone();
         async move {
-            let mut raft = client.raft();
+            let raft = client.raft();
             client.with_timeout(raft.history(request)).await
         }
     };

@@ -91,7 +91,7 @@ async fn copy(session: &Session, stored: &Stored, to: &Path) -> Result<(u64, Str
         snapshot_id: stored.id,
         bucket: intact.is_none() && stored.copy.is_some(),
     };
-    let mut snapshots = stored.client.snapshots();
+    let snapshots = stored.client.snapshots();
     let mut chunks = stored
         .client
         .with_timeout(snapshots.download(request))

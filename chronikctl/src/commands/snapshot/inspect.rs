@@ -33,7 +33,7 @@ pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report
                 node_id: stored.node,
                 snapshot_id: *id,
             };
-            let mut snapshots = stored.client.snapshots();
+            let snapshots = stored.client.snapshots();
             stored
                 .client
                 .with_timeout(snapshots.inspect(request))

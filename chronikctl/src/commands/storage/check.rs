@@ -29,7 +29,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
     // Finds a node that responds, and refuses another cluster before anything is written.
     let (client, _) = status::fetch(session, None).await?;
     let bound = session.settings.timeouts.call + CHECK_TIME;
-    let mut storage = client.storage();
+    let storage = client.storage();
     let checked = timeout(bound, storage.check(StorageCheckRequest {})).await;
     let checked = checked
         .map_err(|_| Failure::new(Code::Deadline, format!("no response within {bound:?}")))?;

@@ -57,7 +57,7 @@ pub(super) async fn fetch(
     node_id: Option<u64>,
 ) -> Result<(Client, StorageStatus), Failure> {
     let query = |client: Client| async move {
-        let mut storage = client.storage();
+        let storage = client.storage();
         let request = StorageStatusRequest { node_id };
         client.with_timeout(storage.status(request)).await
     };

@@ -59,7 +59,7 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
 
 pub(super) async fn fetch(session: &Session) -> Result<(Client, UpgradeStatus), Failure> {
     let query = |client: Client| async move {
-        let mut upgrade = client.upgrade();
+        let upgrade = client.upgrade();
         client
             .with_timeout(upgrade.status(UpgradeStatusRequest {}))
             .await

@@ -97,7 +97,7 @@ async fn respond(behaviour: Behaviour) -> Result<Response<Full<Bytes>>, Infallib
 }
 
 async fn node_id(client: &Client) -> Result<u64, AdminError> {
-    let mut node = client.node();
+    let node = client.node();
     let status = client.with_timeout(node.status(NodeStatusRequest {}));
     Ok(status.await?.node_id)
 }
