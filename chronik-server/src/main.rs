@@ -29,6 +29,7 @@ use tokio::runtime::{Builder, Runtime};
 use tracing::{error, info, warn};
 
 /// glibc's allocator kept three times the live heap in freed memory. jemalloc's background thread returns it.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -131,7 +132,7 @@ fn serve(
     };
 
     let metrics = Arc::new(Metrics::default());
-    let outcome = runtime.block_on(server::run(loaded, metrics, log, notify_socket));
+    let outcome = server::run(&runtime, loaded, metrics, log, notify_socket);
 
     // Tasks that still run did not stop in time, so do not wait for them.
     runtime.shutdown_background();

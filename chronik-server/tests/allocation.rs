@@ -63,7 +63,8 @@ fn elements_that_grow() {
                 } else {
                     body.extend(count.to_be_bytes());
                 }
-                body.resize(3 << 20, fill);
+                // Unlike `resize`, this is quick without optimisation.
+                body.extend_from_slice(&vec![fill; (3 << 20) - body.len()]);
                 check(request(key, version, &body));
             }
         }

@@ -21,6 +21,7 @@ use chronik_core::security::Founding;
 use chronik_core::transaction_coordinator;
 use chronik_fault::injected;
 use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -185,7 +186,25 @@ struct Services {
 }
 
 /// Serves until a signal requests shutdown, or the node has to stop.
-pub async fn run(
+///
+/// An `async fn` is compiled in the crate that polls it. This function blocks instead, so that the whole node is not
+/// compiled a second time in the crate of `main.rs`.
+pub fn run(
+    runtime: &Runtime,
+    loaded: Loaded,
+    metrics: Arc<Metrics>,
+    log: LogControl,
+    notify_socket: Option<&OsStr>,
+) -> Result<Exit, ServerError> {
+    runtime.block_on(Box::pin(run_until_exit(
+        loaded,
+        metrics,
+        log,
+        notify_socket,
+    )))
+}
+
+async fn run_until_exit(
     loaded: Loaded,
     metrics: Arc<Metrics>,
     log: LogControl,

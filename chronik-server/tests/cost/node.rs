@@ -95,8 +95,7 @@ impl Node {
         let node_metrics = metrics.clone();
         let thread = thread::spawn(move || {
             let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-            let running = Box::pin(server::run(loaded, node_metrics, log.clone(), None));
-            runtime.block_on(running).expect("the node runs");
+            server::run(&runtime, loaded, node_metrics, log.clone(), None).expect("the node runs");
             runtime.shutdown_background();
         });
 
