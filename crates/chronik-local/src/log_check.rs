@@ -5,10 +5,23 @@ use std::path::Path;
 
 use crate::error::LocalError;
 
+/// Begins the line that is added to the log of a process which a signal such as SIGSEGV has ended.
+pub(crate) const CRASHED: &str = "the process has crashed";
+
 /// Returns the error and panic lines that contain none of the `expected` substrings.
 pub fn unexpected(log: &Path, expected: &[&str]) -> Result<Vec<String>, LocalError> {
     let bytes = fs::read(log).map_err(LocalError::file("read", log))?;
     Ok(errors(&String::from_utf8_lossy(&bytes), expected))
+}
+
+/// Returns the lines that report a panic or another crash.
+pub fn panics(log: &Path) -> Result<Vec<String>, LocalError> {
+    let bytes = fs::read(log).map_err(LocalError::file("read", log))?;
+    let text = String::from_utf8_lossy(&bytes);
+    let lines = text
+        .lines()
+        .filter(|line| is_panic(line) || line.starts_with(CRASHED));
+    Ok(lines.map(str::to_owned).collect())
 }
 
 fn errors(text: &str, expected: &[&str]) -> Vec<String> {
@@ -20,14 +33,19 @@ fn errors(text: &str, expected: &[&str]) -> Vec<String> {
 }
 
 fn is_error(line: &str) -> bool {
-    const MARKS: [&str; 5] = [
-        "\"level\":\"ERROR\"",
-        " ERROR ",
+    const MARKS: [&str; 2] = ["\"level\":\"ERROR\"", " ERROR "];
+    line.starts_with("ERROR ") || MARKS.iter().any(|mark| line.contains(mark)) || is_panic(line)
+}
+
+fn is_panic(line: &str) -> bool {
+    // The server logs a panic itself. The other marks come from the standard library.
+    const MARKS: [&str; 4] = [
+        "panic: ",
         "panicked at",
         "stack overflow",
         "memory allocation of",
     ];
-    line.starts_with("ERROR ") || MARKS.iter().any(|mark| line.contains(mark))
+    MARKS.iter().any(|mark| line.contains(mark))
 }
 
 #[cfg(test)]
@@ -44,6 +62,19 @@ thread 'main' panicked at src/main.rs:1:1:
     #[test]
     fn errors_and_panics_are_found() {
         assert_eq!(errors(LOG, &[]).len(), 3);
+    }
+
+    #[test]
+    fn the_servers_own_report_of_a_panic_is_found_among_other_errors() {
+        let logged = r#"{"level":"ERROR","fields":{"message":"panic: index out of bounds","thread":"shard-0"}}"#;
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log");
+        fs::write(&log, format!("{LOG}\n{logged}")).unwrap();
+
+        assert_eq!(
+            panics(&log).unwrap(),
+            ["thread 'main' panicked at src/main.rs:1:1:", logged]
+        );
     }
 
     #[test]

@@ -1,37 +1,84 @@
 //! Free ports outside of the range that the kernel gives to outgoing connections.
 
+use std::collections::VecDeque;
 use std::collections::hash_map::RandomState;
 use std::fs;
 use std::hash::BuildHasher;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::net::{Ipv4Addr, UdpSocket};
+use std::ops::Range;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use crate::error::LocalError;
 
 /// Linux hands out 32768.. to clients by default, so a port below it stays free while its node is down.
 const FIRST: u16 = 12_000;
 const LAST: u16 = 31_999;
-const RANGE_LEN: u32 = (LAST - FIRST) as u32 + 1;
+const BLOCK_LEN: u16 = 20;
+const BLOCKS: u16 = (LAST - FIRST + 1) / BLOCK_LEN;
+/// A process that keeps starting nodes gives up its oldest blocks, so that other processes find free ones.
+const HELD_BLOCKS_MAX: usize = 64;
 
-static ISSUED: AtomicU32 = AtomicU32::new(0);
-/// Concurrent processes start at different points of the range. The pid would not do: each process is pid 1 in its own
-/// namespace.
-static START: LazyLock<u32> = LazyLock::new(|| RandomState::new().hash_one(()) as u32 % RANGE_LEN);
+static ALLOCATOR: LazyLock<Mutex<Allocator>> = LazyLock::new(|| Mutex::new(Allocator::new()));
 
-/// Returns a loopback port that has no listener now and that this process has not handed out before.
+/// Hands out ports from blocks that it has reserved against other processes.
+///
+/// The port of a node that is starting or is down has no listener, so another test could take it. A process therefore
+/// reserves a block by binding a UDP socket to the block's first port. The kernel releases it when the process exits.
+struct Allocator {
+    next_block: u16,
+    unused: Range<u16>,
+    reservations: VecDeque<UdpSocket>,
+}
+
+/// Returns a loopback port that has no listener now, and that neither this process nor another has handed out recently.
 pub fn free_port() -> Result<u16, LocalError> {
-    for _ in 0..RANGE_LEN {
-        let step = ISSUED.fetch_add(1, Ordering::Relaxed);
-        let offset = START.wrapping_add(step) % RANGE_LEN;
-        let port = FIRST + u16::try_from(offset).expect("the range fits a port number");
-        if !has_listener(port) {
-            return Ok(port);
-        }
-    }
-    Err(LocalError::NoFreePort {
+    let mut allocator = ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner);
+    allocator.allocate().ok_or(LocalError::NoFreePort {
         first: FIRST,
         last: LAST,
     })
+}
+
+impl Allocator {
+    /// Processes start at random blocks. The pid would not do: each process is pid 1 in its own namespace.
+    fn new() -> Self {
+        Self::starting_at(RandomState::new().hash_one(()) as u16 % BLOCKS)
+    }
+
+    fn starting_at(block: u16) -> Self {
+        Self {
+            next_block: block,
+            unused: 0..0,
+            reservations: VecDeque::new(),
+        }
+    }
+
+    fn allocate(&mut self) -> Option<u16> {
+        for _ in 0..=BLOCKS {
+            if let Some(port) = self.unused.find(|&port| !has_listener(port)) {
+                return Some(port);
+            }
+            self.reserve_next_block();
+        }
+        None
+    }
+
+    fn reserve_next_block(&mut self) {
+        let first = FIRST + self.next_block * BLOCK_LEN;
+        self.next_block = (self.next_block + 1) % BLOCKS;
+
+        match UdpSocket::bind((Ipv4Addr::LOCALHOST, first)) {
+            Ok(reservation) => self.reservations.push_back(reservation),
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => return,
+            // No other process can reserve ports here either, for example because the loopback interface is down.
+            Err(_) => {}
+        }
+
+        if self.reservations.len() > HELD_BLOCKS_MAX {
+            self.reservations.pop_front();
+        }
+        self.unused = first + 1..first + BLOCK_LEN;
+    }
 }
 
 /// Whether the kernel's socket table shows a listener on the port. A trial bind would keep the port busy: a child
@@ -68,6 +115,14 @@ mod tests {
         let two = free_port().unwrap();
         assert_ne!(one, two);
         let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, one)).unwrap();
+    }
+
+    #[test]
+    fn two_processes_do_not_get_the_same_port_although_it_has_no_listener() {
+        let mut one = Allocator::starting_at(0);
+        let mut other = Allocator::starting_at(0);
+        let ports: Vec<u16> = (0..50).map(|_| one.allocate().unwrap()).collect();
+        assert!(!ports.contains(&other.allocate().unwrap()));
     }
 
     #[test]

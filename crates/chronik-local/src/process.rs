@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io;
-use std::os::unix::process::CommandExt;
+use std::io::{self, Write};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use crate::chronik::environment_name;
 use crate::config::{TEST_SHARDS, VARYING_SHARDS, next_shards};
 use crate::error::LocalError;
+use crate::log_check::CRASHED;
 use crate::wait;
 
 /// After SIGKILL the kernel still has to tear down a gigabyte of pages.
@@ -49,6 +50,8 @@ pub struct Sample {
 pub struct Process {
     child: Child,
     started: Instant,
+    /// Taken when the exit is first seen.
+    log: Option<PathBuf>,
 }
 
 impl Launch {
@@ -57,7 +60,11 @@ impl Launch {
         let mut command = self.command()?;
         let started = Instant::now();
         let child = command.spawn().map_err(|source| self.spawn_error(source))?;
-        Ok(Process { child, started })
+        Ok(Process {
+            child,
+            started,
+            log: Some(self.log.clone()),
+        })
     }
 
     /// Starts the program in a process group of its own, to outlive this one; returns its pid.
@@ -127,7 +134,16 @@ impl Process {
 
     /// The exit status, once there is one.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().ok().flatten()
+        let status = self.child.try_wait().ok().flatten()?;
+
+        // A process that crashes cannot say so itself.
+        if let Some(log) = self.log.take()
+            && is_crash(status)
+            && let Ok(mut log) = open_log(&log)
+        {
+            _ = writeln!(log, "\n{CRASHED} ({status})");
+        }
+        Some(status)
     }
 
     /// SIGTERM.
@@ -266,6 +282,19 @@ fn is_stopped(thread: &Path) -> bool {
     state.is_some_and(|state| state.starts_with(['T', 'Z', 'X']))
 }
 
+fn is_crash(status: ExitStatus) -> bool {
+    let signals = [
+        Signal::ABORT,
+        Signal::SEGV,
+        Signal::BUS,
+        Signal::ILL,
+        Signal::FPE,
+    ];
+    signals
+        .iter()
+        .any(|signal| status.signal() == Some(signal.as_raw()))
+}
+
 fn send(pid: u32, signal: Signal) -> Result<(), LocalError> {
     let Some(target) = raw_pid(pid) else {
         return Ok(());
@@ -314,9 +343,8 @@ fn cpu_seconds(stat: &str) -> io::Result<f64> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::ExitStatusExt;
-
     use super::*;
+    use crate::log_check;
 
     fn sleeper(dir: &Path) -> Process {
         Launch {
@@ -345,6 +373,24 @@ mod tests {
         process.resume().unwrap();
         let status = process.stop(Duration::from_secs(10)).unwrap();
         assert_eq!(status.signal(), Some(15));
+    }
+
+    #[test]
+    fn a_crash_is_noted_in_the_log_but_a_kill_is_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let count_crashes = || {
+            log_check::panics(&dir.path().join("sleeper.log"))
+                .unwrap()
+                .len()
+        };
+        drop(sleeper(dir.path()));
+        assert_eq!(count_crashes(), 0);
+
+        let mut process = sleeper(dir.path());
+        process.signal(Signal::ABORT).unwrap();
+        process.await_exit(KILL_TIMEOUT).unwrap();
+        drop(process);
+        assert_eq!(count_crashes(), 1);
     }
 
     #[test]
