@@ -10,6 +10,7 @@ use crate::support::cluster::finish;
 use crate::support::ctl::{Three, create_on};
 use crate::support::kcat::{kcat, kcat_produce};
 use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::records::await_expected_records;
 use crate::support::recovery::{await_output, produce};
 use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC, list_objects, try_list_offset};
 use crate::support::transactional_producer::Producer;
@@ -39,7 +40,7 @@ fn a_replaced_disk_gets_its_older_records_and_keeps_them_without_the_bucket() {
     fs::rename(bucket_of(&three), three.dir.path().join("unmounted")).unwrap();
     three.cluster.node_mut(1).start().unwrap();
     await_local_start_on_node_1(&three, 0);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
 }
 
 #[test]
@@ -59,7 +60,7 @@ fn a_longer_local_retention_brings_back_only_what_it_covers() {
     three.cluster.node_mut(1).kill().unwrap();
     three.cluster.node_mut(1).start().unwrap();
     await_offset(&three, EARLIEST_LOCAL, end - 2);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
     three.finish();
 }
 
@@ -71,7 +72,7 @@ fn switching_tiering_off_keeps_the_records_that_only_a_follower_has() {
 
     set_config(&three, SWITCH_OFF);
     wait::until("the leader to wait for node 3", BOUND, || {
-        assert_eq!(list_offset(&three, EARLIEST)?, 0, "records were deleted");
+        assert_records_eq!(list_offset(&three, EARLIEST)?, 0, "records were deleted");
         let health = three.run(&["health"]);
         health.stdout.contains("waits for node 3").then_some(())
     })
@@ -79,7 +80,7 @@ fn switching_tiering_off_keeps_the_records_that_only_a_follower_has() {
 
     three.cluster.node_mut(3).start().unwrap();
     await_local_start_on_node_1(&three, 0);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
     three.finish();
 }
 
@@ -110,7 +111,7 @@ fn a_move_keeps_the_only_replica_while_the_bucket_is_empty() {
 
     reassign_of(&three.cluster, TOPIC, 1, &[0], &[2]);
     await_held_move(&three);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
     await_output(
         &three,
         &["rebalance", "status"],
@@ -120,7 +121,7 @@ fn a_move_keeps_the_only_replica_while_the_bucket_is_empty() {
     run_until_accepted(&three, "backup create --yes");
     await_settled(&three.cluster, 1);
     await_offset(&three, EARLIEST_LOCAL, 0);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
 }
 
 #[test]
@@ -156,7 +157,7 @@ fn a_lower_replication_factor_waits_for_the_replica_that_remains() {
     run_until_accepted(&three, "backup create --yes");
     await_settled(&three.cluster, 1);
     await_offset(&three, EARLIEST_LOCAL, 0);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
 }
 
 #[test]
@@ -173,7 +174,7 @@ fn a_move_does_not_wait_for_a_dead_replica() {
     three.cluster.node_mut(3).kill().unwrap();
     await_settled(&three.cluster, 1);
     await_local_start_on_node_1(&three, 0);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
 }
 
 #[test]
@@ -211,10 +212,9 @@ fn backfilled_records_are_compacted() {
     set_config(&three, SWITCH_OFF);
     set_config(&three, "cleanup.policy=compact max.compaction.lag.ms=100");
     kcat_produce(&three.cluster.bootstrap(), TOPIC, "none", "a:new\n");
-    wait::until("the compaction", BOUND, || {
-        (read(&three) == ["kept", "new"]).then_some(())
-    })
-    .unwrap();
+    await_expected_records("the compaction", BOUND, || {
+        Some(read(&three) == ["kept", "new"])
+    });
     three.finish();
 }
 
@@ -231,8 +231,8 @@ fn a_partition_without_any_replica_is_recovered_from_the_bucket() {
 
     three.cluster.node_mut(3).kill().unwrap();
     run_until_accepted(&three, RECOVER);
-    assert_eq!(read(&three), ["committed"]);
-    assert!(produce(&three, TOPIC, 0, "next") as i64 > last + 1);
+    assert_records_eq!(read(&three), ["committed"]);
+    assert_records!(produce(&three, TOPIC, 0, "next") as i64 > last + 1);
     await_offset(&three, EARLIEST_LOCAL, 0);
 }
 
@@ -259,12 +259,12 @@ fn a_stale_survivor_continues_after_the_records_in_the_bucket() {
         "continues from node 1",
     );
     run_until_accepted(&three, RECOVER);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
 
     three.cluster.node_mut(1).kill().unwrap();
     three.cluster.node_mut(1).start().unwrap();
     await_offset(&three, EARLIEST_LOCAL, 0);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
 }
 
 #[test]
@@ -310,7 +310,7 @@ fn a_follower_has_missing_objects_uploaded_and_repairs_its_backfilled_files() {
 
     three.cluster.node_mut(1).start().unwrap();
     await_local_start_on_node_1(&three, 0);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
     wait::until("a repair", BOUND, || {
         let log = fs::read_to_string(three.cluster.node(1).log()).unwrap();
         log.contains("repaired damaged data").then_some(())
@@ -344,7 +344,7 @@ fn assert_objects_come_back(count: usize, damage: impl Fn(PathBuf)) {
 
     three.cluster.node_mut(3).start().unwrap();
     await_local_start_on_node_1(&three, 0);
-    assert_eq!(read(&three), records);
+    assert_records_eq!(read(&three), records);
     finding.unwrap();
     finish(three.cluster, &[LOST_OBJECT]);
 }
@@ -436,7 +436,7 @@ fn await_held_move(three: &Three) {
         let status = three.run(&["rebalance", "status", "-o", "json"]);
         if status.code == 0 && !status.stdout.contains("orders/0") {
             let first_offset = list_offset(three, EARLIEST_LOCAL)?;
-            assert_eq!(first_offset, 0, "the move has dropped the last copy");
+            assert_records_eq!(first_offset, 0, "the move has dropped the last copy");
         }
         status.stdout.contains("BACKFILLING").then_some(())
     })

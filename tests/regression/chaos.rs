@@ -8,8 +8,11 @@ use std::{fs, io};
 use chronik_local::{ChronikOptions, Security, SecurityLevel, wait};
 use serde_json::Value;
 
-use crate::support::disks::can_inject_disk_faults;
-use crate::support::{chaos, chaos_server, chronikctl, server, test_dir};
+use crate::support::machine::{
+    can_create_namespaces, can_inject_disk_faults, can_inject_network_faults,
+};
+use crate::support::records::assert_no_violation;
+use crate::support::{chaos, chaos_server, chronikctl, seed, server, test_dir};
 
 const NETWORK: &str = r#"
 name = "network"
@@ -110,6 +113,10 @@ const SAFETY: i32 = 5;
 
 #[test]
 fn kills_lose_no_acknowledged_record() {
+    if !can_create_namespaces() {
+        return;
+    }
+
     passes(&["run", "kill-random", "--duration", "14s"]);
 }
 
@@ -134,6 +141,10 @@ fn an_operator_restores_backups_through_faults() {
 
 #[test]
 fn an_operator_adds_a_node_and_injects_no_fault_that_the_cluster_cannot_tolerate() {
+    if !can_inject_network_faults() {
+        return;
+    }
+
     let dir = test_dir();
     let scenario = dir.path().join("operated.toml");
     fs::write(&scenario, OPERATED).unwrap();
@@ -189,11 +200,16 @@ fn wiping_each_node_at_readiness_loses_no_acknowledged_record() {
 
 #[test]
 fn a_healthy_cluster_that_cannot_return_an_acknowledged_record_is_reported() {
+    if !can_create_namespaces() {
+        return;
+    }
+
     let dir = test_dir();
     let file = dir.path().join("wiped-alone.toml");
     fs::write(&file, WIPED_ALONE).unwrap();
     let mut tool = Command::new(chaos());
     tool.arg("run").arg(&file).arg("--server").arg(server());
+    tool.args(["--seed", &seed().to_string()]);
 
     let output = tool.arg("--out").arg(dir.path()).output().unwrap();
     let printed = printed(&output);
@@ -324,7 +340,7 @@ fn a_run_that_cannot_be_secured_says_so() {
 
 #[test]
 fn network_faults_lose_no_acknowledged_record() {
-    if has_hosts() {
+    if can_inject_network_faults() {
         let dir = test_dir();
         let file = dir.path().join("network.toml");
         fs::write(&file, NETWORK).unwrap();
@@ -335,7 +351,7 @@ fn network_faults_lose_no_acknowledged_record() {
 #[test]
 #[ignore = "full: chaos scenario"]
 fn retried_batches_are_not_duplicated() {
-    if has_hosts() {
+    if can_inject_network_faults() {
         passes(&["run", "lost-responses", "--duration", "19s"]);
     }
 }
@@ -343,7 +359,7 @@ fn retried_batches_are_not_duplicated() {
 #[test]
 fn a_killed_tool_leaves_nothing_behind() {
     if can_inject_disk_faults() {
-        passes(&["selftest", "--killed", "power_loss,slow_disk,partition"]);
+        selftest_passes(&["--killed", "power_loss,slow_disk,partition"]);
     }
 }
 
@@ -351,7 +367,7 @@ fn a_killed_tool_leaves_nothing_behind() {
 #[test]
 #[ignore = "full: chaos scenario"]
 fn the_tool_runs_without_root() {
-    if has_hosts() {
+    if can_inject_network_faults() {
         let dir = test_dir();
         let mut unshare = Command::new("unshare");
         unshare.args(["--user", "--map-root-user"]).arg(chaos());
@@ -385,7 +401,21 @@ fn a_production_build_has_no_fault_injection() {
 
 fn passes(arguments: &[&str]) {
     let dir = test_dir();
-    assert_success(Command::new(chaos()).args(arguments), dir.path());
+    let mut tool = Command::new(chaos());
+    tool.args(arguments).args(["--seed", &seed().to_string()]);
+    assert_success(&mut tool, dir.path());
+}
+
+/// A failed selftest has the exit code of a violation, but says nothing about the records of a cluster.
+fn selftest_passes(arguments: &[&str]) {
+    let dir = test_dir();
+    let mut tool = Command::new(chaos());
+    tool.arg("selftest").args(arguments);
+    tool.arg("--server").arg(server());
+    tool.arg("--out").arg(dir.path().join("runs"));
+
+    let output = tool.output().unwrap();
+    assert!(output.status.success(), "{}", printed(&output));
 }
 
 /// Runs the tool with this checkout's server, writing its runs to a temporary directory.
@@ -396,6 +426,7 @@ fn assert_success(command: &mut Command, dir: &Path) {
 }
 
 fn assert_passed(output: &Output, runs: &Path) {
+    assert_no_violation(output.status.code(), &printed(output));
     let is_excused = output.status.code() == Some(INCONCLUSIVE) && was_stalled(runs);
     assert!(output.status.success() || is_excused, "{}", printed(output));
 }
@@ -442,9 +473,4 @@ fn printed(output: &Output) -> String {
         String::from_utf8_lossy(out),
         String::from_utf8_lossy(err)
     )
-}
-
-/// Separate simulated hosts need the TUN device for their network links.
-fn has_hosts() -> bool {
-    Path::new("/dev/net/tun").exists()
 }

@@ -57,7 +57,7 @@ fn kcat_round_trips_every_codec() {
         let topic = format!("kcat-{codec}");
         kcat_produce(&bootstrap, &topic, codec, &input);
         let output = kcat_consume(&bootstrap, &topic);
-        assert_eq!(output, input, "what was produced with {codec}");
+        assert_records_eq!(output, input, "what was produced with {codec}");
     }
 
     let listing = drive(

@@ -366,7 +366,9 @@ fn nodes_sized_for_different_machines_replicate_and_throttle_a_wiped_one() {
     assert_eq!(count("chronik-worker"), 8, "{names:?}");
     assert!(count("replication") >= 4, "{names:?}");
     // Without this thread, an idle node would keep the memory that it has freed.
-    assert!(count("jemalloc_bg_thd") >= 1, "{names:?}");
+    if cfg!(feature = "jemalloc") {
+        assert!(count("jemalloc_bg_thd") >= 1, "{names:?}");
+    }
 
     three.await_settled();
     // Only reads from the disk are throttled, and a restart empties the cache.
@@ -489,16 +491,21 @@ impl ThreeNodes {
     /// Waits until the leader returns exactly these records. Right after a leader change, a client may be sent to the
     /// previous leader, which returns what it has; acknowledged records must appear on the new one.
     fn await_records(&self, partition: usize, expected: &[&str]) {
-        let mut last_seen = Vec::new();
+        let mut last_seen = None;
         let outcome = wait::until("exactly the acknowledged records", CHANGE_BOUND, || {
             let leader = ALL
                 .into_iter()
                 .find_map(|id| self.leader_address(id, TOPIC, partition))?;
-            last_seen = try_read(&mut Wire::connect_to(leader), partition).ok()?;
-            (last_seen == expected).then_some(())
+            let records = try_read(&mut Wire::connect_to(leader), partition).ok()?;
+            let is_expected = records == expected;
+            last_seen = Some(records);
+            is_expected.then_some(())
         });
 
-        assert!(
+        let Some(last_seen) = last_seen else {
+            panic!("expected {expected:?}, but no read has succeeded");
+        };
+        assert_records!(
             outcome.is_ok(),
             "expected {expected:?}, last seen {last_seen:?}"
         );

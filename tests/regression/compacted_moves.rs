@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_client::requests;
-use chronik_local::{Node, wait};
+use chronik_local::Node;
 use chronik_records::BatchBuilder;
 
 use crate::support::batches::now_ms;
@@ -11,6 +11,7 @@ use crate::support::cold_files::small_window;
 use crate::support::ctl::{Three, create_on};
 use crate::support::partitions::fetch_records;
 use crate::support::reassignment::{await_settled, reassign_of};
+use crate::support::records::await_expected_records;
 use crate::support::topics::alter_configs;
 use crate::support::wire::Wire;
 use crate::support::{counter, test_dir};
@@ -106,10 +107,9 @@ fn set_config(node: &Node, key: &str, value: &str) {
 
 fn await_offsets(node: &Node, expected: &[u64]) {
     let mut wire = Wire::connect_to(node.kafka_address());
-    wait::until("exactly the live records", BOUND, || {
+    await_expected_records("exactly the live records", BOUND, || {
         let records = fetch_records(&mut wire, TOPIC, 0, 0)?;
         let offsets: Vec<u64> = records.iter().map(|record| record.offset as u64).collect();
-        (offsets == expected).then_some(())
-    })
-    .unwrap();
+        Some(offsets == expected)
+    });
 }

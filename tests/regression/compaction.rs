@@ -288,7 +288,7 @@ impl Run {
         let output = self.client("verify", &[&self.model()]);
         let line = output.lines().last().expect("a last line");
         let words: Vec<&str> = line.split_whitespace().collect();
-        assert_eq!(words[3], (self.written * RECORDS).to_string(), "{line}");
+        assert_records_eq!(words[3], (self.written * RECORDS).to_string(), "{line}");
         (words[1].parse().unwrap(), words[5].parse().unwrap())
     }
 
@@ -410,7 +410,7 @@ fn await_runs(node: &Node, offset: i64, expected: &[(Range<u32>, &str)]) {
         found = read_runs(&mut wire, offset);
         found.as_ref().filter(|runs| **runs == expected).map(|_| ())
     });
-    assert!(waited.is_ok(), "the log is {found:?}");
+    assert_records!(waited.is_ok(), "the log is {found:?}");
 }
 
 fn file_sizes(dir: &Path) -> Vec<u64> {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use chronik_local::{free_port, wait};
+use xtask::test_log::WRONG_RECORDS;
 
 use crate::support::connect::{Worker, await_rest, connector, create, worker};
 use crate::support::{Broker, is_kafka_the_target};
@@ -60,5 +61,8 @@ fn await_lines(sink: &Path, expected: &str, worker: &Worker) {
     wait::until("all lines in the other file", BOUND, || {
         (distinct(&fs::read_to_string(sink).ok()?) == expected).then_some(())
     })
-    .unwrap_or_else(|late| panic!("{late}\n{}", worker.log()));
+    .unwrap_or_else(|late| {
+        assert!(sink.exists(), "{late}\n{}", worker.log());
+        panic!("{WRONG_RECORDS}: {late}\n{}", worker.log())
+    });
 }

@@ -11,6 +11,7 @@ use chronik_local::{ChronikOptions, Cluster, Node, wait};
 use kafka_protocol::records::RecordBatchDecoder;
 
 use crate::support::ctl::{self, Ended};
+use crate::support::records::await_expected_records;
 use crate::support::wire::Wire;
 use crate::support::{TestDir, chaos_server, counter, drive, server, test_dir, tolerant_options};
 
@@ -238,13 +239,17 @@ fn await_records(node: &Node, count: usize) {
     let request = requests::fetch("orders", [(0, 0)], 1 << 20).with_max_bytes(1 << 20);
     let expected: Vec<String> = (0..count).map(value).collect();
 
-    wait::until("all records", BOUND, || {
+    await_expected_records("all records", BOUND, || {
         let response = Wire::connect_to(node.kafka_address()).call(11, &request);
-        let mut bytes = response.responses[0].partitions[0].records.clone()?;
+        let found = &response.responses[0].partitions[0];
+        if found.error_code != 0 {
+            return None;
+        }
+
+        let mut bytes = found.records.clone()?;
         let batches = RecordBatchDecoder::decode_all(&mut bytes).expect("intact batches");
         let records = batches.into_iter().flat_map(|batch| batch.records);
         let values = records.map(|record| String::from_utf8(record.value.unwrap().into()).unwrap());
-        (Vec::from_iter(values) == expected).then_some(())
-    })
-    .unwrap();
+        Some(Vec::from_iter(values) == expected)
+    });
 }

@@ -22,6 +22,7 @@ use kafka_protocol::records::RecordBatchDecoder;
 
 use crate::support::batches::batch;
 use crate::support::ctl::{self, Ended};
+use crate::support::records::await_expected_records;
 use crate::support::wire::Wire;
 use crate::support::{TestDir, chaos_server, counter, drive, server, test_dir, tolerant_options};
 
@@ -64,7 +65,7 @@ fn a_flipped_bit_in_an_index_row_skips_no_record() {
     });
 
     // The index file is rebuilt from its segment.
-    assert_eq!(fetch(&node, 0), Ok((0..RECORDS).map(value).collect()));
+    assert_records_eq!(fetch(&node, 0), Ok((0..RECORDS).map(value).collect()));
     assert_eq!(offset_at(&node, timestamp(VICTIM)), Ok(VICTIM));
     node.stop().unwrap();
 }
@@ -75,11 +76,11 @@ fn serves_all_but_the_victim(damage: impl Fn(&Node)) {
     write_records(&node, 1);
     seal_first_segment(&node, &[&node]);
     restart_with(&mut node, damage);
-    assert_eq!(fetch(&node, 0), Ok((0..VICTIM).map(value).collect()));
+    assert_records_eq!(fetch(&node, 0), Ok((0..VICTIM).map(value).collect()));
     for _ in 0..3 {
         assert_eq!(fetch(&node, VICTIM), Err(STORAGE_ERROR));
     }
-    assert_eq!(
+    assert_records_eq!(
         fetch(&node, VICTIM + 1),
         Ok((VICTIM + 1..RECORDS).map(value).collect())
     );
@@ -178,7 +179,7 @@ fn leadership_stays_away_from_a_replica_that_cannot_be_repaired() {
     ])
     .args(["-X", &format!("client.rack=rack-{preferred}")]);
     let expected: Vec<String> = (0..RECORDS).map(value).collect();
-    assert_eq!(
+    assert_records_eq!(
         drive("kcat", &mut kcat).lines().collect::<Vec<_>>(),
         expected
     );
@@ -214,7 +215,7 @@ fn leadership_stays_away_from_a_replica_that_cannot_be_repaired() {
     let term_before = leader_epoch(&cluster, preferred);
     cluster.await_preferred_leaders(&ALL, "witness").unwrap();
     assert_eq!(leader_epoch(&cluster, preferred), term_before);
-    assert_eq!(
+    assert_records_eq!(
         fetch(leader, VICTIM),
         Ok((VICTIM..RECORDS).map(value).collect())
     );
@@ -233,11 +234,10 @@ fn a_follower_catches_up_although_its_leader_is_damaged() {
     cluster.node_mut(wiped).wipe().unwrap();
     cluster.node_mut(wiped).start().unwrap();
 
-    let expected = Ok((0..RECORDS).map(value).collect());
-    wait::until("all records on the new replica", BOUND, || {
-        (fetch(cluster.node(wiped), 0) == expected).then_some(())
-    })
-    .unwrap();
+    let expected = Vec::from_iter((0..RECORDS).map(value));
+    await_expected_records("all records on the new replica", BOUND, || {
+        Some(fetch(cluster.node(wiped), 0).ok()? == expected)
+    });
     assert_eq!(damage_lines(cluster.node(damaged)).len(), 1);
     assert_eq!(damage_lines(cluster.node(wiped)).len(), 0);
     cluster.stop().unwrap();
@@ -268,8 +268,8 @@ fn storage_settings_can_change_between_starts() {
         }
 
         fill(&node, 20);
-        assert_eq!(fetch(&node, 0), Ok((0..RECORDS).map(value).collect()));
-        assert_eq!(count_filler(&node), 20 * (start + 1));
+        assert_records_eq!(fetch(&node, 0), Ok((0..RECORDS).map(value).collect()));
+        assert_records_eq!(count_filler(&node), 20 * (start + 1));
         node.stop().unwrap();
         assert_eq!(node.unexpected_errors(&[]).unwrap(), [""; 0]);
     }
@@ -289,7 +289,7 @@ fn reading_many_segments_leaves_file_descriptors_for_the_writer() {
         .unwrap();
     create_topic(&node, FILLER, 1, 1);
     fill(&node, MEGABYTES);
-    assert_eq!(count_filler(&node), MEGABYTES);
+    assert_records_eq!(count_filler(&node), MEGABYTES);
 
     fill(&node, 20);
     node.stop().unwrap();

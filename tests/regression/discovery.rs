@@ -471,7 +471,7 @@ fn assert_records(dir: &TestDir, cluster: &Cluster, topic: &str, log: &AckLog) {
             let offset = log.acks[&(partition, number)];
             format!("{offset} {} {partition} {number}", log.name)
         });
-        assert_eq!(Vec::from_iter(records), Vec::from_iter(expected));
+        assert_records_eq!(Vec::from_iter(records), Vec::from_iter(expected));
     }
 }
 

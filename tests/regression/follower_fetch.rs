@@ -48,7 +48,7 @@ fn a_client_reads_from_the_replica_in_its_rack() {
     kcat.args(["-b", &cluster.bootstrap(), "-C", "-t", TOPIC, "-p", "0"])
         .args(["-o", "beginning", "-e", "-q"])
         .args(["-X", &format!("client.rack=rack-{follower}")]);
-    assert_eq!(drive("kcat", &mut kcat), expected);
+    assert_records_eq!(drive("kcat", &mut kcat), expected);
     assert_eq!(fetched_bytes(&cluster, leader), 0);
     assert!(fetched_bytes(&cluster, follower) > 0);
     finish(&mut cluster);
@@ -84,7 +84,7 @@ fn a_client_returns_to_the_leader_when_the_replica_in_its_rack_is_removed() {
         produce(&mut wire, "after");
         consumer.join().unwrap()
     });
-    assert_eq!(consumed, "before\nafter\n");
+    assert_records_eq!(consumed, "before\nafter\n");
     finish(&mut cluster);
 }
 
@@ -102,7 +102,7 @@ fn a_follower_fetch_returns_all_previously_acknowledged_records() {
         let asked_at = Instant::now();
         let records = fetch_without_wait(&mut reader, offset);
         taken.push(asked_at.elapsed());
-        assert!(!records.is_empty(), "record {offset} is missing");
+        assert_records!(!records.is_empty(), "record {offset} is missing");
     }
 
     taken.sort_unstable();
@@ -156,7 +156,7 @@ fn a_restarted_replica_reports_no_high_watermark_from_before_its_start() {
         let found = fetch_partition(&mut reader, 0);
         (found.error_code == 0).then_some(found.high_watermark)
     });
-    assert_eq!(first_answer.unwrap(), RECORDS);
+    assert_records_eq!(first_answer.unwrap(), RECORDS);
     finish(&mut cluster);
 }
 

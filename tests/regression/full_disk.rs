@@ -9,6 +9,7 @@ use chronik_local::{Cluster, probe, wait};
 use crate::support::ctl::{command, run};
 use crate::support::disks::{DISK_MIB, SmallDisk};
 use crate::support::kcat::load_into;
+use crate::support::machine::can_create_namespaces;
 use crate::support::{TestDir, counter, drive, test_dir, tolerant_options};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -21,6 +22,10 @@ const MIB: usize = 1024;
 
 #[test]
 fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
+    if !can_create_namespaces() {
+        return;
+    }
+
     let mut nodes = Nodes::with_small_disks(&[3]);
     nodes.fill(1, &[("filler", 4 * MIB)]);
     // More than the reserve holds.
@@ -29,7 +34,7 @@ fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
     nodes.restart(&[3]);
     nodes.ctl(&["topic", "delete", "filler", "--checks=warn", "--yes"]);
     nodes.await_recovery();
-    assert_eq!(nodes.count("kept"), 10);
+    assert_records_eq!(nodes.count("kept"), 10);
     nodes.finish();
 }
 
@@ -69,7 +74,7 @@ fn deleting_a_topic_frees_full_disks_whose_segments_it_shares() {
     let acknowledged = nodes.fill(2, &[("kept", MIB), ("filler", MIB * 3 / 4)]);
     nodes.ctl(&["topic", "delete", "filler", "--checks=warn", "--yes"]);
     nodes.await_recovery();
-    assert!(nodes.count("kept") >= acknowledged[0]);
+    assert_records!(nodes.count("kept") >= acknowledged[0]);
     nodes.finish();
 }
 
@@ -82,7 +87,7 @@ fn shorter_retention_frees_full_disks_after_a_restart() {
     nodes.restart(&ALL);
     nodes.retain_bytes("filler", 1 << 20);
     nodes.await_recovery();
-    assert_eq!(nodes.count("kept"), 10);
+    assert_records_eq!(nodes.count("kept"), 10);
     nodes.finish();
 }
 
@@ -93,7 +98,7 @@ fn uploads_free_a_full_majority_when_the_bucket_is_back() {
     let acknowledged = nodes.fill_during_bucket_outage(16 * MIB);
     nodes.await_recovery();
     nodes.produce("filler", 10);
-    assert!(nodes.count("filler") >= acknowledged + 10);
+    assert_records!(nodes.count("filler") >= acknowledged + 10);
     nodes.finish();
 }
 
@@ -104,7 +109,7 @@ fn uploads_free_a_full_follower_when_the_bucket_is_back() {
     let nodes = Nodes::with_small_disks(&[3]);
     let acknowledged = nodes.fill_during_bucket_outage(MIB);
     nodes.await_recovery();
-    assert!(nodes.count("filler") >= acknowledged);
+    assert_records!(nodes.count("filler") >= acknowledged);
     nodes.finish();
 }
 

@@ -11,8 +11,9 @@ use chronik_security::jwt::TestSigner;
 use serde_json::{Value, json};
 
 use crate::support::ctl::{Ended, Three, command, create_on, run, run_within};
-use crate::support::disks::can_inject_disk_faults;
 use crate::support::home::Home;
+use crate::support::machine::can_inject_disk_faults;
+use crate::support::records::{VIOLATION, assert_no_violation};
 use crate::support::security::secured_broker;
 use crate::support::{Broker, TestDir, chaos, test_dir};
 
@@ -447,6 +448,9 @@ fn run_tool(dir: &TestDir, arguments: &[&str]) -> Ended {
 #[track_caller]
 fn expect(ended: &Ended, code: i32, text: &str) {
     let printed = format!("{}{}", ended.stderr, ended.stdout);
+    if code != VIOLATION {
+        assert_no_violation(Some(ended.code), &printed);
+    }
     assert!(
         ended.code == code && printed.contains(text),
         "exit code {}:\n{printed}",

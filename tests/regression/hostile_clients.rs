@@ -174,7 +174,7 @@ impl HealthyClient {
             &["-C", "-t", TOPIC, "-p", "0", "-e", "-q", "-o", "beginning"],
             "",
         );
-        assert_eq!(seen, self.records);
+        assert_records_eq!(seen, self.records);
     }
 }
 

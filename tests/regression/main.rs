@@ -10,6 +10,7 @@
     reason = "helpers of tests outside of test functions are tests, too"
 )]
 
+#[macro_use]
 mod support;
 
 mod tidy;

@@ -59,6 +59,7 @@ fn many_partitions_idle_cheaply_fail_over_and_restart() {
     let topics = choice("CHRONIK_TEST_TOPICS").map(|count| count.parse().expect("a number"));
     let options = match partitions {
         Some(_) => {
+            crate::support::allow_time(Duration::from_hours(1));
             let program = choice("CHRONIK_TEST_SERVER").map_or_else(server, PathBuf::from);
             ChronikOptions::with_server_defaults(program, dir.path())
         }
@@ -259,7 +260,7 @@ impl Run {
             for found in &wire.call(4, &request).responses[0].partitions {
                 let records = found.records.as_deref().unwrap_or_default();
                 if let Some(first) = values(records).first() {
-                    assert_eq!(first, value, "{topic}/{}", found.partition_index);
+                    assert_records_eq!(first, value, "{topic}/{}", found.partition_index);
                     done.push(found.partition_index);
                 }
             }

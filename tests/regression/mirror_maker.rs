@@ -135,17 +135,22 @@ fn await_copy(chronik: &Cluster, rounds: usize, mirror_maker: &Worker) {
         let expected: BTreeSet<Vec<u8>> = (0..rounds)
             .flat_map(|round| keys(partition, round))
             .collect();
+        let mut has_read = false;
         wait::until("all records in the copy", BOUND, || {
             let metadata = chronik.metadata(1, Some(&[COPY]))?;
             let leader = metadata.partitions(COPY).get(partition)?.leader? as usize;
             chronik.node(leader).pid()?;
             let records = fetch_records(&mut connect(chronik, leader), COPY, partition, 0)?;
+            has_read = true;
             let found: BTreeSet<Vec<u8>> = records
                 .into_iter()
                 .map(|record| record.key.unwrap().to_vec())
                 .collect();
             (found == expected).then_some(())
         })
-        .unwrap_or_else(|late| panic!("{late}\n{}", mirror_maker.log()));
+        .unwrap_or_else(|late| {
+            assert_records!(!has_read, "{late}\n{}", mirror_maker.log());
+            panic!("{late}\n{}", mirror_maker.log())
+        });
     }
 }

@@ -49,7 +49,7 @@ fn responses_are_sent_in_request_order() {
         }
     }
 
-    assert!(
+    assert_records!(
         offsets.is_sorted_by(|a, b| a + 1 == *b),
         "arrival order is log order: {offsets:?}"
     );
@@ -64,7 +64,7 @@ fn acks_0_gets_no_response_and_closes_the_connection_on_error() {
     client.send(API_VERSIONS, 0, 2, &[]);
     assert_eq!(client.receive().0, 2);
     client.send(FETCH, 4, 3, &fetch(0, 30_000));
-    assert!(client.receive().1.ends_with(b"unanswered\0"));
+    assert_records!(client.receive().1.ends_with(b"unanswered\0"));
     client.send(PRODUCE, 3, 4, &produce(0, b"no batch at all"));
     assert!(client.is_closed());
     broker.finish();

@@ -32,8 +32,8 @@ fn a_consumer_at_the_log_end_receives_new_records() {
         .by_ref()
         .map(|line| line.expect("text").parse().expect("a number"))
         .collect();
-    assert_eq!(seen.len(), 3);
-    assert_eq!(seen, [seen[0], seen[0] + 1, seen[0] + 2]);
+    assert_records_eq!(seen.len(), 3);
+    assert_records_eq!(seen, [seen[0], seen[0] + 1, seen[0] + 2]);
     broker.finish();
 }
 
@@ -43,16 +43,16 @@ fn positions_from_the_beginning_and_from_the_end_agree() {
     let bootstrap = broker.bootstrap();
     let input: String = (0..100).map(|number| format!("{number}\n")).collect();
     produce(&bootstrap, "positions", &["-p", "1"], &input);
-    assert_eq!(
+    assert_records_eq!(
         consume(&bootstrap, "positions", &["-o", "97"]),
         "97\n98\n99\n"
     );
-    assert_eq!(consume(&bootstrap, "positions", &["-o", "-2"]), "98\n99\n");
-    assert_eq!(
+    assert_records_eq!(consume(&bootstrap, "positions", &["-o", "-2"]), "98\n99\n");
+    assert_records_eq!(
         consume(&bootstrap, "positions", &["-o", "0", "-c", "1"]),
         "0\n"
     );
-    assert_eq!(consume(&bootstrap, "positions", &["-o", "100"]), "");
+    assert_records_eq!(consume(&bootstrap, "positions", &["-o", "100"]), "");
     broker.finish();
 }
 
@@ -73,7 +73,7 @@ fn keys_headers_and_tombstones_round_trip() {
     produce(&bootstrap, "shapes", &arguments, "a:1\nb:\n:3\n");
 
     let shown = consume(&bootstrap, "shapes", &["-o", "0", "-f", "%o %k %S %h\n"]);
-    assert_eq!(
+    assert_records_eq!(
         shown,
         "0 a 1 colour=blue,colour=red\n1 b -1 colour=blue,colour=red\n2  1 colour=blue,colour=red\n"
     );

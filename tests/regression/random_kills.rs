@@ -4,7 +4,6 @@
 //! A sample of half a minute; `CHRONIK_KILL_MINUTES=10 cargo test -p regression kills -- --nocapture` is the long run.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 
 use chronik_local::probe::{self, Metadata};
@@ -12,7 +11,8 @@ use chronik_local::{ChronikOptions, Cluster, wait};
 
 use crate::support::idempotent_load::AckLog;
 use crate::support::kills::{NODES, assert_nothing_is_lost_with, verify_partition};
-use crate::support::{choice, server, test_dir};
+use crate::support::random::Random;
+use crate::support::{allow_time, choice, seed, server, test_dir};
 
 const SAMPLE: Duration = Duration::from_secs(30);
 const KILL_EVERY: Duration = Duration::from_secs(5);
@@ -51,14 +51,13 @@ fn assert_nothing_is_lost(break_nodes: impl FnOnce(&mut Cluster) -> u32) {
 
 /// Kills a random node every five seconds and starts it again at once; returns how many died.
 fn kill_at_random(cluster: &mut Cluster) -> u32 {
-    let seed = RandomState::new();
+    let mut random = Random(seed());
+    allow_time(length() + Duration::from_mins(10));
     let end = Instant::now() + length();
     let mut kills = 0;
     while Instant::now() + KILL_EVERY < end {
         let next = Instant::now() + KILL_EVERY;
-        let mut dice = seed.build_hasher();
-        dice.write_u32(kills);
-        let victim = usize::try_from(dice.finish() % NODES as u64).unwrap() + 1;
+        let victim = usize::try_from(random.draw() % NODES as u64).unwrap() + 1;
         println!("kill {victim}");
         cluster.node_mut(victim).kill().unwrap();
         cluster

@@ -41,9 +41,9 @@ fn an_open_transaction_holds_consumers_back_until_its_marker() {
     broker.kill_and_restart();
     let held = fetch(&broker, 0, COMMITTED);
     assert_eq!((held.last_stable_offset, held.high_watermark), (0, 3));
-    assert_eq!(values(&held), [""; 0]);
+    assert_records_eq!(values(&held), [""; 0]);
     let all = values(&fetch(&broker, 0, UNCOMMITTED));
-    assert_eq!(all, ["aborted", "first", "marker"]);
+    assert_records_eq!(all, ["aborted", "first", "marker"]);
     for (timestamp, offsets) in [(LATEST, [3, 0]), (0, [0, -1])] {
         let found = [UNCOMMITTED, COMMITTED].map(|level| list_offset(&broker, timestamp, level));
         assert_eq!(found, offsets);
@@ -65,7 +65,7 @@ fn an_open_transaction_holds_consumers_back_until_its_marker() {
     await_stable(&broker, 6);
     assert_eq!(aborted(&fetch(&broker, 3, COMMITTED)), [(a.pair.0, 0)]);
     assert_eq!(aborted(&fetch(&broker, 4, COMMITTED)), []);
-    assert_eq!(consume(&broker), ["first", "second"]);
+    assert_records_eq!(consume(&broker), ["first", "second"]);
 
     // A transaction stays open when its first records are deleted.
     assert_eq!([a.send("deleted"), a.send("aborted")], [6, 7]);
@@ -73,7 +73,7 @@ fn an_open_transaction_holds_consumers_back_until_its_marker() {
     assert_eq!(list_offset(&broker, LATEST, COMMITTED), 7);
     a.abort();
     await_stable(&broker, 9);
-    assert_eq!(consume(&broker), [""; 0]);
+    assert_records_eq!(consume(&broker), [""; 0]);
 
     // A deleted partition counts as marked; otherwise the next instance would never start.
     a.send("deleted");
@@ -99,7 +99,7 @@ fn followers_and_new_replicas_know_the_open_and_the_aborted_transactions() {
     let assert_is_held = |node: &Node| {
         await_stable(node, 2);
         let fetched = fetch(node, 0, COMMITTED);
-        assert_eq!(values(&fetched), ["aborted", "marker"]);
+        assert_records_eq!(values(&fetched), ["aborted", "marker"]);
         assert_eq!(aborted(&fetched), [(producer_id, 0)]);
     };
     nodes.into_iter().for_each(assert_is_held);
@@ -118,7 +118,7 @@ fn followers_and_new_replicas_know_the_open_and_the_aborted_transactions() {
     a.commit();
     b.abort();
     await_stable(cluster.node(leader), 7);
-    assert_eq!(consume(cluster.node(leader)), ["first", "second"]);
+    assert_records_eq!(consume(cluster.node(leader)), ["first", "second"]);
     finish(cluster, &[]);
 }
 
@@ -141,7 +141,7 @@ fn compaction_stops_at_an_open_transaction_and_removes_aborted_records_and_marke
     await_stable(&broker, 6);
     // The last data batch stays although it is aborted, and so does the marker of a transaction that has a record.
     await_values(&broker, &["new", "marker", "aborted", "marker"]);
-    assert_eq!(consume(&broker), ["new"]);
+    assert_records_eq!(consume(&broker), ["new"]);
 
     a.send("newest");
     a.commit();
@@ -151,10 +151,10 @@ fn compaction_stops_at_an_open_transaction_and_removes_aborted_records_and_marke
 
     broker.kill_and_restart();
     assert_eq!(aborted(&fetch(&broker, 0, COMMITTED)), []);
-    assert_eq!(consume(&broker), ["newest"]);
+    assert_records_eq!(consume(&broker), ["newest"]);
     b.commit();
     await_values(&broker, &["open", "marker"]);
-    assert_eq!(consume(&broker), ["open"]);
+    assert_records_eq!(consume(&broker), ["open"]);
     broker.finish();
 }
 
@@ -257,7 +257,7 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
     a.abort();
     await_local_start(&broker, 7);
     assert_eq!(list_offset(&broker, LATEST_TIERED, UNCOMMITTED), 6);
-    assert_eq!(consume(&broker), ["first"]);
+    assert_records_eq!(consume(&broker), ["first"]);
 
     b.abort();
     let backup = run_json(&broker, &["backup", "create", "--yes"]).data();
@@ -275,7 +275,7 @@ fn aborted_records_stay_hidden_in_the_bucket_and_after_a_restore() {
         (list_offset(&restored, LATEST, COMMITTED) > offset).then_some(())
     })
     .unwrap();
-    assert_eq!(consume(&restored), ["first", "second"]);
+    assert_records_eq!(consume(&restored), ["first", "second"]);
     restored.finish();
 }
 
@@ -393,7 +393,7 @@ fn await_values(node: &Node, expected: &[&str]) {
         found = values(&fetch(node, 0, UNCOMMITTED));
         (found == expected).then_some(())
     });
-    assert!(waited.is_ok(), "the log is {found:?}");
+    assert_records!(waited.is_ok(), "the log is {found:?}");
 }
 
 fn await_metric(node: &Node, series: &'static str, value: u64) {
@@ -445,7 +445,7 @@ fn exceed_listed_aborts(nodes: &[&Node]) -> Vec<String> {
 
 /// Also consumes with one batch in each response, so that every marker lies beyond the response.
 fn assert_shows_only(node: &Node, committed: &[String]) {
-    assert_eq!(consume(node), committed);
+    assert_records_eq!(consume(node), committed);
     let single = kcat(
         node,
         &[
@@ -458,5 +458,5 @@ fn assert_shows_only(node: &Node, committed: &[String]) {
             "max.partition.fetch.bytes=1",
         ],
     );
-    assert_eq!(Vec::from_iter(single.lines()), committed);
+    assert_records_eq!(Vec::from_iter(single.lines()), committed);
 }

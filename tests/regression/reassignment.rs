@@ -194,7 +194,7 @@ fn a_reassigned_replica_is_not_recreated_after_all_nodes_crash() {
         cluster.await_leader(old, TOPIC, 0, &[1, 2, 3]).unwrap(),
         new
     );
-    assert_eq!(end_offset(&cluster, 0), 1);
+    assert_records_eq!(end_offset(&cluster, 0), 1);
     assert_eq!(destroyed(), 1, "the replica was recreated");
     finish(cluster, &[]);
 }

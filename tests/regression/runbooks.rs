@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use xtask::workspace_dir;
 
-use crate::support::disks::can_inject_disk_faults;
 use crate::support::drill::{DRILL_COMMAND, Drill, Step};
+use crate::support::machine::can_inject_disk_faults;
 use crate::support::{chaos_server, server, test_dir};
 
 const AFTERWARDS: &str = "## Afterwards";

@@ -6,6 +6,7 @@ use chronik_local::{ChronikOptions, Listeners};
 use serde_json::Value;
 
 use crate::support::ctl::{ALL, Three, await_finding};
+use crate::support::machine::can_create_namespaces;
 use crate::support::{server, test_dir, tolerant_options};
 
 #[test]
@@ -94,6 +95,10 @@ fn an_unknown_zone_in_leader_zones_is_a_warning() {
 
 #[test]
 fn a_memory_limit_that_the_caches_would_exceed_is_refused() {
+    if !can_create_namespaces() {
+        return;
+    }
+
     let fitted = check_config_with_memory_limit("CHRONIK_THREADS_CORES", "64");
     assert!(fitted.status.success(), "{fitted:?}");
     assert!(

@@ -100,7 +100,7 @@ fn a_checkpoint_remembers_a_producer_in_80_bytes() {
     node.start().unwrap();
     let mut wire = Wire::connect_to(node.kafka_address());
     for (original, sequence) in offsets.iter().zip(0..) {
-        assert_eq!(produce_all(&mut wire, batches(sequence)), *original);
+        assert_records_eq!(produce_all(&mut wire, batches(sequence)), *original);
     }
 }
 

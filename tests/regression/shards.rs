@@ -94,7 +94,7 @@ fn records_and_deletions_survive_another_number_of_shards_at_each_restart() {
         broker.set("node.shards", &shards.to_string());
         Node::start(&mut broker).unwrap();
         assert_eq!(counter(&broker, "chronik_shards"), shards);
-        assert_eq!(
+        assert_records_eq!(
             read(&broker, 0..PARTITIONS).unwrap(),
             vec![expected.clone(); 24]
         );
@@ -136,7 +136,7 @@ fn nodes_with_different_numbers_of_shards_replicate_and_fail_over() {
         let mut found = wait::until("a read", BOUND, || read(1).or_else(|| read(3))).unwrap();
         // A write whose leader changed may have been repeated.
         found.dedup();
-        assert_eq!(found, ["a", "b", "c"], "partition {partition}");
+        assert_records_eq!(found, ["a", "b", "c"], "partition {partition}");
     }
 
     cluster.stop().unwrap();

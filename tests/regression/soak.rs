@@ -7,7 +7,9 @@ use std::time::Duration;
 use chronik_local::{Launch, wait};
 use serde_json::Value;
 
-use crate::support::disks::can_inject_disk_faults;
+use crate::support::machine::can_create_namespaces;
+use crate::support::machine::can_inject_disk_faults;
+use crate::support::records::assert_no_violation;
 use crate::support::{chaos, server, test_dir};
 
 const SCENARIO: &str = r#"
@@ -29,6 +31,7 @@ growth_max_percent = 5.0
 
 const AGING_SCENARIO: &str = r#"
 name = "small"
+seed = 1
 duration = "1h"
 expect = { recover_max = "5m" }
 [cluster]
@@ -79,6 +82,9 @@ fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
             .as_u64()
             .filter(|acked| *acked > 0)
     });
+    if let Some(status) = first.exit_status() {
+        assert_no_violation(status.code(), &soak.log_tail());
+    }
     first.kill().unwrap();
     let acked = acked.unwrap_or_else(|failed| panic!("{failed}\n{}", soak.log_tail()));
 
@@ -91,6 +97,7 @@ fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
     let run_to_end = || soak.spawn().unwrap().await_exit(BOUND).unwrap().code();
     let code = run_to_end();
     let log = soak.log_tail();
+    assert_no_violation(code, &log);
     // On an overloaded machine, such a short retention may overtake the consumer.
     let is_excused = code == Some(4) && log.contains("expired before the consumer");
     assert!(code == Some(0) || is_excused, "{log}");
@@ -116,6 +123,10 @@ fn a_killed_soak_resumes_with_the_remaining_time_and_keeps_its_failures() {
 
 #[test]
 fn a_soak_counts_what_ages_the_cluster_and_names_what_never_happened() {
+    if !can_create_namespaces() {
+        return;
+    }
+
     let dir = test_dir();
     let dir = dir.path();
     fs::write(dir.join("small.toml"), AGING_SCENARIO).unwrap();
@@ -140,12 +151,16 @@ fn a_soak_counts_what_ages_the_cluster_and_names_what_never_happened() {
             .all(|name| counts[name].as_u64() > Some(0))
             .then_some(())
     });
+    if let Some(status) = running.exit_status() {
+        assert_no_violation(status.code(), &soak.log_tail());
+    }
     running.kill().unwrap();
     observed.unwrap_or_else(|failed| panic!("{failed}\n{}", soak.log_tail()));
 
     // Five rounds have passed, so no time is left and this only judges the soak.
     soak.args.extend(["--duration", "1s"].map(Into::into));
     let status = soak.spawn().unwrap().await_exit(BOUND).unwrap();
+    assert_no_violation(status.code(), &soak.log_tail());
     assert_eq!(status.code(), Some(4), "{}", soak.log_tail());
 
     let result = read_json(&dir.join("small/result.json")).unwrap();

@@ -71,7 +71,7 @@ fn a_node_that_is_cut_off_from_the_metadata_leader_does_not_apply_an_outdated_re
         let records = wait::until("the records", BOUND, || {
             fetch_records(&mut connect(&three, VICTIM), topic, 0, 0)
         });
-        assert!(records.unwrap().len() >= acknowledged, "{topic}");
+        assert_records!(records.unwrap().len() >= acknowledged, "{topic}");
     }
 
     // Retention resumes.

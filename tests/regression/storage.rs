@@ -33,7 +33,7 @@ fn a_failed_write_during_the_shutdown_is_reported() {
     assert!(log.contains("the log could not be written"), "{log}");
     fs::remove_dir(temporary).expect("an empty directory");
     broker.kill_and_restart();
-    assert_eq!(count(&broker), 10);
+    assert_records_eq!(count(&broker), 10);
     broker.stop().expect("a graceful shutdown");
 }
 
@@ -69,7 +69,7 @@ fn a_failed_write_stops_the_node_with_a_clear_last_line() {
     );
 
     broker.kill_and_restart();
-    assert!(count(&broker) >= before, "acknowledged records are there");
+    assert_records!(count(&broker) >= before, "acknowledged records are there");
     broker.stop().expect("a graceful shutdown");
 }
 
@@ -85,7 +85,7 @@ fn a_full_disk_rejects_writes_serves_reads_and_recovers() {
     let before = load(&broker, 3_000).expect("the disk has space");
     load_within(&broker, "filler", 100_000, REJECTION_MS).expect_err("the disk is full");
     assert!(broker.is_running(), "a full disk does not stop the node");
-    assert_eq!(count(&broker), before, "reads go on");
+    assert_records_eq!(count(&broker), before, "reads go on");
 
     let mut delete = python("delete_topic.py");
     drive(

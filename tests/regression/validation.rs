@@ -79,7 +79,7 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
         } else {
             [now, now + 10]
         };
-        assert_eq!(timestamps, expected, "{topic}");
+        assert_records_eq!(timestamps, expected, "{topic}");
     }
 
     broker.finish();

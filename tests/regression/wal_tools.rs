@@ -101,8 +101,8 @@ fn an_export_of_a_killed_node_is_loaded_again_with_every_field() {
     assert_eq!(wal(&dir, &data, &["dump", "--partition=orders/2"]).code, 2);
     let exported = wal(&dir, &data, &["dump", "--partition=orders/1"]);
     assert_eq!(exported.code, 0, "{exported:?}");
-    assert_eq!(column(&exported, "offset"), Vec::from_iter(1..30));
-    assert_eq!(column(&exported, "key")[0], json!({"hex": "ff00"}));
+    assert_records_eq!(column(&exported, "offset"), Vec::from_iter(1..30));
+    assert_records_eq!(column(&exported, "key")[0], json!({"hex": "ff00"}));
     let export_group = |uid| {
         wal(
             &dir,
@@ -125,7 +125,7 @@ fn an_export_of_a_killed_node_is_loaded_again_with_every_field() {
         "{verified:?}"
     );
     let exported = wal(&dir, &data, &["dump", "--partition=orders/0"]);
-    assert_eq!(
+    assert_records_eq!(
         (exported.code, column(&exported, "value")),
         (0, vec![json!("the last whole frame")])
     );
@@ -169,7 +169,7 @@ fn damage_is_named_and_the_other_records_are_exported() {
         );
         let exported = wal(&dir, data, &["dump", "--partition=orders/0"]);
         let values = offsets.iter().map(|offset| value(*offset));
-        assert_eq!(
+        assert_records_eq!(
             column(&exported, "value"),
             Vec::from_iter(values),
             "{exported:?}"
@@ -226,7 +226,7 @@ fn cold_files_are_verified_exported_and_surveyed_for_a_recovery() {
     node.stop().unwrap();
     let export = || wal(&dir, &data, &["dump", "--partition=orders/0"]);
     assert_eq!(wal(&dir, &data, &["verify"]).code, 0);
-    assert_eq!(
+    assert_records_eq!(
         column(&export(), "value"),
         ["the oldest record", "the newest record"]
     );
@@ -255,7 +255,7 @@ fn cold_files_are_verified_exported_and_surveyed_for_a_recovery() {
         verified.code == 1 && verified.stdout.contains(&named),
         "{verified:?}"
     );
-    assert_eq!(column(&export(), "value"), ["the newest record"]);
+    assert_records_eq!(column(&export(), "value"), ["the newest record"]);
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn entries_that_a_later_leader_replaced_are_not_exported() {
     let data = cluster.node(old).data_dir().to_owned();
     let export = || wal(&dir, &data, &["dump", "--partition=orders/0"]);
     let before = export();
-    assert_eq!(column(&before, "value"), ["first", "replaced"]);
+    assert_records_eq!(column(&before, "value"), ["first", "replaced"]);
     assert_eq!(column(&before, "committed")[1], false);
 
     cluster.spawn(&others).unwrap();
@@ -297,7 +297,7 @@ fn entries_that_a_later_leader_replaced_are_not_exported() {
     cluster.node_mut(old).start().unwrap();
     cluster.await_preferred_leaders(&ALL, "orders").unwrap();
     cluster.stop().unwrap();
-    assert_eq!(column(&export(), "value"), ["first", "second"]);
+    assert_records_eq!(column(&export(), "value"), ["first", "second"]);
     assert_eq!(wal(&dir, &data, &["verify"]).code, 0);
 }
 

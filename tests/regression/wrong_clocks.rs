@@ -61,7 +61,7 @@ fn a_node_that_is_a_month_ahead_deletes_no_record_and_no_snapshot() {
     let assert_nothing_is_deleted = || {
         for topic in topics {
             let records = fetch_records(&mut connect(node), topic, 0, 0);
-            assert_eq!(records.map(|all| all.len()), Some(RECORDS), "{topic}");
+            assert_records_eq!(records.map(|all| all.len()), Some(RECORDS), "{topic}");
         }
     };
     let health = wait::until("the report of the pause", BOUND, || {

@@ -41,7 +41,7 @@ enum Benchmark {
 }
 
 pub(crate) fn run(options: &Options) -> Outcome {
-    setup::install_missing(setup::TO_TEST)?;
+    setup::install_missing(&setup::for_all_tests())?;
     let extra = &options.arguments;
     let suite = |name: &str| {
         // A resumed suite is read from its results folder.

@@ -14,7 +14,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(verb: &str, arguments: &[String]) -> Outcome {
-    setup::install_missing(setup::TO_TEST)?;
+    setup::install_missing(&setup::for_all_tests())?;
     setup::install_missing(setup::TO_RUN_CLIENT_SUITES)?;
     let mut program = step::cargo(&["run", "--bin", "compat", "--", verb]);
     step::run(verb, program.args(arguments))

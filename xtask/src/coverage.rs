@@ -44,7 +44,7 @@ struct Lines {
 }
 
 pub(crate) fn run(options: &Options) -> Outcome {
-    setup::install_missing(setup::TO_TEST)?;
+    setup::install_missing(&setup::for_all_tests())?;
     setup::install_missing(setup::TO_MEASURE_COVERAGE)?;
     let program = install_llvm_cov()?;
     let build_dir = prepare_build_dir()?;

@@ -30,9 +30,9 @@ pub(crate) fn find_or_build_programs(named: Option<&Path>) -> Result<PathBuf, Xt
     let mut build = Profile::Dist.build();
     if cfg!(target_os = "linux") {
         setup::install_missing(setup::TO_BUILD)?;
-        build.args(["--workspace", "--bins"]);
+        build.arg("--bins");
     } else {
-        build.args(["--package", "chronikctl"]);
+        build.args(["--bin", "chronikctl"]);
     }
 
     step::run("build (dist)", &mut build)?;

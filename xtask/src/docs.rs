@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use xtask::step::Profile;
 use xtask::{XtaskError, dashboards, output, step, target_dir, workspace_dir};
 
 use crate::{Outcome, setup};
@@ -9,15 +10,12 @@ use crate::{Outcome, setup};
 const BENCH_SCHEMA: &str = "docs/chronik-bench-result.schema.json";
 
 pub(crate) fn run() -> Outcome {
-    setup::install_missing(setup::TO_TEST)?;
+    setup::install_missing(setup::TO_BUILD)?;
     for (file, text) in dashboards::files() {
         write(&file, &text)?;
     }
 
-    let mut build = step::cargo(&["build", "--workspace", "--bins"]);
-    // With a test target, the dependencies have the features that `cargo xtask test` has already compiled.
-    build.args(["--test", "regression"]);
-    step::run("build", &mut build)?;
+    step::run("build", Profile::Debug.build().arg("--bins"))?;
 
     for noun in ["config", "metrics", "compatibility"] {
         let file = format!("docs/{noun}.md");

@@ -4,6 +4,7 @@ pub mod dashboards;
 mod error;
 pub mod output;
 pub mod step;
+pub mod test_log;
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -2,6 +2,8 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -10,6 +12,7 @@ use xtask::{XtaskError, output, step};
 use crate::Outcome;
 
 /// Something that must be on the machine.
+#[derive(Clone, Copy)]
 pub(crate) struct Requirement {
     /// What it is, for a person who has to install it.
     name: &'static str,
@@ -29,8 +32,8 @@ const fn program(program: &'static str, debian_package: &'static str) -> Require
     }
 }
 
-/// To build the server and `chronikctl`, and for the Kafka client of the quick start.
-pub(crate) const TO_RUN: &[Requirement] = &[program("make", "make"), program("kcat", "kcat")];
+/// To build the jemalloc of an optimised server.
+pub(crate) const TO_BUILD_SERVER: &[Requirement] = &[program("make", "make")];
 
 const OPENSSL_HEADERS: Requirement = Requirement {
     name: "the headers of OpenSSL",
@@ -102,22 +105,20 @@ pub(crate) const TO_VERIFY: &[Requirement] = &[
     program("prometheus", "prometheus"),
 ];
 
-/// To build the librdkafka of `chronik-bench`, and for the third-party software that the tests run.
+/// For the tests of the default run. None of these packages starts a service.
 pub(crate) const TO_TEST: &[Requirement] = &[
-    program("g++", "g++"),
-    program("make", "make"),
-    program("pkg-config", "pkg-config"),
-    OPENSSL_HEADERS,
+    program("kcat", "kcat"),
     program("git", "git"),
     program("curl", "curl"),
     program("openssl", "openssl"),
-    program("kcat", "kcat"),
     program("tmux", "tmux"),
-    program("dnsmasq", "dnsmasq-base"),
-    program("haproxy", "haproxy"),
     program("mkfs.ext4", "e2fsprogs"),
-    program("prometheus", "prometheus"),
-    program("prometheus-alertmanager", "prometheus-alertmanager"),
+    program("ip", "iproute2"),
+];
+
+/// For any of the other tests.
+const TO_TEST_MORE: &[Requirement] = &[
+    program("dnsmasq", "dnsmasq-base"),
     Requirement {
         name: "a JDK, version 17 or later",
         debian_package: "default-jdk-headless",
@@ -131,6 +132,40 @@ pub(crate) const TO_TEST: &[Requirement] = &[
         program: "python3",
         probe: &["-c", "import ensurepip, venv"],
     },
+];
+
+/// A package that starts a service of the same name, now and at every boot. It is installed only for the tests that run
+/// its program, and its service is then disabled: Alertmanager would take ports 9093 and 9094 from local clusters.
+struct Service {
+    name: &'static str,
+    /// The beginnings of the names of those tests.
+    tests: &'static [&'static str],
+}
+
+const SERVICES: [Service; 3] = [
+    Service {
+        name: "haproxy",
+        tests: &["tenants::identity::"],
+    },
+    Service {
+        name: "prometheus",
+        tests: &["monitoring::", "bench::canary::"],
+    },
+    Service {
+        name: "prometheus-alertmanager",
+        tests: &["monitoring::"],
+    },
+];
+
+/// Programs that some tests run, but that the table of requirements does not name.
+const OTHER_TEST_PROGRAMS: [&str; 7] = [
+    "java",
+    "promtool",
+    "amtool",
+    "go",
+    "node",
+    "npm",
+    "micromamba",
 ];
 
 /// To build librdkafka's own tests, which skip some cases without these headers.
@@ -153,9 +188,59 @@ pub(crate) const TO_RUN_CLIENT_SUITES: &[Requirement] = &[
 pub(crate) const LLVM_COV: &str = "llvm-cov-22";
 pub(crate) const TO_MEASURE_COVERAGE: &[Requirement] = &[program(LLVM_COV, "llvm-22")];
 
-/// Packages that start a service of the same name, now and at every boot. The tests need only the
-/// programs, and Alertmanager would take ports 9093 and 9094 from local clusters.
-const SERVICES: [&str; 3] = ["haproxy", "prometheus", "prometheus-alertmanager"];
+/// Returns what these tests need in addition to [`TO_TEST`], given that they are not in the default run.
+pub(crate) fn for_tests<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Requirement> {
+    let names = Vec::from_iter(names);
+    if names.is_empty() {
+        return Vec::new();
+    }
+
+    let mut requirements = TO_TEST_MORE.to_vec();
+    for service in SERVICES {
+        if names.iter().any(|name| service.is_needed_by(name)) {
+            requirements.push(service.requirement());
+        }
+    }
+    requirements
+}
+
+pub(crate) fn for_all_tests() -> Vec<Requirement> {
+    let services = SERVICES.map(|service| service.requirement());
+    [TO_BUILD, TO_TEST, TO_TEST_MORE, &services].concat()
+}
+
+/// Returns a search path on which the programs that the default run does not install fail. A test that needs one of them
+/// then fails on its author's machine, and not only on that of a newcomer.
+pub(crate) fn hide_programs_of_other_tests() -> Result<OsString, XtaskError> {
+    const SCRIPT: &str = "#!/bin/sh\n\
+        echo \"the default run does not install ${0##*/}: remove this test from default-tests.txt\" >&2\n\
+        exit 127\n";
+
+    let dir = step::work_dir("hidden-programs")?;
+    let required = TO_TEST_MORE.iter().map(|requirement| requirement.program);
+    let services = SERVICES.iter().map(|service| service.name);
+    for program in required.chain(services).chain(OTHER_TEST_PROGRAMS) {
+        let path = dir.join(program);
+        fs::write(&path, SCRIPT)
+            .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o755)))
+            .map_err(XtaskError::file("write", path))?;
+    }
+
+    let mut search_path = dir.into_os_string();
+    search_path.push(":");
+    search_path.push(step::search_path());
+    Ok(search_path)
+}
+
+impl Service {
+    fn is_needed_by(&self, test: &str) -> bool {
+        self.tests.iter().any(|prefix| test.starts_with(prefix))
+    }
+
+    fn requirement(&self) -> Requirement {
+        program(self.name, self.name)
+    }
+}
 
 pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     let missing = missing(requirements);
@@ -172,26 +257,40 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
         .collect();
     let install = format!("apt-get install {}", packages.join(" "));
     let is_root = rustix::process::getuid().is_root();
-    if !is_root && find("sudo").is_none() {
-        let advice =
-            format!("packages are missing and sudo is not installed; run as root: {install}");
-        return Err(XtaskError::Refused(advice));
+    output::line(&format!("This machine lacks {}.", names(&missing)));
+    if !is_root && !can_use_sudo() {
+        return Err(XtaskError::Refused(format!(
+            "packages are missing, and you cannot use sudo. Run this as root, then repeat your command:\n\n    \
+             apt-get update && apt-get install --yes --no-install-recommends {}",
+            packages.join(" ")
+        )));
     }
 
-    output::line(&format!("This machine lacks {}.", names(&missing)));
     step::run("apt-get update", apt(is_root).arg("update"))?;
     let options = ["install", "--yes", "--no-install-recommends"];
     step::run(&install, apt(is_root).args(options).args(&packages))?;
 
     // Only what was installed just now: a service that the machine already had stays as it is.
-    for service in packages.iter().filter(|name| SERVICES.contains(name)) {
-        disable_service(service)?;
+    for service in SERVICES
+        .iter()
+        .filter(|service| packages.contains(&service.name))
+    {
+        disable_service(service.name)?;
     }
 
     match self::missing(requirements).as_slice() {
         [] => Ok(()),
         still_missing => Err(install_by_hand(still_missing)),
     }
+}
+
+/// sudo may be missing, may not know this user, or may have no terminal on which to ask for the password.
+fn can_use_sudo() -> bool {
+    let status = Command::new("sudo")
+        .args(["env", "true"])
+        .stdin(Stdio::null())
+        .status();
+    status.is_ok_and(|status| status.success())
 }
 
 /// Debian's own tools work with any init system, and also in a container where none is running.
@@ -271,6 +370,29 @@ fn install_by_hand(missing: &[&Requirement]) -> XtaskError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_is_installed_only_for_the_tests_that_run_it() {
+        let count_services = |requirements: &[Requirement]| {
+            let packages = requirements
+                .iter()
+                .map(|requirement| requirement.debian_package);
+            packages
+                .filter(|package| SERVICES.iter().any(|service| service.name == *package))
+                .count()
+        };
+
+        assert_eq!(count_services(&[TO_BUILD, TO_TEST].concat()), 0);
+        assert_eq!(
+            count_services(&for_tests(["ctl::raft::status"].into_iter())),
+            0
+        );
+        assert_eq!(
+            count_services(&for_tests(["monitoring::files::rules"].into_iter())),
+            2
+        );
+        assert_eq!(count_services(&for_all_tests()), SERVICES.len());
+    }
 
     #[test]
     fn a_program_is_missing_if_it_is_not_on_the_path_or_fails_its_probe() {

@@ -1,13 +1,15 @@
 //! Runs other programs as steps of a command.
 
-use std::ffi::OsString;
-use std::io::{BufRead, BufReader};
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use crate::error::XtaskError;
 use crate::{CACHE_VARIABLE, output, target_dir, workspace_dir};
+
+/// The flag with which Cargo leaves out the server's allocator. No other package has a default feature that matters.
+pub const WITHOUT_JEMALLOC: &str = "--no-default-features";
 
 /// The build profiles of `Cargo.toml` in which the programs are built.
 #[derive(Clone, Copy)]
@@ -20,9 +22,16 @@ pub enum Profile {
 }
 
 impl Profile {
-    /// Returns `cargo build` for this profile.
+    /// Returns `cargo build` for this profile. It selects the whole workspace; otherwise the next build would enable other
+    /// features in the dependencies and compile them again.
     pub fn build(self) -> Command {
-        cargo(&["build", "--locked", "--profile", self.name()])
+        let mut build = cargo(&["build", "--workspace", "--locked", "--profile", self.name()]);
+        if let Self::Debug = self {
+            // Asking for examples builds nothing more, because the only one needs a feature. But Cargo then enables the
+            // features that the tests need in the dependencies, so `cargo xtask test` reuses all of this build.
+            build.args([WITHOUT_JEMALLOC, "--examples"]);
+        }
+        build
     }
 
     /// Returns the directory into which Cargo puts the programs.
@@ -43,7 +52,7 @@ impl Profile {
 }
 
 /// Creates the command for a program that may start a build, without the variables that would make earlier builds stale.
-pub fn create_build_command(program: &str) -> Command {
+pub fn create_build_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     // Cargo sets these for the program that it runs. The build script of `ring` watches them, so an inherited value
     // would rebuild it and everything above it.
@@ -57,8 +66,6 @@ pub fn create_build_command(program: &str) -> Command {
     ] {
         command.env_remove(name);
     }
-    // `cargo xtask test` sets this for the test harness, and several build scripts watch it.
-    command.env_remove("RUSTC_BOOTSTRAP");
     command
 }
 
@@ -105,32 +112,6 @@ pub fn run(step: &str, command: &mut Command) -> Result<(), XtaskError> {
     check_status(step, status)
 }
 
-/// Runs a program, shows its standard output line by line and lets `inspect` see every line.
-pub fn run_watched(
-    step: &str,
-    command: &mut Command,
-    mut inspect: impl FnMut(&str),
-) -> Result<(), XtaskError> {
-    output::heading(step);
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .map_err(|source| spawn_error(command, source))?;
-    let stdout = child.stdout.take().expect("the pipe was asked for");
-    for line in BufReader::new(stdout).split(b'\n') {
-        let line = line.map_err(|source| spawn_error(command, source))?;
-        let line = String::from_utf8_lossy(&line);
-        output::line(&line);
-        inspect(&line);
-    }
-
-    let status = child
-        .wait()
-        .map_err(|source| spawn_error(command, source))?;
-    check_status(step, status)
-}
-
 /// The server that was named, or this checkout's, built as a user would run it.
 pub fn server(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
     match named {
@@ -140,11 +121,10 @@ pub fn server(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
     }
 }
 
-/// Builds one of our programs. Selects the whole workspace; otherwise the next program would enable other features in
-/// the dependencies and recompile them.
+/// Builds one of our programs.
 pub fn build_program(program: &str, profile: Profile) -> Result<PathBuf, XtaskError> {
     let mut build = profile.build();
-    build.args(["--workspace", "--bin", program]);
+    build.args(["--bin", program]);
     run(&format!("build {program} ({})", profile.name()), &mut build)?;
     Ok(profile.dir().join(program))
 }

@@ -11,36 +11,29 @@ use crate::{Outcome, setup};
 
 #[derive(Args)]
 #[command(after_help = "Examples:
-  cargo xtask up                   three nodes of a debug build, which is the quickest to compile
+  cargo xtask up                   three nodes with sample traffic, of a debug build, which is the quickest to compile
+  cargo xtask up --tools           also build chronik-bench and chronik-chaos; running nodes are left alone
   cargo xtask up --nodes 1         a single node
-  cargo xtask up --release         an optimised build, for measurements")]
+  cargo xtask up --release         an optimised build without sample traffic, for measurements")]
 pub(crate) struct Options {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// Build with optimisations, which takes longer; a cluster for measurements needs them
+    /// Also build chronik-bench and chronik-chaos
+    #[arg(long)]
+    tools: bool,
+    /// For measurements: build with optimisations, which takes longer, and run no sample traffic
     #[arg(long)]
     release: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Outcome {
-    setup::install_missing(setup::TO_RUN)?;
     let profile = if options.release {
         Profile::Release
     } else {
         Profile::Debug
     };
-
-    // With the whole workspace selected, the features that chronik-bench needs would be compiled into shared libraries.
-    let mut build = profile.build();
-    build.args([
-        "--package",
-        "chronik-server",
-        "--package",
-        "chronikctl",
-        "--bins",
-    ]);
-    step::run("build chronik-server and chronikctl", &mut build)?;
+    build_programs(options, profile)?;
 
     let programs = profile.dir();
     let nodes = options.nodes.to_string();
@@ -49,18 +42,42 @@ pub(crate) fn run(options: &Options) -> Outcome {
         .arg(programs.join("chronik-server"))
         .arg("--dir")
         .arg(root_dir().join(format!("nodes-{nodes}")));
+    if !options.release {
+        up.arg("--demo");
+    }
     step::run("start the nodes", &mut up)?;
 
-    if !options.release {
-        output::line(
-            "\nThis is a debug build, so it is not for measurements. For those: cargo xtask down && cargo xtask up --release",
-        );
-    }
+    output::heading("what to do next");
     output::line(&format!(
-        "\nTo put chronikctl on your path: export PATH=\"$PATH:{}\"",
+        "Open the dashboard:\n\n    export PATH=\"{}:$PATH\"\n    chronikctl tui -c local\n",
         programs.display()
     ));
+    if !options.tools {
+        output::line("Build chronik-bench and chronik-chaos:  repeat this command with --tools");
+    }
+    output::line("Stop the nodes and keep their data:     cargo xtask down");
+    if !options.release {
+        output::line(
+            "Measure with an optimised build:        cargo xtask down && cargo xtask up --release --tools",
+        );
+    }
     Ok(())
+}
+
+fn build_programs(options: &Options, profile: Profile) -> Outcome {
+    let mut programs = vec!["chronik-server", "chronikctl"];
+    if options.tools {
+        programs.extend(["chronik-bench", "chronik-chaos"]);
+        setup::install_missing(setup::TO_BUILD)?;
+    } else if options.release {
+        setup::install_missing(setup::TO_BUILD_SERVER)?;
+    }
+
+    let mut build = profile.build();
+    for program in &programs {
+        build.args(["--bin", program]);
+    }
+    step::run(&format!("build {}", programs.join(", ")), &mut build)
 }
 
 /// Returns where this checkout's clusters keep their data, with one directory per cluster size.

@@ -1,5 +1,6 @@
 //! The one integration binary: golden histories, planted anomalies, hostile input.
 
+mod example;
 mod generate;
 mod golden;
 mod hostile;

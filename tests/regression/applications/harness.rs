@@ -12,6 +12,7 @@ use chronik_local::{Cluster, KafkaOptions, wait};
 use kafka_protocol::messages::{
     DescribeTransactionsRequest, ListTransactionsRequest, TransactionalId,
 };
+use xtask::test_log::WRONG_RECORDS;
 
 use super::input::{Input, PARTITIONS, connect, find_leader, running_nodes};
 use crate::support::program::Program;
@@ -178,14 +179,18 @@ impl Harness {
             for (position, record) in output.iter().enumerate() {
                 let is_duplicate = || output[..position].contains(record);
                 if !missing.remove(record) {
-                    assert!(!is_duplicate(), "`{record}` is in the output twice");
-                    panic!("`{record}` is in the output and not in the input: an aborted read?");
+                    assert_records!(!is_duplicate(), "`{record}` is in the output twice");
+                    let problem = "is in the output and not in the input: an aborted read?";
+                    panic!("{WRONG_RECORDS}: `{record}` {problem}");
                 }
             }
             let Some(first) = missing.first() else {
                 return Ok(());
             };
-            Err(format!("{} are missing, such as `{first}`", missing.len()))
+            Err(format!(
+                "{WRONG_RECORDS}: {} are missing, such as `{first}`",
+                missing.len()
+            ))
         });
     }
 
@@ -224,7 +229,7 @@ impl Harness {
         });
         found.unwrap_or_else(|late| {
             let open = list_open(&self.cluster);
-            panic!("{late}: {lacking}\nopen transactions, by coordinator: {open:?}")
+            panic!("{lacking}; {late}\nopen transactions, by coordinator: {open:?}")
         })
     }
 

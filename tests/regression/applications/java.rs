@@ -96,8 +96,10 @@ fn streams_smoke_test_passes() {
     });
     let output = driver.output();
     let verdict = &output[verdict_start..];
-    assert!(verdict.contains("\nALL-RECORDS-DELIVERED\n") && verdict.contains("\nSUCCESS\n"));
-    assert!(!verdict.contains("PROCESSED-MORE-THAN-GENERATED"));
+    assert_records!(
+        verdict.contains("\nALL-RECORDS-DELIVERED\n") && verdict.contains("\nSUCCESS\n")
+    );
+    assert_records!(!verdict.contains("PROCESSED-MORE-THAN-GENERATED"));
     assert!(!streams.output().contains("SMOKE-TEST-CLIENT-EXCEPTION"));
 }
 

@@ -28,7 +28,7 @@ fn a_canary_waits_for_its_cluster_and_shares_its_topic_with_a_gate() {
         canary.await_success(1, operation);
     }
     assert_eq!(canary.sum("led_partitions"), 1);
-    assert_eq!(canary.sum("lost_records_total"), 0);
+    assert_records_eq!(canary.sum("lost_records_total"), 0);
 
     let scraped = dir.path().join("metrics.txt");
     fs::write(&scraped, canary.scrape()).unwrap();
@@ -51,7 +51,7 @@ fn a_deleted_topic_is_no_loss_but_a_disk_from_the_past_is() {
     let await_records_without_loss = || {
         for canary in canaries.iter().cycle().take(6) {
             canary.await_success(1, "end_to_end");
-            assert_eq!(canary.sum("lost_records_total"), 0, "{}", canary.read_log());
+            assert_records_eq!(canary.sum("lost_records_total"), 0, "{}", canary.read_log());
         }
     };
 
@@ -97,7 +97,7 @@ fn a_new_node_gets_a_partition_and_a_removed_one_is_forgotten() {
     canary.await_condition("the removal of node 4", || {
         !canary.scrape().contains(r#"node="4""#)
     });
-    assert_eq!(canary.sum("lost_records_total"), 0);
+    assert_records_eq!(canary.sum("lost_records_total"), 0);
     canary.stop();
 }
 
@@ -158,6 +158,6 @@ fn check_hung_node(cluster: &Cluster, dir: &TestDir) {
     for node in ALL {
         canary.await_success(node, "end_to_end");
     }
-    assert_eq!(canary.sum("lost_records_total"), 0);
+    assert_records_eq!(canary.sum("lost_records_total"), 0);
     canary.stop();
 }

@@ -88,7 +88,7 @@ fn a_topic_of_an_application_is_written_to_only_with_consent() {
         assert_eq!(refused.end(), USAGE, "{}", refused.log());
         assert!(refused.log().contains("--write-to-existing"));
     }
-    assert_eq!(count_records(), records);
+    assert_records_eq!(count_records(), records);
 
     let consent = format!("{load} --write-to-existing orders");
     cluster.load(&consent).end_with(0);
@@ -247,7 +247,7 @@ fn a_killed_broker_leaves_a_report_with_the_gap_in_it() {
         assert!(number(&result, &format!("{latency}/max")) > 20.0 * median);
     }
 
-    assert_eq!(count(&result, "/integrity/lost"), 0, "{}", load.log());
+    assert_records_eq!(count(&result, "/integrity/lost"), 0, "{}", load.log());
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn tampered_records_are_detected() {
         );
         if finding.is_empty() {
             let result = load.end_with(0);
-            assert_eq!(result["integrity"]["violations"], Value::Array(Vec::new()));
+            assert_records_eq!(result["integrity"]["violations"], Value::Array(Vec::new()));
             continue;
         }
         let result = load.end_with(INTEGRITY);

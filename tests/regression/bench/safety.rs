@@ -164,7 +164,12 @@ fn no_command_leaves_anything_behind() {
     let mut search = Load::subcommand(cluster.dir(), &line);
     wait::until("the first step", TIMEOUT, || search.dir()).unwrap();
     search.signal(Signal::INT);
-    assert_eq!(search.end(), INTERRUPTED, "{}", search.log());
+    assert_eq!(
+        search.end_without_violation(),
+        INTERRUPTED,
+        "{}",
+        search.log()
+    );
     assert_nothing_is_left(&cluster, &search);
     cluster.finish();
 }

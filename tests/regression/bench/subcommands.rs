@@ -100,7 +100,7 @@ fn a_suite_reports_threads_and_fsyncs_and_draws_its_chart() {
         server().display()
     );
     let mut load = Load::subcommand(dir.path(), &line);
-    let code = load.end();
+    let code = load.end_without_violation();
     assert!([0, 6].contains(&code), "{code}: {}", load.log());
 
     let results = folders(&load.dir().expect("a folder of results"));
@@ -178,7 +178,7 @@ fn an_interrupted_suite_resumes() {
         cluster.dir(),
         &format!("suite --resume {} --min-free-disk 0", dir.display()),
     );
-    let code = rest.end();
+    let code = rest.end_without_violation();
     assert!([0, 6].contains(&code), "{code}: {}", rest.log());
     let report = fs::read_to_string(dir.join("report.md")).expect("a report");
     let rows = report.matches("| one | 1 |").count() + report.matches("| other | 1 |").count();
@@ -199,7 +199,7 @@ fn find_max_reports_a_result() {
             "find-max --min-free-disk 0 --bootstrap-servers {bootstrap} --topic searched --slo throughput<900 --start 500 --step 500ms"
         ),
     );
-    let code = search.end();
+    let code = search.end_without_violation();
     // The generator may have been late in a step that missed the goal, so the result is a lower bound or absent.
     assert!([0, INCONCLUSIVE].contains(&code), "{}", search.log());
     let text = fs::read_to_string(search.out().join("find-max.json")).expect("a search result");
@@ -287,7 +287,7 @@ fn agents_share_a_load_and_their_results_add_up() {
         acked.iter().sum::<u64>()
     );
     let growth = count(&result, "/integrity/offset_growth");
-    assert_eq!(growth, count(&result, "/integrity/acked"));
+    assert_records_eq!(growth, count(&result, "/integrity/acked"));
     let read = run_expecting(&["verify", "shared", "-b", &cluster.bootstrap()], 0);
     for agent in &agents {
         let run = agent.result()["run"].as_str().expect("a run").to_owned();

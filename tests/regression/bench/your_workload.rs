@@ -79,12 +79,12 @@ fn exported_records_are_sent_unchanged_and_verified() {
         .load(&format!("{load} --mode e2e --compression zstd"))
         .end_with(0);
     assert_eq!(count(&result, "/latency_us/by_tag/e2e/count"), 40);
-    assert_eq!(count(&result, "/integrity/read"), 40);
+    assert_records_eq!(count(&result, "/integrity/read"), 40);
     assert_eq!(find_audit(&result, "payload repetition")["light"], "amber");
 
     // The second run recognises the topic by the stamps in the record headers.
     let result = cluster.load(&load).end_with(0);
-    assert_eq!(count(&result, "/integrity/read"), 40);
+    assert_records_eq!(count(&result, "/integrity/read"), 40);
     drive(
         "verify",
         Command::new(bench()).args(["verify", "copy", "-b", &cluster.bootstrap()]),
@@ -99,7 +99,7 @@ fn exported_records_are_sent_unchanged_and_verified() {
             .push(json!({"key": copy["key"], "value": copy["value"], "headers": copy["headers"]}));
     }
     for record in &records {
-        assert_eq!(
+        assert_records_eq!(
             copies.iter().filter(|copy| *copy == record).count(),
             20,
             "{record}"
@@ -171,7 +171,11 @@ fn capture_and_replay(cluster: TestCluster) {
             path.display()
         ),
     );
-    assert!([0, INVALID].contains(&replay.end()), "{}", replay.log());
+    assert!(
+        [0, INVALID].contains(&replay.end_without_violation()),
+        "{}",
+        replay.log()
+    );
 
     let result = folders(&replay.dir().unwrap())
         .iter()
@@ -269,7 +273,11 @@ fn openmessaging_workloads_run_flat_out_search_and_build_a_backlog() {
         &OMB_WORKLOAD.replace("GB: 0", "GB: 50"),
         "--backlog 1M",
     );
-    assert!([0, INVALID].contains(&backlog.end()), "{}", backlog.log());
+    assert!(
+        [0, INVALID].contains(&backlog.end_without_violation()),
+        "{}",
+        backlog.log()
+    );
     assert_eq!(backlog.dirs().len(), 3);
 
     let mut search = start_omb(&cluster, &OMB_WORKLOAD.replace("Rate: 600", "Rate: 0"), "");

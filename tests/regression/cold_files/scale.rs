@@ -402,7 +402,7 @@ impl Topic {
             assert!(found.error_code == 0 && !records.is_empty(), "{found:?}");
 
             for batch in verified_batches(records) {
-                assert_eq!(batch.unwrap().0.base_offset, offset);
+                assert_records_eq!(batch.unwrap().0.base_offset, offset);
                 offset += 1;
             }
             served += records.len() as u64;

@@ -70,7 +70,7 @@ fn a_deleted_topic_is_restored_beside_the_living_ones() {
     run_ctl(&broker, &words("topic create orders -p 1 --yes"));
     kcat_produce(&bootstrap, TOPIC, "none", "a:1\nb:2\n");
     let consume_as_group = words("-G billing -X auto.offset.reset=earliest -e -q orders");
-    assert_eq!(kcat(&broker, &consume_as_group), "1\n2\n");
+    assert_records_eq!(kcat(&broker, &consume_as_group), "1\n2\n");
     kcat_produce(&bootstrap, TOPIC, "none", "c:3\n");
     let address = back_up(&broker);
     kcat_produce(&bootstrap, TOPIC, "none", "d:4\n");
@@ -81,7 +81,7 @@ fn a_deleted_topic_is_restored_beside_the_living_ones() {
     let restore = ["backup", "restore", &address, "--topic", TOPIC, "--yes"];
     assert_eq!(run_json(&broker, &restore).error_code().1, "ALREADY_EXISTS");
     run_ctl(&broker, &[&restore[..], &["--as", "older"]].concat());
-    assert_eq!(kcat_consume(&bootstrap, "older"), "a:1\nb:2\nc:3\n");
+    assert_records_eq!(kcat_consume(&bootstrap, "older"), "a:1\nb:2\nc:3\n");
 
     run_ctl(&broker, &words("topic delete orders --checks=warn --yes"));
     // The newest backup lacks the topic.
@@ -89,10 +89,10 @@ fn a_deleted_topic_is_restored_beside_the_living_ones() {
     run_ctl(&broker, &restore);
     assert_eq!(try_list_offset(&broker, EARLIEST_LOCAL), Ok(0));
     kcat_produce(&bootstrap, TOPIC, "none", "e:5\n");
-    assert_eq!(kcat(&broker, &consume_as_group), "3\n5\n");
+    assert_records_eq!(kcat(&broker, &consume_as_group), "3\n5\n");
 
     broker.kill_and_restart();
-    assert_eq!(kcat_consume(&bootstrap, TOPIC), "a:1\nb:2\nc:3\ne:5\n");
+    assert_records_eq!(kcat_consume(&bootstrap, TOPIC), "a:1\nb:2\nc:3\ne:5\n");
     broker.finish();
 }
 
@@ -121,7 +121,7 @@ fn the_retention_of_a_restored_topic_waits_for_the_operator() {
     );
     let has_expired = || (try_list_offset(&broker, EARLIEST) == Ok(1)).then_some(());
     wait::until("the original expires", CHANGE_BOUND, has_expired).unwrap();
-    assert_eq!(kcat_consume(&broker.bootstrap(), "older"), "a:1\n");
+    assert_records_eq!(kcat_consume(&broker.bootstrap(), "older"), "a:1\n");
     assert!(
         run_json(&broker, &["health"])
             .stdout
@@ -170,7 +170,7 @@ fn a_damaged_object_holds_up_only_its_own_topic_until_it_is_given_up() {
     let stuck = run_json(&broker, &["backup", "restore", &address, "--yes"]);
     assert_eq!(stuck.code, 10, "{stuck:?}");
     assert!(stuck.stdout.contains("offsets 1 to 1"), "{stuck:?}");
-    assert_eq!(kcat_consume(&bootstrap, "intact"), "z:9\n");
+    assert_records_eq!(kcat_consume(&bootstrap, "intact"), "z:9\n");
     assert!(try_list_offset(&broker, EARLIEST).is_err());
     assert!(load_into(&bootstrap, bucket.path(), TOPIC, 1, 1000).is_err());
 
@@ -184,7 +184,7 @@ fn a_damaged_object_holds_up_only_its_own_topic_until_it_is_given_up() {
         &["backup", "restore", &address, "--skip-damaged", "--yes"],
     );
     assert_eq!(counter(&broker, RESTORED_BYTES), 0);
-    assert_eq!(kcat_consume(&bootstrap, TOPIC), "a:1\nc:3\n");
+    assert_records_eq!(kcat_consume(&bootstrap, TOPIC), "a:1\nc:3\n");
     broker.finish();
 }
 
@@ -201,9 +201,9 @@ fn consumers_reach_the_end_after_the_last_object_is_given_up() {
     fs::remove_file(find_object(&address, 1)).unwrap();
 
     restore_copy(&broker, &address, &["--skip-damaged"]).data();
-    assert_eq!(kcat_consume(&bootstrap, "copy"), "a:1\n");
+    assert_records_eq!(kcat_consume(&bootstrap, "copy"), "a:1\n");
     kcat_produce(&bootstrap, "copy", "none", "d:4\n");
-    assert_eq!(kcat(&broker, &words("-C -e -q -t copy -f %o,")), "0,3,");
+    assert_records_eq!(kcat(&broker, &words("-C -e -q -t copy -f %o,")), "0,3,");
     broker.finish();
 }
 
@@ -236,7 +236,7 @@ fn a_lost_abort_marker_hides_no_committed_record() {
     fs::remove_file(find_object(&address, 1)).unwrap();
 
     restore_copy(node, &address, &["--skip-damaged"]).data();
-    assert_eq!(kcat(node, &words("-C -e -q -t copy")), "committed\n");
+    assert_records_eq!(kcat(node, &words("-C -e -q -t copy")), "committed\n");
     broker.finish();
 }
 
@@ -501,7 +501,7 @@ fn a_cluster_larger_than_any_disk_is_restored_through_an_outage_and_a_killed_nod
     minio.proxy.state().is_down = true;
     for number in 0..TOPICS {
         let consumed = kcat_consume(&three.cluster.bootstrap(), &format!("large-{number}"));
-        assert!(
+        assert_records!(
             consumed == random_records(number, TOPIC_MIB),
             "topic {number} differs"
         );

@@ -53,7 +53,7 @@ fn a_cluster_restored_from_a_snapshot_cannot_delete_the_records_of_its_original(
 
     assert_unchanged(&before);
     original.node.start().unwrap();
-    assert_eq!(original.count_records(), 2);
+    assert_records_eq!(original.count_records(), 2);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn no_command_on_a_second_cluster_harms_the_records_or_backups_of_the_first() {
         if is_restored {
             second.change(&format!("backup restore {address}"));
             second.change("backup resume-retention --all");
-            assert_eq!(second.count_records(), 2);
+            assert_records_eq!(second.count_records(), 2);
         } else {
             second.create_topic();
         }
@@ -101,7 +101,7 @@ fn no_command_on_a_second_cluster_harms_the_records_or_backups_of_the_first() {
     }
 
     first.node.start().unwrap();
-    assert_eq!(first.count_records(), 2);
+    assert_records_eq!(first.count_records(), 2);
     first.run("backup verify -o json").data();
 }
 
@@ -144,7 +144,7 @@ fn a_cold_copy_that_is_put_back_deletes_nothing_until_an_operator_allows_it() {
         newer_objects.iter().any(|object| !object.exists())
     });
     await_that("the local trim", || site.list_offset(EARLIEST_LOCAL) == 3);
-    assert_eq!(site.count_records(), 3);
+    assert_records_eq!(site.count_records(), 3);
     assert!(!site.run("health").stdout.contains("DELETIONS_ON_HOLD"));
 }
 
@@ -163,7 +163,7 @@ fn a_copy_that_is_put_back_finds_its_records_in_the_objects_of_a_later_merge() {
     await_that("the repair", || {
         counter(&site.node, "chronik_tier_reuploads_total") >= 2
     });
-    assert_eq!(site.count_records(), 2);
+    assert_records_eq!(site.count_records(), 2);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn deletions_cannot_be_allowed_while_a_copy_of_the_cluster_runs() {
     await_that("the end of the hold", || {
         original.run("backup allow-deletions --yes").code == 0
     });
-    assert_eq!(original.count_records(), 2);
+    assert_records_eq!(original.count_records(), 2);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_trim_that_was_planned_before_a_backfill_spares_the_downloaded_records() {
     for _ in 0..3 {
         site.change(&format!("config set --topic {TOPIC} local.retention.ms=-2"));
         site.await_sweeps();
-        assert_eq!(site.count_records(), 1);
+        assert_records_eq!(site.count_records(), 1);
 
         site.change(&format!("config set --topic {TOPIC} local.retention.ms=1"));
         await_that("the local trim", || site.list_offset(EARLIEST_LOCAL) == 1);
@@ -274,7 +274,7 @@ fn local_retention_spares_the_records_of_an_emptied_bucket() {
 
     site.change("backup create");
     await_that("the local trim", || site.list_offset(EARLIEST_LOCAL) == 1);
-    assert_eq!(site.count_records(), 1);
+    assert_records_eq!(site.count_records(), 1);
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn no_object_of_a_partition_is_deleted_while_an_expected_one_is_missing() {
     await_that("the end of the warning", || {
         !site.run("health").stdout.contains("OBJECTS_KEPT")
     });
-    assert_eq!(site.count_records(), 1);
+    assert_records_eq!(site.count_records(), 1);
 }
 
 #[test]
@@ -319,7 +319,7 @@ fn a_cluster_that_cannot_read_its_bucket_is_unhealthy_although_no_upload_is_pend
 
     fs::rename(&unmounted, &mounted).unwrap();
     site.run("health --wait=1m -o json").data();
-    assert_eq!(site.count_records(), 1);
+    assert_records_eq!(site.count_records(), 1);
 }
 
 /// A cluster of one node that uploads, sweeps and deletes at once.
@@ -539,6 +539,6 @@ fn read_files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn assert_unchanged(files: &BTreeMap<PathBuf, Vec<u8>>) {
     for (file, bytes) in files {
         let is_unchanged = fs::read(file).is_ok_and(|found| found == *bytes);
-        assert!(is_unchanged, "{file:?} was deleted or changed");
+        assert_records!(is_unchanged, "{file:?} was deleted or changed");
     }
 }

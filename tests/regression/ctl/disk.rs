@@ -7,10 +7,15 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use super::{CHANGE_BOUND, command, run};
 use crate::support::disks::small_disk;
+use crate::support::machine::can_create_namespaces;
 use crate::support::{Broker, test_dir};
 
 #[test]
 fn a_nearly_full_disk_is_unhealthy_until_space_is_freed() {
+    if !can_create_namespaces() {
+        return;
+    }
+
     let dir = test_dir();
     let data = dir.path().join("data");
     let options = ChronikOptions::new(small_disk(&data), dir.path())

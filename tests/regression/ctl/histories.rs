@@ -365,7 +365,7 @@ fn a_recovery_sets_aside_the_records_of_a_replica_that_was_only_out_of_reach() {
         assert_eq!(record["topic"], TOPIC);
         record["value"].as_str().unwrap().to_owned()
     });
-    assert_eq!(Vec::from_iter(values), acknowledged, "{dumped:?}");
+    assert_records_eq!(Vec::from_iter(values), acknowledged, "{dumped:?}");
 
     fs::remove_file(file).unwrap();
     assert!(!three.run(&["doctor"]).stdout.contains("REPLICAS_DISCARDED"));

@@ -12,8 +12,8 @@ use serde_json::Value;
 use super::{ALL, RUN_BOUND, Three, run};
 use crate::support::batches::batch;
 use crate::support::ctl::create_on;
-use crate::support::disks::can_inject_disk_faults;
 use crate::support::libc_faults::{LibcFault, preload};
+use crate::support::machine::can_inject_disk_faults;
 use crate::support::wire::Wire;
 use crate::support::{chaos, chronikctl, server, test_dir, tolerant_options};
 

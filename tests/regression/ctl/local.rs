@@ -4,14 +4,13 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::process::Command;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use chronik_local::{Cluster, Listeners, probe, process_exists, terminate, wait};
 use serde_json::Value;
 
 use super::{CHANGE_BOUND, Ended, command, run};
-use crate::support::ctl::LOCAL_PORTS;
+use crate::support::ctl::lock_local_ports;
 use crate::support::{TestDir, bench, chaos, chronikctl, server, test_dir, tolerant_options};
 
 /// A home directory whose local cluster is stopped even if the test fails.
@@ -56,7 +55,7 @@ impl Drop for LocalHome {
 
 #[test]
 fn a_local_context_never_reaches_the_cluster_that_takes_its_ports() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     let home = LocalHome { dir: test_dir() };
     home.assert_all_tools_suggest_cluster_up();
 
@@ -91,7 +90,7 @@ fn a_local_context_never_reaches_the_cluster_that_takes_its_ports() {
 
 #[test]
 fn a_local_cluster_moves_from_taken_ports_and_keeps_its_data() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     let home = LocalHome { dir: test_dir() };
     let first = home.run("cluster up -o json").data();
     home.run("health --wait=1m -o json").data();
@@ -110,7 +109,7 @@ fn a_local_cluster_moves_from_taken_ports_and_keeps_its_data() {
 
 #[test]
 fn a_failed_start_shows_only_its_own_errors_and_leaves_no_node_running() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     let home = LocalHome { dir: test_dir() };
     let node = home
         .dir
@@ -147,7 +146,7 @@ fn cluster_up_refuses_the_name_of_a_context_for_another_cluster() {
 
 #[test]
 fn cluster_up_takes_over_no_file_of_the_user() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     for name in [
         "data/thesis.txt",
         "cluster.json",
@@ -173,7 +172,7 @@ fn cluster_up_takes_over_no_file_of_the_user() {
 
 #[test]
 fn a_reset_spares_the_original_of_a_copy_and_a_cluster_that_is_in_use() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     let home = LocalHome { dir: test_dir() };
     let up = home.run("cluster up --nodes 1 -o json").data();
     let original = home.dir.path().join(".local/share/chronik/clusters/local");
@@ -206,7 +205,7 @@ fn a_reset_spares_the_original_of_a_copy_and_a_cluster_that_is_in_use() {
 
 #[test]
 fn a_local_cluster_shows_its_logs_and_is_reset() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
     let up = ctl(&["cluster", "up", "--nodes", "1"]);
@@ -261,7 +260,7 @@ fn a_local_cluster_shows_its_logs_and_is_reset() {
 
 #[test]
 fn cluster_up_starts_three_nodes_and_is_idempotent() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
     let up = ctl(&["cluster", "up", "-o", "json"]);
@@ -298,7 +297,7 @@ fn cluster_up_starts_three_nodes_and_is_idempotent() {
 
 #[test]
 fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     let dir = test_dir();
     symlink(server(), dir.path().join("candidate")).unwrap();
     let typed = |line: &str| {
@@ -341,7 +340,7 @@ fn demo_traffic_is_refused_in_a_restricted_context() {
 #[test]
 #[ignore = "full: waits for two consumer groups to form and for a failover"]
 fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
-    let _ports = LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ports = lock_local_ports();
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
     let start = || ctl(&["cluster", "up", "--demo", "-o", "json"]);

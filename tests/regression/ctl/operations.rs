@@ -247,7 +247,7 @@ fn records(three: &Three) {
         "topic", "trim", "orders", "--before", "2", "--yes", "-o", "json",
     ]);
     assert_eq!(trimmed["partitions"][0]["start_after"], 2, "{trimmed}");
-    assert_eq!(three.run(&["consume", "orders"]).stdout, "three\n");
+    assert_records_eq!(three.run(&["consume", "orders"]).stdout, "three\n");
 
     let regex = [
         "topic", "delete", "--regex", "^orders$", "--yes", "-o", "json",

@@ -162,7 +162,7 @@ fn kafka_moves_data_under_load_although_the_tool_is_killed() {
 
     let result = load.end_with(0);
     for trouble in ["lost", "duplicated", "reordered", "corrupt"] {
-        assert_eq!(
+        assert_records_eq!(
             count(&result, &format!("/integrity/{trouble}")),
             0,
             "{}",

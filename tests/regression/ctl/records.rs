@@ -137,14 +137,14 @@ fn produced_records_are_consumed() {
     );
 
     let consumed = three.run(&["consume", "orders"]);
-    assert_eq!(consumed.stdout, many);
+    assert_records_eq!(consumed.stdout, many);
     let some = three.run(&["consume", "orders", "--from", "2499", "-o", "jsonl"]);
     let record: Value = serde_json::from_str(&some.stdout).unwrap();
-    assert_eq!(
+    assert_records_eq!(
         (&record["offset"], &record["key"], &record["value"]),
         (&json!(2499), &json!("customer"), &json!("record 2499"))
     );
-    assert_eq!(
+    assert_records_eq!(
         three.run(&["consume", "orders", "-n", "2"]).stdout,
         "record 0\nrecord 1\n"
     );
@@ -182,7 +182,7 @@ fn compressed_records_of_other_clients_are_decompressed() {
         .iter()
         .map(|codec| format!("{}\n", codec.repeat(100)))
         .collect();
-    assert_eq!(consumed.stdout, expected);
+    assert_records_eq!(consumed.stdout, expected);
     three.finish();
 }
 
@@ -391,7 +391,7 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
     };
     done(&["topic", "create", "orders", "-p", "2", "-r", "1", "--yes"]);
     done(&["produce", "orders", "-k", "customer", "--file", &file]);
-    assert_eq!(done(&["consume", "orders"]), "one\ntwo\n");
+    assert_records_eq!(done(&["consume", "orders"]), "one\ntwo\n");
 
     let mut consumer = python("commit_one.py");
     drive(

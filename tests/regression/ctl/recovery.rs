@@ -64,8 +64,8 @@ fn the_survivor_of_three_serves_its_records_refuses_an_old_disk_and_is_replicate
     }
     three.cluster.node_mut(3).start().unwrap();
     let held = assert_recovered(&three, &planned.stdout, 3, &acknowledged);
-    assert_eq!(held, dumped);
-    assert_eq!(read_with_kcat(&three, 0), held[0]);
+    assert_records_eq!(held, dumped);
+    assert_records_eq!(read_with_kcat(&three, 0), held[0]);
     await_output(&three, &["doctor"], "beyond the end of 1 partition");
     let seek = format!("--partition 0 --to {}", held[0].len());
     await_output(&three, &["explain", "group", GROUP], &seek);
@@ -145,8 +145,8 @@ fn a_lagging_survivor_loses_only_what_it_lacks_and_refuses_a_node_that_it_never_
     four.cluster.node_mut(3).start().unwrap();
     await_refusals(&mut four, &[4], 1);
     let held = assert_recovered(&four, &planned.stdout, 1, &early).remove(0);
-    assert_eq!(held, dumped);
-    assert_eq!(verify(0, &acknowledged, &held).lost.count, 1);
+    assert_records_eq!(held, dumped);
+    assert_records_eq!(verify(0, &acknowledged, &held).lost.count, 1);
     replace_nodes(&mut four, &[1, 2, 4]);
     assert_continues(&four, TOPIC, 0, &held);
 }
@@ -198,7 +198,7 @@ fn two_survivors_of_five_recover_with_one_plan_and_refuse_a_stale_or_foreign_one
     five.cluster.await_ready(&[1, 2]).unwrap();
     let held = assert_recovered(&five, &planned.stdout, 2, &acknowledged);
     for (held, dumped) in held.iter().zip(&dumped) {
-        assert!(dumped.contains(held), "{held:?} is none of {dumped:?}");
+        assert_records!(dumped.contains(held), "{held:?} is none of {dumped:?}");
     }
     replace_nodes(&mut five, &[3, 4, 5]);
     assert_continues(&five, "majority", 0, &before);
@@ -239,7 +239,7 @@ fn partitions_that_lost_their_majority_to_a_wiped_node_are_recovered_online() {
     await_healthy(&three);
     produce(&three, TOPIC, 0, "on both");
     let both = read(&three, TOPIC, 0);
-    assert!(both.starts_with(&held[0]), "{both:?}");
+    assert_records!(both.starts_with(&held[0]), "{both:?}");
     three.cluster.node_mut(2).kill().unwrap();
     await_output(&three, &["doctor"], "MAJORITY_LOST: 1 partition");
     let again = recover_online(&three, &["orders/0", "--accept-data-loss"]);
@@ -318,7 +318,7 @@ fn kill_under_load(
                     .lock()
                     .unwrap()
                     .insert((partition, offset), value);
-                assert_eq!(earlier, None);
+                assert_records_eq!(earlier, None);
             }
             is_done.load(Ordering::Relaxed).then_some(())
         });
@@ -389,12 +389,12 @@ fn assert_recovered(
         let (_, rest) = line.split_once("from offset ").expect(line);
         let end: usize = rest.split(' ').next().unwrap().parse().unwrap();
         let held = read(three, TOPIC, partition);
-        assert_eq!(held.len(), end, "{line}: {held:?}");
+        assert_records_eq!(held.len(), end, "{line}: {held:?}");
 
         let report = verify(partition, acknowledged, &held);
-        assert!(report.is_clean(), "{name}: {report:?}");
+        assert_records!(report.is_clean(), "{name}: {report:?}");
         for ((_, offset), value) in acknowledged.range((partition, 0)..(partition + 1, 0)) {
-            assert_eq!(held.get(*offset), Some(value), "{name} at {offset}");
+            assert_records_eq!(held.get(*offset), Some(value), "{name} at {offset}");
         }
 
         let has_jumped = |node: SocketAddr| {

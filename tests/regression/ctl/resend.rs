@@ -65,10 +65,10 @@ fn a_selection_is_planned_and_copied_byte_for_byte() {
         12,
         "dead has been recreated",
     );
-    assert_eq!(read_with_kcat(&node, "orders", "%o"), [""; 0]);
+    assert_records_eq!(read_with_kcat(&node, "orders", "%o"), [""; 0]);
 
     assert_eq!(home.data(&format!("{resend} --yes"))["records"], 3);
-    assert_eq!(
+    assert_records_eq!(
         read_with_kcat(&node, "orders", "%K %S %s|%h"),
         [
             "2 13 { \"a\" : 1.0 }|error=timeout,empty=NULL,error=timeout,chronik.resent-from=dead/0@0",
@@ -92,7 +92,7 @@ fn a_selection_is_planned_and_copied_byte_for_byte() {
         home.data("consume dead --resend-to dead --yes")["records"],
         4
     );
-    assert_eq!(
+    assert_records_eq!(
         home.succeed("consume dead --records 0:6-99,0:1 --format %o,"),
         "1,6,7,"
     );
@@ -149,8 +149,8 @@ fn a_batch_whose_response_is_lost_is_written_once() {
     home.succeed("consume numbers --resend-to copies --yes");
 
     assert!(produce_requests.load(Ordering::SeqCst) >= 10);
-    assert_eq!(read_with_kcat(cluster.node(1), "numbers", "%s"), numbers);
-    assert_eq!(read_with_kcat(cluster.node(1), "copies", "%s"), numbers);
+    assert_records_eq!(read_with_kcat(cluster.node(1), "numbers", "%s"), numbers);
+    assert_records_eq!(read_with_kcat(cluster.node(1), "copies", "%s"), numbers);
     cluster.stop().unwrap();
 }
 
@@ -166,7 +166,7 @@ fn an_interrupted_resend_continues_without_a_duplicate() {
     assert_eq!(resent["may_repeat"], false, "{resent}");
 
     home.succeed("consume dead --records 1:0 --resend-to orders --yes");
-    assert_eq!(
+    assert_records_eq!(
         read_with_kcat(cluster.node(1), "orders", "%h"),
         [
             "chronik.resent-from=dead/0@0",

@@ -40,11 +40,11 @@ fn an_emptied_bucket_is_rebuilt_with_a_node_down() {
 
     let restored = start(&three.dir, &[]);
     ctl(&restored, &format!("backup restore {address} --yes"));
-    assert_eq!(
+    assert_records_eq!(
         kcat_consume(&restored.bootstrap(), "orders"),
         "a:1\nb:2\nc:3\n"
     );
-    assert_eq!(consume_as_billing(&restored), "3\n");
+    assert_records_eq!(consume_as_billing(&restored), "3\n");
     restored.finish();
 }
 
@@ -182,7 +182,7 @@ fn an_open_transaction_is_counted_and_fails_a_backup_by_name() {
         &broker,
         &format!("backup restore {address} --topic orders --as copy --yes"),
     );
-    assert_eq!(kcat_consume(&broker.bootstrap(), "copy"), "a:1\nb:2\n");
+    assert_records_eq!(kcat_consume(&broker.bootstrap(), "copy"), "a:1\nb:2\n");
     broker.finish();
 }
 
@@ -224,8 +224,8 @@ fn offsets_are_captured_before_the_records() {
         &restored,
         &format!("backup restore {} --yes", address_of(&broker)),
     );
-    assert_eq!(consume_as_billing(&restored), "1\n2\n");
-    assert!(kcat_consume(&restored.bootstrap(), "slow").contains("committed"));
+    assert_records_eq!(consume_as_billing(&restored), "1\n2\n");
+    assert_records!(kcat_consume(&restored.bootstrap(), "slow").contains("committed"));
     restored.finish();
     broker.finish();
 }
@@ -264,7 +264,7 @@ fn transactions_keep_their_outcome_if_their_markers_are_beyond_the_end() {
         produce(target, "copy", "key:new\n");
         let consume = || kcat(target, &["-C", "-e", "-q", "-t", "copy"]);
         await_that("no transaction is open", || consume().contains("new"));
-        assert_eq!(consume(), "committed\nnew\n");
+        assert_records_eq!(consume(), "committed\nnew\n");
     }
     other.finish();
     broker.finish();
@@ -363,7 +363,7 @@ fn each_of_three_kept_backups_restores_its_own_state() {
             &restored,
             &format!("backup restore {address} --backup {id} --yes"),
         );
-        assert_eq!(describe_state(&restored), *state);
+        assert_records_eq!(describe_state(&restored), *state);
         restored.finish();
     }
 

@@ -118,7 +118,7 @@ fn a_failed_rolling_restart_resumes_and_loses_no_record() {
     let expected: String = (0..sent)
         .map(|number| format!("librdkafka 0 {number}\n"))
         .collect();
-    assert_eq!(three.run(&["consume", "orders"]).stdout, expected);
+    assert_records_eq!(three.run(&["consume", "orders"]).stdout, expected);
     three.finish();
 }
 

@@ -61,19 +61,19 @@ fn check_json_lines(shell: &Shell<'_>) {
         ctl consume orders --format '%T %K %k %V %v\n' | cmp - orders.kcat
         ctl consume copy -o jsonl",
     );
-    assert_eq!(printed.lines().count(), 15);
+    assert_records_eq!(printed.lines().count(), 15);
 
     for (line, expected) in printed.lines().zip(records.iter().cycle()) {
         let record: Value = serde_json::from_str(line).unwrap();
         for (name, field) in expected.as_object().unwrap() {
-            assert_eq!(&record[name], field, "{line}");
+            assert_records_eq!(&record[name], field, "{line}");
         }
     }
 
     let expected = b"1000 2 \xff\0 3 \xc3\x28\x1b\n2000 4 gone -1 \n3000 -1  8 0xff\x1b[2J\n";
     for file in ["orders.kcat", "copy.kcat"] {
         let read = fs::read(shell.dir.path().join(file)).unwrap();
-        assert_eq!(read, expected.repeat(5), "{file}");
+        assert_records_eq!(read, expected.repeat(5), "{file}");
     }
 
     assert_eq!(
@@ -150,7 +150,7 @@ fn check_group(shell: &Shell<'_>) {
     let rest = shell.succeed("ctl consume events -g billing");
     let mut read = [one, rest];
     read.sort();
-    assert_eq!(read, ["first-0\n", "first-1\n"]);
+    assert_records_eq!(read, ["first-0\n", "first-1\n"]);
 
     let ours = shell.launch(
         "ours",

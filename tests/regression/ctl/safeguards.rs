@@ -55,7 +55,7 @@ fn no_address_leads_a_change_to_another_cluster() {
         3,
         "not to cluster remote",
     );
-    assert_eq!(home.succeed("consume greetings"), "hello\n");
+    assert_records_eq!(home.succeed("consume greetings"), "hello\n");
 
     local.stop().unwrap();
     remote.stop().unwrap();
@@ -99,7 +99,7 @@ fn records_that_the_operator_did_not_mean_are_kept() {
             home.check_round_trip();
         });
         assert!(output.contains("has been recreated"), "{line}: {output}");
-        assert_eq!(home.succeed("consume greetings"), "hello\n");
+        assert_records_eq!(home.succeed("consume greetings"), "hello\n");
     }
     cluster.stop().unwrap();
 }

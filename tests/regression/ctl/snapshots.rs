@@ -217,7 +217,7 @@ fn restore_wiped_node(three: &mut Three, copy: &str) {
         (moved.code == 0 || moved.stderr.contains("ALREADY_LEADER")).then_some(())
     };
     wait::until("the restored node leads", CHANGE_BOUND, led_by_it).unwrap();
-    assert_eq!(three.records(), before);
+    assert_records_eq!(three.records(), before);
 }
 
 fn restore_lost_cluster(three: &mut Three, copy: &str) {
@@ -276,7 +276,7 @@ fn restore_lost_cluster(three: &mut Three, copy: &str) {
     let file = next.display().to_string();
     assert_eq!(three.run(&["produce", "orders", "--file", &file]).code, 0);
     let records: Value = serde_json::from_str(three.records().trim()).expect("one record");
-    assert_eq!(
+    assert_records_eq!(
         (&records["offset"], &records["value"]),
         (&json!(3), &json!("four"))
     );

@@ -58,7 +58,7 @@ fn the_last_replica_serves_its_committed_records_and_no_others() {
     wait::until("the leader to step down", CHANGE_BOUND, is_refused).unwrap();
 
     let read = read_stale(&three, survivor, &["--from", "1h"]);
-    assert_eq!((read.code, read.stdout.as_str()), (0, RECORDS), "{read:?}");
+    assert_records_eq!((read.code, read.stdout.as_str()), (0, RECORDS), "{read:?}");
     assert!(
         read.stderr.contains("orders/0 ends at offset 3"),
         "{read:?}"
@@ -67,7 +67,7 @@ fn the_last_replica_serves_its_committed_records_and_no_others() {
         read.stderr.contains("warning: this is only what"),
         "{read:?}"
     );
-    assert_eq!(
+    assert_records_eq!(
         read_stale(&three, survivor, &["--last", "1"]).stdout,
         "three\n"
     );

@@ -24,7 +24,7 @@ fn an_open_transaction_is_listed_described_and_aborted() {
     );
     let consume = |isolation| three.run(&["consume", "orders", "--isolation", isolation]);
     let stopped = consume("read-committed");
-    assert_eq!(stopped.stdout, "committed\n");
+    assert_records_eq!(stopped.stdout, "committed\n");
     assert!(stopped.stderr.contains("stops at offset 2"), "{stopped:?}");
 
     // The coordinator's topic is new, so its leaders may still move.
@@ -64,11 +64,11 @@ fn an_open_transaction_is_listed_described_and_aborted() {
     assert_eq!(three.run(&["txn", "abort", ID, "--yes"]).code, 0);
     assert_eq!(three.run(&["txn", "abort", ID, "--yes"]).code, 11);
     assert!(producer.end(producer.pair, true, 5).is_err());
-    assert_eq!(
+    assert_records_eq!(
         three.run(&["consume", "orders"]).stdout,
         "committed\nplain\n"
     );
-    assert_eq!(
+    assert_records_eq!(
         consume("read-uncommitted").stdout,
         "committed\naborted\nplain\n"
     );

@@ -13,6 +13,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 
 use super::{ALL, CHANGE_BOUND, Three};
 use crate::support::batches::values;
+use crate::support::records::await_expected_records;
 use crate::support::recovery::{
     apply, assert_continues, await_output, await_refusals, create, produce, read, recover,
     recover_in,
@@ -73,7 +74,7 @@ fn commits_need_no_observer_and_an_observer_serves_its_zone_also_when_cut_off() 
     zones.cluster.node_mut(4).stop().unwrap();
     zones.cluster.spawn(&[4]).unwrap();
     let served = wait::until("a response", CHANGE_BOUND, || records_on(&zones, 4, 0)).unwrap();
-    assert!(all.starts_with(&served), "{served:?}");
+    assert_records!(all.starts_with(&served), "{served:?}");
     let beyond = fetch(&zones, 4, 0, 1000).unwrap();
     assert_eq!(beyond.error_code, NOT_LEADER);
 }
@@ -304,10 +305,9 @@ fn records_on(zones: &Three, id: usize, partition: i32) -> Option<Vec<String>> {
 }
 
 fn await_records(zones: &Three, id: usize, partition: i32, expected: &[String]) {
-    wait::until("the records on the observer", CHANGE_BOUND, || {
-        records_on(zones, id, partition).filter(|records| records == expected)
-    })
-    .unwrap();
+    await_expected_records("the records on the observer", CHANGE_BOUND, || {
+        Some(records_on(zones, id, partition)? == expected)
+    });
 }
 
 /// Waits until the leader sends consumers in zone west to this node, or to none with -1.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::support::reassignment::await_settled;
+use crate::support::records::await_expected_records;
 
 /// Each record fills a block of a cold file, so that a flipped bit costs one record.
 const RECORD_BYTES: usize = 200_000;
@@ -18,7 +19,7 @@ fn replicas_with_damage_in_different_places_repair_each_other() {
         await_numbers(cluster.node(id), &all_but(&[]));
     }
     await_healthy(cluster.node(1), &dir);
-    assert_eq!(consume(&cluster.bootstrap()), all_but(&[]));
+    assert_records_eq!(consume(&cluster.bootstrap()), all_but(&[]));
     for node in ALL.map(|id| cluster.node(id)) {
         assert_eq!(counter(node, REPAIRS), 1);
         let fetched = counter(node, "chronik_repair_fetched_bytes_total") as usize;
@@ -43,10 +44,11 @@ fn a_replica_with_a_damaged_segment_is_repaired_and_leads_again() {
     let dir = test_dir();
     let (mut cluster, damaged) = three_replicas(small_segments(&dir));
     restart_with(cluster.node_mut(damaged), flip_payload);
-    let expected = Ok((0..RECORDS).map(value).collect());
+    let expected = Vec::from_iter((0..RECORDS).map(value));
     let await_records = |node: &Node| {
-        let has_all = || (fetch(node, 0) == expected).then_some(());
-        wait::until("all records", BOUND, has_all).unwrap();
+        await_expected_records("all records", BOUND, || {
+            Some(fetch(node, 0).ok()? == expected)
+        });
     };
     await_records(cluster.node(damaged));
     lead_on(&cluster, &dir, damaged);
@@ -89,7 +91,7 @@ fn records_that_are_damaged_everywhere_are_named_and_skipped() {
     let skipped = skip(cluster.node(2), &dir, TOPIC);
     assert_eq!(skipped.stdout.trim(), "skipped offsets 4 to 4 of stored/0");
     await_healthy(cluster.node(1), &dir);
-    assert_eq!(consume(&cluster.bootstrap()), all_but(&[4]));
+    assert_records_eq!(consume(&cluster.bootstrap()), all_but(&[4]));
 
     for id in ALL {
         cluster.node_mut(id).kill().unwrap();
@@ -129,7 +131,7 @@ fn a_single_replica_goes_on_after_its_last_record_is_skipped() {
     node.kill().unwrap();
     node.start().unwrap();
     // The consumer stops only once its position is the end of the log.
-    assert_eq!(consume(&node.bootstrap()), all_but(&[last]));
+    assert_records_eq!(consume(&node.bootstrap()), all_but(&[last]));
     produce(&node, TOPIC, record_batch(RECORDS));
     assert_eq!(offset_at(&node, timestamp(last)), Ok(RECORDS));
     await_healthy(&node, &dir);
@@ -150,7 +152,7 @@ fn a_compacted_replica_is_rebuilt() {
     assert_eq!(counter(node, "chronik_repair_fetched_bytes_total"), 0);
 
     lead_on(&cluster, &dir, 2);
-    assert_eq!(consume(&cluster.bootstrap()), all_but(&[]));
+    assert_records_eq!(consume(&cluster.bootstrap()), all_but(&[]));
     cluster.stop().unwrap();
 }
 
@@ -170,7 +172,7 @@ fn damage_that_the_mover_finds_in_the_metadata_log_is_trimmed() {
 
     await_healthy(&node, &dir);
     restart_with(&mut node, |_| ());
-    assert_eq!(consume(&node.bootstrap()), all_but(&[]));
+    assert_records_eq!(consume(&node.bootstrap()), all_but(&[]));
     node.stop().unwrap();
 }
 
@@ -263,7 +265,7 @@ fn all_but(lost: &[i64]) -> Vec<i64> {
 /// Also checks that the record is intact.
 fn number_of(record: &str) -> i64 {
     let number = record.split(' ').nth(1).unwrap().parse().unwrap();
-    assert_eq!(record.trim_end_matches('.'), format!("record {number} "));
+    assert_records_eq!(record.trim_end_matches('.'), format!("record {number} "));
     number
 }
 
@@ -280,7 +282,7 @@ fn read_numbers(node: &Node) -> Option<Vec<i64>> {
 
 fn await_numbers(node: &Node, expected: &[i64]) {
     let numbers = wait::until("a replica that serves", BOUND, || read_numbers(node));
-    assert_eq!(numbers.unwrap(), expected);
+    assert_records_eq!(numbers.unwrap(), expected);
 }
 
 fn consume(bootstrap: &str) -> Vec<i64> {

@@ -80,8 +80,16 @@ def console_blocks(path):
 
 def check_front_pages():
     step("compare the commands of README.md with those of docs/README.md, which are executed")
-    for page in ("README.md", "xtask/archive-readme.md"):
-        check(console_blocks(ROOT / page) == console_blocks(DOCS / "README.md"), f"{page} has other commands than docs/README.md")
+    executed = console_blocks(DOCS / "README.md")
+    check(console_blocks(ROOT / "xtask/archive-readme.md") == executed, "xtask/archive-readme.md has other commands than docs/README.md")
+
+    # A clone starts and stops its cluster with xtask. All that is done with the cluster must be the same.
+    tour = [command for command in program_commands(executed) if not command.startswith("chronikctl cluster ")]
+    check(program_commands(console_blocks(ROOT / "README.md")) == tour, "README.md has other commands than docs/README.md")
+
+
+def program_commands(blocks):
+    return [command for block in blocks for _, command in pages.PROMPT.findall(block) if command.startswith("chronik")]
 
 
 def is_known_command(programs, command):

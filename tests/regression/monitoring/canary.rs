@@ -36,6 +36,6 @@ fn the_alert_names_an_isolated_node_and_clears() {
     ));
     assert_eq!(fired.len(), 1, "{fired:?}\n{}", canary.read_log());
     assert_eq!(fired[0]["metric"]["node"], "2");
-    assert_eq!(canary.sum("lost_records_total"), 0);
+    assert_records_eq!(canary.sum("lost_records_total"), 0);
     canary.stop();
 }

@@ -7,8 +7,8 @@ use xtask::workspace_dir;
 use super::read;
 use super::stack::{FAST, Login, Stack};
 use crate::support::ctl::run;
-use crate::support::disks::can_inject_disk_faults;
 use crate::support::drill::Drill;
+use crate::support::machine::can_inject_disk_faults;
 use crate::support::{TestDir, chaos_server, server, test_dir};
 
 enum Needs {

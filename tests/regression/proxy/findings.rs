@@ -94,6 +94,7 @@ fn check_all_pairs(brokers: &Brokers) {
         }
 
         let correct = pair.run(brokers, "correct");
+        correct.assert_records_intact();
         if !correct.is_clean() {
             println!(
                 "the correct application for {}:\n{}",
@@ -136,5 +137,6 @@ fn check_example(brokers: &Brokers, flags: &[&str]) {
 
     let proxy = brokers.start_proxy("orders-fixed", flags, Some(&python("orders_fixed.py")));
     let correct = proxy.await_verdict();
+    correct.assert_records_intact();
     assert!(correct.is_clean(), "{}", correct.describe());
 }

@@ -9,8 +9,10 @@ use std::time::Duration;
 use chronik_client::requests::new_topic;
 use chronik_local::{Cluster, KafkaOptions, wait};
 use serde_json::Value;
+use xtask::test_log::WRONG_RECORDS;
 
 use crate::support::program::Program;
+use crate::support::records::assert_no_violation;
 use crate::support::wire::Wire;
 use crate::support::{TestDir, chaos, test_dir, tolerant_options};
 
@@ -151,6 +153,22 @@ impl Verdict {
     /// Whether the run passed without a warning. A pass implies that the faults were injected.
     pub(super) fn is_clean(&self) -> bool {
         self.code == 0 && self.findings().is_empty()
+    }
+
+    /// Fails if the proxy or the application itself has found a lost or duplicated record. The caller judges the rest.
+    #[track_caller]
+    pub(super) fn assert_records_intact(&self) {
+        assert_no_violation(Some(self.code), &self.describe());
+
+        // These findings are only warnings, so the exit code does not show them.
+        let findings = self.findings();
+        let has_warning = findings.contains(&"skipped") || findings.contains(&"resent");
+        assert_records!(!has_warning, "{}", self.describe());
+
+        // The description has only the last lines of the application's log.
+        for line in self.application_log.lines() {
+            assert_records!(!line.contains(WRONG_RECORDS), "{line}\n{}", self.describe());
+        }
     }
 
     pub(super) fn describe(&self) -> String {

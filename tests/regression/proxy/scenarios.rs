@@ -52,7 +52,10 @@ fn run_scenario(brokers: &Brokers, scenario: &str) -> Vec<String> {
     let mut failed = Vec::new();
     for (name, proxy) in runs {
         let verdict = proxy.await_verdict();
-        if verdict.is_clean() && is_balanced(&verdict.application_log) {
+        verdict.assert_records_intact();
+        if verdict.is_clean() {
+            let has_read_all = is_balanced(&verdict.application_log);
+            assert_records!(has_read_all, "{name}:\n{}", verdict.describe());
             println!("{name} passed");
         } else {
             println!("{name} failed:\n{}", verdict.describe());

@@ -44,6 +44,7 @@ fn every_codec_and_admin_request_passes_through() {
         driver.args(["{bootstrap}", "3000"]);
         let proxy = brokers.start_proxy(name, &["--wait-for-exit"], Some(&driver));
         let verdict = proxy.await_verdict();
+        verdict.assert_records_intact();
         assert_eq!(verdict.code, 0, "{}", verdict.describe());
 
         // The drivers try every setting of `acks`. The seek of the Java driver beyond the end of a log skips nothing.
@@ -66,6 +67,7 @@ fn check_confined_clients(brokers: &Brokers) {
     }
 
     let verdict = proxy.stop();
+    verdict.assert_records_intact();
     assert!(verdict.is_clean(), "{}", verdict.output);
     // The proxy also counts the records of aborted transactions.
     let observed = verdict.result["traffic"]["stored_records"]
@@ -119,8 +121,10 @@ fn run_while_leaders_move(brokers: &Brokers, proxy: SocketAddr, mode: &str) -> u
     let mut rounds = 0;
     for mut program in programs {
         program.request_stop().unwrap();
-        program.await_exit(BOUND).unwrap();
+        // The application exits only when it has read all that it has written.
+        let exited = program.await_exit(BOUND);
         let output = program.output();
+        assert_records!(exited.is_ok(), "{exited:?}\n{output}");
         assert!(is_balanced(&output), "{output}");
         assert!(!output.contains(BLOCKED), "{output}");
         rounds += last_progress(&output).written;

@@ -221,7 +221,7 @@ fn check_hidden_writes(engine: &Engine) {
     engine.inject("duplicate count=1");
     assert_eq!(error_of(&wire.call(9, &produce("hidden")), "hidden"), 0);
     assert_eq!(engine.next_batch("hidden").duplicate, Some(Stored::At(3)));
-    assert_eq!(end_offset(engine, "hidden"), 4);
+    assert_records_eq!(end_offset(engine, "hidden"), 4);
 }
 
 fn check_idempotent_producer(engine: &Engine) {
@@ -247,7 +247,7 @@ fn check_idempotent_producer(engine: &Engine) {
             assert_eq!(error_of(&wire.receive(in_flight), "idempotent"), expected);
         }
     }
-    assert_eq!(end_offset(engine, "idempotent"), 3);
+    assert_records_eq!(end_offset(engine, "idempotent"), 3);
 }
 
 /// Asserts only lower bounds of time, which hold on any machine.

@@ -6,13 +6,12 @@ use std::{fs, thread};
 use chronik_local::wait;
 
 use super::{BOUND, Tiered, await_that, fetch};
-use crate::support::batches::now_ms;
 use crate::support::minio::SECRET;
 use crate::support::random::Random;
 use crate::support::s3_proxy::Kind;
 use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC};
 use crate::support::wire::Wire;
-use crate::support::{chaos_server, choice, server};
+use crate::support::{chaos_server, server};
 
 /// Objects of four batches at most, so that a few MiB make many requests and a manifest with pages.
 const SMALL_OBJECTS: (&str, &str) = ("tier.object_size", "64KiB");
@@ -30,11 +29,9 @@ enum Violation {
 #[test]
 #[ignore = "full: needs MinIO"]
 fn every_record_is_read_through_leader_kills_and_bucket_faults() {
-    let seed = choice("CHRONIK_TEST_SEED").map_or_else(now_ms, |seed| seed.parse().unwrap());
-    println!("CHRONIK_TEST_SEED={seed}");
     let settings = [SMALL_OBJECTS, ("object_store.request_timeout", "2s")];
     let mut tiered = Tiered::start(&server(), 3, 3, &settings);
-    tiered.minio.proxy.state().faults = Some(Random(seed));
+    tiered.minio.proxy.state().faults = Some(Random(crate::support::seed()));
     for _ in 0..2 {
         let before = tiered.minio.proxy.state().uploaded_bytes;
         tiered.produce(800);

@@ -115,7 +115,7 @@ impl Tiered {
             });
             let read: Vec<&str> = read.split_terminator('\n').collect();
             let wrong = read.iter().zip(&expected).position(|(a, b)| a != b);
-            assert_eq!((wrong, read.len()), (None, expected.len()));
+            assert_records_eq!((wrong, read.len()), (None, expected.len()));
         }
     }
 

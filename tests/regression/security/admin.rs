@@ -441,7 +441,7 @@ fn rights_depend_on_the_request_and_end_with_the_role_or_the_token() {
             json!({"name": "vera"}),
         ),
     ] {
-        let mut cluster = client.cluster();
+        let cluster = client.cluster();
         let opened = node
             .runtime
             .block_on(cluster.events(EventsRequest::default()));

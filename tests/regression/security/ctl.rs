@@ -4,14 +4,13 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
-use std::sync::{MutexGuard, PoisonError};
 
 use chronik_local::{ChronikOptions, KafkaOptions, Security, SecurityLevel, wait};
 use chronik_security::certificate::{self, write_private};
 use chronik_security::jwt::TestSigner;
 use serde_json::json;
 
-use crate::support::ctl::LOCAL_PORTS;
+use crate::support::ctl::lock_local_ports;
 use crate::support::home::{Home, WRONG_PASSWORD, find_files_with, open_terminal};
 use crate::support::security::{TIMEOUT, secured_broker, secured_options};
 use crate::support::{server, test_dir};
@@ -21,14 +20,14 @@ const CERTS: &str = ".local/share/chronik/clusters/local/certs";
 /// Stops the local cluster even if the test fails.
 struct Local {
     home: Home,
-    _ports: MutexGuard<'static, ()>,
+    _ports: std::fs::File,
 }
 
 impl Local {
     fn new() -> Local {
         Local {
             home: Home::new(),
-            _ports: LOCAL_PORTS.lock().unwrap_or_else(PoisonError::into_inner),
+            _ports: lock_local_ports(),
         }
     }
 }

@@ -69,7 +69,7 @@ fn kcat_logs_in_with_scram() {
         "-q",
         "allowed",
     ];
-    assert_eq!(drive("kcat -G", kcat().args(consume)), "hello\n");
+    assert_records_eq!(drive("kcat -G", kcat().args(consume)), "hello\n");
     setup.broker.finish();
 }
 

@@ -250,7 +250,7 @@ fn librdkafka_sees_no_error_under_a_produce_and_a_fetch_quota() {
     // Each record is larger than the burst.
     let input = format!("key:{}\n", "x".repeat(250_000)).repeat(3);
     kcat_produce(&broker.bootstrap(), TOPIC, "none", &input);
-    assert!(kcat_consume(&broker.bootstrap(), TOPIC) == input);
+    assert_records!(kcat_consume(&broker.bootstrap(), TOPIC) == input);
     assert!(throttled(&broker, PRODUCE) > 0 && throttled(&broker, FETCH) > 0);
     broker.finish();
 }

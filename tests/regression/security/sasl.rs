@@ -338,7 +338,7 @@ fn kcat_produces_and_consumes_over_sasl_ssl() {
     let file = broker.dir().join("record");
     fs::write(&file, "secured").unwrap();
     kcat(&["-P", file.to_str().unwrap()]);
-    assert_eq!(kcat(&["-C", "-e", "-q", "-o", "beginning"]), "secured\n");
+    assert_records_eq!(kcat(&["-C", "-e", "-q", "-o", "beginning"]), "secured\n");
     broker.finish();
 }
 

@@ -143,7 +143,7 @@ fn check_acls(home: &Home) {
         "acl create --allow User:alice --consumer --topic ord --group bill --prefixed --yes",
     );
     home.succeed(&produce);
-    assert_eq!(
+    assert_records_eq!(
         home.succeed(&format!("consume orders --group billing {AS_ALICE}")),
         "hello\n"
     );

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::support::bench;
+use crate::support::records::{VIOLATION, assert_no_violation};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(180);
 const ROW_TIMEOUT: Duration = Duration::from_secs(60);
@@ -125,9 +126,20 @@ impl Load {
             .unwrap_or_else(|| panic!("{status}; {}", self.log()))
     }
 
+    /// The exit code of a run whose integrity checks must not fail.
+    pub(crate) fn end_without_violation(&mut self) -> i32 {
+        let code = self.end();
+        assert_no_violation(Some(code), &self.log());
+        code
+    }
+
     /// Returns the result of a run that exited with this code, or that reports being invalidated by a busy machine.
     pub(crate) fn end_with(&mut self, expected: i32) -> Value {
-        let code = self.end();
+        let code = if expected == VIOLATION {
+            self.end()
+        } else {
+            self.end_without_violation()
+        };
         let result = self.result();
         assert_valid(&result);
         if code == INVALID && expected != INVALID {
@@ -235,6 +247,9 @@ pub(crate) fn run_expecting(arguments: &[&str], code: i32) -> String {
         .expect("it starts");
     let text = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
+    if code != VIOLATION {
+        assert_no_violation(output.status.code(), &text);
+    }
     assert_eq!(output.status.code(), Some(code), "{arguments:?}: {text}");
     text
 }

@@ -9,6 +9,7 @@ use std::{fs, thread};
 use chronik_local::{Launch, Process, free_port, probe, wait};
 
 use super::bench;
+use super::records::{VIOLATION, assert_no_violation};
 
 /// Upper bound for a condition, even on a busy machine.
 const BOUND: Duration = Duration::from_secs(180);
@@ -97,6 +98,9 @@ impl Canary {
     pub(crate) fn await_exit(&mut self, code: i32) {
         let status = self.process.await_exit(BOUND).unwrap();
         println!("{}", self.read_log());
+        if code != VIOLATION {
+            assert_no_violation(status.code(), "see the canary's log above");
+        }
         assert_eq!(status.code(), Some(code));
     }
 

@@ -65,7 +65,7 @@ pub(crate) fn write_numbered(node: &Node, topics: &[&str], first_ms: u64) {
 }
 
 pub(crate) fn assert_has_numbers(node: &Node, topic: &str, numbers: Range<u64>) {
-    assert_eq!(
+    assert_records_eq!(
         read_numbers(node, topic),
         Vec::from_iter(numbers),
         "{topic}"

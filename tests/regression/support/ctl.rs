@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use chronik_client::requests;
@@ -20,8 +19,15 @@ pub(crate) const ALL: [usize; 3] = [1, 2, 3];
 pub(crate) const RUN_BOUND: Duration = Duration::from_secs(120);
 /// Upper bound for a leader change, even on a busy machine.
 pub(crate) const CHANGE_BOUND: Duration = Duration::from_secs(60);
-/// A local cluster's default ports are machine-wide, so only one test at a time may use them.
-pub(crate) static LOCAL_PORTS: Mutex<()> = Mutex::new(());
+
+/// A local cluster's default ports are machine-wide, so only the test that holds this file open may use them.
+pub(crate) fn lock_local_ports() -> fs::File {
+    // The time in the queue counts against the test's limit.
+    super::allow_time(Duration::from_mins(10));
+    let file = fs::File::create(xtask::target_dir().join("local-ports.lock")).unwrap();
+    file.lock().unwrap();
+    file
+}
 
 /// Three nodes and the tool, with a directory for the files that the tool writes.
 pub(crate) struct Three {

@@ -1,4 +1,4 @@
-//! Small file systems for nodes, and whether disk faults can be injected.
+//! Small file systems for nodes.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -9,11 +9,6 @@ use std::process::{Child, Command, Stdio};
 use crate::support::server;
 
 pub(crate) const DISK_MIB: u64 = 60;
-
-/// Loop devices and disk limits require root.
-pub(crate) fn can_inject_disk_faults() -> bool {
-    rustix::process::getuid().is_root() && Path::new("/dev/loop-control").exists()
-}
 
 /// Returns a script that runs the server with `data` on its own file system, in a namespace that ends with the server.
 pub(crate) fn small_disk(data: &Path) -> PathBuf {

@@ -10,6 +10,7 @@ use std::{fs, thread};
 use chronik_local::wait;
 
 use crate::support::ctl::{command, run};
+use crate::support::records::assert_no_violation;
 use crate::support::{TestDir, chaos, server};
 
 const DRILL: &str = "`chronik-chaos drill ";
@@ -238,6 +239,7 @@ impl Drill {
             self.tool.try_wait().expect("a child process")
         });
         let code = ended.expect("an end").code();
+        assert_no_violation(code, &printed.join("\n"));
         let is_good = matches!(code, Some(0 | INCONCLUSIVE));
         assert!(is_good, "{code:?}: {}", printed.join("\n"));
     }

@@ -90,7 +90,7 @@ impl Home {
     pub(crate) fn check_round_trip(&self) {
         self.succeed("topic create greetings -p 1 -r 1 --yes");
         self.succeed("produce greetings --file input");
-        assert_eq!(self.succeed("consume greetings"), "hello\n");
+        assert_records_eq!(self.succeed("consume greetings"), "hello\n");
     }
 }
 

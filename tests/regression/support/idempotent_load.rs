@@ -181,7 +181,7 @@ impl Load {
             ["ack", partition, number, offset] => {
                 let place = (partition.parse().unwrap(), number.parse().unwrap());
                 let before = self.ack_log.acks.insert(place, offset.parse().unwrap());
-                assert_eq!(before, None, "{}: {line} again", self.name);
+                assert_records_eq!(before, None, "{}: {line} again", self.name);
             }
             ["sent", sent, "failed", failed] => {
                 assert_eq!(failed, "0", "{}: {line}", self.name);

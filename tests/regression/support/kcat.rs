@@ -37,7 +37,10 @@ pub(crate) fn kcat_consume(bootstrap: &str, topic: &str) -> String {
         "beginning",
     ])
     .args(["-e", "-q", "-X", "check.crcs=true"]);
-    chronik_local::foreign::run("kcat -C", &mut kcat).unwrap_or_else(|failed| panic!("{failed}"))
+    chronik_local::foreign::run("kcat -C", &mut kcat).unwrap_or_else(|failed| {
+        assert_records!(!failed.to_string().contains("CRC"), "{failed}");
+        panic!("{failed}")
+    })
 }
 
 pub(crate) fn kcat(node: &Node, arguments: &[&str]) -> String {

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use chronik_client::requests;
 use chronik_local::{ChronikOptions, Cluster, wait};
 use kafka_protocol::records::RecordBatchDecoder;
+use xtask::test_log::WRONG_RECORDS;
 
 use crate::support::idempotent_load::{AckLog, Load};
 use crate::support::wire::Wire;
@@ -49,7 +50,7 @@ pub(crate) fn assert_logs_match(cluster: &Cluster, ack_log: &[AckLog]) {
         let bytes = read_all(cluster, 1, partition);
         for node in 2..=NODES {
             let other = read_all(cluster, node, partition);
-            assert!(
+            assert_records!(
                 bytes == other,
                 "partition {partition}: node 1 holds {} bytes, node {node} {} other ones",
                 bytes.len(),
@@ -77,14 +78,14 @@ pub(crate) fn verify_partition(
     for (offset, value) in records {
         let words: Vec<&str> = value.split(' ').collect();
         let [name, written_to, number] = words[..] else {
-            panic!("{value:?} at {offset} of partition {partition}");
+            panic!("{WRONG_RECORDS}: {value:?} at {offset} of partition {partition}");
         };
-        assert_eq!(written_to, partition.to_string(), "{value:?} at {offset}");
+        assert_records_eq!(written_to, partition.to_string(), "{value:?} at {offset}");
         let number: u64 = number.parse().unwrap();
         let before = places.insert((name, number), *offset);
-        assert_eq!(before, None, "{value:?} again at {offset}");
+        assert_records_eq!(before, None, "{value:?} again at {offset}");
         let earlier = latest.insert(name, number);
-        assert!(
+        assert_records!(
             earlier < Some(number),
             "{value:?} at {offset} after number {earlier:?}"
         );
@@ -96,7 +97,7 @@ pub(crate) fn verify_partition(
             let found = places.get(&(ack_log.name, *number)).copied();
             // The response to a retried duplicate may not carry its offset.
             let is_there = found.is_some_and(|found| *offset < 0 || found == *offset);
-            assert!(
+            assert_records!(
                 is_there,
                 "{} {partition} {number}: acknowledged at {offset}, found at {found:?}",
                 ack_log.name
@@ -145,8 +146,9 @@ fn read_all(cluster: &Cluster, node: usize, partition: i32) -> Bytes {
         let (fetched, end) = fetch(&mut wire, partition, offset);
         let whole = whole_batches(&fetched);
         if whole.is_empty() {
-            assert_eq!(
-                offset, end,
+            assert_records_eq!(
+                offset,
+                end,
                 "partition {partition} of node {node} ends early"
             );
             return bytes.freeze();

@@ -2,6 +2,10 @@
 //!
 //! Every helper that two test files need lives in this directory; a test file imports no other test file.
 
+// First, so that all later modules see its macros.
+#[macro_use]
+pub(crate) mod records;
+
 pub(crate) mod admin_events;
 pub(crate) mod api_cases;
 pub(crate) mod attacks;
@@ -23,6 +27,7 @@ pub(crate) mod kcat;
 pub(crate) mod kills;
 pub(crate) mod libc_faults;
 pub(crate) mod links;
+pub(crate) mod machine;
 pub(crate) mod minio;
 pub(crate) mod partitions;
 pub(crate) mod peer;
@@ -49,14 +54,16 @@ use std::time::{Duration, SystemTime};
 use std::{fs, thread};
 
 use chronik_local::foreign::{install_once, maven, require, run, run_within, venv};
-use chronik_local::{ChronikOptions, KafkaOptions, LocalError, Node, probe};
+use chronik_local::{ChronikOptions, KafkaOptions, LocalError, Node, log_check, probe};
 use tempfile::TempDir;
-use xtask::{target_dir, workspace_dir};
+use xtask::{target_dir, test_log, workspace_dir};
 
 /// Versions of `kafka-clients`: the last of the old line, and the current one.
 pub(crate) const JAVA_CLIENTS: [&str; 2] = ["3.9.1", chronik_local::kafka::VERSION];
 
 const DRIVER_LIMIT: Duration = Duration::from_mins(10);
+/// The time limit of a test with a foreign client, which the first such test has to download.
+const FOREIGN_CLIENT_LIMIT: Duration = Duration::from_mins(15);
 
 const DIRECTORIES: &str = env!("CARGO_TARGET_TMPDIR");
 
@@ -193,12 +200,7 @@ pub(crate) fn chaos_server() -> PathBuf {
         if is_prebuilt("chaos-server") {
             return;
         }
-        let mut cargo = xtask::step::cargo(&[]);
-        cargo
-            .args(["build", "--quiet", "--workspace", "--example", NAME])
-            .args(["--features", "chronik-server/chaos", "--target-dir"])
-            .arg(target_dir());
-        run("cargo build", &mut cargo).unwrap_or_else(|failed| panic!("{failed}"));
+        build_with_cargo(&["--example", NAME, "--features", "chronik-server/chaos"]);
     });
     target_dir().join("debug/examples").join(NAME)
 }
@@ -233,14 +235,28 @@ fn built(program: &str) -> PathBuf {
         if is_prebuilt("programs") {
             return;
         }
-        let mut cargo = xtask::step::cargo(&[]);
-        cargo
-            .args(["build", "--quiet", "--workspace", "--bins"])
-            .args(["--test", "regression", "--target-dir"])
-            .arg(target_dir());
-        run("cargo build", &mut cargo).unwrap_or_else(|failed| panic!("{failed}"));
+        build_with_cargo(&["--bins", "--test", "regression"]);
     });
     target_dir().join("debug").join(program)
+}
+
+fn build_with_cargo(targets: &[&str]) {
+    let mut cargo = xtask::step::cargo(&["build", "--quiet", "--workspace"]);
+    cargo.args(targets);
+    if !cfg!(feature = "jemalloc") {
+        cargo.arg(xtask::step::WITHOUT_JEMALLOC);
+    }
+    run("cargo build", &mut cargo).unwrap_or_else(|failed| panic!("{failed}"));
+}
+
+/// Raises the time limit of this test. `cargo xtask test` allows two minutes, or thirty for a test that is marked as long.
+pub(crate) fn allow_time(limit: Duration) {
+    println!("{}{}", test_log::TIME_LIMIT, limit.as_secs());
+}
+
+/// The seed of a test's random choices. `cargo xtask test` fixes it, and draws a new one with `--full`.
+pub(crate) fn seed() -> u64 {
+    choice("CHRONIK_TEST_SEED").map_or(1, |seed| seed.parse().expect("a number"))
 }
 
 /// A directory that is removed with its test, or kept under the test's name on failure, because it holds the nodes'
@@ -249,7 +265,8 @@ pub(crate) struct TestDir(TempDir);
 
 /// Creates a directory on the build's disk; system-wide temporary directories may be in memory.
 pub(crate) fn test_dir() -> TestDir {
-    TestDir(TempDir::new_in(DIRECTORIES).expect("a test directory"))
+    let prefix = format!("{}{}-", test_log::DIR_PREFIX, std::process::id());
+    TestDir(TempDir::with_prefix_in(prefix, DIRECTORIES).expect("a test directory"))
 }
 
 /// Options for nodes whose failure detector tolerates a few seconds of silence, because test machines occasionally
@@ -291,14 +308,37 @@ impl Drop for TestDir {
 
         // Only the last failure of each test is kept.
         let _ = fs::remove_dir_all(&kept);
+        report_panics(self.path());
         if fs::rename(self.path(), &kept).is_ok() {
             println!("what the test wrote is in {}", kept.display());
         }
     }
 }
 
+/// Looks through the logs below a directory. A node's panic denies the test a rerun, however the test has noticed it.
+fn report_panics(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        let Ok(kind) = entry.file_type() else {
+            continue;
+        };
+        if kind.is_dir() {
+            report_panics(&path);
+        } else if kind.is_file() && path.to_string_lossy().ends_with("log") {
+            for line in log_check::panics(&path).unwrap_or_default() {
+                println!(
+                    "{}, says {}: {line}",
+                    test_log::NODE_PANICKED,
+                    path.display()
+                );
+            }
+        }
+    }
+}
+
 /// A class of `clients/java`, compiled against a version of the official client.
 pub(crate) fn java(version: &str, class: &str) -> Command {
+    allow_time(FOREIGN_CLIENT_LIMIT);
     let name = format!("java-client-{version}");
     let jars = maven::class_path(
         &name,
@@ -326,6 +366,7 @@ pub(crate) fn python(script: &str) -> Command {
 
 /// The same in another environment, for packages that conflict with the usual ones.
 pub(crate) fn python_with(environment: &str, requirements_file: &str, script: &str) -> Command {
+    allow_time(FOREIGN_CLIENT_LIMIT);
     let dir = clients_dir().join("python");
     let requirements =
         fs::read_to_string(dir.join(requirements_file)).expect("the pinned packages");
@@ -365,6 +406,7 @@ pub(crate) fn clients_dir() -> PathBuf {
 
 /// Copies a driver's files out of the checkout and runs its build there, once per content. Returns that directory.
 fn build(folder: &str, files: &[&str], command: impl FnOnce() -> Command) -> PathBuf {
+    allow_time(FOREIGN_CLIENT_LIMIT);
     let dir = target_dir().join(format!("foreign/{folder}-driver"));
     let texts: Vec<String> = files
         .iter()

@@ -72,7 +72,7 @@ impl Load {
     pub(crate) fn stop(mut self) -> i64 {
         self.send_command("read");
         let kept = self.await_line("kept");
-        assert!(kept.ends_with(" missing 0"), "{kept}");
+        assert_records!(kept.ends_with(" missing 0"), "{kept}");
         let summary = self.await_line("sent");
         for gap in self.lines.lock().unwrap().iter() {
             println!("{gap}");

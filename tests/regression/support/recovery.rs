@@ -19,11 +19,15 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) fn assert_continues(three: &Three, topic: &str, partition: usize, held: &[String]) {
     produce(three, topic, partition, "next");
     let mut records = read(three, topic, partition);
+    assert_records!(
+        records.len() >= held.len(),
+        "{records:?} lacks some of {held:?}"
+    );
     // The producer is not idempotent, and may have retried.
     let added = records.split_off(held.len());
-    assert_eq!(records, held);
+    assert_records_eq!(records, held);
     let is_new = |value: &String| value == "next";
-    assert!(!added.is_empty() && added.iter().all(is_new), "{added:?}");
+    assert_records!(!added.is_empty() && added.iter().all(is_new), "{added:?}");
 }
 
 /// Waits until each of these nodes has exited, refused for the `times`th time.

@@ -27,6 +27,7 @@ pub(crate) fn server() -> PathBuf {
         return path;
     }
 
+    super::allow_time(std::time::Duration::from_hours(1));
     let dir = target_dir().join("foreign/released-server");
     install_once(&dir, COMMIT, || build_server(&dir)).unwrap_or_else(|failed| panic!("{failed}"));
     dir.join(SERVER)

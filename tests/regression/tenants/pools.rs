@@ -176,8 +176,8 @@ fn a_user_with_too_many_producers_is_refused_and_no_producer_is_forgotten() {
 
     // Another tenant starts a producer, and the retries of both are still recognized.
     assert_eq!(produce_as(&mut node.modest, TOPIC, 100), Ok(0));
-    assert_eq!(produce_as(&mut node.modest, TOPIC, 100), Ok(0));
-    assert_eq!(produce_as(&mut node.greedy, "orders-a", 0), Ok(0));
+    assert_records_eq!(produce_as(&mut node.modest, TOPIC, 100), Ok(0));
+    assert_records_eq!(produce_as(&mut node.greedy, "orders-a", 0), Ok(0));
 
     node.broker.kill_and_restart();
     await_warning(&node.broker, "producers", "User:CN=greedy");

@@ -2,7 +2,6 @@
 
 mod history;
 mod json_lines;
-mod process;
 mod report;
 mod runner;
 mod state;
@@ -83,7 +82,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     };
 
     // Here and not in a step, which has no terminal for the password of sudo.
-    setup::install_missing(setup::TO_TEST)?;
+    setup::install_missing(&setup::for_all_tests())?;
     if matches!(state.plan().tier, Tier::Nightly | Tier::Weekly) && state.plan().only.is_none() {
         setup::install_missing(setup::TO_RUN_CLIENT_SUITES)?;
         setup::install_missing(setup::TO_MEASURE_COVERAGE)?;

@@ -10,11 +10,11 @@ use chronik_report::format_duration;
 use xtask::{CACHE_VARIABLE, XtaskError, output};
 
 use super::history::History;
-use super::process::Group;
 use super::report::Report;
 use super::state::{Attempt, Exit, Figures, State, Verdict, digest_file};
 use super::steps::{self, Step};
 use crate::Outcome;
+use crate::process::ProcessTree;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -83,10 +83,10 @@ impl Runner<'_> {
             ("CARGO_TARGET_DIR", self.target_dir.as_path()),
             (CACHE_VARIABLE, self.target_dir.as_path()),
         ];
-        let mut group = Group::spawn(&command, &variables, &log)?;
+        let mut processes = ProcessTree::spawn_script(&command, &variables, &log)?;
         let exit = loop {
             let remaining = limit.saturating_sub(started.elapsed());
-            let exit = group.wait(remaining.min(PROGRESS_INTERVAL))?;
+            let exit = Exit::of(processes.wait(remaining.min(PROGRESS_INTERVAL))?);
             if exit != Exit::Timeout || remaining <= PROGRESS_INTERVAL {
                 break exit;
             }
@@ -99,10 +99,10 @@ impl Runner<'_> {
         };
         let seconds = started.elapsed().as_secs();
         if exit == Exit::Timeout {
-            group.write_bundles(&self.target_dir, &out)?;
-            group.write_stacks(self.debugger, &out.join("hang.txt"))?;
+            processes.write_bundles(&self.target_dir, &out)?;
+            processes.write_stacks(self.debugger, &out.join("hang.txt"))?;
         }
-        drop(group);
+        drop(processes);
 
         let mut attempt = Attempt {
             step: step.name.to_owned(),
@@ -135,8 +135,8 @@ impl Runner<'_> {
         };
 
         let log = dir.join("notify.log");
-        let exit = Group::spawn(command, &[("REGRESS_DIR", dir)], &log)?.wait(NOTIFY_TIMEOUT)?;
-        if exit != Exit::Code(0) {
+        let mut processes = ProcessTree::spawn_script(command, &[("REGRESS_DIR", dir)], &log)?;
+        if Exit::of(processes.wait(NOTIFY_TIMEOUT)?) != Exit::Code(0) {
             output::line(&format!(
                 "The --notify command failed; see {}",
                 log.display()

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 
 use serde::{Deserialize, Serialize};
 use xtask::XtaskError;
@@ -187,6 +189,17 @@ impl Drop for Lock {
 }
 
 impl Exit {
+    /// A command without a status is still running.
+    pub(super) fn of(status: Option<ExitStatus>) -> Self {
+        let Some(status) = status else {
+            return Self::Timeout;
+        };
+        match status.code() {
+            Some(code) => Self::Code(code),
+            None => Self::Signal(status.signal().unwrap_or(0)),
+        }
+    }
+
     /// A hang is not rerun, because it would take its whole time limit again.
     pub(super) fn deserves_rerun(self) -> bool {
         self.verdict() == Verdict::Failed && !matches!(self, Self::Timeout | Self::Code(VIOLATION))

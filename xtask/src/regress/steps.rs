@@ -43,7 +43,8 @@ pub(super) struct Step {
 /// `chronik-chaos` always gets `--resume`: `{out}` holds results only if this attempt was interrupted.
 #[rustfmt::skip]
 pub(super) const STEPS: &[Step] = &[
-    Step::new("test", 60, "cargo xtask test").in_tiers(&[Pr]),
+    // `cargo xtask test` has its own rerun, which a lost record does not get.
+    Step::new("test", 60, ".ci/run").in_tiers(&[Pr]).without_rerun(),
 
     Step::new("build", 90, "cargo build --profile dist --locked --workspace --bins")
         .in_tiers(&[Nightly, Weekly, Soak])
@@ -51,8 +52,8 @@ pub(super) const STEPS: &[Step] = &[
     Step::new("build-chaos", 60, "cargo build --profile chaos --locked -p chronik-server --features chronik-server/chaos")
         .building(&["chaos/chronik-server"]),
 
-    Step::new("test-full", 180, "cargo xtask test --full"),
-    Step::new("applications", 90, "cargo xtask test applications::"),
+    Step::new("test-full", 180, "cargo xtask test --full").without_rerun(),
+    Step::new("applications", 90, "cargo xtask test --strict applications::").without_rerun(),
     Step::new("simulator", 20, "cargo xtask sim --seeds {n}").scaled(2000, 30),
     Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
     Step::new("storage-mutants", 20, "cargo test --locked -p chronik-core -p chronik-wal --features chronik-core/plant,chronik-wal/plant the_planted_"),
@@ -62,9 +63,9 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("slow-disk", 10, "{bin}/chronik-chaos run hung-disk-requests --server {server} --resume --out {out}"),
     Step::released("topic-creation", 10, "{bin}/chronik-chaos run topic-creation --server {server} --resume --out {out}"),
     Step::released("many-partitions", 60, "CHRONIK_TEST_PARTITIONS=100000 CHRONIK_TEST_SERVER={server} CHRONIK_TEST_FIGURES={out}/figures.json \
-        cargo xtask test many_partitions::"),
+        cargo xtask test --strict many_partitions::").without_rerun(),
     Step::released("many-topics", 60, "CHRONIK_TEST_TOPICS=10000 CHRONIK_TEST_PARTITIONS=10000 CHRONIK_TEST_SERVER={server} \
-        CHRONIK_TEST_FIGURES={out}/figures.json cargo xtask test many_partitions::"),
+        CHRONIK_TEST_FIGURES={out}/figures.json cargo xtask test --strict many_partitions::").without_rerun(),
     Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --sample {share} --server {server} --resume --out {out}"),
     Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),
@@ -115,9 +116,9 @@ pub(super) const STEPS: &[Step] = &[
         for figures in {out}/*/figures.json; do cp \"$figures\" {out}; done; exit $status").without_rerun(),
 
     // The weekly tier repeats what the nightly tier checks, in another configuration or with another build.
-    Step::new("test-4-shards", 180, "CHRONIK_TEST_SHARDS=4 cargo xtask test --full")
+    Step::new("test-4-shards", 180, "CHRONIK_TEST_SHARDS=4 cargo xtask test --full").without_rerun()
         .in_tiers(&[Weekly]),
-    Step::new("test-vary-shards", 180, "CHRONIK_TEST_SHARDS=vary cargo xtask test --full")
+    Step::new("test-vary-shards", 180, "CHRONIK_TEST_SHARDS=vary cargo xtask test --full").without_rerun()
         .in_tiers(&[Weekly]),
     Step::released("chaos-pr-secure", 45, "{bin}/chronik-chaos run --suite pr --secure --sample {share} --server {server} --resume --out {out}")
         .in_tiers(&[Weekly]),

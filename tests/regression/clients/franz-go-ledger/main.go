@@ -119,7 +119,7 @@ func (l *ledger) checkRecords() {
 			continue
 		}
 		if string(record.Value) != strconv.Itoa(l.read[partition]) {
-			log.Panicf("partition %d has %s, not %d", partition, record.Value, l.read[partition])
+			log.Panicf("records were lost, duplicated or changed: partition %d has %s, not %d", partition, record.Value, l.read[partition])
 		}
 		l.nextOffsets[partition] = record.Offset + 1
 		l.read[partition]++

@@ -27,7 +27,8 @@ public final class IdlePartitions {
                 producer.beginTransaction();
                 producer.send(new ProducerRecord<>(topic, 0, null, "record " + number));
                 producer.commitTransaction();
-                Steps.equal("record " + number, ProduceConsume.poll(consumer, 1).get(0).value(), "the next record");
+                String value = ProduceConsume.poll(consumer, 1).get(0).value();
+                Steps.equalRecords("record " + number, value, "the next record");
             }
         }
     }

@@ -118,7 +118,7 @@ public final class Ledger {
             if (record.offset() < nextOffsets[partition]) {
                 continue;
             }
-            Steps.equal(String.valueOf(read[partition]), record.value(), "partition " + partition);
+            Steps.equalRecords(String.valueOf(read[partition]), record.value(), "partition " + partition);
             nextOffsets[partition] = record.offset() + 1;
             read[partition]++;
         }

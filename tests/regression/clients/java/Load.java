@@ -84,7 +84,11 @@ public final class Load {
             }
         }
         System.out.println("verified " + places.size() + " of " + records + ", misplaced " + missing);
-        System.exit(missing == 0 && places.size() == records ? 0 : 1);
+        boolean isComplete = missing == 0 && places.size() == records;
+        if (!isComplete) {
+            System.out.println("FAIL " + Steps.RECORDS_DIFFER);
+        }
+        System.exit(isComplete ? 0 : 1);
     }
 
     /** Where each record is; a gap in the offsets or a record that occurs twice ends the program. */
@@ -103,10 +107,10 @@ public final class Load {
             }
             long[] next = new long[partitions.size()];
             for (ConsumerRecord<String, String> record : ProduceConsume.poll(consumer, (int) total)) {
-                Steps.equal(next[record.partition()]++, record.offset(), "offset in " + record.partition());
+                Steps.equalRecords(next[record.partition()]++, record.offset(), "offset in " + record.partition());
                 int number = Integer.parseInt(record.value().substring(0, record.value().indexOf('-')));
                 String before = places.put(number, record.partition() + " " + record.offset());
-                Steps.equal(null, before, "an earlier place of record " + number);
+                Steps.equalRecords(null, before, "an earlier place of record " + number);
             }
         }
         return places;

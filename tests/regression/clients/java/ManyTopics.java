@@ -76,7 +76,7 @@ public final class ManyTopics {
             }
         }
         for (Future<RecordMetadata> future : pending) {
-            Steps.equal(0L, future.get().offset(), "the offset of a first record");
+            Steps.equalRecords(0L, future.get().offset(), "the offset of a first record");
         }
     }
 
@@ -99,12 +99,12 @@ public final class ManyTopics {
                 consumer.assign(part);
                 consumer.seekToBeginning(part);
                 for (ConsumerRecord<String, String> record : ProduceConsume.poll(consumer, part.size())) {
-                    Steps.equal(record.topic(), record.value(), "the record of a topic");
+                    Steps.equalRecords(record.topic(), record.value(), "the record of a topic");
                     values.add(record.value());
                 }
             }
         }
-        Steps.equal(topics, values.size(), "topics with their record");
+        Steps.equalRecords(topics, values.size(), "topics with their record");
         System.out.println("verified " + topics + " topics");
     }
 

@@ -77,7 +77,7 @@ final class ProduceConsume {
         long[] next = new long[PARTITIONS];
         for (Future<RecordMetadata> future : pending) {
             RecordMetadata metadata = future.get();
-            Steps.equal(next[metadata.partition()]++, metadata.offset(), "offset in " + metadata.partition());
+            Steps.equalRecords(next[metadata.partition()]++, metadata.offset(), "offset in " + metadata.partition());
         }
     }
 
@@ -89,11 +89,11 @@ final class ProduceConsume {
             for (ConsumerRecord<String, String> record : poll(consumer, records)) {
                 long offset = next[record.partition()]++;
                 long number = offset * PARTITIONS + record.partition();
-                Steps.equal(offset, record.offset(), "offset in " + record.partition());
-                Steps.equal("key-" + number, record.key(), "key");
-                Steps.equal(value((int) number), record.value(), "value");
-                Steps.equal(FIRST_TIMESTAMP + number, record.timestamp(), "timestamp");
-                Steps.equal(2, record.headers().toArray().length, "headers, one of them twice");
+                Steps.equalRecords(offset, record.offset(), "offset in " + record.partition());
+                Steps.equalRecords("key-" + number, record.key(), "key");
+                Steps.equalRecords(value((int) number), record.value(), "value");
+                Steps.equalRecords(FIRST_TIMESTAMP + number, record.timestamp(), "timestamp");
+                Steps.equalRecords(2, record.headers().toArray().length, "headers, one of them twice");
             }
             consumer.commitSync();
             Map<TopicPartition, OffsetAndMetadata> committed = consumer.committed(consumer.assignment());
@@ -162,7 +162,7 @@ final class ProduceConsume {
             consumer.assign(List.of(partition));
             consumer.seekToBeginning(List.of(partition));
             int expected = (records + PARTITIONS - 1) / PARTITIONS;
-            Steps.equal(expected, poll(consumer, expected).size(), "records");
+            Steps.equalRecords(expected, poll(consumer, expected).size(), "records");
         }
     }
 
@@ -178,7 +178,7 @@ final class ProduceConsume {
         }
         try (KafkaConsumer<String, String> consumer = Clients.consumer(bootstrap, "unused", Map.of())) {
             consumer.assign(List.of(new TopicPartition(topic, 0)));
-            Steps.equal(200, poll(consumer, 200).size(), "records");
+            Steps.equalRecords(200, poll(consumer, 200).size(), "records");
         }
     }
 
@@ -194,7 +194,7 @@ final class ProduceConsume {
             consumer.assign(List.of(new TopicPartition(topic, 0)));
             List<ConsumerRecord<String, String>> found = poll(consumer, values.length);
             for (int number = 0; number < values.length; number++) {
-                Steps.equal(values[number], found.get(number).value(), "value " + number);
+                Steps.equalRecords(values[number], found.get(number).value(), "value " + number);
             }
         }
     }
@@ -215,7 +215,8 @@ final class ProduceConsume {
         long deadline = System.nanoTime() + Clients.BOUND.toNanos();
         while (found.size() < count) {
             if (System.nanoTime() > deadline) {
-                throw new TimeoutException(found.size() + " of " + count + " records after " + Clients.BOUND);
+                throw new TimeoutException(
+                        Steps.RECORDS_DIFFER + ": " + found.size() + " of " + count + " records after " + Clients.BOUND);
             }
             consumer.poll(java.time.Duration.ofMillis(200)).forEach(found::add);
         }

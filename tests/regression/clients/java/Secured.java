@@ -71,7 +71,8 @@ public final class Secured {
             do {
                 consumer.poll(Duration.ofMillis(100)).forEach(record -> received.add(record.value()));
             } while (received.size() < Math.max(sent.size(), 1) || !hasReauthenticated(consumer.metrics()));
-            Steps.holds(sent.equals(received), "sent " + sent.size() + " records, received " + received.size());
+            String counts = "sent " + sent.size() + " records, received " + received.size();
+            Steps.holds(sent.equals(received), Steps.RECORDS_DIFFER + ": " + counts);
             consumer.commitSync();
         }
     }

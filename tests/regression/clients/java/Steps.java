@@ -6,6 +6,9 @@ final class Steps {
         void run() throws Exception;
     }
 
+    /** The test runner never reruns a failed test whose output has this phrase, so only a failed check may print it. */
+    static final String RECORDS_DIFFER = "records were lost, duplicated or changed";
+
     private int passed;
     private int failed;
 
@@ -30,6 +33,11 @@ final class Steps {
         if (!Objects.equals(expected, actual)) {
             throw new AssertionError(what + ": expected " + expected + ", got " + actual);
         }
+    }
+
+    /** Like {@link #equal}, for values that differ if a record was lost, duplicated, reordered or changed. */
+    static void equalRecords(Object expected, Object actual, String what) {
+        equal(expected, actual, RECORDS_DIFFER + ": " + what);
     }
 
     static void holds(boolean condition, String what) {

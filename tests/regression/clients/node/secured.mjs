@@ -13,7 +13,7 @@ async function consume(consumer, topic, value) {
     consumer.on(consumer.events.CRASH, (event) => reject(event.payload.error));
     consumer.run({ autoCommit: false, eachMessage: async (payload) => resolve(payload) }).catch(reject);
   });
-  assert.equal(message.value.toString(), value);
+  assert.equal(message.value.toString(), value, `records were lost, duplicated or changed: ${message.value}`);
   await consumer.commitOffsets([{ topic, partition, offset: String(Number(message.offset) + 1) }]);
 }
 
@@ -23,6 +23,9 @@ async function outcome(action, client, topic, value) {
     await action(client, topic, value);
     return "ok";
   } catch (error) {
+    if (error instanceof assert.AssertionError) {
+      throw error;
+    }
     return error.type ?? error.cause?.type ?? error.name;
   } finally {
     await client.disconnect();

@@ -15,7 +15,7 @@ import sys
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
-from steps import equal
+from steps import equal, equal_records
 
 TIMEOUT_SECONDS = 60
 CONFIGS = {
@@ -76,14 +76,14 @@ def verify(bootstrap, end, committed):
             raise SystemExit(f"nothing came after {counts}")
         place = (message.topic(), message.partition())
         if message.error() is None:
-            equal((counts[place], value_of(*place, counts[place])), (message.offset(), message.value()), f"{place}")
+            equal_records((counts[place], value_of(*place, counts[place])), (message.offset(), message.value()), f"{place}")
             counts[place] += 1
         elif message.error().name() == "_PARTITION_EOF":
             ended.add(place)
         else:
             raise KafkaException(message.error())
     consumer.close()
-    equal(dict.fromkeys(PARTITIONS, int(end)), counts, "records")
+    equal_records(dict.fromkeys(PARTITIONS, int(end)), counts, "records")
     admin = AdminClient({"bootstrap.servers": bootstrap})
     for resource, future in admin.describe_configs([ConfigResource("topic", it) for it in CONFIGS]).items():
         expected = CONFIGS[resource.name]

@@ -13,6 +13,8 @@ import time
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
+from steps import RECORDS_DIFFER
+
 RECORDS_PER_SECOND = 50
 BOUND_SECONDS = 90
 
@@ -20,6 +22,10 @@ BOUND_SECONDS = 90
 def check(condition, problem):
     if not condition:
         sys.exit(f"FAIL {problem}")
+
+
+def check_records(condition, problem):
+    check(condition, f"{RECORDS_DIFFER}: {problem}")
 
 
 def until(what, is_done):
@@ -40,8 +46,8 @@ class Reader:
         for message in self.consumer.consume(1000, 0.02):
             check(message.error() is None, message.error())
             partition, offset = message.partition(), message.offset()
-            check(int(message.value()) == offset, f"{partition}: record {int(message.value())} at offset {offset}")
-            check(offset <= self.next[partition], f"{partition}: skipped from {self.next[partition]} to {offset}")
+            check_records(int(message.value()) == offset, f"{partition}: record {int(message.value())} at offset {offset}")
+            check_records(offset <= self.next[partition], f"{partition}: skipped from {self.next[partition]} to {offset}")
             self.next[partition] = max(self.next[partition], offset + 1)
         return min(self.next) >= count
 
@@ -127,7 +133,7 @@ def main(bootstrap, topic, partitions):
     active = Reader(bootstrap, "active", partitions)
     active.consumer.subscribe([topic])
     sent, idle = run_load(producer, active, topic, partitions)
-    until("the group to consume everything", lambda: active.has_read(sent))
+    until(f"the group to consume everything; {RECORDS_DIFFER}", lambda: active.has_read(sent))
     commit(active.consumer, [TopicPartition(topic, at, sent) for at in range(partitions)])
 
     bootstrap = current_brokers(producer, topic)
@@ -141,8 +147,8 @@ def main(bootstrap, topic, partitions):
     )
     again = Reader(bootstrap, "read-back", partitions)
     again.consumer.assign([TopicPartition(topic, at, 0) for at in range(partitions)])
-    until("all records", lambda: again.has_read(sent))
-    check(again.next == [sent] * partitions, f"{sent} records were sent to each partition, and {again.next} are there")
+    until(f"all records; {RECORDS_DIFFER}", lambda: again.has_read(sent))
+    check_records(again.next == [sent] * partitions, f"{sent} records were sent to each partition, and {again.next} are there")
     print(f"verified {sent * partitions}", flush=True)
 
 

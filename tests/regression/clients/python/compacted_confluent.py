@@ -16,7 +16,7 @@ import sys
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from steps import equal
+from steps import RECORDS_DIFFER, equal, equal_records
 
 KEYS = 400
 BATCH_RECORDS = 50
@@ -102,16 +102,16 @@ def verify(bootstrap, topic, path):
                 end = message.offset()
                 break
             raise KafkaException(message.error())
-        assert message.offset() > last, "offsets rise"
+        assert message.offset() > last, f"{RECORDS_DIFFER}: offsets rise"
         last, seen = message.offset(), seen + 1
         value = message.value()
         found[message.key().decode()] = None if value is None else value.decode()
     consumer.close()
     newest = {key: value for key, value in found.items() if value is not None}
     expected = {key: value for key, value in load_model(path).items() if value is not None}
-    equal(sorted(expected), sorted(newest), "keys")
+    equal_records(sorted(expected), sorted(newest), "keys")
     differ = [key for key in expected if newest[key] != expected[key]]
-    equal([], differ, "values that differ")
+    equal_records([], differ, "values that differ")
     print(f"seen {seen} of {end} live {len(expected)}", flush=True)
 
 

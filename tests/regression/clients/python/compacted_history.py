@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from compacted_log import SHORT_LAG, Log, await_cleaner, now_ms
-from steps import BOUND_SECONDS, equal, until
+from steps import BOUND_SECONDS, equal, equal_records, until
 
 SEED = os.environ.get("CHRONIK_SEED", "16")
 ROUNDS = 5
@@ -137,17 +137,17 @@ class History:
         found = self.log.read_offsets()
 
         values = offsets_of(record for record in newest_of(self.records) if not record.is_tombstone)
-        equal(set(), values - found, f"{topic}: missing newest values")
+        equal_records(set(), values - found, f"{topic}: missing newest values")
 
         if self.case.keeps_idle_head():
             head_start = min(record.offset for record in self.records if record.round == self.round)
-            equal(set(), set(range(head_start, self.end_offset)) - found, f"{topic}: missing in the head")
+            equal_records(set(), set(range(head_start, self.end_offset)) - found, f"{topic}: missing in the head")
 
         end = set(range(self.records[-1].offset, self.end_offset))
-        equal(set(), end - found, f"{topic}: missing of the last data batch and the markers after it")
+        equal_records(set(), end - found, f"{topic}: missing of the last data batch and the markers after it")
 
         markers = {record.marker_offset for record in self.records if record.offset in found} - {None}
-        equal(set(), markers - found, f"{topic}: missing markers of transactions that have records")
+        equal_records(set(), markers - found, f"{topic}: missing markers of transactions that have records")
 
         for run in self.list_empty_runs():
             equal(len(set(run)), len(run), f"{topic}: empty batches in a row, of the producers {run}")
@@ -163,7 +163,7 @@ class History:
 
         if self.case.keeps_idle_head():
             values = offsets_of(record for record in self.records if not record.is_tombstone)
-            equal(set(), (values & kafka.log.read_offsets()) - self.log.read_offsets(), f"{topic}: values only in Kafka")
+            equal_records(set(), (values & kafka.log.read_offsets()) - self.log.read_offsets(), f"{topic}: values only in Kafka")
 
         longest_run = max(map(len, kafka.list_empty_runs()), default=1)
         longer_runs = [run for run in self.list_empty_runs() if len(run) > longest_run]

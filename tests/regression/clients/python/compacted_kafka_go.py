@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 from compacted_log import SHORT_LAG, Log, await_cleaner, now_ms
-from steps import equal, until
+from steps import equal_records, until
 
 CASE, BOOTSTRAP, READER = sys.argv[1:]
 
@@ -21,7 +21,7 @@ def check_head():
     log = Log.create(BOOTSTRAP, CASE, {})
     log.write(log.start_producer(), [(str(number % 10), "x" * 1000) for number in range(2000)])
     await_cleaner(BOOTSTRAP)
-    equal(2000, len(read(log)), "the number of updates")
+    equal_records(2000, len(read(log)), "the number of updates")
 
 
 def check_last_tombstone():
@@ -30,7 +30,7 @@ def check_last_tombstone():
     log.write(producer, [("kept", "value")])
     log.write(producer, [("deleted", None)])
     await_cleaner(BOOTSTRAP)
-    equal([0, 1], read(log), "offsets")
+    equal_records([0, 1], read(log), "offsets")
 
 
 def check_empty_batches():
@@ -46,9 +46,9 @@ def check_empty_batches():
     log.write(second, [("last", "value")], timestamp + 1000)
 
     until("compaction", lambda: log.read_offsets() == {0, 9, 10})
-    equal([0, 9, 10], read(log), "offsets")
+    equal_records([0, 9, 10], read(log), "offsets")
     # A run of empty batches would fill a whole response of this size.
-    equal([0, 9, 10], read(log, max_bytes=150), "offsets read in small fetches")
+    equal_records([0, 9, 10], read(log, max_bytes=150), "offsets read in small fetches")
 
 
 {"head": check_head, "last-tombstone": check_last_tombstone, "empty-batches": check_empty_batches}[CASE]()

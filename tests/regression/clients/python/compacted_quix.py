@@ -10,7 +10,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from quixstreams import Application
 
 from compacted_log import EAGER, SHORT_LAG, Log, await_cleaner
-from steps import BOUND_SECONDS, equal
+from steps import BOUND_SECONDS, equal_records
 
 BOOTSTRAP, DIRECTORY = sys.argv[1:]
 
@@ -54,9 +54,9 @@ def compact_changelog():
 events = Log.create(BOOTSTRAP, "events", {"cleanup.policy": "delete"})
 producer = events.start_producer()
 events.write(producer, [("key", "{}")] * 3)
-equal([1, 2, 3], count_records("first", 3), "counts")
+equal_records([1, 2, 3], count_records("first", 3), "counts")
 
 compact_changelog()
 
 events.write(producer, [("key", "{}")])
-equal([4], count_records("second", 1), "counts after the recovery")
+equal_records([4], count_records("second", 1), "counts after the recovery")

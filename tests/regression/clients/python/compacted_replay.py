@@ -6,7 +6,7 @@ Usage: compacted_replay.py BOOTSTRAP
 import sys
 
 from compacted_log import Log, await_cleaner, now_ms
-from steps import equal, until
+from steps import equal_records, until
 
 DAY_MS = 86_400_000
 UPDATES = 5
@@ -28,4 +28,4 @@ for first_offset, age_days in [(2, 2), (2 + UPDATES, 1)]:
     await_cleaner(log.bootstrap)
 
     head = set(range(first_offset, first_offset + UPDATES))
-    equal(set(), head - log.read_offsets(), "missing in the head")
+    equal_records(set(), head - log.read_offsets(), "missing in the head")

@@ -5,7 +5,7 @@ import sys
 from confluent_kafka import Consumer, ConsumerGroupState, ConsumerGroupType, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from steps import BOUND_SECONDS, Steps, equal, until
+from steps import BOUND_SECONDS, Steps, equal, equal_records, until
 
 BOOTSTRAP = sys.argv[1]
 PARTITIONS = 6
@@ -105,7 +105,7 @@ def members_share_partitions_and_offsets():
     group.values.clear()
     group.start("d", "consumer", "shared", group_remote_assignor="range")
     transfer(group, "shared", b"d")
-    equal(PARTITIONS, len(group.values), "records after the committed offsets")
+    equal_records(PARTITIONS, len(group.values), "records after the committed offsets")
     equal("range", group.describe().partition_assignor, "the assignor")
     group.close()
     listed = ADMIN.list_consumer_groups(types={ConsumerGroupType.CONSUMER}).result(BOUND_SECONDS)

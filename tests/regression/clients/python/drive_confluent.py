@@ -16,7 +16,7 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from steps import BOUND_SECONDS, Steps, equal, until
+from steps import BOUND_SECONDS, Steps, equal, equal_records, until, until_records
 
 BOOTSTRAP = sys.argv[1]
 RECORDS = int(sys.argv[2])
@@ -77,13 +77,13 @@ def consume(topic):
             found.append(message)
         return len(found) >= RECORDS
 
-    until("all records", all_are_here)
-    equal(RECORDS, len(found), "records")
+    until_records("all records", all_are_here)
+    equal_records(RECORDS, len(found), "records")
     for message in found:
         number = message.offset() * PARTITIONS + message.partition()
-        equal(b"%d" % number, message.key(), "key")
-        equal(value(number), message.value(), "value")
-        equal([("n", b"%d" % number)], message.headers(), "headers")
+        equal_records(b"%d" % number, message.key(), "key")
+        equal_records(value(number), message.value(), "value")
+        equal_records([("n", b"%d" % number)], message.headers(), "headers")
     consumer.commit(asynchronous=False)
     committed = sum(found.offset for found in consumer.committed(consumer.assignment(), timeout=BOUND_SECONDS))
     equal(RECORDS, committed, "committed offsets")

@@ -8,7 +8,7 @@ from kafka.admin import ConfigResource, ConfigResourceType, OffsetSpec
 from kafka.errors import TopicAlreadyExistsError
 from kafka.structs import OffsetAndMetadata
 
-from steps import Steps, equal, until
+from steps import Steps, equal, equal_records, until, until_records
 
 BOOTSTRAP = sys.argv[1]
 RECORDS = int(sys.argv[2])
@@ -38,7 +38,7 @@ def produce(topic, codec):
     next_offsets = [0] * PARTITIONS
     for future in futures:
         metadata = future.get(timeout=60)
-        equal(next_offsets[metadata.partition], metadata.offset, f"offset in {metadata.partition}")
+        equal_records(next_offsets[metadata.partition], metadata.offset, f"offset in {metadata.partition}")
         next_offsets[metadata.partition] += 1
     producer.close()
 
@@ -55,13 +55,13 @@ def consume(topic):
             found.extend(records)
         return len(found) >= RECORDS
 
-    until("all records", all_are_here)
-    equal(RECORDS, len(found), "records")
+    until_records("all records", all_are_here)
+    equal_records(RECORDS, len(found), "records")
     for record in found:
         number = record.offset * PARTITIONS + record.partition
-        equal(b"%d" % number, record.key, "key")
-        equal(value(number), record.value, "value")
-        equal([("n", b"%d" % number)], list(record.headers), "headers")
+        equal_records(b"%d" % number, record.key, "key")
+        equal_records(value(number), record.value, "value")
+        equal_records([("n", b"%d" % number)], list(record.headers), "headers")
     consumer.commit()
     committed = sum(consumer.committed(partition) for partition in consumer.assignment())
     equal(RECORDS, committed, "committed offsets")

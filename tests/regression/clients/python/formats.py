@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from confluent_kafka import Consumer, Producer
 from formats_support import ARGUMENTS, BOOTSTRAP, DIRECTORY, PASSWORD, SCHEMAS, consume, create, ctl, fetch, offsets
-from steps import BOUND_SECONDS, Steps, equal, until
+from steps import BOUND_SECONDS, Steps, equal, equal_records, until
 
 responses = {}
 requests = []
@@ -94,7 +94,7 @@ def exports_are_loaded_exactly_or_refused():
     ctl("produce", "copy", "--json", REGISTRY, "--value-as=registry", stdin=export, code=2, says="copy-value")
     ctl("produce", "copy", "--json", REGISTRY, "--value-as=registry:orders-value", stdin=export)
     as_hex = ["--key-as=hex", "--value-as=hex", "-o", "wide"]
-    equal(ctl("consume", "orders", *as_hex), ctl("consume", "copy", *as_hex), "the copy")
+    equal_records(ctl("consume", "orders", *as_hex), ctl("consume", "copy", *as_hex), "the copy")
 
 
 def schemas_come_from_files():

@@ -5,6 +5,8 @@ import sys
 import threading
 import time
 
+from steps import RECORDS_DIFFER
+
 LIBRARY, BOOTSTRAP, NAME, PROTOCOL, MODE = sys.argv[1:]
 TRANSACTIONAL = MODE == "transactional"
 PARTITIONS = 3
@@ -111,7 +113,8 @@ class Ledger:
             positions[partition] = offset + 1
             if offset <= self.last_offsets[partition]:
                 continue
-            assert value == str(self.read[partition]), f"partition {partition} has {value}, not {self.read[partition]}"
+            expected = str(self.read[partition])
+            assert value == expected, f"{RECORDS_DIFFER}: partition {partition} has {value}, not {expected}"
             self.last_offsets[partition] = offset
             self.read[partition] += 1
         return positions

@@ -9,7 +9,7 @@ import sys
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from steps import equal, until
+from steps import equal, equal_records, until_records
 
 PARTITIONS = 4
 PROGRESS_EVERY = 250
@@ -66,9 +66,9 @@ def verify(bootstrap, topic, records, acks_path):
     with open(acks_path, encoding="utf-8") as acks:
         for line in acks:
             number, partition, offset = map(int, line.split())
-            equal((partition, offset), places.get(number), f"place of record {number}")
+            equal_records((partition, offset), places.get(number), f"place of record {number}")
     print(f"verified {len(places)} of {records}", flush=True)
-    equal(records, len(places), "records")
+    equal_records(records, len(places), "records")
 
 
 def read_all(bootstrap, topic):
@@ -83,14 +83,14 @@ def read_all(bootstrap, topic):
             if message.error():
                 raise KafkaException(message.error())
             partition, offset = message.partition(), message.offset()
-            equal(next_offsets[partition], offset, f"offset in {partition}")
+            equal_records(next_offsets[partition], offset, f"offset in {partition}")
             next_offsets[partition] += 1
             number = int(message.value().split(b"-", 1)[0])
-            equal(None, places.get(number), f"an earlier place of record {number}")
+            equal_records(None, places.get(number), f"an earlier place of record {number}")
             places[number] = (partition, offset)
         return next_offsets == ends
 
-    until("the end of all partitions", all_are_read)
+    until_records("the end of all partitions", all_are_read)
     consumer.close()
     return places
 

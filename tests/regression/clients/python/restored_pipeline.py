@@ -14,7 +14,7 @@ import sys
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from steps import equal
+from steps import equal, equal_records
 
 TIMEOUT_SECONDS = 60
 PARTITIONS = range(3)
@@ -120,9 +120,9 @@ def finish(bootstrap):
         values[topic] = {record.value() for record in read_until(consumer, is_last)}
     consumer.close()
 
-    equal(True, len(values["input"]) > ROUNDS_BEFORE_BACKUP * len(PARTITIONS), "the inputs are restored")
-    equal(set(), values["input"] - values["output"], "skipped inputs")
-    equal(False, b"aborted" in values["output"], "an aborted record is visible")
+    equal_records(True, len(values["input"]) > ROUNDS_BEFORE_BACKUP * len(PARTITIONS), "the inputs are restored")
+    equal_records(set(), values["input"] - values["output"], "skipped inputs")
+    equal_records(False, b"aborted" in values["output"], "an aborted record is visible")
 
 
 {"run": run, "finish": finish}[sys.argv[1]](*sys.argv[2:])

@@ -4,6 +4,8 @@ import sys
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 
+from steps import equal_records
+
 bootstrap, topic, partitions, value = sys.argv[1:]
 partitions = set(range(int(partitions)))
 settings = {"bootstrap.servers": bootstrap, "client.id": "round-trip"}
@@ -18,7 +20,8 @@ consumer = Consumer({**settings, "group.id": "unused", "enable.auto.commit": Fal
 consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in partitions])
 while partitions:
     record = consumer.poll(60)
-    if record is None or record.error() or record.value() != value.encode():
+    if record is None or record.error():
         sys.exit(f"no record: {record and record.error()}")
+    equal_records(value.encode(), record.value(), "the value")
     partitions.discard(record.partition())
 consumer.close()

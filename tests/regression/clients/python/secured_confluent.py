@@ -4,7 +4,7 @@ import sys
 import time
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
-from steps import equal, until
+from steps import equal, equal_records, until
 
 
 def settings(address, mechanism, user, secret):
@@ -39,7 +39,7 @@ def consume(config, topic, value):
         messages = until("a record", lambda: consumer.consume(timeout=0.05) or errors)
         if error := errors[0] if errors else messages[0].error():
             raise KafkaException(error)
-        equal(value, messages[0].value(), "the record")
+        equal_records(value, messages[0].value(), "the record")
         equal([None], [partition.error for partition in consumer.commit(asynchronous=False)], "the commit")
     finally:
         consumer.close()

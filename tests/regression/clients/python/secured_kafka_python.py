@@ -6,7 +6,7 @@ from contextlib import closing
 
 from kafka import KafkaConsumer, KafkaProducer
 from kafka.errors import KafkaError, SaslAuthenticationFailedError
-from steps import BOUND_SECONDS, equal
+from steps import BOUND_SECONDS, equal_records
 
 
 class FailedLogins(logging.Handler):
@@ -29,7 +29,7 @@ def consume(config, topic, value):
     with closing(KafkaConsumer(topic, group_id="readers", auto_offset_reset="earliest", **config)) as consumer:
         # One long poll: version 3.0.12 never uses an assignment that arrives between two polls.
         batches = consumer.poll(timeout_ms=BOUND_SECONDS * 1000)
-        equal([value], [record.value for batch in batches.values() for record in batch], "the records")
+        equal_records([value], [record.value for batch in batches.values() for record in batch], "the records")
         consumer.commit()
 
 

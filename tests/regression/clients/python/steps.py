@@ -4,6 +4,8 @@ import sys
 import time
 
 BOUND_SECONDS = 60
+# The test runner never reruns a failed test whose output has this phrase, so only a failed check may print it.
+RECORDS_DIFFER = "records were lost, duplicated or changed"
 
 
 class Steps:
@@ -31,6 +33,11 @@ def equal(expected, actual, what):
         raise AssertionError(f"{what}: expected {expected!r}, got {actual!r}")
 
 
+def equal_records(expected, actual, what):
+    """Like `equal`, for values that differ if a record was lost, duplicated, reordered or changed."""
+    equal(expected, actual, f"{RECORDS_DIFFER}: {what}")
+
+
 def until(what, look):
     """Looks until it finds something true; a broker that never shows it is an error."""
     deadline = time.monotonic() + BOUND_SECONDS
@@ -39,3 +46,8 @@ def until(what, look):
             raise AssertionError(f"waited {BOUND_SECONDS} s for {what}")
         time.sleep(0.02)
     return found
+
+
+def until_records(what, look):
+    """Like `until`, for acknowledged records that a consumer has to receive."""
+    return until(f"{what}; {RECORDS_DIFFER}", look)

@@ -10,6 +10,8 @@ import time
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
+from steps import RECORDS_DIFFER
+
 BOOTSTRAP, TOPIC, ID, COORDINATOR_PID = sys.argv[1:]
 PARTITIONS = range(3)
 BOUND = 120
@@ -35,7 +37,7 @@ def read(isolation):
     values = [[] for _ in PARTITIONS]
     deadline = time.monotonic() + BOUND
     while not all("last" in of_partition for of_partition in values):
-        assert time.monotonic() < deadline, values
+        assert time.monotonic() < deadline, f"{RECORDS_DIFFER}: {values}" if any(values) else "no record came"
         message = consumer.poll(1)
         if message is not None and message.error() is None:
             values[message.partition()].append(message.value().decode())
@@ -68,4 +70,4 @@ for isolation, expected in [
     ("read_uncommitted", ["first", "aborted", "fenced", "failover", "last"]),
 ]:
     values = read(isolation)
-    assert values == [expected] * len(PARTITIONS), (isolation, values)
+    assert values == [expected] * len(PARTITIONS), f"{RECORDS_DIFFER}: {isolation}: {values}"

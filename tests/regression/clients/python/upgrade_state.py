@@ -14,7 +14,7 @@ import sys
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition, admin
 
-from steps import equal, until
+from steps import RECORDS_DIFFER, equal, equal_records, until
 
 TIMEOUT_SECONDS = 120
 RECORDS_PER_ROUND = 100
@@ -97,14 +97,14 @@ def verify_topic(bootstrap, rounds, topic):
     count = 0
     while (message := consumer.poll(TIMEOUT_SECONDS)) is not None:
         if message.error() is None:
-            assert message.value() == value_of(count), f"record {count} of {topic} is {message.value()[:20]}"
+            assert message.value() == value_of(count), f"{RECORDS_DIFFER}: record {count} of {topic} is {message.value()[:20]}"
             count += 1
         elif message.error().code() != KafkaError._PARTITION_EOF:
             raise KafkaException(message.error())
         elif count >= rounds * RECORDS_PER_ROUND:
             break
 
-    equal(rounds * RECORDS_PER_ROUND, count, f"records of {topic}")
+    equal_records(rounds * RECORDS_PER_ROUND, count, f"records of {topic}")
     consumer.close()
 
 

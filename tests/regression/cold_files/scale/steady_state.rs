@@ -136,7 +136,7 @@ fn count_replays(program: &Path, figures: &mut Figures) {
     for topic in &topics[1..] {
         let read = count_read_bytes(&broker, || {
             let dots = kcat(&broker, &["-C", "-e", "-q", "-t", topic.name, "-f", "."]);
-            assert_eq!(dots.trim().len() as u64, topic.batches.iter().sum::<u64>());
+            assert_records_eq!(dots.trim().len() as u64, topic.batches.iter().sum::<u64>());
         });
         let name = format!("bytes read per byte served of the topic `{}`", topic.name);
         figures.check_ratio(&name, read, topic.stored_bytes(), 1.5);

@@ -36,6 +36,7 @@ const ELSEWHERE: &str = "# See ";
 
 #[test]
 fn every_command_matches_its_golden_file_and_its_contract() {
+    crate::support::allow_time(std::time::Duration::from_mins(15));
     let env = TestEnv::open();
     let document = env.run("chronikctl help-json");
     let document: Value = serde_json::from_str(&document.stdout).expect("help-json prints JSON");

@@ -6,8 +6,11 @@ use std::time::{Duration, Instant};
 use chronik_report::format_duration;
 use xtask::output;
 
+use crate::Outcome;
+use crate::times::Times;
+
 #[derive(Default)]
-pub(super) struct Phases(Vec<Phase>);
+pub(crate) struct Phases(Vec<Phase>);
 
 struct Phase {
     name: &'static str,
@@ -28,7 +31,7 @@ struct CpuTicks {
 
 impl Phases {
     /// Runs `work` and adds its time to the phase of this name.
-    pub(super) fn time<T>(&mut self, name: &'static str, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn time<T>(&mut self, name: &'static str, work: impl FnOnce() -> T) -> T {
         let started = Instant::now();
         let before = CpuTicks::read();
         let result = work();
@@ -39,7 +42,7 @@ impl Phases {
         result
     }
 
-    pub(super) fn print(&self) {
+    pub(crate) fn print(&self) {
         output::heading("time of each phase");
         output::line(&format_row(
             "phase",
@@ -59,6 +62,14 @@ impl Phases {
 
         let total = format_duration(self.0.iter().map(|phase| phase.elapsed).sum());
         output::line(&format!("{:<28}{total:>11}", "total"));
+    }
+
+    pub(crate) fn record(&self) -> Outcome {
+        let mut times = Times::read();
+        for phase in &self.0 {
+            times.set(format!("phase: {}", phase.name), phase.elapsed);
+        }
+        times.write()
     }
 
     fn find_or_add(&mut self, name: &'static str) -> &mut Phase {
