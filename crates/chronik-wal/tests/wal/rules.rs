@@ -136,7 +136,11 @@ fn the_index_keeps_to_its_budget_by_moving_the_smallest_spans() {
     let mut sizes = vec![(1, LARGE); 14];
     sizes.push((2, LARGE));
 
-    write(&mut log, &sizes, 16);
+    // One segment at a time, because only the spans of sealed segments can move. If sealing fell behind the writes, the
+    // few small spans among those would not suffice, and a large one would rightly move too.
+    for _ in 0..16 {
+        write(&mut log, &sizes, 1);
+    }
     assert!(log.writer.stats().moved_for(MoveRule::Memory) > 0);
     assert!(log.index.cold_index(2) > 0);
     assert_eq!(log.index.cold_index(1), 0);
