@@ -30,6 +30,7 @@ const BOUND: Duration = Duration::from_mins(10);
 
 const VISITS: &str = "chronik_shard_groups_visited_total";
 const SCANS: &str = "chronik_shard_groups_visited_total{cause=\"scan\"}";
+const ANNOUNCEMENTS: &str = "chronik_shard_events_total{kind=\"liveness\"}";
 /// What a node may count per idle second.
 const IDLE_LIMITS: [(&str, &str, f64); 3] = [
     ("groups_visited", VISITS, 12_000.0),
@@ -269,8 +270,20 @@ impl Run {
         });
     }
 
+    /// After a peer has connected, its next periodic announcement makes a node look once at all groups that it leads.
+    /// That belongs to the start and not to the idle state. Of any three announcements, each peer has sent one.
+    fn await_announcements(&self) {
+        let count = |id: usize| sum(&scrape(self.cluster.node(id)), ANNOUNCEMENTS);
+        for (id, before) in ALL.into_iter().zip(ALL.map(count)) {
+            let has_heard_both = || (count(id) >= before + 3.0).then_some(());
+            wait::until("the announcements of the peers", BOUND, has_heard_both).unwrap();
+        }
+    }
+
     /// The window covers one rotation of the slow clock.
     fn measure_idle(&mut self) {
+        self.await_announcements();
+
         let awake = |id: &usize| sum(&scrape(self.cluster.node(*id)), "chronik_raft_awake_groups");
         let few = (self.partitions / 10) as f64;
         let is_idle = || ALL.iter().all(|id| awake(id) <= few).then_some(());
