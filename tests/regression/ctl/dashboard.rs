@@ -171,8 +171,10 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     screen.await_text("the new leader, and that it is new", |text| {
         leader_in(text).is_some_and(|now| text.contains(&format!("node {now} is leader in term")))
     });
+    // The plan names both nodes too, so only the status line shows that the dashboard accepts the next action.
     let ended = screen.await_text("the end of the action", |text| {
-        text.contains("leader node ") && text.contains(" -> node ")
+        let status = text.lines().last().unwrap_or_default();
+        status.contains("leader node ") && status.contains(" -> node ")
     });
     let came = ended.split_once(" -> node ").unwrap().1;
     let mut came = came.split(|letter: char| !letter.is_ascii_digit());

@@ -93,7 +93,7 @@ pub(crate) enum Report {
     },
     Recycled,
     Healed(PathBuf),
-    /// Cold files were unlinked, so there is more free space.
+    /// Cold files or a spare were unlinked, so there is more free space.
     Unlinked,
     /// The mover has seen all files of earlier processes.
     Swept,
@@ -249,6 +249,8 @@ impl Maintenance {
             Job::RemoveSpare(path) => {
                 self.pool.taken();
                 remove_if_exists(&path).map_err(|source| failed("remove", &path, source))?;
+                // The report also wakes the WAL thread, which may have more spares to remove than the queue holds.
+                self.report(Report::Unlinked);
             }
             Job::Stop => {}
         }

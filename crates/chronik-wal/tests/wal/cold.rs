@@ -193,8 +193,9 @@ fn a_deletion_frees_its_space_on_an_idle_log_within_its_window() {
     let destroy = |group| Record::new(Kind::GroupDestroy, group, Bytes::new());
     log.append(vec![destroy(1), destroy(2)]);
 
-    // The active segment, spares and the ballast remain.
-    log.tick_until(|_| bytes_below(dir.path()) < 100 * 3840 * 13 / 10 + 6 * (64 << 10));
+    // What remains is the active segment, three spares, and the ballast of up to two segments. A fourth spare may have
+    // been half written when the recycled ones made it unnecessary.
+    log.tick_until(|_| bytes_below(dir.path()) < 100 * 3840 * 13 / 10 + 7 * (64 << 10));
     assert_filled(&log, 3, 1..=100);
     log.append(vec![destroy(3)]);
     log.tick_until(|_| cold_files(dir.path()) == 0);
