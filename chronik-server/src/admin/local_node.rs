@@ -451,6 +451,7 @@ fn view_to_proto(node: NodeId, view: &GroupView) -> RaftView {
         persisted: Some(view.persisted),
         first: Some(view.first),
         last: Some(view.last),
+        term_start: view.term_start,
         since_ms: Some(view.since.as_millis() as u64),
         voters: nodes(&view.voters),
         learners: nodes(&view.learners),

@@ -169,10 +169,10 @@ impl Reassignments {
         })
     }
 
-    /// Checks that [`Reassignments::remove_node`] would begin now.
-    pub async fn check_removal(&self, node: NodeId) -> Result<(), CatalogError> {
+    /// Checks that [`Reassignments::remove_node`] would begin now, and returns the metadata voters that it would leave.
+    pub async fn check_removal(&self, node: NodeId) -> Result<Vec<NodeId>, CatalogError> {
         let view = self.metadata.view();
-        self.plan_voters_for_removal(&view, node).await.map(drop)
+        self.plan_voters_for_removal(&view, node).await
     }
 
     async fn plan_voters_for_removal(

@@ -210,6 +210,7 @@ fn describe_replica(replica: &Replica, now: Instant) -> GroupView {
         persisted: group.persisted_index(),
         first: group.trim().index + 1,
         last,
+        term_start: group.term_start(),
         since: now - replica.leader_since(),
         progress: progress.collect(),
         voters: ids(&members.voters),

@@ -6,6 +6,7 @@
 #[macro_use]
 mod methods;
 
+pub mod availability;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod codec;

@@ -375,11 +375,10 @@ impl PlacementService {
         check_cluster(&view.catalog, request.expect.as_ref())?;
         let node = NodeId(request.node_id);
         let reassignments = self.broker.reassignments();
+        let mut planned_voters = Vec::new();
         if request.dry_run {
-            reassignments
-                .check_removal(node)
-                .await
-                .map_err(catalog_error)?;
+            let voters = reassignments.check_removal(node).await;
+            planned_voters = names::raw_ids(&voters.map_err(catalog_error)?);
         } else {
             match reassignments.remove_node(node, PROPOSE_TIMEOUT).await {
                 Ok(outcome) => outcome.map_err(catalog_error)?,
@@ -392,6 +391,7 @@ impl PlacementService {
         Ok(NodeRemoved {
             node_id: node.0,
             dry_run: request.dry_run,
+            planned_voters,
         })
     }
 

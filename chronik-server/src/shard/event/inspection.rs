@@ -96,6 +96,8 @@ pub(crate) struct GroupView {
     pub(crate) persisted: u64,
     pub(crate) first: u64,
     pub(crate) last: u64,
+    /// On the leader, the index of its first entry in this term.
+    pub(crate) term_start: Option<u64>,
     pub(crate) log_bytes: u64,
     /// How long this term and leader have been known.
     pub(crate) since: Duration,

@@ -4,6 +4,7 @@
 //! *persisted* when [`RaftGroup::persisted`] reports its number. Between the two, no message that promises durability is
 //! sent. [`RaftGroup`] has its queries and events in this file, and turns readies into actions in `ready`.
 
+mod backlog;
 mod catch_up;
 mod erased_runs;
 mod hibernation;
@@ -32,6 +33,7 @@ use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use crate::buffers::shrink_if_sparse;
 use crate::ids::GroupUid;
 use crate::wire::{Reader, WireError, Writer};
+pub use backlog::Backlog;
 use catch_up::CatchUp;
 pub use catch_up::payload_bytes;
 pub use erased_runs::count_omitted;
@@ -152,6 +154,8 @@ pub struct RaftGroup {
     committed: u64,
     /// The commit index last broadcast to all peers.
     announced_commit: u64,
+    /// The highest commit index that a leader's append has carried.
+    leader_commit: u64,
     /// Membership changes up to this index are in effect.
     members_as_of: u64,
     /// Readies that are being written, with the messages that wait for them.
@@ -236,6 +240,7 @@ impl RaftGroup {
             leadership: Leadership { term, leader: 0 },
             committed: commit,
             announced_commit: 0,
+            leader_commit: 0,
             members_as_of,
             unpersisted: VecDeque::new(),
             unwritten: None,
@@ -295,6 +300,24 @@ impl RaftGroup {
 
     pub fn committed(&self) -> u64 {
         self.committed
+    }
+
+    /// Returns the highest commit index that a leader has sent. It is beyond this log if this replica is behind.
+    pub fn leader_commit(&self) -> u64 {
+        self.leader_commit
+    }
+
+    /// On the leader, returns the index of its first entry in this term.
+    pub fn term_start(&self) -> Option<u64> {
+        if !self.is_leader() {
+            return None;
+        }
+
+        match self.terms().last() {
+            Some(start) if start.term == self.term() => Some(start.index),
+            // The entry has not been drained yet.
+            _ => Some(self.last_index()),
+        }
     }
 
     /// Returns the term, vote and commit index as of all actions emitted so far. A caller that writes it makes the
@@ -583,6 +606,10 @@ impl RaftGroup {
             message.term = message.term.max(self.term());
         }
 
+        if message.get_msg_type() == MessageType::MsgAppend && message.term >= self.term() {
+            self.leader_commit = self.leader_commit.max(message.commit);
+        }
+
         let from = message.from;
         if is_vote_request(message.get_msg_type()) && message.term > self.term() {
             // A replica that requests votes is no longer the leader, so its own lease must not block it.
@@ -862,6 +889,11 @@ impl RaftGroup {
     /// Requests a linearizable read; [`RaftAction::ReadConfirmed`] of this round or a later one completes it.
     pub fn read_index(&mut self) -> u64 {
         self.reads.request()
+    }
+
+    /// Whether [`RaftAction::ReadConfirmed`] has been emitted for this round or a later one.
+    fn is_read_confirmed(&self, round: u64) -> bool {
+        self.reads.is_completed(round)
     }
 
     /// Messages to this peer may have been lost.

@@ -16,6 +16,8 @@ pub(super) struct Reads {
     in_flight: Option<InFlight>,
     contexts: u64,
     confirmed: Option<ConfirmedRound>,
+    /// The latest round that [`Reads::take_confirmed`] has returned.
+    completed_round: u64,
 }
 
 /// A round that a majority has confirmed. Its reads may be answered once this replica has committed `index`.
@@ -46,6 +48,7 @@ impl Reads {
             in_flight: None,
             contexts: 0,
             confirmed: None,
+            completed_round: 0,
         }
     }
 
@@ -124,7 +127,14 @@ impl Reads {
 
     /// Returns the confirmed round and its index, once `committed` has reached that index.
     pub(super) fn take_confirmed(&mut self, committed: u64) -> Option<ConfirmedRound> {
-        self.confirmed
-            .take_if(|confirmed| confirmed.index <= committed)
+        let confirmed = self
+            .confirmed
+            .take_if(|confirmed| confirmed.index <= committed)?;
+        self.completed_round = confirmed.round;
+        Some(confirmed)
+    }
+
+    pub(super) fn is_completed(&self, round: u64) -> bool {
+        round <= self.completed_round
     }
 }
