@@ -9,6 +9,7 @@ use chronik_core::plan::membership::without_majority;
 use futures_util::future::join_all;
 use tracing::warn;
 
+use super::positions::ObservedPositions;
 use super::{Leadership, MetadataWatch, Proposals, View};
 use crate::peer::Peers;
 use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
@@ -92,7 +93,7 @@ impl Incarnations {
     }
 
     /// The metadata leader's verdict on a node that seems to run from an older copy of its data directory. None if this
-    /// node is not the metadata leader.
+    /// node is not the metadata leader, or cannot decide yet.
     pub(crate) async fn confirm_rollback(
         &self,
         node: NodeId,
@@ -140,7 +141,8 @@ impl Incarnations {
         Some(verdict)
     }
 
-    /// The metadata leader's verdict on a node whose log is damaged. None if this node is not the metadata leader.
+    /// The metadata leader's verdict on a node whose log is damaged. None if this node is not the metadata leader, or
+    /// cannot decide yet.
     pub(crate) async fn confirm_rejoin(&self, node: NodeId) -> Option<RollbackVerdict> {
         self.leadership.local_quorum().await?;
         let view = self.metadata.view();
@@ -159,6 +161,9 @@ impl Incarnations {
     }
 
     /// Whether every Raft group has a majority without `node`, of the in-sync replicas that `counts` accepts.
+    ///
+    /// There is no verdict while that depends on a replica which is in the ISR, but was not observed to be caught up. The
+    /// node asks again, and by then the replica has either caught up or left the ISR.
     async fn check_majorities(
         &self,
         node: NodeId,
@@ -177,10 +182,19 @@ impl Incarnations {
             is_in_isr && is_present && counts(group, other)
         };
 
-        Some(match without_majority(&view.catalog, node, is_in_sync) {
-            None => RollbackVerdict::Rejoin,
-            Some(group) => RollbackVerdict::NoMajority(group),
-        })
+        if let Some(group) = without_majority(&view.catalog, node, is_in_sync) {
+            return Some(RollbackVerdict::NoMajority(group));
+        }
+
+        let mut others = current.clone();
+        others.retain(|other| *other != self.node);
+        let positions = ObservedPositions::collect(&groups, &self.peers, &others, &view).await;
+        let is_caught_up =
+            |group, other| is_in_sync(group, other) && positions.is_caught_up(group, other);
+        match without_majority(&view.catalog, node, is_caught_up) {
+            None => Some(RollbackVerdict::Rejoin),
+            Some(_) => None,
+        }
     }
 
     /// Returns the nodes that respond from the data directory which the catalog expects. An ISR names only node ids,

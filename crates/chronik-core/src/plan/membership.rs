@@ -9,6 +9,8 @@
 
 use std::collections::BTreeSet;
 
+use chronik_analysis::availability::{Absences, Removal, ReplicaSet, find_risk};
+
 use super::growth::FAULT_TOLERANT_REPLICAS;
 use crate::catalog::{Catalog, CatalogError};
 use crate::ids::{GroupUid, NodeId};
@@ -209,7 +211,8 @@ fn remove_vote(voter: u64, target: &Target) -> Change {
 
 /// Returns the voters that the metadata log needs before `node` can be removed from the cluster.
 ///
-/// If the node is a voter, a live learner takes its place: preferably one that is not drained, in a rack without a voter.
+/// If the node is a voter, a live learner takes its place: preferably one that is neither in maintenance nor drained, in
+/// a rack without a voter.
 pub fn plan_voters_without(
     catalog: &Catalog,
     node: NodeId,
@@ -235,7 +238,12 @@ pub fn plan_voters_without(
         .min_by_key(|learner| {
             let rack = catalog.zone_of(*learner);
             let shares_rack = rack.is_some_and(|rack| racks.contains(rack));
-            (catalog.drained.contains(learner), shares_rack)
+            let is_in_maintenance = catalog.is_in_maintenance(*learner);
+            (
+                is_in_maintenance,
+                catalog.drained.contains(learner),
+                shares_rack,
+            )
         });
     if let Some(successor) = successor {
         voters.insert(position, successor);
@@ -267,12 +275,18 @@ pub fn without_majority(
     node: NodeId,
     is_in_sync: impl Fn(GroupUid, NodeId) -> bool,
 ) -> Option<String> {
+    // The node serves nothing with its present data, so keeping that would help neither the minimum ISR nor a partition
+    // whose other node is stopped for maintenance.
     let survives = |group: GroupUid, voters: &[NodeId]| {
-        2 * voters
-            .iter()
-            .filter(|voter| **voter != node && is_in_sync(group, **voter))
-            .count()
-            > voters.len()
+        let in_sync = voters.iter().filter(|voter| is_in_sync(group, **voter));
+        let set = ReplicaSet {
+            has_leader: true,
+            voters: voters.iter().map(|voter| voter.0).collect(),
+            caught_up: in_sync.map(|voter| voter.0).collect(),
+            min_insync_replicas: Some(1),
+            ..ReplicaSet::default()
+        };
+        find_risk(&set, &Absences::default(), Removal::Node(node.0)).is_none()
     };
 
     if !survives(GroupUid::META, &catalog.meta_voters) {
