@@ -125,6 +125,7 @@ const SHARD_LAYERS: Layers = Layers {
             "damage",
             "discards",
             "inboxes",
+            "lateness",
             "peer_io",
             "read_index",
             "readiness",

@@ -859,6 +859,7 @@ impl Shard {
     fn check_for_stall(&mut self) {
         let next_tick = self.ticker.next_deadline();
         let stall = self.elections.record_progress(next_tick);
+        self.health.on_stall(stall);
         if let Some(progress) = &self.progress {
             progress.expect_by(self.elections.progress_at().max(next_tick));
         }
@@ -1036,7 +1037,7 @@ impl Shard {
         if let Some(me) = self.metadata.identity() {
             let liveness = self.elections.liveness();
             self.health
-                .publish(me, &self.replicas, &self.log, &self.peers, liveness);
+                .publish(me, &mut self.replicas, &self.log, &self.peers, liveness);
         }
     }
 

@@ -5,10 +5,12 @@
 //! directory turns out to be an older copy.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_admin::LogCode;
+use chronik_admin::availability::MAX_LAG;
 use chronik_core::deletion::{Pause, Status};
 use chronik_core::election::{Liveness, QuorumContact};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
@@ -16,6 +18,7 @@ use chronik_core::shard::ShardId;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use super::lateness::LateReplicas;
 use super::log_io::LogIo;
 use super::peer_io::PeerIo;
 use super::readiness::Readiness;
@@ -37,6 +40,8 @@ pub(crate) struct Health {
 pub(crate) struct NodeHealth {
     shards: Mutex<Vec<Health>>,
     health: watch::Sender<Health>,
+    /// The node has lost contact with the metadata quorum. Only the first shard can tell.
+    is_isolated: AtomicBool,
 }
 
 impl NodeHealth {
@@ -48,7 +53,12 @@ impl NodeHealth {
         };
         let shards = Mutex::new(vec![starting.clone(); shards]);
         let (health, receiver) = watch::channel(starting);
-        (Arc::new(NodeHealth { shards, health }), receiver)
+        let node = NodeHealth {
+            shards,
+            health,
+            is_isolated: AtomicBool::new(false),
+        };
+        (Arc::new(node), receiver)
     }
 
     fn publish(&self, shard: ShardId, health: Health) {
@@ -71,6 +81,9 @@ impl NodeHealth {
 pub(crate) struct HealthMonitor {
     node: Arc<NodeHealth>,
     readiness: Readiness,
+    late_replicas: LateReplicas,
+    /// The node has been paused or cut off, and its replicas have not asked their leaders yet what they have missed.
+    was_absent: bool,
     quorum_contact: QuorumContact<Instant>,
     leaderless_warning_due: Option<Instant>,
 }
@@ -89,6 +102,8 @@ impl HealthMonitor {
     ) -> HealthMonitor {
         HealthMonitor {
             node,
+            late_replicas: LateReplicas::new(readiness.leaderless_timeout()),
+            was_absent: false,
             readiness,
             quorum_contact: QuorumContact::new(isolation_timeout),
             leaderless_warning_due: None,
@@ -99,16 +114,38 @@ impl HealthMonitor {
         &mut self.readiness
     }
 
+    /// Checks a Raft group after it changed. Returns whether the shard became ready.
+    pub(crate) fn check_group(
+        &mut self,
+        me: ReplicaId,
+        replicas: &ReplicaTable,
+        group: GroupUid,
+    ) -> bool {
+        if let Some(replica) = replicas.get(group) {
+            self.late_replicas.watch_if_behind(replica);
+        }
+        self.readiness.check_group(me, replicas, group)
+    }
+
+    /// Notes that the shard's thread did not run for this long.
+    pub(crate) fn on_stall(&mut self, stall: Duration) {
+        self.was_absent |= stall > MAX_LAG;
+    }
+
     /// Works out this shard's health, and publishes it if it has changed.
     pub(crate) fn publish(
         &mut self,
         me: ReplicaId,
-        replicas: &ReplicaTable,
+        replicas: &mut ReplicaTable,
         log: &LogIo,
         peers: &PeerIo,
         liveness: &Liveness<Instant>,
     ) {
         self.readiness.check_all_if_due(me, replicas);
+        let is_isolated = self.check_isolation(replicas, liveness);
+        self.check_lateness(replicas, is_isolated);
+
+        let replicas = &*replicas;
         let unreachable = || {
             describe_unreachable(replicas, |node| {
                 node == me.node() || liveness.is_alive(node)
@@ -116,11 +153,9 @@ impl HealthMonitor {
         };
         self.warn_if_leaderless(replicas, unreachable);
 
-        // Only the first shard has the metadata replica.
-        let is_isolated = replicas.metadata().is_some_and(|metadata| {
-            self.quorum_contact
-                .check_lost(Instant::now(), metadata.group(), liveness)
-        });
+        // A node with a full disk falls behind too, but must stay reachable so that an operator can free space.
+        let late_count = self.late_replicas.count();
+        let is_behind = late_count > 0 && !log.is_disk_full();
         let is_storage_failed =
             !log.is_disk_full() && log.sync_watch().waited() >= STORAGE_FAILED_AFTER;
         let not_ready = match self.readiness.describe_missing(me, replicas) {
@@ -136,6 +171,10 @@ impl HealthMonitor {
                 "it has lost contact with the metadata quorum{}",
                 unreachable()
             )),
+            None if is_behind => Some(format!(
+                "it has not caught up with the leaders of {late_count} of its replicas{}",
+                unreachable()
+            )),
             None => None,
         };
 
@@ -148,6 +187,31 @@ impl HealthMonitor {
             lost_entries: peers.lost_entries(),
         };
         self.node.publish(replicas.shard(), health);
+    }
+
+    /// Returns whether the node has lost contact with the metadata quorum.
+    fn check_isolation(&mut self, replicas: &ReplicaTable, liveness: &Liveness<Instant>) -> bool {
+        // Only the first shard has the metadata replica.
+        if let Some(metadata) = replicas.metadata() {
+            let is_lost =
+                self.quorum_contact
+                    .check_lost(Instant::now(), metadata.group(), liveness);
+            self.node.is_isolated.store(is_lost, Ordering::Relaxed);
+        }
+        self.node.is_isolated.load(Ordering::Relaxed)
+    }
+
+    /// Follows the replicas that are behind. After an absence, that may be any of them.
+    fn check_lateness(&mut self, replicas: &mut ReplicaTable, is_isolated: bool) {
+        if !self.readiness.is_ready() || replicas.is_single_node() {
+            // The replicas of a starting node are asking their leaders already.
+            self.was_absent = false;
+        } else if is_isolated || replicas.is_cut_off() {
+            self.was_absent = true;
+        } else if std::mem::take(&mut self.was_absent) {
+            self.late_replicas.recheck_all(replicas);
+        }
+        self.late_replicas.check_if_due(replicas);
     }
 
     /// Warns when replicas of a ready node stay without a leader for longer than a failover takes.

@@ -39,6 +39,7 @@ mod full_peers;
 mod health;
 mod inboxes;
 mod inspect;
+mod lateness;
 mod leader_updates;
 mod log_io;
 mod maintenance;

@@ -6,7 +6,7 @@
 //! waited for, or one lost partition would keep the node from ever serving the others.
 //!
 //! Each shard decides for its own groups, and `health` combines the results. Once a shard is ready, it stays so;
-//! `health` adds what makes a running node unready.
+//! `health` adds what makes a running node unready, such as the replicas that `lateness` finds behind.
 
 use std::time::{Duration, Instant};
 
@@ -56,6 +56,10 @@ impl Readiness {
 
     pub(crate) fn set_listeners(&mut self, listeners: Listeners) {
         self.listeners = listeners;
+    }
+
+    pub(crate) fn leaderless_timeout(&self) -> Duration {
+        self.leaderless_timeout
     }
 
     pub(crate) fn is_ready(&self) -> bool {

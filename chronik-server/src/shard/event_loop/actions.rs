@@ -400,10 +400,7 @@ impl Shard {
             return;
         };
 
-        let became_ready = self
-            .health
-            .readiness()
-            .check_group(me, &self.replicas, group);
+        let became_ready = self.health.check_group(me, &self.replicas, group);
         if became_ready {
             self.publish_health();
         }
