@@ -1,6 +1,7 @@
 //! The single path for every change: checks, plan, confirmation, journal, execution, wait, verification.
 
 pub(crate) mod access;
+pub(crate) mod availability;
 pub(crate) mod batch;
 pub(crate) mod configs;
 pub(crate) mod deletion;

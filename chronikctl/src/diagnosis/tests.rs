@@ -206,7 +206,36 @@ fn chronik_needs_a_majority_where_kafka_needs_only_the_minimum_isr() {
     assert!(failed_checks(&cluster, 2).is_empty());
 
     cluster.is_chronik = true;
-    assert_eq!(failed_checks(&cluster, 2), ["WOULD_LOSE_QUORUM"]);
+    assert_eq!(failed_checks(&cluster, 2), ["UNKNOWN", "WOULD_LOSE_QUORUM"]);
+}
+
+#[test]
+fn the_kafka_port_of_chronik_cannot_show_that_a_restart_is_safe() {
+    let mut cluster = healthy();
+    cluster.is_chronik = true;
+    assert_eq!(restart::check(&cluster, 1).safe, None);
+}
+
+#[test]
+fn a_reassignment_on_kafka_counts_on_its_new_replica_and_not_on_a_node_in_maintenance() {
+    let mut cluster = healthy();
+    partition(&mut cluster).in_sync = vec![1, 2];
+    cluster.reassignments = Measured(vec![Reassignment {
+        topic: "orders".to_owned(),
+        adding: vec![3],
+        removing: vec![2],
+        ..Reassignment::default()
+    }]);
+    let moves = [chronik_admin::v1::Reassignment {
+        group: "orders/0".to_owned(),
+        from: vec![1, 2],
+        to: vec![1, 3],
+    }];
+    assert_eq!(restart::check_reassignments(&cluster, &moves), []);
+
+    cluster.nodes[2].maintenance_ms = Some(0);
+    let reasons = restart::check_reassignments(&cluster, &moves);
+    assert_eq!(reasons[0].check, "MAINTENANCE");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod admin_threads;
 mod any_kafka;
+mod availability;
 mod backup;
 mod bucket;
 mod bucket_owner;

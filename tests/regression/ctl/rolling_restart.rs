@@ -6,8 +6,8 @@ use std::{fs, thread};
 use chronik_local::wait;
 
 use super::{ALL, CHANGE_BOUND, Ended, RUN_BOUND, Three, run};
-use crate::support::bench;
 use crate::support::idempotent_load::Load;
+use crate::support::{bench, counter};
 
 #[test]
 fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_refused() {
@@ -48,7 +48,11 @@ fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_re
     let resume = interrupted.stdout.split("--resume ").nth(1).unwrap_or("");
     let resume = resume.split('"').next().unwrap();
     let early = three.run(&[&restart[..], &["true", "--dry-run", "--resume", resume]].concat());
+    // The command may yet stop node 2, so no other node is safe to stop.
+    let check = three.run(&["node", "restart-check", "3"]);
+    let second = three.run(&["node", "maintenance", "start", "3", "--yes"]);
     fs::write(three.dir.path().join("exited"), "").unwrap();
+    assert_eq!((check.code, second.code), (11, 11), "{check:?} {second:?}");
     assert_eq!(interrupted.code, 130, "{interrupted:?}");
     assert!(
         early.code == 11 && early.stdout.contains("still running"),
@@ -65,14 +69,19 @@ fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_re
 
     // A resumed run begins with the node that the stopped one left down.
     three.cluster.node_mut(3).stop().unwrap();
-    let time = resume.split(',').next().unwrap();
     let plan = wait::until("a plan while node 3 is down", CHANGE_BOUND, || {
-        let plan = three.run(&[&restart[..], &["true", "--dry-run", "--resume", time]].concat());
+        let plan = three.run(&[&restart[..], &["true", "--dry-run", "--resume", resume]].concat());
         (plan.code == 0).then_some(plan)
     });
     let first = plan.unwrap().data()["changes"][0].to_string();
     assert!(first.contains("restart node 3 "), "{first}");
     three.cluster.node_mut(3).start().unwrap();
+
+    // The resumed run ends the maintenance that the first has left, and also its own although its command fails.
+    assert_eq!(count_in_maintenance(&three), 1);
+    let failed = three.run(&[&restart[..], &["false", "--yes", "--resume", resume]].concat());
+    assert!(failed.stdout.contains("the command failed"), "{failed:?}");
+    assert_eq!(count_in_maintenance(&three), 0);
 
     three.data(&[
         "topic", "create", "pair", "-p", "1", "-r", "2", "--yes", "-o", "json",
@@ -85,6 +94,26 @@ fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_re
         "{refused:?}"
     );
     assert!(!three.dir.path().join("ran").exists());
+    three.finish();
+}
+
+#[test]
+#[ignore = "full: restarts every node"]
+fn a_cluster_with_idle_partitions_is_restarted_and_no_node_stays_in_maintenance() {
+    let mut three = Three::start();
+    three.data(&[
+        "topic", "create", "idle", "-p", "30", "-r", "3", "--yes", "-o", "json",
+    ]);
+    wait::until("the partitions to hibernate", CHANGE_BOUND, || {
+        let awake = ALL.map(|id| counter(three.cluster.node(id), "chronik_raft_awake_groups"));
+        (awake == [1; 3]).then_some(())
+    })
+    .unwrap();
+
+    let request = "echo $NODE_ID $NODE_HOST >> $HOME/requests";
+    let (ended, restarted) = roll(&mut three, &["--exec", request]);
+    assert!(ended.code == 0 && restarted.len() == 3, "{ended:?}");
+    assert_eq!(count_in_maintenance(&three), 0);
     three.finish();
 }
 
@@ -162,6 +191,14 @@ fn a_canary_that_misses_its_goal_stops_the_rolling_restart() {
     assert!(resumed.code == 0 && rest.len() == 2, "{resumed:?}");
     assert_eq!(resumed.stderr.matches("PASS").count(), 3, "{resumed:?}");
     three.finish();
+}
+
+fn count_in_maintenance(three: &Three) -> usize {
+    let status = three.data(&["node", "maintenance", "status", "-o", "json"]);
+    let nodes = status["nodes"].as_array().unwrap().iter();
+    nodes
+        .filter(|node| !node["maintenance_ms"].is_null())
+        .count()
 }
 
 /// Runs the tool, and restarts each node that its command writes into the file `requests`.

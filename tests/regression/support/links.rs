@@ -1,10 +1,11 @@
-//! A cluster whose peer connections pass through proxies, so that a test can cut the link between two nodes, or
-//! lose the large packets of one node, without privileges. Clients and the admin API reach every node directly.
+//! A cluster whose peer connections pass through proxies, so that a test can cut the link between two nodes, slow
+//! one node down or lose its large packets, without privileges. Clients and the admin API reach every node directly.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 use chronik_local::{ChronikOptions, Cluster, Listeners};
 
@@ -17,6 +18,13 @@ pub(crate) struct Links {
     /// The pairs of nodes that cannot reach each other.
     cut: Arc<Mutex<Vec<[usize; 2]>>>,
     packet_limit: Arc<Mutex<Option<PacketLimit>>>,
+    rate_limit: Arc<Mutex<Option<RateLimit>>>,
+}
+
+#[derive(Clone, Copy)]
+struct RateLimit {
+    node: usize,
+    bytes_per_second: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -52,6 +60,18 @@ impl Links {
     /// From now on, what is larger than `max_bytes` is lost on its way to or from a node.
     pub(crate) fn limit_packets(&self, node: usize, max_bytes: usize) {
         *self.packet_limit.lock().unwrap() = Some(PacketLimit { node, max_bytes });
+    }
+
+    /// From now on, each connection to this node carries at most so many bytes per second. [`Links::heal`] leaves that.
+    pub(crate) fn limit_rate(&self, node: usize, bytes_per_second: u32) {
+        *self.rate_limit.lock().unwrap() = Some(RateLimit {
+            node,
+            bytes_per_second,
+        });
+    }
+
+    pub(crate) fn lift_rate_limit(&self) {
+        *self.rate_limit.lock().unwrap() = None;
     }
 
     pub(crate) fn heal(&self) {
@@ -110,6 +130,7 @@ impl Connection {
                     _ = io::copy(&mut from, &mut io::sink());
                     break;
                 }
+                thread::sleep(connection.transmission_time(count));
                 if connection.is_cut() || to.write_all(bytes).is_err() {
                     break;
                 }
@@ -130,6 +151,15 @@ impl Connection {
         let mut windows = head.windows(SENDER_AT + 1);
         if let Some(hello) = windows.find(|window| window.starts_with(HELLO_MAGIC)) {
             *sender = Some(hello[SENDER_AT].into());
+        }
+    }
+
+    fn transmission_time(&self, bytes: usize) -> Duration {
+        match *self.links.rate_limit.lock().unwrap() {
+            Some(limit) if limit.node == self.receiver => {
+                Duration::from_secs(bytes as u64) / limit.bytes_per_second
+            }
+            _ => Duration::ZERO,
         }
     }
 

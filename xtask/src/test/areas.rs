@@ -120,7 +120,7 @@ const AREAS: &[Area] = &[
     },
     Area {
         sources: &["chronikctl/src/commands/node"],
-        tests: &["ctl::contract::", "ctl::lifecycle::", "ctl::majorities::", "ctl::placement::"],
+        tests: &["ctl::availability::", "ctl::contract::", "ctl::lifecycle::", "ctl::majorities::", "ctl::placement::"],
     },
     Area {
         sources: &["chronikctl/src/commands/partition"],

@@ -1,5 +1,5 @@
-//! Checks reassignments against the cluster as it is now. A saved plan or a rollback may be days old, so the sizes that
-//! it was made with are not used.
+//! Checks the targets of reassignments against the cluster as it is now. A saved plan or a rollback may be days old,
+//! so the sizes that it was made with are not used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::args;
 use crate::change::Plan;
 use crate::cluster::placement::fullest_disk;
 use crate::cluster::placement::ledger::without;
-use crate::cluster::{Cluster, NodeId, Partition, Topic};
+use crate::cluster::{Cluster, NodeId, Partition};
 use crate::diagnosis::general::responds;
 use crate::output::{listed, plural};
 
@@ -28,10 +28,6 @@ pub(super) fn check_all(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignmen
     plan.check("TARGET_UNREACHABLE", unreachable.is_empty(), message);
 
     check_disks(plan, cluster, moves);
-    check_maintenance(plan, cluster, moves);
-    if !cluster.is_chronik {
-        check_min_isr(plan, cluster, moves);
-    }
 }
 
 /// Returns the nodes that gain replicas.
@@ -46,7 +42,7 @@ fn check_disks(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignment]) {
     let mut incoming_bytes: BTreeMap<NodeId, u64> = BTreeMap::new();
     let mut unknown_sizes = 0;
     for planned in moves {
-        let Some((_, partition)) = find_partition(cluster, planned) else {
+        let Some(partition) = find_partition(cluster, planned) else {
             continue;
         };
         // An operation that is continued or taken back finds some of its replicas in place.
@@ -90,69 +86,16 @@ fn check_disks(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignment]) {
     }
 }
 
-/// A node in maintenance was declared safe to stop, so no partition may come to depend on it. On Kafka, it would also
-/// lead as soon as it is first in a list.
-fn check_maintenance(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignment]) {
-    for node in cluster
-        .nodes
-        .iter()
-        .filter(|node| node.maintenance_ms.is_some())
-    {
-        let dependent = moves.iter().find(|planned| {
-            let is_added = !planned.from.contains(&node.id);
-            let loses_others = planned.to.len() < planned.from.len();
-            let would_lead = !cluster.is_chronik && planned.to.first() == Some(&node.id);
-            planned.to.contains(&node.id) && (is_added || loses_others || would_lead)
-        });
-        if let Some(planned) = dependent {
-            let message = format!(
-                "{} would depend on node {}, which is in maintenance and may be stopped at any moment",
-                planned.group, node.id
-            );
-            plan.check("MAINTENANCE", false, message);
-        }
-    }
-}
-
-/// Kafka accepts fewer replicas than `min.insync.replicas`, and may then refuse every write with `acks=all`.
-fn check_min_isr(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignment]) {
-    for planned in moves
-        .iter()
-        .filter(|planned| planned.to.len() < planned.from.len())
-    {
-        let Some((topic, _)) = find_partition(cluster, planned) else {
-            continue;
-        };
-        let name = &planned.group;
-        let message = match topic
-            .config
-            .known()
-            .map(|config| config.min_insync_replicas)
-        {
-            Some(minimum) if minimum <= planned.to.len() => continue,
-            Some(minimum) => format!(
-                "{name} would have fewer replicas than its min.insync.replicas of {minimum}"
-            ),
-            None => format!("{name} loses replicas, and its min.insync.replicas is unknown"),
-        };
-        return plan.check("UNDER_MIN_ISR", false, message);
-    }
-}
-
-fn find_partition<'a>(
-    cluster: &'a Cluster,
-    planned: &Reassignment,
-) -> Option<(&'a Topic, &'a Partition)> {
+fn find_partition<'a>(cluster: &'a Cluster, planned: &Reassignment) -> Option<&'a Partition> {
     let (name, index) = args::partition(&planned.group).ok()?;
-    let topic = cluster.topic(&name)?;
-    Some((topic, topic.partition(index)?))
+    cluster.partition(&name, index)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::Reading::Measured;
-    use crate::cluster::{Disk, Node, TopicConfig};
+    use crate::cluster::{Disk, Node, Topic};
 
     /// Kafka with three disks of 100 GiB that are half full, and a partition on the first two.
     fn cluster(size_gib: u64) -> Cluster {
@@ -172,10 +115,6 @@ mod tests {
                 size_bytes: Measured(size_gib << 30),
                 ..Partition::default()
             }],
-            config: Measured(TopicConfig {
-                min_insync_replicas: 2,
-                ..TopicConfig::default()
-            }),
             ..Topic::default()
         };
         Cluster {
@@ -215,19 +154,6 @@ mod tests {
         assert_eq!(
             failed_checks(&cluster(1), &[1, 2], &[1, 4]),
             ["TARGET_UNREACHABLE"]
-        );
-    }
-
-    #[test]
-    fn no_partition_comes_to_depend_on_a_node_in_maintenance() {
-        let mut cluster = cluster(1);
-        cluster.nodes[1].maintenance_ms = Some(0);
-        assert!(failed_checks(&cluster, &[1, 2], &[3, 2]).is_empty());
-        assert_eq!(failed_checks(&cluster, &[1, 3], &[1, 2]), ["MAINTENANCE"]);
-        assert_eq!(failed_checks(&cluster, &[1, 2], &[2, 1]), ["MAINTENANCE"]);
-        assert_eq!(
-            failed_checks(&cluster, &[1, 2], &[2]),
-            ["MAINTENANCE", "UNDER_MIN_ISR"]
         );
     }
 }

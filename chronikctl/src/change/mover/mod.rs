@@ -13,7 +13,7 @@ use chronik_admin::v1::{
     Reassignment, Throttle, ThrottleRequest,
 };
 
-use crate::change::{Plan, propagation};
+use crate::change::{Plan, availability, propagation};
 use crate::cluster::placement::ledger::{Ledger, MoveState};
 use crate::cluster::{self, Cluster, Part, Want, admin, placement};
 use crate::exit::{Failure, Verdict};
@@ -91,7 +91,7 @@ impl<'a> Mover<'a> {
             self.cluster.topics = Box::pin(cluster::load(session, &want)).await?.topics;
         }
         checks::check_all(plan, &self.cluster, moves);
-        Ok(())
+        Box::pin(availability::check_reassignments(session, plan, moves)).await
     }
 
     /// Rejects a stale or invalid request without changing anything, and completes the plan.

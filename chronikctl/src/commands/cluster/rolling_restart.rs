@@ -1,7 +1,9 @@
 //! `chronikctl cluster rolling-restart`: restarts the nodes one by one with the operator's command.
 //!
 //! It keeps no state: a node is done if its uptime shows that its process started after the rolling restart began.
+//! A node is in maintenance during its restart, so that the safety checks of other commands count it as stopped.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -9,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::v1::{ClusterView, NodeRow};
 use chronik_admin::{Code, FindingCode};
+use chronik_analysis::availability::ReplicaSet;
 use chronik_security::tls::names_refusal;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process, waitid,
@@ -18,10 +21,10 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{Checks, Consent, duration};
-use crate::change::{self, Plan};
+use crate::change::maintenance::mark_on_chronik;
+use crate::change::{self, Plan, propagation};
 use crate::clock;
-use crate::cluster::admin;
-use crate::diagnosis::raft::leader;
+use crate::cluster::{self, Cluster, Part, Want, admin};
 use crate::diagnosis::restart::{self, RELOAD_FAILED};
 use crate::exit::Failure;
 use crate::output::{Progress, Report, Tone, note, plural};
@@ -35,8 +38,8 @@ pub(crate) struct Args {
     /// Shell command that must succeed before each node and after the last, such as `chronik-bench canary --for 2m`
     #[arg(long, value_name = "CMD")]
     gate: Option<String>,
-    /// Skip the nodes that have started since TIME, unless process PID still runs; a stopped run prints both
-    #[arg(long, value_name = "TIME[,PID]", value_parser = parse_resume)]
+    /// Skip the nodes that have started since TIME, unless process PID still runs, and end the maintenance of NODE; a stopped run prints the value
+    #[arg(long, value_name = "TIME[,PID[,NODE]]", value_parser = parse_resume)]
     resume: Option<Resume>,
     /// How long to wait for each step: the gate, the safety check, the command, and the node's return
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
@@ -57,6 +60,30 @@ struct Resume {
     began_ms: u64,
     /// The command that was left running, and may still stop its node.
     command: Option<Pid>,
+    /// The node of that command, if the stopped run has left it in maintenance.
+    marked: Option<u64>,
+}
+
+/// What a run has begun and not finished. It outlives an interruption.
+#[derive(Default)]
+struct Unfinished {
+    /// The node that is being restarted, and its command.
+    running: Option<(u64, Child)>,
+    /// The nodes that this run, or the one that it resumes, has put into maintenance.
+    marked: BTreeSet<u64>,
+}
+
+impl Unfinished {
+    fn resume_flag(&self, began_ms: u64) -> String {
+        let mut flag = format!("--resume {}", clock::rfc3339(began_ms));
+        if let Some((id, child)) = &self.running {
+            flag += &format!(",{}", child.id());
+            if self.marked.contains(id) {
+                flag += &format!(",{id}");
+            }
+        }
+        flag
+    }
 }
 
 /// A running gate. Unlike a restart it is safe to cut short, so it is killed after Ctrl-C or a timeout.
@@ -83,17 +110,17 @@ fn parse_resume(text: &str) -> Result<Resume, String> {
         let pid = positive.and_then(Pid::from_raw);
         pid.ok_or_else(|| format!("{text:?} is not a process id"))
     };
-    let (time, command) = match text.split_once(',') {
-        Some((time, pid)) => (time, Some(parse_pid(pid)?)),
-        None => (text, None),
+    let parse_node = |text: &str| {
+        text.parse()
+            .map_err(|_| format!("{text:?} is not a node id"))
     };
-    let began_ms = past_time(time)?;
-    Ok(Resume { began_ms, command })
-}
 
-fn resume_flag(began_ms: u64, command: Option<&Child>) -> String {
-    let pid = command.map_or(String::new(), |child| format!(",{}", child.id()));
-    format!("--resume {}{pid}", clock::rfc3339(began_ms))
+    let mut fields = text.splitn(3, ',');
+    Ok(Resume {
+        began_ms: past_time(fields.next().unwrap_or_default())?,
+        command: fields.next().map(parse_pid).transpose()?,
+        marked: fields.next().map(parse_node).transpose()?,
+    })
 }
 
 /// Two commands at once could stop two nodes.
@@ -106,10 +133,13 @@ fn check_command_ended(resume: Resume) -> Result<(), Failure> {
     let message = format!(
         "OPERATION_RUNNING: the command of the stopped run is still running as process {pid}"
     );
-    let hint = format!(
+    let mut hint = format!(
         "wait until it has ended; if that is another program by now, use {}",
-        resume_flag(resume.began_ms, None)
+        Unfinished::default().resume_flag(resume.began_ms)
     );
+    if let Some(id) = resume.marked {
+        hint += &format!(" after chronikctl node maintenance stop {id}");
+    }
     Err(Failure::new(Code::Blocked, message).hint(hint))
 }
 
@@ -135,7 +165,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         format!("node {} is unreachable", row.node_id)
     });
     plan.check("NODE_UNREACHABLE", is_allowed, message);
-    if let Some(row) = view.nodes.iter().find(|row| row.maintenance_ms.is_some()) {
+    let left_marked = args.resume.and_then(|resume| resume.marked);
+    let mut marked = view.nodes.iter().filter(|row| row.maintenance_ms.is_some());
+    if let Some(row) = marked.find(|row| Some(row.node_id) != left_marked) {
         let message = format!(
             "node {} is in maintenance, and counts as stopped",
             row.node_id
@@ -143,15 +175,18 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         plan.check("MAINTENANCE", false, message);
     }
 
-    let (_, groups) = admin::raft_status(session, "", true).await?;
+    let cluster = load_positions(session).await?;
     let mut refused = admin::fetch_refused_files(session).await?;
     for row in &pending {
         if let Some(message) = refused.remove(&row.node_id) {
             plan.check(RELOAD_FAILED, false, message);
         }
         // Waiting resolves the other risks.
-        if let Some((check, message)) = restart::raft::find_lasting_risk(row.node_id, &groups) {
-            let message = format!("node {}: {message}", row.node_id);
+        let lasting =
+            restart::find_reasons_not_to_stop(&cluster, row.node_id, ReplicaSet::needs_every_voter);
+        if let Some(reason) = lasting.first() {
+            let check = reason.check;
+            let message = format!("node {}: {}", row.node_id, reason.message);
             if !args.consent.force_unsafe {
                 let hint = if check == FindingCode::UnderMinIsr.name() {
                     "lower min.insync.replicas, or accept the unavailability with --force-unsafe"
@@ -165,16 +200,26 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         plan.change(format!("restart node {} on {}", row.node_id, host_of(row)));
     }
 
+    // After Ctrl-C, the action still has to end the maintenance that it has started.
+    plan.handles_signals = true;
+    let request = plan.clone();
     let act = async {
-        let mut running = None;
+        let mut unfinished = Unfinished {
+            running: None,
+            marked: left_marked.into_iter().collect(),
+        };
         let outcome = tokio::select! {
             biased;
             Ok(()) = tokio::signal::ctrl_c() => None,
-            outcome = Box::pin(restart_all(session, args, began_ms, &done, pending, &mut running)) => Some(outcome),
+            outcome = Box::pin(restart_all(session, args, &request, began_ms, &done, pending, &mut unfinished)) => Some(outcome),
         };
-        let flag = resume_flag(began_ms, running.as_ref().map(|(_, child)| child));
-        let resume = format!("repeat the command with {flag}");
-        let outcome = outcome.unwrap_or_else(|| Err(describe_interruption(running)));
+        Box::pin(try_clear_marks(session, &request, &mut unfinished)).await;
+
+        let resume = format!(
+            "repeat the command with {}",
+            unfinished.resume_flag(began_ms)
+        );
+        let outcome = outcome.unwrap_or_else(|| Err(describe_interruption(&unfinished)));
         let restarted = outcome.map_err(|failure| failure.hint(resume))?;
         let line = format!(
             "{} restarted, ready and in sync",
@@ -194,11 +239,15 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 async fn restart_all(
     session: &Session,
     args: &Args,
+    plan: &Plan,
     began_ms: u64,
     done: &[&NodeRow],
     mut pending: Vec<&NodeRow>,
-    running: &mut Option<(u64, Child)>,
+    unfinished: &mut Unfinished,
 ) -> Result<Vec<u64>, Failure> {
+    // The command of the stopped run has ended, so the checks see for themselves whether its node is down.
+    try_clear_marks(session, plan, unfinished).await;
+
     for row in done {
         let id = row.node_id;
         note(&format!("node {id} has restarted already"));
@@ -223,44 +272,132 @@ async fn restart_all(
             pass_gate(args, restarted.last().copied()).await?;
         }
         wait_for(args, id, Code::Blocked, async || {
-            // The files may have changed since the plan.
-            if args.consent.checks != Checks::Warn
-                && let Some(message) = admin::fetch_refused_files(session).await?.remove(&id)
-            {
-                return Ok(Some(format!(
-                    "not safe to stop: {RELOAD_FAILED}: {message}"
-                )));
-            }
-            let (_, view) = admin::view(session).await?;
-            let (_, mut groups) = admin::raft_status(session, "", true).await?;
-            restart::raft::discount_unreliable_nodes(id, &view, &mut groups);
-            let risk = restart::raft::find_passing_risk(id, &groups);
-            let lasting = restart::raft::find_lasting_risk(id, &groups);
-            let risk = if args.consent.force_unsafe {
-                risk
-            } else {
-                risk.or(lasting)
-            };
-            Ok(risk.map(|(check, message)| format!("not safe to stop: {check}: {message}")))
+            why_not_safe(session, args, id, None).await
         })
         .await?;
+        // A node that is down needs no mark, and the cluster may lack the quorum to set one.
+        if row.reachable {
+            Box::pin(mark_node(session, args, plan, id, unfinished)).await?;
+        }
         note(&format!(
             "[{}/{total}] restarting node {id}",
             restarted.len() + 1
         ));
 
         let began = Instant::now();
-        run_command(args, began_ms, row, running).await?;
+        run_command(args, began_ms, row, unfinished).await?;
         wait_for(args, id, Code::Deadline, async || {
             why_not_back(session, id, Some(began)).await
         })
         .await?;
+        if unfinished.marked.contains(&id) {
+            retry(args, id, async || clear_mark(session, plan, id).await).await?;
+            unfinished.marked.remove(&id);
+        }
         note(&format!("node {id} is ready and in sync"));
         restarted.push(id);
     }
 
     pass_gate(args, restarted.last().copied()).await?;
     Ok(restarted)
+}
+
+/// Puts a node into maintenance, and waits until it is still safe to stop.
+///
+/// Another command may have passed its check for another node at the same time. Each checks again after it has set its
+/// mark, so the later one sees both marks.
+async fn mark_node(
+    session: &Session,
+    args: &Args,
+    plan: &Plan,
+    id: u64,
+    unfinished: &mut Unfinished,
+) -> Result<(), Failure> {
+    // A maintenance that the operator has started is the operator's to end.
+    let (_, view) = retry(args, id, async || admin::view(session).await).await?;
+    if admin::find_node(&view, id)?.maintenance_ms.is_none() {
+        // A request that fails may still take effect.
+        unfinished.marked.insert(id);
+    }
+
+    let version = retry(args, id, async || {
+        mark_on_chronik(session, plan, id, true).await
+    })
+    .await?;
+    wait_for(args, id, Code::Blocked, async || {
+        why_not_safe(session, args, id, Some(version)).await
+    })
+    .await
+}
+
+async fn clear_mark(session: &Session, plan: &Plan, id: u64) -> Result<(), Failure> {
+    let version = Box::pin(mark_on_chronik(session, plan, id, false)).await?;
+    Box::pin(propagation::await_catalog_version(
+        session,
+        version,
+        Report::default(),
+    ))
+    .await?;
+    Ok(())
+}
+
+/// Makes one attempt to end each maintenance of this run. A command that is still running may yet stop its node, so
+/// that node stays in maintenance.
+async fn try_clear_marks(session: &Session, plan: &Plan, unfinished: &mut Unfinished) {
+    let restarting = unfinished.running.as_ref().map(|(id, _)| *id);
+    for id in unfinished.marked.clone() {
+        if restarting != Some(id) && clear_mark(session, plan, id).await.is_ok() {
+            unfinished.marked.remove(&id);
+        } else if restarting == Some(id) {
+            note(&format!(
+                "node {id} stays in maintenance until this run is resumed, or until: chronikctl node maintenance stop {id}"
+            ));
+        } else {
+            note(&format!(
+                "warning: node {id} may still be in maintenance; end it with: chronikctl node maintenance stop {id}"
+            ));
+        }
+    }
+}
+
+/// Loads the nodes and the positions of all replicas.
+async fn load_positions(session: &Session) -> Result<Cluster, Failure> {
+    let cluster = Box::pin(cluster::load(session, &Want::of(restart::parts(true)))).await?;
+    cluster.require(Part::Raft)?;
+    Ok(cluster)
+}
+
+/// Returns why the node may not be stopped yet. The answer comes from a catalog that has at least `catalog_version`.
+async fn why_not_safe(
+    session: &Session,
+    args: &Args,
+    id: u64,
+    catalog_version: Option<u64>,
+) -> Result<Option<String>, Failure> {
+    // The files may have changed since the plan.
+    if args.consent.checks != Checks::Warn
+        && let Some(message) = admin::fetch_refused_files(session).await?.remove(&id)
+    {
+        return Ok(Some(format!(
+            "not safe to stop: {RELOAD_FAILED}: {message}"
+        )));
+    }
+
+    let cluster = load_positions(session).await?;
+    let loaded_version = cluster
+        .admin
+        .as_ref()
+        .map(|admin| admin.view.catalog_version);
+    if loaded_version < catalog_version {
+        return Ok(Some(
+            "its maintenance has not reached every node".to_owned(),
+        ));
+    }
+
+    let is_selected = |set: &ReplicaSet| !(args.consent.force_unsafe && set.needs_every_voter());
+    let reasons = restart::find_reasons_not_to_stop(&cluster, id, is_selected);
+    let reason = reasons.first();
+    Ok(reason.map(|reason| format!("not safe to stop: {}: {}", reason.check, reason.message)))
 }
 
 async fn pass_gate(args: &Args, last_restarted: Option<u64>) -> Result<(), Failure> {
@@ -308,8 +445,8 @@ async fn run_gate(command: &str, timeout: Duration) -> io::Result<()> {
     }
 }
 
-fn describe_interruption(running: Option<(u64, Child)>) -> Failure {
-    Failure::interrupted(match running {
+fn describe_interruption(unfinished: &Unfinished) -> Failure {
+    Failure::interrupted(match &unfinished.running {
         Some((id, child)) => format!(
             "interrupted: the command for node {id} is left to finish, as process {}",
             child.id()
@@ -318,12 +455,12 @@ fn describe_interruption(running: Option<(u64, Child)>) -> Failure {
     })
 }
 
-/// `running` holds the node and its command while that runs.
+/// `unfinished` holds the node and its command while that runs.
 async fn run_command(
     args: &Args,
     began_ms: u64,
     row: &NodeRow,
-    running: &mut Option<(u64, Child)>,
+    unfinished: &mut Unfinished,
 ) -> Result<(), Failure> {
     let id = row.node_id;
     let failed = |cause: String| {
@@ -345,14 +482,16 @@ async fn run_command(
         .process_group(0)
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
-    let (_, child) = running.insert((id, child));
+    unfinished.running = Some((id, child));
 
     // A run that is killed cannot print this at its end.
     note(&format!(
         "if this run is cut off, repeat it with {}",
-        resume_flag(began_ms, Some(child))
+        unfinished.resume_flag(began_ms)
     ));
 
+    let running = &mut unfinished.running;
+    let (_, child) = running.as_mut().expect("the command was just stored");
     let began = Instant::now();
     loop {
         match child
@@ -366,6 +505,7 @@ async fn run_command(
             }
             None if is_stopped(child) => {
                 _ = kill_process_group(Pid::from_child(child), Signal::KILL);
+                *running = None;
                 return Err(failed("it tried to use the terminal and was killed; it must not prompt for a password".to_owned()));
             }
             // Killing it could leave the node stopped.
@@ -398,7 +538,7 @@ async fn wait_for(
     args: &Args,
     id: u64,
     code: Code,
-    find_reason: impl AsyncFn() -> Result<Option<String>, Failure>,
+    mut find_reason: impl AsyncFnMut() -> Result<Option<String>, Failure>,
 ) -> Result<(), Failure> {
     let began = Instant::now();
     let mut progress = Progress::new();
@@ -428,6 +568,21 @@ async fn wait_for(
     }
 }
 
+/// Repeats a request until it succeeds, within the same bounds as [`wait_for`].
+async fn retry<T>(
+    args: &Args,
+    id: u64,
+    request: impl AsyncFn() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let mut response = None;
+    wait_for(args, id, Code::Deadline, async || {
+        response = Some(request().await?);
+        Ok(None)
+    })
+    .await?;
+    Ok(response.expect("the wait ends only after a response"))
+}
+
 /// Returns why the node is not yet a ready, in-sync process that started after `since`.
 async fn why_not_back(
     session: &Session,
@@ -448,12 +603,8 @@ async fn why_not_back(
         return Ok(Some(format!("it is not ready: {}", own.reasons.join("; "))));
     }
 
-    let (_, status) = admin::raft_status(session, "", true).await?;
-    let lagging = status.groups.iter().find(|group| {
-        let mut peers = leader(group).into_iter().flat_map(|view| &view.progress);
-        peers.any(|peer| peer.node_id == id && !peer.in_sync)
-    });
-    Ok(lagging.map(|group| format!("its replica of {} is not in sync", group.name)))
+    let lagging = restart::find_lagging_replica(&load_positions(session).await?, id);
+    Ok(lagging.map(|name| format!("its replica of {name} is not in sync")))
 }
 
 fn started_within(row: &NodeRow, ms: u64) -> bool {

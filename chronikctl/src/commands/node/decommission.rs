@@ -3,20 +3,21 @@
 use std::time::{Duration, Instant};
 
 use chronik_admin::client::Client;
-use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, RemoveNodeRequest};
+use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, Reassignment, RemoveNodeRequest};
 use chronik_admin::{AdminError, Code};
 
 use crate::args::Consent;
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
-use crate::change::{self, Plan, Target, propagation};
+use crate::change::{self, Plan, Target, availability, propagation};
 use crate::cluster::{admin, placement};
+use crate::diagnosis::META;
+use crate::diagnosis::restart::WOULD_LOSE_QUORUM;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone};
 use crate::session::Session;
 
 /// How long the command waits for the metadata log to take the vote from the node.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
-const WOULD_LOSE_QUORUM: &str = "WOULD_LOSE_QUORUM";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -62,7 +63,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         request_id: plan.request_id.clone(),
     };
     if replicas == 0 {
-        check_quorum(&client, &request, &mut plan).await?;
+        Box::pin(check_quorum(session, &client, &request, &mut plan)).await?;
     }
 
     let others = without(session, &view, node);
@@ -70,8 +71,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     change::execute(session, &args.consent, plan, act).await
 }
 
-/// Asks the cluster whether the metadata log has a reachable majority without the node.
+/// Asks the cluster which voters the metadata log would have without the node, and checks that they can do without it.
 async fn check_quorum(
+    session: &Session,
     client: &Client,
     request: &RemoveNodeRequest,
     plan: &mut Plan,
@@ -80,10 +82,18 @@ async fn check_quorum(
         dry_run: true,
         ..request.clone()
     };
-    let Err(error) = send_request(client, &dry_run).await else {
-        let message = "the metadata log has a reachable majority without the node";
-        plan.check(WOULD_LOSE_QUORUM, true, message);
-        return Ok(());
+    let error = match send_request(client, &dry_run).await {
+        // Version 0.1.0 does not name the voters, but has checked that a majority of them is reachable.
+        Ok(planned) if planned.planned_voters.is_empty() => return Ok(()),
+        Ok(planned) => {
+            let moves = [Reassignment {
+                group: META.to_owned(),
+                to: planned.planned_voters,
+                ..Reassignment::default()
+            }];
+            return availability::check_reassignments(session, plan, &moves).await;
+        }
+        Err(error) => error,
     };
 
     match error.message.split_once(": ") {
@@ -123,7 +133,7 @@ async fn remove_node(
         if view.nodes.iter().all(|row| row.node_id != node_id) {
             return Ok(NodeRemoved {
                 node_id,
-                dry_run: false,
+                ..NodeRemoved::default()
             });
         }
     }

@@ -1,6 +1,7 @@
 //! `chronikctl node restart-check`: checks whether a node can be stopped now without loss of availability.
 
-use crate::cluster::{Cluster, Poller, Want, admin};
+use crate::change::availability;
+use crate::cluster::{Cluster, Poller, admin};
 use crate::diagnosis::restart::{self, RELOAD_FAILED, Reason, RestartCheck};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, plural};
@@ -15,8 +16,10 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut poller = Poller::new(session);
-    let want = Want::of(restart::parts(poller.uses_admin().await?));
-    let cluster = poller.refresh(&want).await?;
+    let parts = restart::parts(poller.uses_admin().await?);
+    let check = |cluster: &Cluster| restart::check(cluster, args.node).reasons;
+    Box::pin(availability::find_reasons(&mut poller, parts, check)).await?;
+    let cluster = poller.cluster();
     cluster.require_member(args.node)?;
 
     let mut checked = restart::check(cluster, args.node);

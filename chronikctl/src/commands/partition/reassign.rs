@@ -2,20 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_admin::v1::Operation;
+use chronik_admin::v1::{Operation, Reassignment};
 use tokio::time::sleep;
 
 use crate::args::{Consent, duration, partition};
 use crate::change::items::{Item, items};
 use crate::change::operation::{self, WaitOptions};
 use crate::change::verify::{self, VERIFY_TIMEOUT};
-use crate::change::{self, Change, Plan, Target, partitions};
-use crate::cluster::configs::topic_settings;
+use crate::change::{self, Change, Plan, Target, availability, partitions};
 use crate::cluster::kafka::lookup::find;
 use crate::cluster::placement;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
-use crate::output::{Progress, Report, plural};
+use crate::output::{Progress, Report};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -81,36 +80,26 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             majority(before),
             majority(after)
         ));
-    } else if after < before {
-        check_min_isr(&mut plan, &mut kafka, topic, after).await;
     }
+
+    let moves = [Reassignment {
+        group: format!("{topic}/{number}"),
+        from: to_node_ids(&present),
+        to: to_node_ids(&args.to),
+    }];
+    Box::pin(availability::check_reassignments(
+        session, &mut plan, &moves,
+    ))
+    .await?;
 
     let writes = plan.writes.clone();
     let act = act(session, &mut kafka, args, &writes, &cluster_id);
     change::execute(session, &args.consent, plan, act).await
 }
 
-/// Kafka accepts fewer replicas than `min.insync.replicas`. Depending on its version, it then refuses writes with
-/// `acks=all` or acknowledges them with fewer copies.
-async fn check_min_isr(plan: &mut Plan, kafka: &mut Kafka, topic: &str, replicas: usize) {
-    let settings = topic_settings(kafka, topic).await.unwrap_or_default();
-    let setting = settings
-        .iter()
-        .find(|setting| setting.name == "min.insync.replicas");
-    match setting.and_then(|setting| setting.value.parse::<usize>().ok()) {
-        Some(minimum) => {
-            let message = format!(
-                "it keeps {}, and min.insync.replicas is {minimum}",
-                plural(replicas as u64, "replica")
-            );
-            plan.check("BELOW_MIN_ISR", replicas >= minimum, message);
-        }
-        None => plan.check(
-            "BELOW_MIN_ISR",
-            false,
-            "the topic's min.insync.replicas cannot be read",
-        ),
-    }
+fn to_node_ids(brokers: &[i32]) -> Vec<u64> {
+    let ids = brokers.iter().map(|id| i64::from(*id).unsigned_abs());
+    ids.collect()
 }
 
 async fn act(
@@ -182,10 +171,7 @@ async fn operation_of(
     to: &[i32],
 ) -> Result<Option<Operation>, Failure> {
     let list = placement::operations(session, None).await?;
-    let to: Vec<u64> = to
-        .iter()
-        .map(|node| i64::from(*node).unsigned_abs())
-        .collect();
+    let to = to_node_ids(to);
 
     // The responding node may only know of an earlier reassignment.
     let is_match = |operation: &Operation| {

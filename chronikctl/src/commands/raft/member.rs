@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
 use chronik_admin::client::Client;
-use chronik_admin::v1::{self, ChangeMemberRequest, Expect, Quorum, RaftGroup};
+use chronik_admin::v1::{self, ChangeMemberRequest, Expect, Quorum, RaftGroup, Reassignment};
 use clap::Subcommand;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::args::Consent;
 use crate::change::operation::WaitOptions;
-use crate::change::{self, Plan, Target};
+use crate::change::{self, Plan, Target, availability};
 use crate::cluster::{admin, placement};
 use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
@@ -92,13 +92,16 @@ async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Fa
     let mut plan = Plan::new(session, &status.cluster_id, action);
     plan.status_command = format!("chronikctl raft status --group {}", planned.group);
 
-    let quorum = format!(
-        "{} of {} voters are reachable, a quorum needs {}",
-        after.alive,
-        after.voters.len(),
-        after.needed
-    );
-    plan.check("NO_QUORUM", after.alive >= after.needed, quorum);
+    let moves = [Reassignment {
+        group: planned.group.clone(),
+        from: before.voters.clone(),
+        to: after.voters.clone(),
+    }];
+    Box::pin(availability::check_reassignments(
+        session, &mut plan, &moves,
+    ))
+    .await?;
+
     let partition = planned.group.clone();
     plan.record(
         Target::Replicas { partition },

@@ -1,8 +1,10 @@
 //! `chronikctl rebalance cancel`: cancels unfinished reassignments, leaving those partitions where they were.
 
+use chronik_admin::v1::Reassignment;
+
 use super::{RevertArgs, operation_request};
 use crate::change::mover::Revert;
-use crate::change::{self, Plan, Target, operation};
+use crate::change::{self, Plan, Target, availability, operation};
 use crate::cluster::placement;
 use crate::exit::Failure;
 use crate::output::{Report, listed};
@@ -23,7 +25,13 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
         "{} partitions that are already reassigned keep their new replicas",
         present.done
     ));
+    let mut moves = Vec::new();
     for reassignment in &present.reassignments {
+        moves.push(Reassignment {
+            group: reassignment.group.clone(),
+            from: reassignment.to.clone(),
+            to: reassignment.from.clone(),
+        });
         let partition = reassignment.group.clone();
         plan.record(
             Target::Replicas { partition },
@@ -36,6 +44,11 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
             listed(&reassignment.from)
         ));
     }
+
+    Box::pin(availability::check_reassignments(
+        session, &mut plan, &moves,
+    ))
+    .await?;
 
     let request = operation_request(args.operation, &plan);
     let act = async {

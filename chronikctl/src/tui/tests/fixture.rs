@@ -79,6 +79,7 @@ fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
         let leads = leader == Some(id);
         let progress = (1..=3).map(|peer| Progress {
             node_id: peer,
+            matched: number + if is_healthy || peer != 3 { 1_000 } else { 960 },
             lag_entries: if is_healthy || peer != 3 { 0 } else { 40 },
             lag_ms: if is_healthy || peer != 3 { 0 } else { 9_000 },
             in_sync: is_healthy || peer != 3,

@@ -55,8 +55,10 @@ fn check_health(console: &mut Console<'_>) {
         &doctor,
     );
 
-    // Without the right to read `min.insync.replicas`, a restart is not known to be safe.
-    let is_safe = console.situation == Situation::Healthy;
+    // Without the right to read `min.insync.replicas`, a restart is not known to be safe. Nor is it without the positions
+    // and the maintenance marks that only Chronik's admin port has.
+    let is_safe =
+        console.situation == Situation::Healthy && console.broker != Broker::ChronikKafkaPort;
     console.expect("node restart-check 1", &[if is_safe { 0 } else { BLOCKED }]);
 
     let has_quorum = console.broker != Broker::OldestKafka;

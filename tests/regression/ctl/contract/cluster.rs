@@ -390,6 +390,7 @@ impl FakeCluster {
                 persisted: Some(last),
                 first: Some(partition.start.unsigned_abs() + 1),
                 last: Some(last),
+                term_start: (role == "leader").then_some(last),
                 since_ms: Some(1_500),
                 voters: voters.clone(),
                 progress,

@@ -238,6 +238,11 @@ fn remove_node(cluster: &FakeCluster, request: RemoveNodeRequest) -> Outcome {
         respond(NodeRemoved {
             node_id: request.node_id,
             dry_run: request.dry_run,
+            planned_voters: if request.dry_run {
+                vec![1, 2]
+            } else {
+                Vec::new()
+            },
         })
     })
 }
