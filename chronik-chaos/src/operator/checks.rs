@@ -3,6 +3,7 @@
 //! A violation needs an answer of the cluster that is wrong, and stays wrong when it is asked again. If the cluster
 //! only fails to get somewhere in time, that is reported as a timeout, which a slow machine can cause as well.
 
+use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -134,6 +135,30 @@ pub(super) fn check_majorities(
     };
     let situation = describe_situation(operator, world);
     let text = format!("no majority of the voters runs ({situation}) in {groups}");
+    Err(report_violation(world, NO_LIVE_MAJORITY, text))
+}
+
+/// Checks that no command has made one of these Raft groups depend on a node that was declared safe to stop.
+pub(super) fn check_independence(
+    operator: &Operator,
+    world: &mut World,
+    node: u32,
+    ids: &BTreeSet<u64>,
+) -> Result<(), Reported> {
+    let mut others = operator.members.clone();
+    others.retain(|member| *member != node);
+    let is_dependent = |group: &Group| {
+        ids.contains(&group.id) && group.is_known() && !group.has_majority_among(&others)
+    };
+
+    let problem =
+        confirm_problem(|| describe_matching(&operator.read_groups(world)?, is_dependent));
+    let Some(groups) = problem else {
+        return Ok(());
+    };
+    let text = format!(
+        "n{node} is in maintenance and was declared safe to stop, but there is no majority without it in {groups}"
+    );
     Err(report_violation(world, NO_LIVE_MAJORITY, text))
 }
 

@@ -20,6 +20,7 @@ struct ReportedGroup {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct View {
+    node_id: u32,
     reachable: bool,
     role: Option<String>,
     term: Option<u64>,
@@ -40,6 +41,8 @@ pub(super) struct Group {
     pub(super) id: u64,
     /// `meta` or `TOPIC/PARTITION`.
     pub(super) name: String,
+    /// The node that claims to lead in the highest term.
+    pub(super) leader: Option<u32>,
     /// According to the replica that has applied the most; empty if no replica has answered.
     voters: Vec<u32>,
     /// The old voters during a joint configuration, whose majority is needed as well.
@@ -76,6 +79,7 @@ impl Group {
             .filter(|view| view.role.as_deref() == Some("leader"))
             .max_by_key(|view| view.term);
         if let Some(leader) = leader {
+            group.leader = Some(leader.node_id);
             let in_sync = leader.progress.iter().filter(|follower| follower.in_sync);
             group.in_sync = in_sync.map(|follower| follower.node_id).collect();
         }

@@ -55,6 +55,9 @@ pub(crate) struct Operator {
     /// The ids of the operations that commands have started, oldest first.
     operations: Vec<u64>,
     outage: Option<Outage>,
+    /// The Raft groups as they were when the latest fault was admitted.
+    groups_before_fault: Vec<Group>,
+    maintenance: Option<Maintenance>,
     /// The commands of `doctor` that were run since the latest fault began. Repeating them would only take time.
     followed_advice: BTreeSet<String>,
     topics: OperatedTopics,
@@ -74,6 +77,14 @@ struct Outage {
     /// The Raft groups that still had a live majority once the fault was noticed. They must keep it, even if a command
     /// leaves them with fewer than three replicas.
     survivors: BTreeSet<u64>,
+}
+
+/// A node whose maintenance was started, or may have been.
+#[derive(Debug)]
+struct Maintenance {
+    node: u32,
+    /// The Raft groups that existed when the node was declared safe to stop; `None` if it was not.
+    declared_safe_for: Option<BTreeSet<u64>>,
 }
 
 impl Operator {
@@ -98,6 +109,8 @@ impl Operator {
             drained: BTreeSet::new(),
             operations: Vec::new(),
             outage: None,
+            groups_before_fault: Vec::new(),
+            maintenance: None,
             followed_advice: BTreeSet::new(),
             backups: Backups::default(),
             has_data: false,
@@ -144,8 +157,8 @@ impl Operator {
             return Ok(false);
         }
 
-        let groups = checks::await_settled(self, world)?;
-        let mut groups = groups.iter();
+        self.groups_before_fault = checks::await_settled(self, world)?;
+        let mut groups = self.groups_before_fault.iter();
         Ok(groups.any(|group| group.is_metadata() && group.tolerates_a_fault()))
     }
 
@@ -247,6 +260,15 @@ impl Operator {
 
     fn read_groups(&self, world: &World) -> Option<Vec<Group>> {
         parse_groups(&self.query(world, "raft status --all"))
+    }
+
+    /// Returns the ids of the operations that are running.
+    fn list_operations(&self, world: &World) -> Vec<u64> {
+        let status = self.query(world, "rebalance status");
+        let operations = status["operations"].as_array().into_iter().flatten();
+        operations
+            .filter_map(|operation| operation["operation_id"].as_u64())
+            .collect()
     }
 
     /// Whether the cluster says that no reassignment is in progress.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::checks::{self, TIMEOUT, report_timeout, retry};
 use super::commands::{choose, choose_throttle, describe, start_operation};
-use super::{Operator, Reported};
+use super::{Maintenance, Operator, Reported};
 use crate::cluster::admin::is_ready;
 use crate::cluster::configure_join;
 use crate::nemesis::{Proof, World, empty_directory};
@@ -168,6 +168,12 @@ pub(super) fn restart(
         return Ok(Ok(describe(&arguments, &reply)));
     }
 
+    stop_and_start(operator, world, node)?;
+    Ok(Ok(format!("`{arguments}`: accepted; n{node} restarted")))
+}
+
+/// Stops a node that was declared safe to stop, checks the cluster without it, and starts it again.
+fn stop_and_start(operator: &mut Operator, world: &mut World, node: u32) -> Result<(), Reported> {
     if let Err(error) = world.target.node(node).stop() {
         return Err(report_timeout(world, &format!("n{node}: {error}")));
     }
@@ -186,7 +192,78 @@ pub(super) fn restart(
         let text = format!("{text} after a restart; active fault: {fault:?}");
         return Err(report_timeout(world, &text));
     }
-    Ok(Ok(format!("`{arguments}`: accepted; n{node} restarted")))
+    Ok(())
+}
+
+/// Starts the maintenance of a node, or finishes the one that an earlier step has started. Any commands and faults may
+/// come in between.
+pub(super) fn toggle_maintenance(
+    operator: &mut Operator,
+    world: &mut World,
+    node: u32,
+) -> Result<Proof, Reported> {
+    match operator.maintenance.take() {
+        Some(started) if operator.is_member(started.node) => {
+            finish_maintenance(operator, world, started).map(Ok)
+        }
+        _ => Ok(Ok(start_maintenance(operator, world, node))),
+    }
+}
+
+fn start_maintenance(operator: &mut Operator, world: &mut World, node: u32) -> String {
+    let groups = operator.read_groups(world).unwrap_or_default();
+    let arguments = format!("node maintenance start {node}");
+    let reply = operator.run(world, &format!("{arguments} --yes --within 5s"));
+
+    if !reply.is_refused() {
+        let mut declared_safe_for = None;
+        if reply.is_accepted() {
+            declared_safe_for = Some(groups.iter().map(|group| group.id).collect());
+        }
+        operator.maintenance = Some(Maintenance {
+            node,
+            declared_safe_for,
+        });
+    }
+    describe(&arguments, &reply)
+}
+
+/// Restarts a node that was declared safe to stop, without asking again, and ends its maintenance.
+fn finish_maintenance(
+    operator: &mut Operator,
+    world: &mut World,
+    started: Maintenance,
+) -> Result<String, Reported> {
+    let node = started.node;
+    let mut restarted = String::new();
+
+    // During a fault the stop would be a second one. And the advice of `doctor` may have ended the maintenance.
+    if let Some(groups) = &started.declared_safe_for
+        && operator.outage.is_none()
+        && is_in_maintenance(operator, world, node)
+        && operator.is_placement_final(world)
+    {
+        checks::await_settled(operator, world)?;
+        checks::check_independence(operator, world, node, groups)?;
+        stop_and_start(operator, world, node)?;
+        restarted = format!("n{node} restarted; ");
+    }
+
+    let arguments = format!("node maintenance stop {node}");
+    let reply = operator.run(world, &format!("{arguments} --yes --within 5s"));
+    if !reply.is_accepted() {
+        operator.maintenance = Some(Maintenance {
+            node,
+            declared_safe_for: None,
+        });
+    }
+    Ok(format!("{restarted}{}", describe(&arguments, &reply)))
+}
+
+fn is_in_maintenance(operator: &Operator, world: &World, node: u32) -> bool {
+    let status = operator.query(world, "node maintenance status");
+    let mut rows = status["nodes"].as_array().into_iter().flatten();
+    rows.any(|row| row["node_id"] == node && !row["maintenance_ms"].is_null())
 }
 
 /// Gives a node an empty disk, as `docs/runbooks/replace-node.md` describes it. During a fault, that is only done to a

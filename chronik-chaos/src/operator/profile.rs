@@ -10,11 +10,12 @@ use crate::seed::Rng;
 use crate::span::Span;
 
 const ROUNDS: u32 = 3;
+const PARTITION_LEADER: &str = "leader(any)";
 const DAY_MS: i64 = 24 * 3_600_000;
 const CLOCK_OFFSETS_MS: [i64; 4] = [30 * DAY_MS, 400 * DAY_MS, 3_600_000, -30 * DAY_MS];
 
 /// A command that is listed twice is drawn twice as often.
-const COMMANDS: [OperatorCommand; 18] = [
+const COMMANDS: [OperatorCommand; 22] = [
     OperatorCommand::Add,
     OperatorCommand::Add,
     OperatorCommand::Drain,
@@ -25,6 +26,10 @@ const COMMANDS: [OperatorCommand; 18] = [
     OperatorCommand::SetReplicationFactor,
     OperatorCommand::SetReplicationFactor,
     OperatorCommand::RollBack,
+    OperatorCommand::Cancel,
+    OperatorCommand::ReassignAndCancel,
+    OperatorCommand::Maintenance,
+    OperatorCommand::Maintenance,
     OperatorCommand::Restart,
     OperatorCommand::ReplaceDisk,
     OperatorCommand::SetRetention,
@@ -47,19 +52,21 @@ const BACKUP_COMMANDS: [OperatorCommand; 7] = [
 ];
 
 /// The faults that a cluster of three or more nodes should tolerate, with their targets.
-const FAULTS: [(Fault, &str); 14] = [
+const FAULTS: [(Fault, &str); 16] = [
     (Fault::Kill, "one"),
     (Fault::Kill, "metadata_leader"),
     (Fault::Stop, "one"),
     (Fault::Pause, "one"),
     (Fault::Pause, "metadata_leader"),
+    (Fault::Pause, PARTITION_LEADER),
+    (Fault::Pause, PARTITION_LEADER),
     (Fault::Partition, "link(one)"),
     (Fault::Partition, "link(metadata_leader)"),
     (Fault::Partition, "link(leader(any))"),
     (Fault::LargePackets, "isolate(one)"),
     (Fault::SlowResolver, "all"),
     (Fault::Clock, "one"),
-    (Fault::Clock, "leader(any)"),
+    (Fault::Clock, PARTITION_LEADER),
     (Fault::BucketErrors, "all"),
     (Fault::BucketErrors, "all"),
 ];
@@ -159,6 +166,11 @@ impl Schedule {
         let started_ms = self.now_ms;
         self.add_step(rng, fault, target, with);
 
+        // The paused leader wakes up to an assignment that matches the members it remembers, but not the actual ones.
+        if fault == Fault::Pause && target == PARTITION_LEADER {
+            self.add_command(rng, OperatorCommand::ReassignAndCancel);
+        }
+
         // The fault outlasts the commands, so that they have time to take effect during it.
         self.add_commands(rng);
         self.now_ms += 2_000 + rng.below(10_000);
@@ -215,6 +227,21 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_leader_stays_paused_across_a_reassignment_and_its_cancellation() {
+        let mut pauses = 0;
+        for seed in 0..50 {
+            for pair in generate_scenario(seed, None).step.windows(2) {
+                if pair[0].fault == Fault::Pause && pair[0].target == PARTITION_LEADER {
+                    pauses += 1;
+                    let command = pair[1].with.command;
+                    assert_eq!(command, Some(OperatorCommand::ReassignAndCancel));
+                }
+            }
+        }
+        assert!(pauses > 0);
     }
 
     #[test]

@@ -29,6 +29,12 @@ pub(crate) enum OperatorCommand {
     SetReplicationFactor,
     /// Rolls back one of the last operations.
     RollBack,
+    /// Cancels an operation that is running.
+    Cancel,
+    /// Moves a partition away from its leader and cancels that halfway. It prefers a leader that the active fault has hit.
+    ReassignAndCancel,
+    /// Starts the maintenance of the node. If a node is in maintenance already, restarts that one and ends its maintenance.
+    Maintenance,
     /// Restarts the node if `node restart-check` allows it.
     Restart,
     ReplaceDisk,
