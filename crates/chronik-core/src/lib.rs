@@ -17,6 +17,7 @@
 //! - [`deletion`]: whether a node may delete now, judged by its catalog and its clock.
 //! - [`discovery`]: the addresses of members, and when nodes found through DNS form a cluster.
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
+//! - [`membership`]: when a reassignment is complete, when a replica is destroyed, and when a node may not vote.
 //! - [`pool`]: how much of a shared pool each tenant holds, and its fair share.
 //! - [`repair`]: how a damaged replica is repaired, and which entries of its peers it may take.
 //! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
@@ -41,6 +42,7 @@ pub mod fetch_session;
 pub mod hibernation;
 pub mod ids;
 pub mod lane;
+pub mod membership;
 pub mod partition;
 pub mod plan;
 pub mod pool;

@@ -15,6 +15,9 @@
 //! *cut off*: its peers follow the metadata log, and it does not. It then stops serving, because the topics and ACLs
 //! that it knows may no longer exist. If no node can follow the log, the metadata quorum is lost. No catalog can change
 //! then, so all nodes go on serving.
+//!
+//! It takes a few seconds to notice that. A node that has just started or woken up knows beforehand that it may have
+//! missed a change, and [`Timing::is_return_settled`] makes it wait.
 
 mod clocks;
 #[cfg(test)]
@@ -123,6 +126,29 @@ impl Timing {
             max_confirmation_gap,
             lease: max_confirmation_gap + failure_timeout,
         }
+    }
+
+    /// Whether a node that started or woke up at `returned_at` may accept records for a partition whose only voter it
+    /// is. No follower would refuse them if the topic had been deleted meanwhile.
+    ///
+    /// The node waits until its catalog is confirmed. Without a metadata quorum that never happens, so it waits only for
+    /// as long as it takes to notice that it is cut off.
+    pub fn is_return_settled<T: Time>(
+        &self,
+        catalog: CatalogState<T>,
+        returned_at: T,
+        now: T,
+    ) -> bool {
+        catalog.is_sole_member
+            || catalog.is_confirmed_since(returned_at)
+            || now >= returned_at + self.lease + self.max_confirmation_gap
+    }
+}
+
+impl<T: Time> CatalogState<T> {
+    /// Whether the catalog has every change that was committed before this moment.
+    pub fn is_confirmed_since(&self, moment: T) -> bool {
+        self.is_applied && self.confirmed_at.is_some_and(|at| at >= moment)
     }
 }
 

@@ -221,3 +221,19 @@ fn the_pause_of_an_election_is_not_reported() {
     let statuses = node.run(LEASE / 2, Following::None);
     assert!(statuses.iter().all(|status| *status == Status::default()));
 }
+
+#[test]
+fn a_node_that_has_returned_waits_for_its_catalog_but_not_for_a_lost_quorum() {
+    let timing = Timing::new(TICK, Duration::from_secs(1));
+    let returned_at = Duration::from_secs(60);
+    let mut catalog = CatalogState {
+        confirmed_at: Some(returned_at - TICK),
+        is_applied: true,
+        is_sole_member: false,
+    };
+    assert!(!timing.is_return_settled(catalog, returned_at, returned_at + LEASE));
+    assert!(timing.is_return_settled(catalog, returned_at, returned_at + 2 * LEASE));
+
+    catalog.confirmed_at = Some(returned_at);
+    assert!(timing.is_return_settled(catalog, returned_at, returned_at + TICK));
+}

@@ -12,6 +12,7 @@ mod execute;
 mod hibernation;
 mod history;
 mod machine;
+mod membership;
 mod mutants;
 mod nemesis;
 mod network;

@@ -1,0 +1,150 @@
+//! Tests the rules that the membership simulation does not reach: the honest side of the witnesses, and the fencing table.
+
+use std::time::Duration;
+
+use super::fencing::{
+    Decision, Fenced, LostEntries, MemberStatus, Obstacle, RollbackVerdict, decide,
+};
+use super::witness::{Exchange, Position, Positions, Witness};
+use crate::catalog::Catalog;
+use crate::ids::{GroupUid, NodeId};
+
+const WAIT: Duration = Duration::from_secs(2);
+const PEER: NodeId = NodeId(2);
+const OTHER: NodeId = NodeId(3);
+
+fn at(lsn: u64) -> Position {
+    Position {
+        incarnation: 1,
+        lsn,
+    }
+}
+
+fn restarted_at(lsn: u64) -> Witness<Duration> {
+    Witness::new(at(lsn), Positions::new(), Some(WAIT), Duration::ZERO)
+}
+
+fn heard(position: Position) -> Exchange {
+    Exchange {
+        own: None,
+        yours: Some(position),
+    }
+}
+
+#[test]
+fn only_a_later_position_of_the_same_incarnation_is_evidence() {
+    let earlier_directory = Position {
+        incarnation: 2,
+        lsn: 500,
+    };
+    for (told, has_recovered, is_evidence) in [
+        (at(99), false, false),
+        (at(100), false, false),
+        (at(101), false, true),
+        (at(101), true, false),
+        (earlier_directory, false, false),
+    ] {
+        let mut witness = restarted_at(100);
+        witness.receive(PEER, heard(told), has_recovered);
+        assert_eq!(witness.evidence().is_some(), is_evidence, "{told:?}");
+        assert_eq!(witness.compose(PEER, 100).own.is_none(), is_evidence);
+    }
+}
+
+#[test]
+fn a_peer_that_repeats_what_this_process_has_told_it_is_no_witness() {
+    let mut witness = restarted_at(100);
+    assert_eq!(witness.compose(PEER, 150).own, None);
+    witness.receive(PEER, heard(at(100)), false);
+    assert_eq!(witness.compose(PEER, 150).own, Some(at(150)));
+
+    witness.receive(PEER, heard(at(150)), false);
+    witness.receive_from_unknown(PEER, heard(at(150)), &Catalog::default());
+    assert_eq!(witness.evidence(), None);
+}
+
+#[test]
+fn a_peer_that_is_down_delays_only_the_sole_voters_and_only_for_a_while() {
+    let mut witness = restarted_at(100);
+    witness.receive(PEER, heard(at(100)), false);
+    witness.compare(PEER, &[], &Catalog::default(), |_| None);
+    witness.update(&[PEER, OTHER], Duration::ZERO);
+    assert!(!witness.accepts_messages_from(PEER));
+
+    witness.on_unreachable(OTHER);
+    witness.update(&[PEER, OTHER], Duration::ZERO);
+    assert!(witness.accepts_messages_from(PEER) && !witness.may_lead_alone());
+
+    witness.update(&[PEER, OTHER], WAIT);
+    assert!(witness.may_lead_alone() && !witness.accepts_messages_from(OTHER));
+}
+
+#[test]
+fn stored_positions_lag_by_minutes_except_for_the_first() {
+    let mut witness = restarted_at(100);
+    let mut stored = Vec::new();
+    for minute in 0..=15 {
+        let exchange = Exchange {
+            own: Some(at(minute)),
+            yours: None,
+        };
+        witness.receive(PEER, exchange, false);
+        if let Some(positions) = witness.take_due_positions(Duration::from_mins(minute)) {
+            stored.push((minute, positions[&PEER].lsn));
+        }
+    }
+    assert_eq!(stored, [(0, 0), (10, 5), (15, 10)]);
+}
+
+#[test]
+fn a_node_that_has_forgotten_stops_and_one_that_has_not_waits() {
+    let lost = |has_diverged| {
+        Some(LostEntries {
+            group: GroupUid::META,
+            leader: PEER,
+            has_diverged,
+        })
+    };
+    let needed = || Some(RollbackVerdict::NoMajority("a".to_owned()));
+
+    use MemberStatus::{Current, Replaced, Undecided};
+    let table = [
+        (Current, None, None, Decision::Continue),
+        (Undecided, None, None, Decision::Undecided),
+        (Current, lost(false), None, Decision::Undecided),
+        (
+            Current,
+            lost(false),
+            Some(RollbackVerdict::Unconfirmed),
+            Decision::Continue,
+        ),
+        (
+            Current,
+            lost(false),
+            needed(),
+            Decision::Stop(Fenced::Outdated),
+        ),
+        (
+            Current,
+            lost(true),
+            Some(RollbackVerdict::Rejoin),
+            Decision::Stop(Fenced::RolledBack),
+        ),
+        (
+            Current,
+            lost(true),
+            needed(),
+            Decision::Wait(Obstacle::Diverged(Some("a".to_owned()))),
+        ),
+        (
+            Replaced,
+            None,
+            needed(),
+            Decision::Wait(Obstacle::NeedsOtherDirectory("a".to_owned())),
+        ),
+        (Replaced, None, None, Decision::Wait(Obstacle::Superseded)),
+    ];
+    for (status, lost, verdict, expected) in table {
+        assert_eq!(decide(status, lost, verdict), expected, "{status:?} {lost:?}");
+    }
+}

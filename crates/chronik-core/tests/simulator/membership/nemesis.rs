@@ -1,0 +1,282 @@
+//! The faults: crashes, pauses, broken links, and disks that are wiped, lose their log or go back to an earlier state.
+//!
+//! A disk loses data only where replication promises to survive that: one at a time, and while every Raft group that has
+//! a replica on it has three voters. An older copy is started only if a node that it reaches can know that it is one.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::raft::changes_members;
+
+use super::disk::Directory;
+use super::operator::Operator;
+use super::world::World;
+use super::{Bug, all_nodes};
+
+/// Long enough for a starting node to hear from the peers that it reaches.
+const FIRST_CONTACT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Nemesis {
+    pub(super) has_disk_faults: bool,
+    /// The volume snapshots of each node.
+    snapshots: BTreeMap<NodeId, Vec<Directory>>,
+    quiet_until: Duration,
+}
+
+impl Nemesis {
+    pub(super) fn act(&mut self, world: &mut World, operator: &mut Operator) {
+        if world.now < self.quiet_until {
+            return;
+        }
+        let Some(node) = choose_node(world) else {
+            return;
+        };
+
+        match world.rng.below(20) {
+            0..=2 => {
+                let downtime = duration_up_to(world, 4000);
+                world.note(format!("node {node} crashes for {downtime:?}"));
+                world.kill(node, downtime);
+            }
+            3 => cut_all_power(world),
+            4..=7 => pause(world, node),
+            8..=9 => disturb_links(world, node),
+            10 => {
+                let stall = duration_up_to(world, 1500);
+                world.note(format!("the disk of node {node} stalls for {stall:?}"));
+                world.machine_mut(node).disk_stalled_until = world.now + stall;
+            }
+            _ if !self.has_disk_faults || !may_lose_disk(world, operator, node) => {}
+            11..=12 => lose_disk(world, node),
+            13..=15 => lose_log(world, node),
+            _ => self.roll_back(world, node),
+        }
+    }
+
+    pub(super) fn take_snapshots(&mut self, world: &World) {
+        for node in world.nodes_in_use() {
+            let machine = world.machine(node);
+            if machine.process.is_some() {
+                let snapshots = self.snapshots.entry(node).or_default();
+                snapshots.retain(|snapshot| snapshot.id == machine.directory.id);
+                snapshots.push(machine.directory.clone());
+            }
+        }
+    }
+
+    fn roll_back(&mut self, world: &mut World, node: NodeId) {
+        let snapshots = self.snapshots.entry(node).or_default();
+        let Some(snapshot) = world.rng.pick(snapshots).cloned() else {
+            return;
+        };
+        // A log without a write counts as lost, which is another fault.
+        if snapshot.id != world.machine(node).directory.id || snapshot.lsn() == 0 {
+            return;
+        }
+        if world.bug == Some(Bug::EmptyLogVotes) {
+            return;
+        }
+
+        // Peers that restart too remember only what they have stored.
+        if world.rng.per_mille(400) {
+            world.note("all nodes restart".to_owned());
+            for other in world.nodes_in_use() {
+                world.kill(other, Duration::ZERO);
+                world.try_start(other);
+            }
+        }
+
+        let mut peers = all_nodes().filter(|peer| *peer != node);
+        if !peers.any(|peer| can_recognize(world, peer, node, &snapshot)) {
+            return;
+        }
+
+        world.note(format!("node {node} goes back to LSN {}", snapshot.lsn()));
+        world.coverage.rollbacks += 1;
+        if !sole_voter_logs(&snapshot).is_empty() {
+            world.coverage.rollbacks_to_a_sole_voter += 1;
+        }
+        world.history.on_directory_lost(node, snapshot.incarnation);
+        world.kill(node, Duration::ZERO);
+        world.machine_mut(node).directory = snapshot;
+        self.quiet_until = world.now + FIRST_CONTACT;
+    }
+}
+
+/// Whether a lost disk has not been replaced in every Raft group yet.
+pub(super) fn is_degraded(world: &World) -> bool {
+    let history = &world.history;
+    let has_lost_directory = world.nodes_in_use().into_iter().any(|node| {
+        let current = history.catalog.replica_on(node);
+        history.is_lost(current.0)
+    });
+    let mut members = history.live_groups().filter_map(|group| history.members(group));
+    has_lost_directory
+        || members.any(|members| {
+            let mut voters = members.voters.iter().chain(&members.voters_outgoing);
+            voters.any(|voter| history.is_lost(*voter))
+        })
+}
+
+fn may_lose_disk(world: &World, operator: &mut Operator, node: NodeId) -> bool {
+    let history = &world.history;
+    if is_degraded(world) || world.running(node).is_none() {
+        return false;
+    }
+
+    // A command that is not applied yet may still shrink a partition.
+    for machine in &world.machines {
+        let written = machine.process.as_ref().map(|process| &process.written);
+        let log = written.or(machine.directory.log.as_ref());
+        let metadata = log.and_then(|log| log.replicas.get(&GroupUid::META));
+        let last_index = metadata.map_or(0, |replica| replica.stored.last_index);
+        if last_index > history.applied {
+            return false;
+        }
+    }
+
+    operator.shrinking.retain(|group| {
+        let mut partitions = history.partitions();
+        partitions.any(|partition| partition.group == *group && partition.is_reassigning())
+    });
+    let groups = history
+        .partitions()
+        .filter(|partition| partition.all_replicas().contains(&node))
+        .map(|partition| partition.group);
+
+    groups.chain([GroupUid::META]).all(|group| {
+        let has_three_voters = history.members(group).is_some_and(|members| {
+            members.voters.len() >= 3
+                && (!members.is_joint() || members.voters_outgoing.len() >= 3)
+        });
+        has_three_voters && !operator.shrinking.contains(&group)
+    })
+}
+
+/// Whether a peer that the node reaches has heard a later position than the snapshot's, or has committed more of a group
+/// whose only voter the snapshot is.
+fn can_recognize(world: &World, peer: NodeId, node: NodeId, snapshot: &Directory) -> bool {
+    let Some(process) = world.reach(node, peer) else {
+        return false;
+    };
+    if !world.history.catalog.nodes.contains_key(&peer) {
+        return false;
+    }
+
+    let sole_logs = sole_voter_logs(snapshot);
+    let heard = process.witness.heard().get(&node);
+    let has_heard_more = heard
+        .is_some_and(|heard| heard.incarnation == snapshot.incarnation && heard.lsn > snapshot.lsn());
+    // A cluster of one node asks no peer.
+    let has_committed_more = !sole_logs.contains_key(&GroupUid::META)
+        && sole_logs.iter().any(|(group, last_index)| {
+            let replica = process.replicas.get(group);
+            replica.is_some_and(|replica| replica.raft.committed() > *last_index)
+        });
+    has_heard_more || has_committed_more
+}
+
+/// Returns the last index of each group of which a snapshot has the only voter.
+fn sole_voter_logs(snapshot: &Directory) -> BTreeMap<GroupUid, u64> {
+    let replicas = snapshot.log.iter().flat_map(|log| &log.replicas);
+    let sole = replicas.filter(|(_, replica)| {
+        let stored = &replica.stored;
+        let later_entries = replica.read(stored.members_as_of + 1, u64::MAX);
+        stored.members.voters == [replica.id.0]
+            && !stored.members.is_joint()
+            && !later_entries.iter().any(changes_members)
+    });
+    sole.map(|(group, replica)| (*group, replica.stored.last_index))
+        .collect()
+}
+
+fn lose_disk(world: &mut World, node: NodeId) {
+    world.note(format!("node {node} is wiped"));
+    world.coverage.disks_wiped += 1;
+    stop_and_lose(world, node);
+    world.wipe(node);
+}
+
+fn lose_log(world: &mut World, node: NodeId) {
+    world.note(format!("node {node} loses its log"));
+    world.coverage.logs_lost += 1;
+    stop_and_lose(world, node);
+    world.machine_mut(node).directory.log = None;
+}
+
+fn stop_and_lose(world: &mut World, node: NodeId) {
+    let downtime = duration_up_to(world, 2000);
+    world.kill(node, downtime);
+    let incarnation = world.machine(node).directory.incarnation;
+    world.history.on_directory_lost(node, incarnation);
+}
+
+fn cut_all_power(world: &mut World) {
+    world.note("all nodes crash".to_owned());
+    for node in world.nodes_in_use() {
+        let downtime = duration_up_to(world, 1500);
+        world.kill(node, downtime);
+    }
+}
+
+/// Pauses a machine, whose clock stops too. Afterwards it reaches some peers sooner than others.
+fn pause(world: &mut World, node: NodeId) {
+    if world.running(node).is_none() {
+        return;
+    }
+
+    let until = world.now + duration_up_to(world, 8000);
+    world.note(format!("node {node} is paused until {until:.2?}"));
+    let machine = world.machine_mut(node);
+    machine.paused_until = until;
+    machine.process.as_mut().expect("it runs").returned_at = until;
+
+    for peer in all_nodes().filter(|peer| *peer != node) {
+        if world.rng.per_mille(600) {
+            let late = until + duration_up_to(world, 4000);
+            world.network.link(peer, node).stalled_until = late;
+            world.network.link(node, peer).stalled_until = late;
+        }
+    }
+}
+
+/// Cuts or stalls some links of a node, not always in both directions.
+fn disturb_links(world: &mut World, node: NodeId) {
+    let until = world.now + duration_up_to(world, 5000);
+    let loses_messages = world.rng.per_mille(600);
+    world.note(format!("links of node {node} fail until {until:.2?}"));
+
+    for peer in all_nodes().filter(|peer| *peer != node) {
+        for (from, to) in [(node, peer), (peer, node)] {
+            if !world.rng.per_mille(700) {
+                continue;
+            }
+            let link = world.network.link(from, to);
+            if loses_messages {
+                link.cut_until = until;
+            } else {
+                link.stalled_until = until;
+            }
+        }
+    }
+}
+
+/// Half of the faults hit the leader of a Raft group.
+fn choose_node(world: &mut World) -> Option<NodeId> {
+    let groups = Vec::from_iter(world.history.live_groups());
+    let group = *world.rng.pick(&groups)?;
+    if world.rng.per_mille(500)
+        && let Some(leader) = world.leader(group)
+    {
+        return Some(ReplicaId(leader.replica()).node());
+    }
+
+    let nodes = world.nodes_in_use();
+    world.rng.pick(&nodes).copied()
+}
+
+fn duration_up_to(world: &mut World, max_ms: u64) -> Duration {
+    Duration::from_millis(world.rng.within(100, max_ms))
+}
