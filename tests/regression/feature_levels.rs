@@ -6,6 +6,7 @@ use chronik_local::{kafka, wait};
 use kafka_protocol::messages::ApiVersionsRequest;
 use kafka_protocol::protocol::StrBytes;
 
+use crate::support::ctl::{Three, upgrade_status};
 use crate::support::wire::Wire;
 use crate::support::{Broker, counter, ctl, test_dir};
 
@@ -19,6 +20,13 @@ fn a_new_cluster_is_at_the_newest_level_also_after_a_restart() {
 }
 
 #[test]
+fn three_nodes_of_this_version_bootstrap_at_the_newest_level() {
+    let three = Three::start();
+    assert_eq!(upgrade_status(three.cluster.node(1))["level"], 2);
+    three.finish();
+}
+
+#[test]
 #[ignore = "full: needs Kafka's tools"]
 fn kafka_features_describes_the_levels() {
     let broker = Broker::start();
@@ -27,7 +35,7 @@ fn kafka_features_describes_the_levels() {
     tool.args(["--bootstrap-server", &broker.bootstrap(), "describe"]);
     let described = ctl::run(&mut tool, &dir);
     let words: Vec<&str> = described.stdout.split_whitespace().collect();
-    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 1 FinalizedVersionLevel: 1";
+    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 2 FinalizedVersionLevel: 2";
     assert!(words.join(" ").contains(expected), "{described:?}");
     broker.finish();
 }
@@ -39,11 +47,11 @@ fn assert_newest_level(broker: &Broker) {
     let response = Wire::connect_to(broker.kafka_address()).call(3, &request);
     let supported = &response.supported_features[0];
     assert_eq!(supported.name.as_str(), "chronik.version");
-    assert_eq!((supported.min_version, supported.max_version), (1, 1));
-    assert_eq!(response.finalized_features[0].max_version_level, 1);
+    assert_eq!((supported.min_version, supported.max_version), (1, 2));
+    assert_eq!(response.finalized_features[0].max_version_level, 2);
 
     wait::until("the metric", Duration::from_secs(60), || {
-        (counter(broker, "chronik_feature_level") == 1).then_some(())
+        (counter(broker, "chronik_feature_level") == 2).then_some(())
     })
     .unwrap();
 }

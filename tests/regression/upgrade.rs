@@ -1,5 +1,5 @@
 //! Rolling upgrades: from the released server to the current one, and from that to a newer one, which is a `chaos` build
-//! that also supports feature level 2.
+//! that also supports feature level 3.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,7 +19,9 @@ use crate::support::{
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);
 const TOPIC_ALREADY_EXISTS: i16 = 36;
-const REFUSAL: &str = "the cluster is at feature level 2, and this program supports only level 1";
+const NOT_FINALIZED: &str = "UPGRADE_NOT_FINALIZED";
+const REFUSAL: &str =
+    "the cluster is at feature level 3, and this program supports only levels 1 to 2";
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
@@ -129,10 +131,37 @@ fn upgrading_the_released_version_and_rolling_back_under_load_lose_nothing() {
             run_driver(cluster, &["verify-topic", &rounds_in_backup, &copy]);
         }
 
+        // Only the second upgrade is finalized.
+        for id in ALL {
+            replace_and_lead(cluster, id, Program::Current, Graceful);
+            restarts += 1;
+        }
+        assert_is_healthy_before_finalizing(cluster);
+        finalize(cluster, 2);
+        state.write_round(cluster);
+
         state.verify(cluster);
         assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
         restarts
     });
+}
+
+#[test]
+#[ignore = "full: builds the released server"]
+fn a_cluster_that_a_released_node_helps_to_bootstrap_begins_at_level_1() {
+    let dir = test_dir();
+    let options = options_of(server(), &dir).with("cluster.bootstrap", "all");
+    let mut cluster = options.cluster(ALL.len()).unwrap();
+    cluster.node_mut(3).set_program(released::server(), &[]);
+    cluster.start().unwrap();
+    assert_eq!(upgrade_status(cluster.node(1))["level"], 1);
+
+    replace_and_lead(&mut cluster, 3, Program::Current, Shutdown::Graceful);
+    assert_is_healthy_before_finalizing(&cluster);
+    finalize(&cluster, 2);
+    let doctor = run_json(cluster.node(1), &["doctor"]);
+    assert!(!doctor.stdout.contains(NOT_FINALIZED), "{doctor:?}");
+    assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
 }
 
 /// Blessing cannot change a sample, but a golden file could be edited, or deleted and recorded again.
@@ -167,7 +196,7 @@ fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
                 if id == 2 {
                     assert_finalize_is_blocked(cluster, "supports only feature level");
                 }
-                assert_eq!(upgrade_status(cluster.node(id))["level"], 1);
+                assert_eq!(upgrade_status(cluster.node(id))["level"], 2);
                 assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
             }
         }
@@ -175,7 +204,7 @@ fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
         cluster.node_mut(3).stop().unwrap();
         assert_finalize_is_blocked(cluster, "node 3 has not reported");
         cluster.node_mut(3).start().unwrap();
-        finalize(cluster);
+        finalize(cluster, 3);
         assert_test_command_is_committed(cluster);
         assert_older_program_is_refused(cluster);
 
@@ -208,7 +237,7 @@ fn a_single_node_keeps_its_level_until_finalizing_and_never_lowers_it() {
     replace(&mut node, Program::Newer, Shutdown::Kill);
     node.await_ready().unwrap();
     let status = upgrade_status(&node);
-    assert_eq!([&status["level"], &status["target_level"]], [1, 2]);
+    assert_eq!([&status["level"], &status["target_level"]], [2, 3]);
     let unsupported = run_upgrade(&node, &["finalize", "--level", "999", "--yes"]);
     assert_eq!(unsupported.code, 11, "{unsupported:?}");
     assert_eq!(read_identity(), original);
@@ -216,14 +245,14 @@ fn a_single_node_keeps_its_level_until_finalizing_and_never_lowers_it() {
     let finalized = run_upgrade(&node, &["finalize", "--yes"]);
     assert_eq!(finalized.code, 0, "{finalized:?}");
     wait::until("the level in meta.toml", BOUND, || {
-        read_identity().contains("feature_level = 2").then_some(())
+        read_identity().contains("feature_level = 3").then_some(())
     })
     .unwrap();
 
     replace(&mut node, Program::Newer, Shutdown::Kill);
     node.await_ready().unwrap();
-    assert_eq!(upgrade_status(&node)["level"], 2);
-    let lowered = run_upgrade(&node, &["finalize", "--level", "1", "--yes"]);
+    assert_eq!(upgrade_status(&node)["level"], 3);
+    let lowered = run_upgrade(&node, &["finalize", "--level", "2", "--yes"]);
     assert_eq!(lowered.code, 11, "{lowered:?}");
     let metadata = probe::metadata(node.kafka_address(), None).unwrap();
     assert_eq!(metadata.partitions("orders").len(), 1);
@@ -239,7 +268,7 @@ fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
     cluster.start().unwrap();
     replace(cluster.node_mut(1), Program::Ungated, Shutdown::Graceful);
 
-    let reason = "this version does not know feature level 2";
+    let reason = "this version does not know feature level 3";
     wait::until("the older nodes to report the command", BOUND, || {
         request_metadata_leadership(&cluster, 1);
         let has_reported = |id: usize| {
@@ -297,7 +326,7 @@ fn replace(node: &mut Node, program: Program, shutdown: Shutdown) {
 
     // Ordinary builds ignore both.
     let variables = [
-        ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", "2"),
+        ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", "3"),
         ("CHRONIK_CHAOS_SKIP_VERSION_GATE", skips_gate),
     ];
     node.set_program(path, &variables);
@@ -329,7 +358,7 @@ fn create_topic(node: &Node, name: &str) {
 /// On a busy machine the first reason may be that another node was too slow to report.
 fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
     wait::until("the reason why finalizing is blocked", BOUND, || {
-        let arguments = ["finalize", "--level", "2", "--yes", "--checks", "warn"];
+        let arguments = ["finalize", "--level", "3", "--yes", "--checks", "warn"];
         let blocked = run_upgrade(cluster.node(1), &arguments);
         assert!(matches!(blocked.code, 3 | 11), "{blocked:?}");
         blocked.stdout.contains(reason).then_some(())
@@ -337,16 +366,30 @@ fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
     .unwrap();
 }
 
-fn finalize(cluster: &Cluster) {
+/// `health` passes with a warning, and `doctor` names the same step.
+fn assert_is_healthy_before_finalizing(cluster: &Cluster) {
+    wait::until("a healthy cluster with a reminder", BOUND, || {
+        let health = run_json(cluster.node(1), &["health"]);
+        let doctor = run_json(cluster.node(1), &["doctor"]);
+        let is_reported =
+            health.stdout.contains(NOT_FINALIZED) && doctor.stdout.contains(NOT_FINALIZED);
+        (health.code == 0 && is_reported).then_some(())
+    })
+    .unwrap();
+}
+
+fn finalize(cluster: &Cluster, level: u16) {
     wait::until("the finalized upgrade", BOUND, || {
         let finalized = run_upgrade(cluster.node(1), &["finalize", "--yes"]);
         (finalized.code == 0).then_some(())
     })
     .unwrap();
-    wait::until("level 2 in every data directory", BOUND, || {
+
+    let line = format!("feature_level = {level}\n");
+    wait::until("the level in every data directory", BOUND, || {
         let has_level = |id: usize| {
             let identity = fs::read_to_string(cluster.node(id).data_dir().join("meta.toml"));
-            identity.unwrap().contains("feature_level = 2")
+            identity.unwrap().contains(&line)
         };
         ALL.into_iter().all(has_level).then_some(())
     })
@@ -355,7 +398,7 @@ fn finalize(cluster: &Cluster) {
 
 /// Every node uses what the new level adds, so the metadata log holds entries that the older program cannot read.
 fn assert_test_command_is_committed(cluster: &Cluster) {
-    wait::until("the command of level 2 from every node", BOUND, || {
+    wait::until("the command of level 3 from every node", BOUND, || {
         let has_committed = |id: usize| {
             let log = fs::read_to_string(cluster.node(id).log()).unwrap();
             log.contains("committed the command of the test level")
@@ -370,7 +413,7 @@ fn assert_older_program_is_refused(cluster: &mut Cluster) {
     cluster.node_mut(3).stop().unwrap();
     let absent = &upgrade_status(cluster.node(1))["nodes"][2];
     assert_eq!(absent["reachable"], false, "{absent}");
-    assert_eq!(absent["levels"]["max"], 2, "{absent}");
+    assert_eq!(absent["levels"]["max"], 3, "{absent}");
 
     let node = cluster.node_mut(3);
     let assert_refused = |node: &mut Node, shutdown: Shutdown, action: &str| {

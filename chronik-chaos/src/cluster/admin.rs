@@ -43,11 +43,11 @@ pub(crate) fn read_cluster_id(admin: &AdminEndpoint) -> Option<String> {
     status["cluster_id"].as_str().map(str::to_owned)
 }
 
-/// The highest feature level that a member supports.
-pub(crate) fn read_target_level(admin: &AdminEndpoint) -> Option<u64> {
+/// The cluster's feature level.
+pub(crate) fn read_feature_level(admin: &AdminEndpoint) -> Option<u64> {
     let body = probe::http_ok(admin, "/v1/upgrade/status")?;
     let status: Value = serde_json::from_str(&body).ok()?;
-    status["target_level"].as_u64()
+    status["level"].as_u64()
 }
 
 pub(crate) fn read_metric(admin: &AdminEndpoint, series: &str) -> Option<u64> {

@@ -2,7 +2,7 @@
 
 use super::operator::{await_health, join_proofs, start_and_await_ready};
 use super::{Active, NemesisError, Proof, World};
-use crate::cluster::admin::read_target_level;
+use crate::cluster::admin::read_feature_level;
 
 /// The variable of the setting `chaos.max_feature_level`, with which a scenario begins at the older version.
 const MAX_LEVEL: &str = "CHRONIK_CHAOS_MAX_FEATURE_LEVEL";
@@ -24,15 +24,15 @@ pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), Nemesi
             continue;
         }
         let admin = node.admin.clone();
-        proofs.push(restart_with(world, number, Version::Newer)?);
 
-        // Other builds ignore the variable.
-        let level = world.on_client_host(|_| read_target_level(&admin));
-        if level == Some(1) && proofs.last().is_some_and(Result::is_ok) {
+        // Other builds ignore the variable, so their cluster has begun at a higher level.
+        let level = world.on_client_host(|_| read_feature_level(&admin));
+        if level.is_some_and(|level| level > 1) {
             let fault = active.fault;
             let what = "a server built with the feature `chaos`";
             return Err(NemesisError::Needs { fault, what });
         }
+        proofs.push(restart_with(world, number, Version::Newer)?);
     }
 
     active.proof = Some(join_proofs(proofs));

@@ -12,6 +12,7 @@ mod pools;
 mod replication;
 mod restores;
 mod tiering;
+mod upgrade;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,7 @@ pub(super) use pools::{check_pools, list_full_pools};
 pub(super) use replication::check_replication;
 pub(super) use restores::check_restores;
 pub(super) use tiering::check_tiering;
+pub(super) use upgrade::check_feature_level;
 pub(super) use zones::check_zones;
 
 /// The report of every member, or an error message where there is none.

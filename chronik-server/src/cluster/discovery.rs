@@ -1,7 +1,7 @@
 //! Tells the transport which nodes to connect to and where. It follows the catalog, and while that is not enough, asks
 //! the nodes at all known addresses who they are and whom they know.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -189,6 +189,28 @@ impl Discovery {
             self.seeds(),
         )
         .await
+    }
+
+    /// Asks these nodes at the addresses where they are dialed, each on a new connection.
+    pub(crate) async fn probe_nodes(
+        &self,
+        nodes: &[NodeId],
+    ) -> BTreeMap<NodeId, Result<NodeDescription, String>> {
+        let mut addresses = self.book.members();
+        addresses.retain(|node, _| nodes.contains(node));
+        let probed = probe(
+            self.peers.clone(),
+            self.port.clone(),
+            self.probe_timeout,
+            addresses.values().cloned().collect(),
+        )
+        .await;
+
+        let by_address = BTreeMap::from_iter(probed);
+        addresses
+            .into_iter()
+            .map(|(node, address)| (node, by_address[&address].clone()))
+            .collect()
     }
 
     /// Asks the nodes that are connected to this one, other than those that are `known`. Returns those that are members

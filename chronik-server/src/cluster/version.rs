@@ -1,20 +1,46 @@
-//! Tells the cluster which program this node runs: in its join request, and in the catalog.
+//! Tells the cluster which program this node runs: in its join request, and in the catalog. It also chooses the feature
+//! level of a new cluster.
 
 use std::time::Duration;
 
 use chronik_core::catalog::{Command, NodeVersion, Outcome};
-use chronik_core::feature::{Feature, LevelRange};
+use chronik_core::feature::{Feature, FeatureLevel, LevelRange};
 use chronik_core::ids::NodeId;
 use tracing::info;
 
 use crate::broker::Broker;
+use crate::cluster::discovery::Discovery;
 use crate::peer::Peers;
 use crate::rpc::{Reply, Request};
 use crate::storage::DirectoryId;
+use crate::storage::data_dir::DirectoryIdentity;
 
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits the rate of proposals that fail at once.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns the level that this node proposes if it bootstraps the cluster: the highest one that all bootstrap voters
+/// support, as far as they respond. A voter with an older program could not follow the metadata log at a higher level.
+pub(crate) async fn choose_initial_level(
+    identity: &DirectoryIdentity,
+    discovery: &Discovery,
+) -> FeatureLevel {
+    if identity.cluster().is_some() {
+        return FeatureLevel::newest();
+    }
+
+    let voters: Vec<NodeId> = identity
+        .seen
+        .iter()
+        .map(|(node, _)| NodeId((*node).into()))
+        .collect();
+    let responses = discovery.probe_nodes(&voters).await;
+    responses
+        .into_values()
+        .flatten()
+        .map(|voter| voter.max_level)
+        .fold(FeatureLevel::newest(), Ord::min)
+}
 
 /// Asks a member to admit this node.
 pub(super) async fn request_admission(

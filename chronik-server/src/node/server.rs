@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use chronik_admin::LogCode;
 use chronik_core::catalog::{self, DEFAULT_LISTENER, Node};
 use chronik_core::consumer_group;
-use chronik_core::feature::UnsupportedLevel;
+use chronik_core::feature::{FeatureLevel, UnsupportedLevel};
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::security::Founding;
 use chronik_core::transaction_coordinator;
@@ -912,6 +912,7 @@ impl NodeLifecycle {
             }
         };
 
+        let initial_level = version::choose_initial_level(&identity, &discovery).await;
         let is_relocated = discovery.is_moving();
         let discovery = discovery.run(self.broker.view_changes(), self.health.clone());
         let monitor = FenceMonitor::new(
@@ -944,8 +945,13 @@ impl NodeLifecycle {
         };
 
         let node = this_node(&self.config, &identity, &self.addresses);
-        self.shard
-            .set_membership(membership(&self.config, &identity, &node, self.founding));
+        self.shard.set_membership(membership(
+            &self.config,
+            &identity,
+            &node,
+            initial_level,
+            self.founding,
+        ));
         let version = version::keep_registered(self.broker.clone(), identity.incarnation);
         let registration = Registration::new(
             node,
@@ -1025,6 +1031,7 @@ fn membership(
     config: &Config,
     identity: &DirectoryIdentity,
     node: &Node,
+    feature_level: FeatureLevel,
     founding: Founding,
 ) -> Membership {
     let voters = identity
@@ -1051,6 +1058,7 @@ fn membership(
             Some(cluster) => cluster.history_id,
             None => new_history_id(),
         },
+        feature_level,
         founding,
         listeners: node.listeners.clone(),
     }
@@ -1104,6 +1112,7 @@ fn describe_node(
         voters,
         catalog_version: 0,
         members: Default::default(),
+        max_level: FeatureLevel::newest(),
     }
 }
 

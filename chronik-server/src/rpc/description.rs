@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use chronik_core::discovery::{Addresses, Report, Stage, Voter};
+use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::NodeId;
 use chronik_core::wire::{Reader, WireError, Writer};
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,14 @@ pub(crate) struct NodeDescription {
     pub(crate) catalog_version: u64,
     /// Where it dials the nodes of its catalog.
     pub(crate) members: Addresses,
+    /// The highest feature level that its program supports. It follows the derived encoding, where version 0.1.0 writes
+    /// nothing and reads nothing.
+    #[serde(skip, default = "first_level")]
+    pub(crate) max_level: FeatureLevel,
+}
+
+fn first_level() -> FeatureLevel {
+    FeatureLevel::V1
 }
 
 /// Each member costs the receiver two connections.
@@ -35,14 +44,20 @@ impl NodeDescription {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Writer::new();
         out.value(self);
+        if self.max_level > FeatureLevel::V1 {
+            out.u16(self.max_level.0);
+        }
         out.finish()
     }
 
-    /// Ignores what follows the value: the feature level is not known yet, so later versions can only append.
+    /// Ignores what follows the last field: the feature level is not known yet, so later versions can only append.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let mut input = Reader::new(bytes);
         let mut description: NodeDescription = input.value(MAX_ENCODED_BYTES)?;
         description.check_limits(&input)?;
+        if input.remaining() > 0 {
+            description.max_level = FeatureLevel(input.u16()?).max(FeatureLevel::V1);
+        }
 
         // A node has one directory, even if the two fields disagree.
         if let BootstrapState::Empty { directory } = &mut description.state {
@@ -120,6 +135,14 @@ mod tests {
             voters,
             catalog_version: 9,
             members: [(NodeId(0), "a:9192".to_owned())].into(),
+            max_level: FeatureLevel::V1,
+        }
+    }
+
+    fn description_with_level_2() -> NodeDescription {
+        NodeDescription {
+            max_level: FeatureLevel::V2,
+            ..description(2)
         }
     }
 
@@ -128,7 +151,18 @@ mod tests {
         let mut golden =
             chronik_golden::Golden::new(env!("CARGO_MANIFEST_DIR"), "node_description");
         golden.add("member", description(2).encode());
+        golden.add("member_with_level_2", description_with_level_2().encode());
         golden.check();
+    }
+
+    #[test]
+    fn the_highest_level_is_appended_to_the_description_of_the_first_version() {
+        let bytes = description_with_level_2().encode();
+        assert!(bytes.starts_with(&description(2).encode()));
+        assert_eq!(
+            NodeDescription::decode(&bytes),
+            Ok(description_with_level_2())
+        );
     }
 
     #[test]

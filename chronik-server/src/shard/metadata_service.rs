@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use chronik_core::catalog::{Catalog, Command, Origin, Outcome, Proposal, TopicOutcome};
-use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_inbox::Sender;
 use imbl::OrdMap;
@@ -162,6 +161,7 @@ impl MetadataService {
                 meta: MetaBootstrap::Founded { founders, seen },
                 cluster_id,
                 history_id,
+                feature_level,
                 founding,
                 ..
             }) = self.membership.clone()
@@ -171,7 +171,7 @@ impl MetadataService {
                 history_id,
                 voters: founders,
                 seen,
-                feature_level: FeatureLevel::newest(),
+                feature_level,
                 security: founding,
             };
             self.has_proposed_bootstrap = self.propose_unawaited(command, replicas);

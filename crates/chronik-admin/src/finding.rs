@@ -87,6 +87,7 @@ finding_codes! {
     ClockSkew = "CLOCK_SKEW", Warning, "check NTP on both machines (docs/runbooks/clock-skew.md)";
     ConfigsDiffer = "CONFIGS_DIFFER", Warning;
     VersionsDiffer = "VERSIONS_DIFFER", Note, "finish the rolling upgrade";
+    UpgradeNotFinalized = "UPGRADE_NOT_FINALIZED", Note;
 
     // Raft groups.
     Leaderless = "LEADERLESS", Critical;

@@ -3,8 +3,8 @@
 //! The catalog holds the cluster's level, and a program supports a range of levels. A node writes only what the
 //! cluster's level allows, so every program that supports that level can read it.
 //!
-//! Level 1 is everything that version 0.1.0 writes, and its formats are frozen. Level 2 exists only in the server's
-//! `chaos` build, where it lets tests perform an upgrade.
+//! Level 1 is everything that version 0.1.0 writes, and its formats are frozen. The table of [`Feature`] says what
+//! level 2 adds. Level 3 exists only in the server's `chaos` build, where it lets tests upgrade this version.
 //!
 //! To add something that an older program cannot read, raise [`FeatureLevel::newest`], keep [`FeatureLevel::TEST`] above
 //! it, add a row to the table of [`Feature`], and then:
@@ -25,14 +25,16 @@ pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
     pub const V1: FeatureLevel = FeatureLevel(1);
+    pub const V2: FeatureLevel = FeatureLevel(2);
     /// The level that only a `chaos` build supports, and only if a test asks for it.
-    pub const TEST: FeatureLevel = FeatureLevel(2);
+    pub const TEST: FeatureLevel = FeatureLevel(3);
 
-    /// The highest level that this program supports, at which new clusters begin.
+    /// The highest level that this program supports. A new cluster begins there, unless an older program helps to
+    /// bootstrap it.
     pub fn newest() -> FeatureLevel {
         match FeatureFaults::installed().max_level {
             Some(level) => FeatureLevel(level),
-            None => FeatureLevel::V1,
+            None => FeatureLevel::V2,
         }
     }
 
@@ -124,6 +126,13 @@ macro_rules! features {
                 }
             }
 
+            /// What raising the level from `current` to `target` enables.
+            pub fn added_between(current: FeatureLevel, target: FeatureLevel) -> Vec<Feature> {
+                let mut added = Feature::ALL.to_vec();
+                added.retain(|feature| current < feature.level() && feature.level() <= target);
+                added
+            }
+
             /// A noun phrase for operators.
             pub fn description(self) -> &'static str {
                 match self {
@@ -136,6 +145,7 @@ macro_rules! features {
 
 // What each level adds. The rows of a released level never change.
 features! {
+    DirectoryChecks V2 "the checks that recognize an older copy of a data directory",
     TestCommand TEST "a metadata command that exists only to test upgrades",
 }
 

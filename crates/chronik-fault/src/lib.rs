@@ -146,9 +146,9 @@ pub fn without_faults<T>(work: impl FnOnce() -> T) -> T {
 /// decoders consult them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FeatureFaults {
-    /// The highest level that the process supports. With 2 it stands in for a later version.
+    /// The highest level that the process supports. With 1 it stands in for version 0.1.0, and with 3 for a later version.
     pub max_level: Option<u16>,
-    /// Removes one feature gate: the node proposes the command of level 2 at every level.
+    /// Removes one feature gate: the node proposes the command of level 3 at every level.
     pub skips_version_gate: bool,
 }
 

@@ -150,6 +150,9 @@ impl ClusterService {
         health.warnings.extend(health::check_deletions(&nodes));
         health.warnings.extend(health::check_pools(&nodes));
         health.warnings.extend(health::check_restores(catalog));
+        health
+            .warnings
+            .extend(health::check_feature_level(catalog, &reports));
         health::check_advertised(&nodes, &mut health);
         health
             .warnings

@@ -45,16 +45,14 @@ impl UpgradeService {
             }
         };
 
-        let pending = Feature::ALL
-            .iter()
-            .filter(|feature| level < feature.level() && feature.level() <= target);
         let blockers = catalog.upgrade_blockers(target, &reported);
         Ok(UpgradeStatus {
             cluster_id: catalog.cluster_id.to_string(),
             level: level.0.into(),
             target_level: target.0.into(),
-            pending_features: pending
-                .map(|level| level.description().to_owned())
+            pending_features: Feature::added_between(level, target)
+                .into_iter()
+                .map(|feature| feature.description().to_owned())
                 .collect(),
             blockers: blockers.iter().map(ToString::to_string).collect(),
             nodes: self.fanout.members().into_iter().map(describe).collect(),

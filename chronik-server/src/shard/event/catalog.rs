@@ -6,7 +6,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::Instant;
 
 use chronik_core::catalog::{Catalog, Listeners, Outcome};
-use chronik_core::feature::FeatureDisabled;
+use chronik_core::feature::{FeatureDisabled, FeatureLevel};
 use chronik_core::ids::{GroupUid, HistoryId, NodeId, ReplicaId};
 use chronik_core::security::Founding;
 use chronik_core::shard::Round;
@@ -29,6 +29,8 @@ pub(crate) struct Membership {
     pub(crate) cluster_id: String,
     /// The history id to use then. Each bootstrap voter has its own, and the first that is committed applies.
     pub(crate) history_id: HistoryId,
+    /// The feature level to begin with if this node bootstraps the cluster.
+    pub(crate) feature_level: FeatureLevel,
     /// The security state to begin with if this node bootstraps the cluster.
     pub(crate) founding: Founding,
     /// This node's Kafka listeners. It is not ready until the catalog has them.

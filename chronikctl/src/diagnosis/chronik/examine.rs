@@ -100,6 +100,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Finding> {
         FindingCode::ObserversMissing,
         FindingCode::ObserversLagging,
         FindingCode::UnknownZone,
+        FindingCode::UpgradeNotFinalized,
     ];
 
     for reason in all.filter(|reason| from_health.contains(&FindingCode::from_name(&reason.code))) {

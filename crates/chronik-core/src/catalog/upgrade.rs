@@ -141,7 +141,7 @@ mod tests {
     use crate::ids::HistoryId;
 
     const V1: FeatureLevel = FeatureLevel::V1;
-    const V2: FeatureLevel = FeatureLevel(2);
+    const V2: FeatureLevel = FeatureLevel::V2;
 
     fn two_nodes_at_level_1() -> Catalog {
         let mut catalog = Catalog::default();
@@ -200,13 +200,7 @@ mod tests {
             rejected(UpgradeError::Downgrade { current, level })
         );
         assert_eq!((catalog.feature_level, catalog.versions.len()), (V2, 2));
-
-        // Only a test build supports level 2.
-        let is_supported = LevelRange::supported().contains(V2);
-        match Catalog::decode(&catalog.encode()) {
-            Ok(decoded) => assert!(is_supported && decoded == catalog),
-            Err(_) => assert!(!is_supported),
-        }
+        assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
     }
 
     #[test]

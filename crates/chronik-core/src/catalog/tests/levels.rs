@@ -32,6 +32,13 @@ fn a_feature_is_refused_below_its_level_with_the_command_that_enables_it() {
 }
 
 #[test]
+fn only_the_features_above_the_current_level_and_up_to_the_target_are_added() {
+    let added = Feature::added_between(FeatureLevel::V1, FeatureLevel::V2);
+    assert_eq!(added, [Feature::DirectoryChecks]);
+    assert!(Feature::added_between(FeatureLevel::V2, FeatureLevel::V2).is_empty());
+}
+
+#[test]
 fn the_command_of_the_test_level_is_gated_and_an_ordinary_program_cannot_decode_it() {
     let too_early = catalog_at(FeatureLevel::V1).apply(Command::TestUpgrade);
     assert!(matches!(
@@ -47,7 +54,7 @@ fn the_command_of_the_test_level_is_gated_and_an_ordinary_program_cannot_decode_
             error,
             WireError::Unknown {
                 what: "feature level",
-                value: 2,
+                value: 3,
                 ..
             }
         ),
