@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::errors::{overloaded, unknown_node};
-use super::health::Reports;
+use super::health::{Reports, foreign_node_to_proto};
 use super::local_node::LocalNode;
 use super::names;
 use crate::backup::UploadStatus;
@@ -279,6 +279,8 @@ impl Fanout {
             &self.uploads.borrow(),
             self.broker.metrics(),
         ));
+        let foreign_nodes = self.peers.foreign_nodes();
+        report.foreign_peers = foreign_nodes.iter().map(foreign_node_to_proto).collect();
         for peer in report
             .status
             .iter_mut()

@@ -32,7 +32,7 @@ pub(super) use deletions::{check_deletions, pause_to_proto};
 pub(super) use discarded::find_discarded_replicas;
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
 pub(super) use min_insync::{apply_min_insync_replicas, check_min_insync_replicas};
-pub(super) use only_copy::{find_only_copy, find_other_cluster};
+pub(super) use only_copy::{check_other_clusters, foreign_node_to_proto};
 pub(super) use pools::{check_pools, list_full_pools};
 pub(super) use replication::check_replication;
 pub(super) use restores::check_restores;

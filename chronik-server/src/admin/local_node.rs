@@ -112,6 +112,7 @@ impl LocalNode {
             status: Some(self.status(inspection, Some(catalog)).await),
             replicas: inspection.groups.iter().map(replica).collect(),
             bucket: None,
+            foreign_peers: Vec::new(),
             feature_levels: Some(levels_to_proto(LevelRange::supported())),
         }
     }

@@ -1,19 +1,20 @@
 //! Bootstrap of a node with an empty data directory: it forms a new cluster with other empty nodes, or joins an
 //! existing one.
 //!
-//! Bootstrap voters take part in their first incarnation, all with the same list of voters, so a node may be one
-//! only if it cannot be mistaken for a wiped node. A bootstrap voter lists the data directories that it saw empty; a
-//! node that is missing from that list waits for the cluster and joins it with its own incarnation number.
+//! `chronik_core::discovery` decides whether a cluster is formed. This module asks the other nodes, and tells operators
+//! what the node is waiting for.
 //!
 //! The configuration may name only some nodes of a cluster that has grown, such as those of its first zone. If all of
 //! those start empty, they must not form a second cluster. The remaining members keep dialing them, so an empty node
 //! also asks its *callers*, the nodes that have connected to it, and joins their cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_admin::LogCode;
-use chronik_core::discovery::{self, Voter};
+use chronik_core::discovery::{
+    self, Obstacle, PeerListBootstrap, PeerListRules, PeerState, ProbeRound, Survivors, Voter,
+};
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{ClusterHistory, NodeId};
 use tokio::sync::watch;
@@ -24,9 +25,8 @@ use crate::cluster::discovery::{Discovery, Probed};
 use crate::cluster::fencing::query_member_status;
 use crate::cluster::version::request_admission;
 use crate::config::{Bootstrap, Config};
-use crate::peer::{ConnectFailure, Limits, Peers};
+use crate::peer::{ConnectFailure, DescribeError, Limits, Peers};
 use crate::rpc::{BootstrapState, MemberStatus, NodeDescription, Reply, Request};
-use crate::storage::DirectoryId;
 use crate::storage::data_dir::DirectoryIdentity;
 
 /// The bootstrap state that an empty node exchanges with its peers.
@@ -53,8 +53,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Poll interval for unreachable nodes: there is no notification when they start.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a majority waits for the remaining nodes, so that nodes started together bootstrap together.
-const WAIT_FOR_ALL: Duration = Duration::from_secs(1);
+/// What a member needs for the attempt that follows its backoff, on a network without delays.
+const LOCAL_DIAL_TIME: Duration = Duration::from_millis(200);
 /// How often the reason for waiting is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -88,41 +88,37 @@ impl<'a> Bootstrapper<'a> {
                 .await;
         }
 
-        let mut majority_since = None;
-        let mut logged_at: Option<Instant> = None;
+        let mut bootstrap = PeerListBootstrap::new(PeerListRules {
+            me: (NodeId(self.config.node.id.into()), identity.node_uuid),
+            requires_all_nodes: self.requires_all_nodes().is_some(),
+            redial_time: self.redial_time(),
+            awaits_rejoin: identity.awaits_rejoin(),
+        });
+        let mut logged_at = None;
         loop {
-            let has_awaited_callers = self.has_awaited_callers();
-            let (mut states, rejections) = self.probe_peers().await;
+            let (mut states, mut causes) = self.probe_peers().await;
+            let responded_at = self.started.elapsed();
             self.add_calling_members(&identity, &mut states, discovery)
                 .await;
             if let Some(joined) = self.try_join(&identity, &states).await? {
                 return Ok(joined);
             }
 
-            let is_begun = states
-                .values()
-                .any(|state| matches!(state, BootstrapState::Bootstrapping { .. }));
-            match self.decide(&identity, &states) {
-                _ if !is_begun && !has_awaited_callers => {}
-                Decision::Bootstrap => return Ok(self.form_cluster(identity, &states)),
-                Decision::BootstrapAfterGrace => {
-                    let since = *majority_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= WAIT_FOR_ALL {
-                        return Ok(self.form_cluster(identity, &states));
-                    }
-                }
-                Decision::Wait => majority_since = None,
-            }
-
-            let reason = if rejections.is_empty() {
-                self.waiting_reason(&identity, &states)
-            } else {
-                format!(
-                    "the node has no data and waits for its cluster: {}",
-                    rejections.join("; ")
-                )
+            let peers = self.assess_peers(&states, &mut causes, discovery).await;
+            let round = ProbeRound {
+                peers,
+                responded_at,
+                ended_at: self.started.elapsed(),
+                calling_members: self.list_known_members(&identity, &states),
             };
-            self.wait(reason, &mut logged_at).await;
+            let obstacle = match bootstrap.decide(&round) {
+                Ok(seen) => return Ok(self.form_cluster(identity, &states, seen)),
+                Err(obstacle) => obstacle,
+            };
+
+            let mut reasons = vec![self.explain(obstacle, &identity, &states)];
+            reasons.extend(causes.into_values());
+            self.wait(reasons.join("; "), &mut logged_at).await;
         }
     }
 
@@ -148,9 +144,10 @@ impl<'a> Bootstrapper<'a> {
             BootstrapState::Member { cluster } => !self.may_join(&identity, cluster),
             _ => false,
         };
+        let mut survivors = Survivors::default();
         let mut logged_at = None;
         loop {
-            let has_awaited_callers = self.has_awaited_callers();
+            let has_awaited_callers = self.started.elapsed() >= self.redial_time();
             let answer = discovery.dns_answer();
             let probed = discovery.probe_seeds().await;
             let responses = || probed.iter().filter_map(|(_, node)| node.as_ref().ok());
@@ -179,6 +176,13 @@ impl<'a> Bootstrapper<'a> {
                 return Ok(joined);
             }
 
+            for node in responses().filter(|node| cluster_of(&node.state).is_none()) {
+                survivors.forget(node.node);
+            }
+            for node in self.list_known_members(&identity, &states) {
+                survivors.remember(node);
+            }
+
             let reports = probed
                 .iter()
                 .map(|(_, node)| Some(node.as_ref().ok()?.report()));
@@ -186,7 +190,7 @@ impl<'a> Bootstrapper<'a> {
                 .chain(answer.unusable.iter().map(|_| None))
                 .collect();
             let decision = voter_ids.clone().map(|ids| {
-                if !states.is_empty() {
+                if survivors.first().is_some() {
                     discovery::Decision::Wait(discovery::Wait::ClusterExists)
                 } else if has_awaited_callers {
                     discovery::decide(me, ids, &reports)
@@ -216,11 +220,16 @@ impl<'a> Bootstrapper<'a> {
                 };
             discovery.propose_voters(proposal);
 
-            let mut reasons = vec![if states.is_empty() && !identity.awaits_rejoin() {
-                format!("the node has no data and waits for its cluster: {cause}")
+            let reason = if identity.awaits_rejoin() {
+                self.explain(Obstacle::AwaitsRejoin, &identity, &states)
+            } else if let Some(node) = survivors.first()
+                && (expected.is_some() || !states.is_empty())
+            {
+                self.explain(Obstacle::Survivor(node), &identity, &states)
             } else {
-                self.waiting_reason(&identity, &states)
-            }];
+                format!("the node has no data and waits for its cluster: {cause}")
+            };
+            let mut reasons = vec![reason];
             reasons.extend(answer.problems().cloned());
 
             let foreign = responses().filter(|node| is_foreign(node));
@@ -235,18 +244,39 @@ impl<'a> Bootstrapper<'a> {
         }
     }
 
-    /// Whether the members of an existing cluster, if there is one, have had the time to dial this node.
+    /// How long the members of an existing cluster, if there is one, may take to dial this node after its start.
     ///
-    /// The wait delays every bootstrap by seconds, so a trial cluster skips it: one that has no zones, and that may be
-    /// formed without some of its nodes anyway.
-    fn has_awaited_callers(&self) -> bool {
+    /// The wait delays every bootstrap, so a trial cluster waits only for a member that is in its backoff. That is a
+    /// cluster that has no zones, and that may be formed without some of its nodes anyway.
+    fn redial_time(&self) -> Duration {
+        let backoff = Limits::default().backoff_max;
         if self.config.node.rack.is_none() && self.requires_all_nodes().is_none() {
-            return true;
+            return backoff + LOCAL_DIAL_TIME;
         }
 
         // An attempt from before this start has to time out, and the next one follows after the backoff.
-        let redial_time = 2 * self.config.peer.connect_timeout + Limits::default().backoff_max;
-        self.started.elapsed() >= redial_time
+        2 * self.config.peer.connect_timeout + backoff
+    }
+
+    /// The members among `states`, and the callers whose hello names a cluster that this node may join. Such a caller
+    /// counts even if this node cannot connect to it in turn.
+    fn list_known_members(
+        &self,
+        identity: &DirectoryIdentity,
+        states: &BTreeMap<NodeId, BootstrapState>,
+    ) -> Vec<NodeId> {
+        let mut members = Vec::new();
+        for (node, state) in states {
+            if cluster_of(state).is_some() {
+                members.push(*node);
+            }
+        }
+        for (node, cluster) in self.peers.calling_members() {
+            if self.may_join(identity, &cluster) {
+                members.push(node);
+            }
+        }
+        members
     }
 
     /// Whether the configuration and the data directory allow this node to join a cluster.
@@ -330,7 +360,7 @@ impl<'a> Bootstrapper<'a> {
     }
 
     /// Returns the states of the peers, and the reasons of those that refuse this node or its certificate.
-    async fn probe_peers(&self) -> (BTreeMap<NodeId, BootstrapState>, Vec<String>) {
+    async fn probe_peers(&self) -> (BTreeMap<NodeId, BootstrapState>, BTreeMap<NodeId, String>) {
         let probe = Request::Probe {
             peers: peers_hash(self.config),
         };
@@ -340,22 +370,78 @@ impl<'a> Bootstrapper<'a> {
             (node, reply)
         });
         let mut states = BTreeMap::new();
-        let mut rejections = Vec::new();
+        let mut rejections = BTreeMap::new();
 
         for (node, reply) in futures_util::future::join_all(probes).await {
             match reply {
                 Some(Reply::BootstrapState(state)) => _ = states.insert(node, state),
                 Some(Reply::Rejected(reason)) => {
-                    rejections.push(format!("node {node} refuses: {reason}"))
+                    rejections.insert(node, format!("node {node} refuses: {reason}"));
                 }
                 _ => {
-                    let cause = self.peers.connect_failure(node);
-                    rejections.extend(cause.map(|cause| format!("node {node}: {cause}")));
+                    if let Some(cause) = self.peers.connect_failure(node) {
+                        rejections.insert(node, format!("node {node}: {cause}"));
+                    }
                 }
             }
         }
 
         (states, rejections)
+    }
+
+    /// Returns the state of every peer, and adds to `causes` why one is unknown.
+    ///
+    /// A peer that is missing from `states` is asked again on a new connection. The transport's own connection proves
+    /// nothing: it may be in its backoff, and a request fails alike whether the peer is down or paused.
+    async fn assess_peers(
+        &self,
+        states: &BTreeMap<NodeId, BootstrapState>,
+        causes: &mut BTreeMap<NodeId, String>,
+        discovery: &Discovery,
+    ) -> BTreeMap<NodeId, PeerState> {
+        let missing: Vec<NodeId> = self
+            .others()
+            .filter(|node| !states.contains_key(node))
+            .collect();
+        let responses = discovery.probe_nodes(&missing).await;
+
+        let mut peers = BTreeMap::new();
+        for node in self.others() {
+            let state = match (states.get(&node), responses.get(&node)) {
+                (Some(BootstrapState::Empty { directory }), _) => PeerState::Empty(*directory),
+                (Some(BootstrapState::Bootstrapping { seen }), _) => {
+                    PeerState::Bootstrapping(seen.clone())
+                }
+                (Some(BootstrapState::Member { .. }), _) => PeerState::Member,
+                (None, Some(Ok(description))) => self.assess_description(node, description),
+                (None, Some(Err(DescribeError::NotRunning(_)))) => PeerState::NotRunning,
+                (None, Some(Err(DescribeError::Unreachable(_)))) => PeerState::Unreachable,
+                (None, Some(Err(DescribeError::Inconclusive(cause)))) => {
+                    causes
+                        .entry(node)
+                        .or_insert_with(|| format!("node {node}: {cause}"));
+                    PeerState::Unknown
+                }
+                (None, None) => PeerState::Unknown,
+            };
+            peers.insert(node, state);
+        }
+        peers
+    }
+
+    /// Assesses the node that runs at the address of `peer`, but has not responded over the transport.
+    fn assess_description(&self, peer: NodeId, description: &NodeDescription) -> PeerState {
+        // With another id or another version there, the node that was meant may be serving a cluster elsewhere.
+        let failure = self.peers.connect_failure(peer);
+        let is_mismatched =
+            description.node != peer || matches!(failure, Some(ConnectFailure::Mismatch(_)));
+        match description.state {
+            BootstrapState::Member { .. } => PeerState::Member,
+            BootstrapState::Empty { .. } if !is_mismatched => PeerState::Excluded,
+            BootstrapState::Empty { .. } | BootstrapState::Bootstrapping { .. } => {
+                PeerState::Unknown
+            }
+        }
     }
 
     /// Asks the peers that already belong to a cluster to admit this node with a new incarnation number.
@@ -427,53 +513,6 @@ impl<'a> Bootstrapper<'a> {
         Ok(None)
     }
 
-    fn decide(
-        &self,
-        identity: &DirectoryIdentity,
-        states: &BTreeMap<NodeId, BootstrapState>,
-    ) -> Decision {
-        let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
-        let bootstrapping: Vec<&[Voter]> = states
-            .values()
-            .filter_map(|state| match state {
-                BootstrapState::Bootstrapping { seen } => Some(seen.as_slice()),
-                _ => None,
-            })
-            .collect();
-
-        if identity.awaits_rejoin()
-            || states
-                .values()
-                .any(|state| matches!(state, BootstrapState::Member { .. }))
-            || (!bootstrapping.is_empty() && !discovery::is_listed_as_voter(me, &bootstrapping))
-        {
-            return Decision::Wait;
-        }
-
-        let nodes = self.config.cluster.nodes();
-        let present = states.len() + 1;
-        let has_majority = present > nodes / 2;
-
-        // If another node has started the bootstrap, it counts on this node.
-        if !bootstrapping.is_empty() || present == nodes {
-            Decision::Bootstrap
-        } else if has_majority && self.requires_all_nodes().is_none() && !self.has_mismatched_peer()
-        {
-            Decision::BootstrapAfterGrace
-        } else {
-            Decision::Wait
-        }
-    }
-
-    /// Whether a node runs at the address of a peer but cannot be in one cluster with this node, for example because it
-    /// has another version. Unlike a peer that is down, it is probably serving the cluster that was meant.
-    fn has_mismatched_peer(&self) -> bool {
-        self.others().any(|node| {
-            let failure = self.peers.connect_failure(node);
-            matches!(failure, Some(ConnectFailure::Mismatch(_)))
-        })
-    }
-
     /// The setting that forbids forming a cluster without every node, if there is one.
     fn requires_all_nodes(&self) -> Option<&'static str> {
         let cluster = &self.config.cluster;
@@ -509,8 +548,8 @@ impl<'a> Bootstrapper<'a> {
         &self,
         identity: DirectoryIdentity,
         states: &BTreeMap<NodeId, BootstrapState>,
+        seen: Vec<Voter>,
     ) -> DirectoryIdentity {
-        let seen = empty_directories(NodeId(self.config.node.id.into()), states);
         info!(peers = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "bootstrapping a new cluster");
 
         // If all nodes are required, the node that started the bootstrap has seen those that this one has not reached yet.
@@ -547,24 +586,36 @@ impl<'a> Bootstrapper<'a> {
         }
     }
 
-    fn waiting_reason(
+    /// Tells operators what the node is waiting for.
+    fn explain(
         &self,
+        obstacle: Obstacle,
         identity: &DirectoryIdentity,
         states: &BTreeMap<NodeId, BootstrapState>,
     ) -> String {
-        if identity.awaits_rejoin() {
-            return format!(
+        let reaches_member = states.values().any(|state| cluster_of(state).is_some());
+        match obstacle {
+            Obstacle::AwaitsRejoin => format!(
                 "the node has no current data and waits until a majority of cluster {} admits it; if all nodes are lost, restore a snapshot with --new-cluster",
                 identity.cluster_id
-            );
+            ),
+            Obstacle::Survivor(_) if reaches_member => {
+                "the node has no data and waits until its cluster admits it, which takes a majority of nodes with their data; see `chronikctl doctor`".to_owned()
+            }
+            Obstacle::Survivor(node) => format!(
+                "the node has no data and waits for its cluster: node {node} holds a cluster, but this node has no connection to it; start node {node} or repair the network. To form a new cluster instead, stop node {node} and restart the empty nodes"
+            ),
+            Obstacle::UnknownState(node) => format!(
+                "the node has no data and waits for its cluster: node {node} may be running and hold one, so no new cluster is formed until node {node} responds or is stopped"
+            ),
+            Obstacle::NotVoter
+            | Obstacle::JustStarted
+            | Obstacle::TooFewNodes
+            | Obstacle::AwaitsRemainingNodes => self.explain_missing_nodes(states),
         }
-        if states
-            .values()
-            .any(|state| matches!(state, BootstrapState::Member { .. }))
-        {
-            return "the node has no data and waits until its cluster admits it, which takes a majority of nodes with their data; see `chronikctl doctor`".to_owned();
-        }
+    }
 
+    fn explain_missing_nodes(&self, states: &BTreeMap<NodeId, BootstrapState>) -> String {
         match (self.unreachable(states), self.requires_all_nodes()) {
             (Some(missing), Some(setting)) => format!(
                 "the node has no data and waits for {missing} of `cluster.peers`: {setting}, so a cluster is formed only when every node responds"
@@ -579,27 +630,6 @@ impl<'a> Bootstrapper<'a> {
     }
 }
 
-/// The other nodes that may take part in the bootstrap: those that are empty, or that a bootstrapping node saw empty.
-/// A node waits unless a bootstrapping node that it reaches lists it, so the lists are passed on.
-fn empty_directories(
-    me: NodeId,
-    states: &BTreeMap<NodeId, BootstrapState>,
-) -> Vec<(NodeId, DirectoryId)> {
-    let seen = states.iter().flat_map(|(node, state)| match state {
-        BootstrapState::Empty { directory } => vec![(*node, *directory)],
-        BootstrapState::Bootstrapping { seen } => seen.clone(),
-        BootstrapState::Member { .. } => Vec::new(),
-    });
-    let seen = Vec::from_iter(BTreeSet::from_iter(seen.filter(|(node, _)| *node != me)));
-
-    // A node with two directories was wiped, perhaps after it had voted.
-    let by_node = seen.chunk_by(|left, right| left.0 == right.0);
-    by_node
-        .filter(|all| all.len() == 1)
-        .map(|all| all[0])
-        .collect()
-}
-
 fn cluster_of(state: &BootstrapState) -> Option<&ClusterHistory> {
     match state {
         BootstrapState::Member { cluster } => Some(cluster),
@@ -612,13 +642,6 @@ fn describe_failure((address, response): &Probed) -> Option<String> {
     Some(format!("no node responds at {address} ({error})"))
 }
 
-/// Whether this node forms a new cluster.
-enum Decision {
-    Bootstrap,
-    BootstrapAfterGrace,
-    Wait,
-}
-
 /// Hash of the peer list, so that nodes with different lists do not form different clusters.
 pub(crate) fn peers_hash(config: &Config) -> u64 {
     let mut ids: Vec<u32> = config.cluster.peers.iter().map(|peer| peer.id).collect();
@@ -629,34 +652,4 @@ pub(crate) fn peers_hash(config: &Config) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
         })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn directories(nodes: &[u8]) -> Vec<(NodeId, DirectoryId)> {
-        nodes
-            .iter()
-            .map(|node| (NodeId((*node).into()), [*node; 16]))
-            .collect()
-    }
-
-    #[test]
-    fn a_node_that_reaches_only_the_first_bootstrapping_node_excludes_no_other() {
-        let seen = directories(&[1, 3, 4]);
-        let states = BTreeMap::from([(NodeId(2), BootstrapState::Bootstrapping { seen })]);
-        assert_eq!(empty_directories(NodeId(4), &states), directories(&[1, 3]));
-    }
-
-    #[test]
-    fn a_node_that_was_wiped_during_the_bootstrap_is_excluded() {
-        let seen = directories(&[1, 3, 4]);
-        let states = BTreeMap::from([
-            (NodeId(1), BootstrapState::Empty { directory: [1; 16] }),
-            (NodeId(2), BootstrapState::Bootstrapping { seen }),
-            (NodeId(3), BootstrapState::Empty { directory: [9; 16] }),
-        ]);
-        assert_eq!(empty_directories(NodeId(4), &states), directories(&[1]));
-    }
 }

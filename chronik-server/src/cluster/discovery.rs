@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::Catalog;
-use chronik_core::discovery::{AddressBook, Addresses, ProbeResponse, Voter};
+use chronik_core::discovery::{AddressBook, Addresses, ForeignNode, ProbeResponse, Voter};
 use chronik_core::ids::NodeId;
 use futures_util::future::join_all;
 use tokio::sync::{Notify, watch};
@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use crate::broker::View;
 use crate::cluster::dns::{Answer, DnsWatch};
 use crate::config::Config;
-use crate::peer::{Member, Peers};
+use crate::peer::{DescribeError, Member, Peers};
 use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::Health;
 use crate::storage::data_dir::{DataDir, DataDirError};
@@ -47,7 +47,7 @@ pub(crate) struct Discovery {
 }
 
 /// An address, and the node that responded there or why none did.
-pub(crate) type Probed = (String, Result<NodeDescription, String>);
+pub(crate) type Probed = (String, Result<NodeDescription, DescribeError>);
 
 /// Interval between the probes of a member that lacks a metadata leader or a connection.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,7 +116,10 @@ impl Discovery {
                     let view = views.borrow_and_update().clone();
                     self.follow_catalog(&view.catalog).await?;
                 }
-                Some(Ok(probed)) = round.join_next() => self.learn_from_own_cluster(probed),
+                Some(Ok(probed)) = round.join_next() => {
+                    self.record_foreign_nodes(&probed);
+                    self.learn_from_own_cluster(probed);
+                }
                 _ = ticks.tick(), if round.is_empty() => {
                     // A follower receives messages from a leader that has moved, although it cannot respond.
                     if !health.borrow().has_metadata_leader || !self.peers.open_breakers().is_empty() {
@@ -195,7 +198,7 @@ impl Discovery {
     pub(crate) async fn probe_nodes(
         &self,
         nodes: &[NodeId],
-    ) -> BTreeMap<NodeId, Result<NodeDescription, String>> {
+    ) -> BTreeMap<NodeId, Result<NodeDescription, DescribeError>> {
         let mut addresses = self.book.members();
         addresses.retain(|node, _| nodes.contains(node));
         let probed = probe(
@@ -262,6 +265,29 @@ impl Discovery {
             .send_modify(|description| description.voters = voters);
     }
 
+    /// Records the members at whose address a node of another cluster responds with their id. That node may not dial
+    /// this one, and its refusal of a connection names its cluster only in words.
+    fn record_foreign_nodes(&self, probed: &[Probed]) {
+        let BootstrapState::Member { cluster: own } = self.state.borrow().clone() else {
+            return;
+        };
+
+        let members = self.book.members();
+        for (address, response) in probed {
+            if let Ok(other) = response
+                && let BootstrapState::Member { cluster } = &other.state
+                && *cluster != own
+                && members.get(&other.node) == Some(address)
+            {
+                self.peers.record_foreign_node(ForeignNode {
+                    node: other.node,
+                    peer_address: other.peer_address.clone(),
+                    cluster: cluster.clone(),
+                });
+            }
+        }
+    }
+
     fn learn_from_own_cluster(&mut self, probed: Vec<Probed>) {
         let own = self.state.borrow().clone();
         let voters = self.description.borrow().voters.clone();
@@ -309,9 +335,15 @@ async fn probe(
     let probe_one = |address: String| async move {
         let response = peers.describe(port, &address, timeout).await;
         let node = response.and_then(|(bytes, certificate)| {
-            let node = NodeDescription::decode(&bytes);
-            let node = node.map_err(|error| format!("invalid response: {error}; check that it runs the same version of chronik-server"))?;
-            certificate.check(node.node).map(|()| node)
+            let node = NodeDescription::decode(&bytes).map_err(|error| {
+                DescribeError::Inconclusive(format!(
+                    "invalid response: {error}; check that it runs the same version of chronik-server"
+                ))
+            })?;
+            certificate
+                .check(node.node)
+                .map_err(DescribeError::Inconclusive)?;
+            Ok(node)
         });
         (address, node)
     };

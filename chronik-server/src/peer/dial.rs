@@ -92,6 +92,20 @@ enum DialError {
     Unexpected,
 }
 
+/// Why the node at an address has not described itself. Each variant has the cause for operators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DescribeError {
+    /// Its machine refuses the connection, or its name has no address.
+    #[error("{0}")]
+    NotRunning(String),
+    /// Its machine does not respond.
+    #[error("{0}")]
+    Unreachable(String),
+    /// A node may be running there, but it is paused or slow, or one side refuses the other's certificate.
+    #[error("{0}")]
+    Inconclusive(String),
+}
+
 /// Connects, serves the connection until it ends, and begins again.
 pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
     let mut backoff = Backoff::new(shared.options().limits.backoff_max);
@@ -323,18 +337,40 @@ pub(super) async fn describe(
     port: &Port,
     address: &str,
     deadline: Duration,
-) -> Result<(Bytes, Certificate), String> {
+) -> Result<(Bytes, Certificate), DescribeError> {
     let target = Target::resolve(resolver, address, deadline).await;
-    let target = target.map_err(|error| error.to_string())?;
+    let target = target.map_err(classify_unaccepted)?;
 
     let request = Box::pin(request_description(port, &target));
-    let response = attempt(port, &target, deadline, request).await;
-    response.map_err(|error| match error {
+    let error = match attempt(port, &target, deadline, request).await {
+        Ok(response) => return Ok(response),
+        Err(error) => error,
+    };
+    if !target.has_accepted.load(Ordering::Relaxed) {
+        return Err(classify_unaccepted(error));
+    }
+
+    let cause = match error {
         DialError::Stream(status) if status.code() == Code::Unimplemented => {
             "this is not the peer port of a node".to_owned()
         }
+        DialError::TimedOut(_) => DialError::HandshakeTimedOut(deadline).to_string(),
         error => error.to_string(),
-    })
+    };
+    Err(DescribeError::Inconclusive(cause))
+}
+
+/// Classifies the failure of an attempt in which no TCP connection was accepted.
+fn classify_unaccepted(error: DialError) -> DescribeError {
+    let cause = error.to_string();
+    match error {
+        DialError::Unresolved(name) if name.is_pending() => DescribeError::Inconclusive(cause),
+        DialError::Unresolved(_) => DescribeError::NotRunning(cause),
+        DialError::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            DescribeError::NotRunning(cause)
+        }
+        _ => DescribeError::Unreachable(cause),
+    }
 }
 
 async fn request_description(

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
 use chronik_admin::LogCode;
-use chronik_core::ids::{ClusterHistory, NodeId};
+use chronik_core::ids::NodeId;
 use futures_util::future::join_all;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, watch};
@@ -34,8 +34,6 @@ pub(super) struct Link {
     appeared: Notify,
     /// Counts closed control connections; each one also closes the bulk connections.
     control_closed: watch::Sender<u64>,
-    /// The cluster that the peer named in its last hello, if that is not this node's.
-    foreign_cluster: watch::Sender<Option<ClusterHistory>>,
     /// The process that last responded at the peer's address.
     dialed_boot: watch::Sender<Option<u64>>,
     connect_failure: watch::Sender<Option<ConnectFailure>>,
@@ -75,7 +73,6 @@ impl Link {
             signals,
             appeared: Notify::new(),
             control_closed: watch::Sender::new(0),
-            foreign_cluster: watch::Sender::new(None),
             dialed_boot: watch::Sender::new(None),
             connect_failure: watch::Sender::new(None),
             suspicion: watch::Sender::new(None),
@@ -93,14 +90,6 @@ impl Link {
 
     pub(super) fn calls(&self) -> &Calls {
         &self.calls
-    }
-
-    pub(super) fn foreign_cluster(&self) -> Option<ClusterHistory> {
-        self.foreign_cluster.borrow().clone()
-    }
-
-    pub(super) fn set_foreign_cluster(&self, cluster: Option<ClusterHistory>) {
-        self.foreign_cluster.send_replace(cluster);
     }
 
     pub(super) fn dialed_boot(&self) -> Option<u64> {

@@ -9,6 +9,7 @@ mod breaker;
 mod call;
 mod codec;
 mod dial;
+mod foreign;
 pub mod frame;
 mod limits;
 mod link;
@@ -39,6 +40,7 @@ use tokio::sync::watch;
 use crate::telemetry::metrics::Metrics;
 
 pub use call::CallError;
+pub(crate) use dial::DescribeError;
 pub use frame::{Condition, NodeIdentity};
 pub use limits::Limits;
 pub(crate) use limits::{ADDRESS_BYTES, CALL_BYTES, RECEIVED_FRAME_BYTES};

@@ -1,17 +1,19 @@
 //! The sending half of the transport. Cheap to clone; every clone batches separately and preserves the order of what it
 //! sends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_core::discovery::ForeignNode;
 use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
 use chronik_core::lane::choose_bulk_lane;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use super::call::CallError;
+use super::foreign::ForeignPeers;
 use super::frame::{NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{BATCH_BYTES, CALL_TIMEOUT};
 use super::link::{ConnectFailure, Link};
@@ -22,7 +24,7 @@ use super::resolver::Resolver;
 use super::security::Certificate;
 use super::streams::IncomingStreams;
 use super::transport::Links;
-use super::{Lane, LaneId, Member, Options, dial};
+use super::{DescribeError, Lane, LaneId, Member, Options, dial};
 use crate::telemetry::metrics::{Metrics, Operation, PeerNode};
 use crate::tls::Port;
 
@@ -44,6 +46,7 @@ pub struct Peers {
     links: watch::Receiver<Arc<Links>>,
     resolver: Resolver,
     streams: Arc<IncomingStreams>,
+    foreign: Arc<ForeignPeers>,
     /// Added to the timeout of every request.
     extra_call_time: Duration,
     metrics: Arc<Metrics>,
@@ -64,6 +67,7 @@ impl Peers {
         mut links: watch::Receiver<Arc<Links>>,
         resolver: Resolver,
         streams: Arc<IncomingStreams>,
+        foreign: Arc<ForeignPeers>,
         options: &Options,
     ) -> Self {
         links.mark_changed();
@@ -73,6 +77,7 @@ impl Peers {
             links,
             resolver,
             streams,
+            foreign,
             extra_call_time: options.limits.call_timeout.saturating_sub(CALL_TIMEOUT),
             metrics: options.metrics.clone(),
             outgoing: Vec::new(),
@@ -164,17 +169,23 @@ impl Peers {
         self.streams.callers()
     }
 
+    /// The callers that belonged to a cluster when they connected, each with that cluster.
+    pub fn calling_members(&self) -> Vec<(NodeId, ClusterHistory)> {
+        self.streams.calling_members()
+    }
+
     pub fn is_member(&self, node: NodeId) -> bool {
         self.links.borrow().contains_key(&node)
     }
 
-    /// Members whose last connection was rejected because they belong to another cluster, and that cluster.
-    pub fn foreign_clusters(&self) -> BTreeMap<NodeId, ClusterHistory> {
-        let links = self.links.borrow();
-        links
-            .values()
-            .filter_map(|link| Some((link.node(), link.foreign_cluster()?)))
-            .collect()
+    /// The nodes of other clusters that currently dial this node, or that it dials.
+    pub fn foreign_nodes(&self) -> Vec<ForeignNode> {
+        self.foreign.list(&self.open_breakers())
+    }
+
+    /// Records that a node of another cluster has responded at the address of a member.
+    pub(crate) fn record_foreign_node(&self, foreign: ForeignNode) {
+        self.foreign.record(foreign);
     }
 
     /// Why there is no connection to a member, if more is known than that it does not respond.
@@ -194,7 +205,7 @@ impl Peers {
         port: &Port,
         address: &str,
         deadline: Duration,
-    ) -> Result<(Bytes, Certificate), String> {
+    ) -> Result<(Bytes, Certificate), DescribeError> {
         dial::describe(&self.resolver, port, address, deadline).await
     }
 
@@ -288,6 +299,7 @@ impl Clone for Peers {
             links,
             resolver: self.resolver.clone(),
             streams: self.streams.clone(),
+            foreign: self.foreign.clone(),
             extra_call_time: self.extra_call_time,
             metrics: self.metrics.clone(),
             outgoing: Vec::new(),

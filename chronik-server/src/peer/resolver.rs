@@ -50,6 +50,14 @@ struct Lookups {
 pub(super) struct Unresolved {
     address: String,
     cause: String,
+    is_pending: bool,
+}
+
+impl Unresolved {
+    /// Whether the first lookup of the name is still running, so that the name may well have an address.
+    pub(super) fn is_pending(&self) -> bool {
+        self.is_pending
+    }
 }
 
 impl Resolver {
@@ -90,6 +98,7 @@ impl Resolver {
             return Err(Unresolved {
                 address: address.to_owned(),
                 cause: cause.unwrap_or("no name server has responded").to_owned(),
+                is_pending: found.is_running && cause.is_none(),
             });
         }
         Ok(found.addresses.clone())

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_admin::LogCode;
+use chronik_core::discovery::ForeignNode;
 use chronik_core::ids::NodeId;
 use chronik_security::tls::{AsyncStream, starts_tls_record};
 use futures_util::future::BoxFuture;
@@ -285,11 +286,7 @@ async fn accept_stream(
     }
 
     let identity = shared.identity();
-    if let Some(link) = shared.link(peer) {
-        let foreign = hello.identity.foreign_cluster(&identity);
-        link.set_foreign_cluster(foreign.cloned());
-    }
-
+    track_foreign_node(&shared, &hello, &identity);
     if let Some(mismatch) = hello.mismatch(&identity) {
         let code = hello.identity.mismatch_code(&identity);
         return Err(reject_mismatch(&shared, peer, address, mismatch, code));
@@ -345,6 +342,23 @@ async fn accept_stream(
         responses,
         _reader_task: reader_task,
     }))
+}
+
+/// Remembers a sender that belongs to another cluster, and forgets one that no longer does.
+fn track_foreign_node(shared: &Shared, hello: &Hello, own: &NodeIdentity) {
+    let node = hello.identity.node;
+    let Some(cluster) = hello.identity.foreign_cluster(own) else {
+        return shared.foreign().forget(node, &hello.peer_address);
+    };
+
+    // A sender that expects another node here has only an outdated address.
+    if hello.to == own.node {
+        shared.foreign().record(ForeignNode {
+            node,
+            peer_address: hello.peer_address.clone(),
+            cluster: cluster.clone(),
+        });
+    }
 }
 
 fn reject_mismatch(

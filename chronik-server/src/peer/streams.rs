@@ -2,6 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use chronik_core::ids::{ClusterHistory, NodeId};
 use tokio::sync::oneshot;
 
 use super::frame::Hello;
@@ -54,6 +55,17 @@ impl IncomingStreams {
                 node: stream.hello.identity.node,
                 peer_address: stream.hello.peer_address.clone(),
             })
+            .collect()
+    }
+
+    /// The senders of open streams whose hello named a cluster, each with that cluster.
+    pub(super) fn calling_members(&self) -> Vec<(NodeId, ClusterHistory)> {
+        let streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        streams
+            .iter()
+            .filter(|stream| stream.hello.lane == LaneId::CONTROL && !stream.superseded.is_closed())
+            .map(|stream| &stream.hello.identity)
+            .filter_map(|sender| Some((sender.node, sender.cluster.clone()?)))
             .collect()
     }
 }

@@ -10,6 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, Id, JoinSet};
 use tracing::error;
 
+use super::foreign::ForeignPeers;
 use super::frame::{Hello, NodeHeartbeat, NodeIdentity};
 use super::link::{self, Link};
 use super::peers::Peers;
@@ -30,6 +31,7 @@ pub struct Transport {
     links: watch::Sender<Arc<Links>>,
     resolver: Resolver,
     streams: Arc<IncomingStreams>,
+    foreign: Arc<ForeignPeers>,
 }
 
 /// What all tasks of the transport use.
@@ -42,6 +44,7 @@ pub(super) struct Shared {
     refusals: Refusals,
     resolver: Resolver,
     streams: Arc<IncomingStreams>,
+    foreign: Arc<ForeignPeers>,
 }
 
 pub(super) fn new(options: Options) -> (Peers, Transport) {
@@ -55,6 +58,7 @@ pub(super) fn new(options: Options) -> (Peers, Transport) {
         members: members.subscribe(),
         links: links.clone(),
         streams: Arc::default(),
+        foreign: Arc::new(ForeignPeers::new(&options.limits)),
         options,
     };
     let peers = Peers::new(
@@ -63,6 +67,7 @@ pub(super) fn new(options: Options) -> (Peers, Transport) {
         links.subscribe(),
         resolver,
         transport.streams.clone(),
+        transport.foreign.clone(),
         &transport.options,
     );
     (peers, transport)
@@ -85,6 +90,7 @@ impl Transport {
             resolver: self.resolver,
             started: Instant::now(),
             streams: self.streams,
+            foreign: self.foreign,
         });
 
         let mut manager = LinkManager {
@@ -128,6 +134,10 @@ impl Shared {
 
     pub(super) fn resolver(&self) -> &Resolver {
         &self.resolver
+    }
+
+    pub(super) fn foreign(&self) -> &ForeignPeers {
+        &self.foreign
     }
 
     pub(super) fn identity(&self) -> NodeIdentity {

@@ -37,6 +37,7 @@ mod restore_points;
 mod rolling_restart;
 mod round_trip;
 mod safeguards;
+mod second_cluster;
 mod snapshots;
 mod stale_reads;
 mod top;

@@ -13,6 +13,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 
 use super::{ALL, CHANGE_BOUND, Three};
 use crate::support::batches::values;
+use crate::support::ctl::await_finding;
 use crate::support::records::await_expected_records;
 use crate::support::recovery::{
     apply, assert_continues, await_output, await_refusals, create, produce, read, recover,
@@ -185,26 +186,10 @@ fn a_promoted_zone_continues_with_what_it_had_and_bars_the_old_majority() {
 #[ignore = "full: two zones, and a promotion"]
 fn the_old_zone_joins_the_promoted_one_when_its_nodes_start_empty_together() {
     let (mut zones, _link) = start_with_observers(1);
-    create(&zones, TOPIC, 1, 3);
-    produce(&zones, TOPIC, 0, "copied");
-    let copied = read(&zones, TOPIC, 0);
-    await_records(&zones, 4, 0, &copied);
-    for id in zones.cluster.ids() {
-        zones.cluster.node_mut(id).kill().unwrap();
-    }
-
-    let plan = zones.dir.path().join("plan");
-    let arguments = ["plan", plan.to_str().unwrap(), "--promote-zone", "west"];
-    let planned = recover_in(&zones, zones.cluster.node(4).data_dir(), &arguments);
-    assert_eq!(planned.code, 0, "{planned:?}");
-    let applied = apply(&zones, 4, &plan, "1,2,3");
-    assert_eq!(applied.code, 0, "{applied:?}");
+    let copied = promote_node_4(&mut zones);
     zones.cluster.node_mut(4).start().unwrap();
 
     // Their `cluster.peers` names no node of the promoted zone.
-    for id in ALL {
-        zones.cluster.node_mut(id).wipe().unwrap();
-    }
     zones.cluster.spawn(&ALL).unwrap();
     zones.cluster.await_ready(&ALL).unwrap();
     let cluster_of =
@@ -213,6 +198,56 @@ fn the_old_zone_joins_the_promoted_one_when_its_nodes_start_empty_together() {
         assert_eq!(cluster_of(id), cluster_of(4), "node {id}");
     }
     assert_continues(&zones, TOPIC, 0, &copied);
+}
+
+#[test]
+#[ignore = "full: two zones, and a promotion"]
+fn both_zones_are_unhealthy_if_the_old_one_forms_a_cluster_while_the_promoted_one_is_down() {
+    let (mut zones, _link) = start_with_observers(1);
+    let copied = promote_node_4(&mut zones);
+    zones.cluster.spawn(&ALL).unwrap();
+    zones.cluster.await_ready(&ALL).unwrap();
+
+    zones.cluster.node_mut(4).start().unwrap();
+    for queried in [1, 4] {
+        await_finding(&zones, &[queried], "OTHER_CLUSTER");
+    }
+
+    for id in ALL {
+        zones.cluster.node_mut(id).kill().unwrap();
+        zones.cluster.node_mut(id).wipe().unwrap();
+    }
+    zones.cluster.spawn(&ALL).unwrap();
+    zones.cluster.await_ready(&ALL).unwrap();
+    wait::until("the end of the finding", CHANGE_BOUND, || {
+        let health = zones.run_on(&[4], &["health"]);
+        (!health.stdout.contains("OTHER_CLUSTER")).then_some(())
+    })
+    .unwrap();
+    assert_continues(&zones, TOPIC, 0, &copied);
+}
+
+/// Stops all nodes, promotes the only observer, and wipes the old zone. Returns the records that the observer has.
+fn promote_node_4(zones: &mut Three) -> Vec<String> {
+    create(zones, TOPIC, 1, 3);
+    produce(zones, TOPIC, 0, "copied");
+    let copied = read(zones, TOPIC, 0);
+    await_records(zones, 4, 0, &copied);
+    for id in zones.cluster.ids() {
+        zones.cluster.node_mut(id).kill().unwrap();
+    }
+
+    let plan = zones.dir.path().join("plan");
+    let arguments = ["plan", plan.to_str().unwrap(), "--promote-zone", "west"];
+    let planned = recover_in(zones, zones.cluster.node(4).data_dir(), &arguments);
+    assert_eq!(planned.code, 0, "{planned:?}");
+    let applied = apply(zones, 4, &plan, "1,2,3");
+    assert_eq!(applied.code, 0, "{applied:?}");
+
+    for id in ALL {
+        zones.cluster.node_mut(id).wipe().unwrap();
+    }
+    copied
 }
 
 /// Starts three voters in zone east, and then nodes in the observer zone west, which get everything over the link.

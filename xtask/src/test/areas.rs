@@ -178,7 +178,8 @@ const AREAS: &[Area] = &[
             "crates/chronik-core/src/catalog", "crates/chronik-core/src/plan", "crates/chronik-core/src/discovery"],
         tests: &["cluster::", "discovery::", "half_failed::", "reassignment::", "stale_catalog::", "steady_state::",
             "many_partitions::", "security::peer::", "chaos::", "ctl::raft::", "ctl::growth::", "ctl::histories::",
-            "ctl::lifecycle::", "ctl::majorities::", "ctl::reassignments::", "ctl::recovery::"],
+            "ctl::lifecycle::", "ctl::majorities::", "ctl::reassignments::", "ctl::recovery::",
+            "ctl::second_cluster::"],
     },
     Area {
         sources: &["chronik-server/src/shard", "chronik-server/src/deletion", "crates/chronik-core/src/shard",

@@ -1,32 +1,70 @@
 //! Recognises nodes without the cluster's data: a majority that has lost it, and nodes that have another cluster's.
 
-use std::collections::BTreeMap;
-
 use chronik_admin::FindingCode;
-use chronik_admin::v1::{NodeRow, NodeStatus, Reason};
+use chronik_admin::v1::{ForeignPeer, NodeRow, Reason};
 use chronik_core::catalog::Catalog;
-use chronik_core::ids::{ClusterHistory, HistoryId, NodeId};
+use chronik_core::discovery::ForeignNode;
+use chronik_core::ids::{ClusterHistory, HistoryId};
 use uuid::Uuid;
 
+use super::{EXAMPLES, Reports};
 use crate::admin::names::node_list;
 
-/// `catalog` is that of the queried node. `foreign` lists the peers that it rejects because they belong to another
-/// cluster.
-pub(in crate::admin) fn find_only_copy(
+pub(in crate::admin) fn foreign_node_to_proto(foreign: &ForeignNode) -> ForeignPeer {
+    ForeignPeer {
+        node_id: foreign.node.0,
+        peer_address: foreign.peer_address.clone(),
+        cluster_id: foreign.cluster.cluster_id.to_string(),
+        history_id: foreign.cluster.history_id.to_string(),
+    }
+}
+
+/// `catalog` is that of the queried node. Every member reports the nodes of other clusters that it has met, so the
+/// result does not depend on which of them is queried.
+pub(in crate::admin) fn check_other_clusters(
     catalog: &Catalog,
     nodes: &[NodeRow],
-    foreign: &BTreeMap<NodeId, ClusterHistory>,
+    reports: &Reports<'_>,
+    has_metadata_leader: bool,
+) -> Option<Reason> {
+    let mut foreign: Vec<&ForeignPeer> = Vec::new();
+    for report in reports.values().flatten() {
+        for peer in &report.foreign_peers {
+            if !foreign.contains(&peer) {
+                foreign.push(peer);
+            }
+        }
+    }
+    foreign.sort_by_key(|peer| peer.node_id);
+
+    find_only_copy(catalog, nodes, &foreign, has_metadata_leader)
+        .or_else(|| find_other_cluster(nodes, &foreign))
+}
+
+fn find_only_copy(
+    catalog: &Catalog,
+    nodes: &[NodeRow],
+    foreign: &[&ForeignPeer],
+    has_metadata_leader: bool,
 ) -> Option<Reason> {
     let own = catalog.cluster_history();
     let cluster_of = |row: &NodeRow| match &row.status {
-        Some(status) => Some(reported_cluster(status)),
-        None => foreign.get(&NodeId(row.node_id)).cloned(),
+        Some(status) => Some(parse_cluster(&status.cluster_id, &status.history_id)),
+        None => foreign
+            .iter()
+            .find(|peer| peer.node_id == row.node_id)
+            .map(|peer| parse_cluster(&peer.cluster_id, &peer.history_id)),
     };
 
     // A configured node that never registered here and belongs elsewhere: this cluster was formed in its absence.
     let unregistered = nodes.iter().filter(|row| row.peer_address.is_empty());
     let mut clusters = unregistered.filter_map(cluster_of);
     let earlier = clusters.find(|cluster| !cluster.cluster_id.is_empty() && *cluster != own);
+
+    // A cluster with a quorum needs no recovery, however many nodes it has lost. A promoted zone is such a cluster.
+    if earlier.is_none() && has_metadata_leader {
+        return None;
+    }
     let original = earlier.unwrap_or(own);
 
     let known = nodes
@@ -73,35 +111,57 @@ pub(in crate::admin) fn find_only_copy(
 }
 
 /// Both ids are empty for a node that belongs to no cluster.
-fn reported_cluster(status: &NodeStatus) -> ClusterHistory {
-    let history_id = Uuid::parse_str(&status.history_id).unwrap_or_default();
+fn parse_cluster(cluster_id: &str, history_id: &str) -> ClusterHistory {
+    let history_id = Uuid::parse_str(history_id).unwrap_or_default();
     ClusterHistory {
-        cluster_id: status.cluster_id.as_str().into(),
+        cluster_id: cluster_id.into(),
         history_id: HistoryId(history_id.into_bytes()),
     }
 }
 
-/// Reports the members that are unreachable because their data directory belongs to another cluster.
-pub(in crate::admin) fn find_other_cluster(
-    nodes: &[NodeRow],
-    foreign: &BTreeMap<NodeId, ClusterHistory>,
-) -> Option<Reason> {
-    let unreachable = nodes.iter().filter(|row| !row.reachable);
-    let found: Vec<(u64, &ClusterHistory)> = unreachable
-        .filter_map(|row| Some((row.node_id, foreign.get(&NodeId(row.node_id))?)))
-        .collect();
-    let (first, _) = found.first()?;
-    let clauses = found
-        .iter()
-        .map(|(node, id)| format!("node {node} has the data of another cluster, {id}"));
+/// Reports the members that are unreachable because their data directory belongs to another cluster, and the other
+/// nodes of such a cluster that dial this one or that it dials.
+fn find_other_cluster(nodes: &[NodeRow], foreign: &[&ForeignPeer]) -> Option<Reason> {
+    if foreign.is_empty() {
+        return None;
+    }
 
+    let mut members = Vec::new();
+    let mut clauses = Vec::new();
+    for peer in foreign {
+        let node = peer.node_id;
+        let cluster = parse_cluster(&peer.cluster_id, &peer.history_id);
+        if nodes
+            .iter()
+            .any(|row| row.node_id == node && !row.reachable)
+        {
+            members.push(node);
+            clauses.push(format!(
+                "node {node} has the data of another cluster, {cluster}"
+            ));
+        } else {
+            clauses.push(format!(
+                "node {node} at {} is a peer of this cluster, but belongs to another one, {cluster}",
+                peer.peer_address
+            ));
+        }
+    }
+    clauses.truncate(EXAMPLES);
+
+    let hint = if foreign.len() == 1
+        && let Some(member) = members.first()
+    {
+        format!(
+            "check `node.data_dir` and the mounts of node {member} (docs/runbooks/cold-start.md)"
+        )
+    } else {
+        "wipe no node yet: both clusters may have accepted writes; compare their topics, then stop the one that was formed by accident, or correct the addresses if they are unrelated (docs/discovery.md#two-clusters)".to_owned()
+    };
     Some(Reason {
         code: FindingCode::OtherCluster.name().to_owned(),
-        count: found.len() as u64,
-        message: clauses.collect::<Vec<_>>().join("; "),
-        hint: format!(
-            "check `node.data_dir` and the mounts of node {first} (docs/runbooks/cold-start.md)"
-        ),
-        items: found.iter().map(|(node, _)| node.to_string()).collect(),
+        count: foreign.len() as u64,
+        message: clauses.join("; "),
+        hint,
+        items: members.iter().map(ToString::to_string).collect(),
     })
 }

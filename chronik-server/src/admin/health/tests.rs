@@ -42,6 +42,7 @@ fn report(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeReport {
     NodeReport {
         bucket: None,
         feature_levels: None,
+        foreign_peers: Vec::new(),
         status: Some(NodeStatus {
             node_id: node,
             ready: true,

@@ -158,14 +158,15 @@ impl ClusterService {
             .warnings
             .extend(health::find_discarded_replicas(&nodes));
 
-        let foreign = self.peers.foreign_clusters();
-        let only_copy = health::find_only_copy(catalog, &nodes, &foreign);
-        if let Some(reason) = only_copy.or_else(|| health::find_other_cluster(&nodes, &foreign)) {
+        let metadata = groups.first();
+        let has_metadata_leader = metadata.is_some_and(|group| group.leader.is_some());
+        if let Some(reason) =
+            health::check_other_clusters(catalog, &nodes, &reports, has_metadata_leader)
+        {
             health.healthy = false;
             health.reasons.insert(0, reason);
         }
 
-        let metadata = groups.first();
         Ok(ClusterView {
             cluster_id,
             history_id: names::history_id(catalog),

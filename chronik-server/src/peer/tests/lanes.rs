@@ -560,6 +560,20 @@ async fn clusters_never_mix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_caller_of_another_cluster_is_reported_until_it_is_corrected() {
+    let one = Node::start(1, Some("ours")).await;
+    let four = Node::start(4, Some("theirs")).await;
+    four.peers.set_members(vec![one.member()]);
+    until(|| !one.peers.foreign_nodes().is_empty()).await;
+
+    four.cluster_identity.send_modify(|cluster_identity| {
+        cluster_identity.cluster = Some(cluster_history("ours", 1));
+    });
+    until(|| !one.peers.calling_members().is_empty()).await;
+    until(|| one.peers.foreign_nodes().is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_bootstrap_different_clusters_disconnect() {
     let mut one = Node::start(1, None).await;
     let mut two = Node::start(2, None).await;

@@ -119,27 +119,6 @@ pub fn decide_without_proposing(
     }
 }
 
-/// Whether an empty node takes part in a bootstrap of `cluster.peers` that other nodes have begun. Each of the `lists`
-/// has the data directories that one of those nodes saw empty.
-///
-/// One list with this directory is enough. Over partial links, two nodes may begin with different majorities, and if
-/// a node needed both lists, neither majority could ever assemble. But a node that any list has with another
-/// directory was wiped since, and may have voted before.
-pub fn is_listed_as_voter(me: Voter, lists: &[&[Voter]]) -> bool {
-    let (node, directory) = me;
-    let mut is_listed = false;
-    for (listed_node, listed_directory) in lists.iter().copied().flatten() {
-        if *listed_node != node {
-            continue;
-        }
-        if *listed_directory != directory {
-            return false;
-        }
-        is_listed = true;
-    }
-    is_listed
-}
-
 fn choose_voters(
     me: Voter,
     ids: RangeInclusive<u64>,
@@ -285,16 +264,6 @@ mod tests {
         let mut world = World::new(1);
         (0..300).for_each(|step| world.step(step % NODES, 0b1110));
         assert_eq!(world.clusters(), [&vec![world.published[1].sender]]);
-    }
-
-    #[test]
-    fn one_list_makes_a_node_a_voter_unless_another_shows_that_it_was_wiped() {
-        let me = (NodeId(3), [3; 16]);
-        let other = (NodeId(4), [4; 16]);
-        let wiped = (NodeId(3), [9; 16]);
-        assert!(is_listed_as_voter(me, &[&[me], &[other]]));
-        assert!(!is_listed_as_voter(me, &[&[other]]));
-        assert!(!is_listed_as_voter(me, &[&[me], &[other, wiped]]));
     }
 
     /// Mostly answers that could form a cluster of three.
