@@ -150,19 +150,23 @@ impl ClusterService {
         health.warnings.extend(health::check_deletions(&nodes));
         health.warnings.extend(health::check_pools(&nodes));
         health.warnings.extend(health::check_restores(catalog));
+        health
+            .warnings
+            .extend(health::check_feature_level(catalog, &reports));
         health::check_advertised(&nodes, &mut health);
         health
             .warnings
             .extend(health::find_discarded_replicas(&nodes));
 
-        let foreign = self.peers.foreign_clusters();
-        let only_copy = health::find_only_copy(catalog, &nodes, &foreign);
-        if let Some(reason) = only_copy.or_else(|| health::find_other_cluster(&nodes, &foreign)) {
+        let metadata = groups.first();
+        let has_metadata_leader = metadata.is_some_and(|group| group.leader.is_some());
+        if let Some(reason) =
+            health::check_other_clusters(catalog, &nodes, &reports, has_metadata_leader)
+        {
             health.healthy = false;
             health.reasons.insert(0, reason);
         }
 
-        let metadata = groups.first();
         Ok(ClusterView {
             cluster_id,
             history_id: names::history_id(catalog),
