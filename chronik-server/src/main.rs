@@ -362,6 +362,7 @@ fn exit_code(error: &ServerError) -> u8 {
         | ServerError::Tls(_)
         | ServerError::Auth(_)
         | ServerError::AuditFile { .. }
+        | ServerError::Removed
         | ServerError::IdInUse(_) => USAGE_ERROR,
         ServerError::DataDir(DataDirError::InUse { .. }) => FAILED,
         ServerError::DataDir(_) | ServerError::Start(_) | ServerError::Damaged { .. } => {

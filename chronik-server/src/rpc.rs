@@ -14,6 +14,8 @@ use chronik_core::catalog::{Command, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::hibernation::Digest;
 use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
+use chronik_core::membership::fencing::{LostEntries, MemberStatus, RollbackVerdict};
+use chronik_core::membership::witness::{Committed, Exchange};
 use chronik_core::partition::manifest::Object;
 use chronik_core::plan::handover::Holding;
 use chronik_core::repair::Offer;
@@ -28,7 +30,7 @@ use crate::telemetry::traces::{ErrorName, Span, TraceContext, VariantName};
 pub(crate) use description::NodeDescription;
 pub(crate) use traced::split_context;
 pub(crate) use transactions::{MAX_TRANSACTION_REQUESTS, TransactionReply, TransactionRequest};
-pub(crate) use types::{CleanLog, LeaderAndIsr, LostEntries};
+pub(crate) use types::{CleanLog, LeaderAndIsr};
 pub use types::{Quorum, QuorumMember};
 
 /// The bootstrap state of a node, as reported to a node with an empty directory.
@@ -40,32 +42,6 @@ pub enum BootstrapState {
     Bootstrapping { seen: Vec<(NodeId, DirectoryId)> },
     /// It belongs to a cluster.
     Member { cluster: ClusterHistory },
-}
-
-/// Whether a process may act as its node, from the least to the most restrictive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum MemberStatus {
-    Current,
-    /// The node has a newer incarnation, which is not running.
-    Replaced,
-    /// It is not known yet whether another process with this node id is alive.
-    Undecided,
-    /// Another live process has this node id.
-    InUse,
-    Removed,
-    /// A recovery declared this incarnation lost.
-    Barred,
-}
-
-/// The metadata leader's reply to a node that suspects its data directory of being an older copy, or found it
-/// damaged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum RollbackVerdict {
-    Unconfirmed,
-    /// Confirmed, but the named Raft group has no majority without the node.
-    NoMajority(String),
-    /// Confirmed: the node may rejoin as a new incarnation.
-    Rejoin,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +83,7 @@ pub(crate) enum Request {
         incarnation: u64,
         lost: Option<LostEntries>,
     },
-    /// For the metadata leader: can every Raft group do without the sender's data, which is damaged?
+    /// For the metadata leader: can every Raft group do without the sender's data, which it cannot use?
     ConfirmRejoin,
     /// For a replica or its leader: up to which index does the replica hold the log?
     HeldIndex {
@@ -136,6 +112,10 @@ pub(crate) enum Request {
         #[serde(deserialize_with = "at_most::<MAX_REPORTED_OBJECTS, _, _>")]
         objects: Vec<Object>,
     },
+    /// Tells how far the log of the process `boot` is durable, and what it has heard from the receiver. Feature level 2.
+    Positions { boot: u64, exchange: Exchange },
+    /// Asks for the receiver's commit index in these groups, whose only voter the sender is. Feature level 2.
+    Commits(Vec<GroupUid>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,6 +151,9 @@ pub(crate) enum Reply {
     ),
     /// `None` if the node has no log of the partition.
     LocalStart(Option<Holding>),
+    Positions(Exchange),
+    /// One for each of the groups of which the node has a replica.
+    Commits(Vec<Committed>),
 }
 
 pub(crate) const MAX_REPORTED_OBJECTS: usize = 64;
@@ -216,7 +199,8 @@ impl Request {
         span
     }
 
-    /// Whether a node may send it. One that is no member may only join, or learn that it was removed.
+    /// Whether a node may send it. One that is no member may only join, learn that it was removed, or tell a
+    /// single node that its directory is from before the cluster grew.
     pub(crate) fn is_allowed_from(&self, sender: NodeId, is_member: bool) -> bool {
         match self {
             Request::Propose(proposal) => match &proposal.command {
@@ -225,7 +209,10 @@ impl Request {
                 // Also `Admit`: the member that receives `Join` proposes it, for the id of that request's sender.
                 _ => is_member,
             },
-            Request::Probe { .. } | Request::Join { .. } | Request::MemberStatus { .. } => true,
+            Request::Probe { .. }
+            | Request::Join { .. }
+            | Request::MemberStatus { .. }
+            | Request::Positions { .. } => true,
             _ => is_member,
         }
     }

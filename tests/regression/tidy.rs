@@ -176,6 +176,7 @@ const CORE_LAYERS: Layers = Layers {
             "tier",
         ],
         &["consumer_group", "plan", "transaction_coordinator"],
+        &["membership"],
     ],
     same_layer_imports: &[],
 };

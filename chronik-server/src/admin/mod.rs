@@ -99,6 +99,12 @@ impl Admin {
         self.executor.clone()
     }
 
+    /// Handles a request of another node while this node cannot use its log. It reports no replica, and why it waits.
+    pub(crate) async fn handle_peer_request_without_log(&self, request: &[u8]) -> Vec<u8> {
+        let startup = StartupService::new(self.local.clone(), self.events.clone());
+        startup.handle_peer_request(request).await
+    }
+
     /// Replaces the startup service with the full set of services, once recovery has finished.
     pub(crate) fn start_services(self, components: Components) -> Arc<AdminServices> {
         let services = Arc::new(AdminServices::new(

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use chronik_core::catalog::{Catalog, Command, Ending, Outcome};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::membership::fencing::{LostEntries, MemberStatus, RollbackVerdict};
 use chronik_core::plan::membership::without_majority;
 use futures_util::future::join_all;
 use tracing::warn;
 
 use super::{Leadership, MetadataWatch, Proposals, View};
 use crate::peer::Peers;
-use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
+use crate::rpc::{Reply, Request};
 use crate::shard::ShardRouter;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,8 +49,7 @@ impl Incarnations {
 
     /// Whether this incarnation was decommissioned or declared lost. Its node may still be in `cluster.peers`.
     pub(crate) fn is_removed(&self, node: NodeId, incarnation: u64) -> bool {
-        let ending = self.metadata.view().catalog.ending(node, incarnation);
-        incarnation > 0 && matches!(ending, Some(Ending::Removed | Ending::Barred))
+        MemberStatus::of(&self.metadata.view().catalog, node, incarnation).is_final()
     }
 
     /// The status of the process `boot`, which claims to be this incarnation of `node` (0 with an empty directory).
@@ -60,19 +60,8 @@ impl Incarnations {
         boot: u64,
     ) -> MemberStatus {
         let catalog = self.metadata.view().catalog.clone();
-        let ending = if incarnation > 0 {
-            catalog.ending(node, incarnation)
-        } else {
-            None
-        };
-        let status = match ending {
-            Some(Ending::Removed) => return MemberStatus::Removed,
-            Some(Ending::Barred) => return MemberStatus::Barred,
-            Some(Ending::Replaced) => MemberStatus::Replaced,
-            None => MemberStatus::Current,
-        };
-
-        if !self.peers.is_member(node) {
+        let status = MemberStatus::of(&catalog, node, incarnation);
+        if status.is_final() || !self.peers.is_member(node) {
             return status;
         }
 

@@ -17,6 +17,7 @@ use chronik_core::discovery::{
 };
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{ClusterHistory, NodeId};
+use chronik_core::membership::fencing::MemberStatus;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -25,8 +26,8 @@ use crate::cluster::discovery::{Discovery, Probed};
 use crate::cluster::fencing::query_member_status;
 use crate::cluster::version::request_admission;
 use crate::config::{Bootstrap, Config};
-use crate::peer::{ConnectFailure, DescribeError, Limits, Peers};
-use crate::rpc::{BootstrapState, MemberStatus, NodeDescription, Reply, Request};
+use crate::peer::{ConnectFailure, DescribeError, Limits, Peers, REDIAL_AFTER_REFUSAL};
+use crate::rpc::{BootstrapState, NodeDescription, Reply, Request};
 use crate::storage::data_dir::DirectoryIdentity;
 
 /// The bootstrap state that an empty node exchanges with its peers.
@@ -249,13 +250,12 @@ impl<'a> Bootstrapper<'a> {
     /// The wait delays every bootstrap, so a trial cluster waits only for a member that is in its backoff. That is a
     /// cluster that has no zones, and that may be formed without some of its nodes anyway.
     fn redial_time(&self) -> Duration {
-        let backoff = Limits::default().backoff_max;
         if self.config.node.rack.is_none() && self.requires_all_nodes().is_none() {
-            return backoff + LOCAL_DIAL_TIME;
+            return REDIAL_AFTER_REFUSAL + LOCAL_DIAL_TIME;
         }
 
         // An attempt from before this start has to time out, and the next one follows after the backoff.
-        2 * self.config.peer.connect_timeout + backoff
+        2 * self.config.peer.connect_timeout + Limits::default().backoff_max
     }
 
     /// The members among `states`, and the callers whose hello names a cluster that this node may join. Such a caller

@@ -234,11 +234,18 @@ impl Discovery {
             .collect()
     }
 
-    /// Connects to the members that the seeds know, for a node that cannot read its catalog.
+    /// Connects to the members that the seeds and the callers know, for a node that cannot use its catalog.
     pub(crate) async fn find_own_cluster(&mut self) {
         self.lookup_wanted.notify_one();
-        let probed = self.probe_seeds().await;
-        self.learn_from_own_cluster(probed);
+        let mut addresses = self.seeds();
+        addresses.extend(self.caller_addresses(|_| true));
+        let probed = probe(
+            self.peers.clone(),
+            self.port.clone(),
+            self.probe_timeout,
+            addresses,
+        );
+        self.learn_from_own_cluster(probed.await);
     }
 
     /// The latest answer; an empty one without DNS.

@@ -1,32 +1,21 @@
-//! Finds out that this process may no longer act as its node: the id is in use by another process, the node was
-//! decommissioned or declared lost, or its data directory is a copy from another moment than those of its peers.
+//! Asks the other nodes whether this process may go on acting as its node. [`chronik_core::membership::fencing`] decides
+//! from their answers.
 
 use std::time::Duration;
 
 use chronik_core::catalog::Ending;
 use chronik_core::ids::NodeId;
+use chronik_core::membership::fencing::{
+    self, Decision, Fenced, LostEntries, MemberStatus, Obstacle, RollbackVerdict,
+};
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tracing::{error, warn};
+use tracing::warn;
 
 use crate::broker::Broker;
 use crate::peer::{ClusterIdentity, Peers};
-use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
+use crate::rpc::{Reply, Request};
 use crate::shard::Health;
-
-/// Why this process must stop acting as its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fenced {
-    /// Another live process has this node id.
-    IdInUse,
-    /// The node was decommissioned.
-    Removed,
-    /// The data directory is a copy from another moment, and every Raft group has a majority without it; or it is
-    /// from a bootstrap that never completed.
-    RolledBack,
-    /// The cluster was recovered without this incarnation.
-    Barred,
-}
 
 pub(crate) struct FenceMonitor {
     incarnation: u64,
@@ -86,35 +75,27 @@ impl FenceMonitor {
             }
 
             let status = self.status(&health).await;
-            let is_rolled_back = status == MemberStatus::Replaced || health.lost_entries.is_some();
-            let verdict = match status {
-                MemberStatus::InUse => return Fenced::IdInUse,
-                MemberStatus::Removed => return Fenced::Removed,
-                MemberStatus::Barred => return Fenced::Barred,
-                MemberStatus::Undecided => None,
-                _ if is_rolled_back => self.request_rollback_verdict(health.lost_entries).await,
-                _ => Some(RollbackVerdict::Unconfirmed),
-            };
-
-            let has_diverged = health.lost_entries.is_some_and(|lost| lost.has_diverged);
-            match verdict {
-                Some(RollbackVerdict::Rejoin) => {
-                    warn!(
-                        "the metadata leader confirms that the data directory is an older copy, or a newer one than those of the majority; restarting to rejoin as a new incarnation"
-                    );
-                    return Fenced::RolledBack;
-                }
-                verdict if has_diverged => self.report_divergence(verdict),
-                Some(RollbackVerdict::NoMajority(group)) if status == MemberStatus::Replaced => {
-                    self.report_needed_directory(&group);
-                }
-                Some(RollbackVerdict::NoMajority(group)) => self.report_blocked(Some(&group)),
-                Some(RollbackVerdict::Unconfirmed) => self.report_blocked(None),
-                None if status == MemberStatus::Replaced => self.report_superseded(),
-                None => {}
+            let lost = health.lost_entries;
+            let mut verdict = None;
+            if status.needs_verdict(lost) {
+                verdict = self.request_rollback_verdict(lost).await;
             }
 
-            if is_rolled_back || !health.has_metadata_leader {
+            match fencing::decide(status, lost, verdict) {
+                Decision::Continue => _ = self.waiting_for.send_replace(None),
+                Decision::Undecided => {}
+                Decision::Wait(obstacle) => self.report(&obstacle),
+                Decision::Stop(fenced) => {
+                    if fenced == Fenced::RolledBack {
+                        warn!(
+                            "the metadata leader confirms that the data directory is an older copy, or a newer one than those of the majority; restarting to rejoin as a new incarnation"
+                        );
+                    }
+                    return fenced;
+                }
+            }
+
+            if status == MemberStatus::Replaced || lost.is_some() || !health.has_metadata_leader {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -188,66 +169,36 @@ impl FenceMonitor {
         })
     }
 
-    /// Says why the node stays out of a Raft group whose other replicas have gone on from an earlier state.
-    fn report_divergence(&self, verdict: Option<RollbackVerdict>) {
-        let obstacle = match verdict {
-            Some(RollbackVerdict::NoMajority(group)) => {
-                format!("{group} has no in-sync majority without it")
+    /// Says why the node waits.
+    fn report(&self, obstacle: &Obstacle) {
+        let reason = match obstacle {
+            Obstacle::Diverged(needed_by) => {
+                let cause = match needed_by {
+                    Some(group) => format!("{group} has no in-sync majority without it"),
+                    None => "the metadata leader has not confirmed that yet".to_owned(),
+                };
+                format!(
+                    "the data directory has committed entries that the other nodes have lost, as after putting back volume \
+                     snapshots of different moments; the node has to rejoin with an empty one, but {cause}; \
+                     see docs/runbooks/cluster-down.md"
+                )
             }
-            _ => "the metadata leader has not confirmed that yet".to_owned(),
+            Obstacle::NeedsOtherDirectory(group) => format!(
+                "{group} needs another data directory of this node, and cannot continue with this one; restart the node \
+                 with the directory that it had last, even if that one began empty. To use this directory, first move \
+                 that partition to other nodes with `chronikctl partition reassign`, or delete its topic"
+            ),
+            Obstacle::Superseded => {
+                "the cluster has used another data directory of this node since this one, and no metadata leader \
+                 decides between them; if that lasts, restart the node with the directory that it had last, even \
+                 if that one began empty"
+                    .to_owned()
+            }
         };
-        let reason = format!(
-            "the data directory has committed entries that the other nodes have lost, as after putting back volume \
-             snapshots of different moments; the node has to rejoin with an empty one, but {obstacle}; \
-             see docs/runbooks/cluster-down.md"
-        );
 
-        if self
-            .waiting_for
-            .send_replace(Some(reason.clone()))
-            .is_none()
-        {
-            warn!("{reason}");
-        }
-    }
-
-    /// Says why the node waits while no metadata leader can decide between its two data directories.
-    fn report_superseded(&self) {
-        let reason = "the cluster has used another data directory of this node since this one, and no metadata leader \
-                      decides between them; if that lasts, restart the node with the directory that it had last, even \
-                      if that one began empty";
-        let before = self.waiting_for.send_replace(Some(reason.to_owned()));
-        if before.is_none() {
-            warn!("{reason}");
-        }
-    }
-
-    /// Says why the metadata leader does not reinstate this data directory.
-    fn report_needed_directory(&self, group: &str) {
-        let reason = format!(
-            "{group} needs another data directory of this node, and cannot continue with this one; restart the node \
-             with the directory that it had last, even if that one began empty. To use this directory, first move \
-             that partition to other nodes with `chronikctl partition reassign`, or delete its topic"
-        );
         let before = self.waiting_for.send_replace(Some(reason.clone()));
         if before.as_ref() != Some(&reason) {
-            error!("{reason}");
-        }
-    }
-
-    /// `group` would have no majority if this node gave up its data.
-    fn report_blocked(&self, group: Option<&str>) {
-        let reason = group.map(|group| {
-            format!(
-                "the data directory is an older copy, but the node cannot rejoin with an empty one: {group} has no \
-                 in-sync majority without it; see docs/runbooks/cluster-down.md"
-            )
-        });
-        let before = self.waiting_for.send_replace(reason.clone());
-        if let Some(reason) = reason
-            && before.is_none()
-        {
-            error!("{reason}");
+            warn!("{reason}");
         }
     }
 }

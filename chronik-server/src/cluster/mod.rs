@@ -8,3 +8,4 @@ pub(crate) mod registration;
 pub(crate) mod rejoin;
 pub(crate) mod request_handler;
 pub(crate) mod version;
+pub(crate) mod witness;

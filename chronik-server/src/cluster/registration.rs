@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chronik_core::catalog::{BucketChange, Command, Hold, Node, Outcome};
 use chronik_core::ids::NodeId;
+use chronik_core::membership::fencing::MemberStatus;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tracing::{error, info};
@@ -12,7 +13,7 @@ use tracing::{error, info};
 use crate::broker::{Broker, View};
 use crate::cluster::fencing::query_member_status;
 use crate::peer::{ClusterIdentity, Peers};
-use crate::rpc::{BootstrapState, MemberStatus, Request};
+use crate::rpc::{BootstrapState, Request};
 use crate::shard::NodeUpdate;
 use crate::storage::data_dir::{DataDir, DirectoryIdentity};
 

@@ -11,6 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use super::witness::SharedWitness;
 use crate::broker::Broker;
 use crate::peer::{GroupMessage, Inbox, Liveness, Origin, Refusals};
 use crate::rpc::{
@@ -37,6 +38,8 @@ pub(crate) struct PeerRequestHandler {
     /// Fingerprint of this node's configured peer list; `None` if it never forms a cluster from that list.
     peers_hash: Option<u64>,
     services: OnceLock<Services>,
+    /// Handles the admin requests of a node that never starts its services, because it cannot use its log.
+    admin_without_log: OnceLock<AdminHandler>,
     /// Liveness changes not yet delivered to the shard, because it did not exist yet or its queue was full.
     undelivered: Mutex<BTreeMap<NodeId, Liveness>>,
     refusals: Refusals,
@@ -45,6 +48,7 @@ pub(crate) struct PeerRequestHandler {
 struct Services {
     shard: ShardRouter,
     broker: Broker,
+    witness: Arc<SharedWitness>,
     admin: AdminHandler,
     transactions: TransactionHandler,
 }
@@ -61,6 +65,7 @@ impl PeerRequestHandler {
             description,
             peers_hash,
             services: OnceLock::new(),
+            admin_without_log: OnceLock::new(),
             undelivered: Mutex::default(),
             refusals: Refusals::new(metrics),
         }
@@ -71,16 +76,23 @@ impl PeerRequestHandler {
         &self,
         shard: ShardRouter,
         broker: Broker,
+        witness: Arc<SharedWitness>,
         (admin, transactions): (AdminHandler, TransactionHandler),
     ) {
         // The components are created once per process.
         _ = self.services.set(Services {
             shard,
             broker,
+            witness,
             admin,
             transactions,
         });
         self.deliver_liveness_changes();
+    }
+
+    /// Lets the other nodes see why this node waits.
+    pub(crate) fn open_without_log(&self, admin: AdminHandler) {
+        _ = self.admin_without_log.set(admin);
     }
 
     /// Liveness is edge-triggered, so no change may be lost: the newest one of each node is retried until the shard
@@ -93,7 +105,12 @@ impl PeerRequestHandler {
             .undelivered
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        undelivered.retain(|_, change| !services.shard.report_liveness(*change));
+        undelivered.retain(|_, change| {
+            if let Liveness::Alive { node, boot } = *change {
+                services.witness.on_peer_alive(node, boot);
+            }
+            !services.shard.report_liveness(*change)
+        });
     }
 
     /// Counts and logs a request that its sender may not make, and returns the reason for the sender.
@@ -148,7 +165,9 @@ impl Inbox for PeerRequestHandler {
                     .refusals
                     .warn(PeerRefusal::Messages, origin.address, &event);
             }
-            services.shard.deliver_messages(origin.node, &mut messages);
+            if services.witness.accepts_messages_from(origin.node) {
+                services.shard.deliver_messages(origin.node, &mut messages);
+            }
         }
     }
 
@@ -167,6 +186,15 @@ impl Inbox for PeerRequestHandler {
             return std::future::ready(Ok(self.handle_probe(peers_hash).encode())).boxed();
         }
         let Some(services) = self.services.get() else {
+            if let Request::Admin(request) = request
+                && let Some(admin) = self.admin_without_log.get()
+                && origin.is_member
+            {
+                return admin(request)
+                    .map(|response| Ok(Reply::Admin(response).encode()))
+                    .boxed();
+            }
+
             let early = Reply::NotLeader(None).encode();
             return std::future::ready(Ok(early)).boxed();
         };
@@ -180,6 +208,7 @@ impl Inbox for PeerRequestHandler {
 
         let broker = services.broker.clone();
         let shard = services.shard.clone();
+        let witness = services.witness.clone();
         let admin = services.admin.clone();
         let transactions = services.transactions.clone();
         let span = request.start_span(parent, from);
@@ -280,6 +309,13 @@ impl Inbox for PeerRequestHandler {
                 }
                 Request::VerifyLog { group, first_index } => {
                     broker.repair_source().verify(group, first_index).await
+                }
+                Request::Positions { boot, exchange } => {
+                    Reply::Positions(witness.respond(origin, boot, exchange))
+                }
+                Request::Commits(groups) => {
+                    let commits = witness.list_commits(groups).await;
+                    commits.map_or(Reply::NotLeader(None), Reply::Commits)
                 }
                 Request::Transactions(requests) => {
                     Reply::Transactions(transactions(requests).await)

@@ -323,6 +323,7 @@ fn apply_plan(
         Some(&plan.snapshot)
     };
     log.rewrite(snapshot, &deleted)?;
+    data_dir.accept_as_survivor()?;
     let outcome = if is_applied {
         "was already applied"
     } else {

@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 use chronik_admin::LogCode;
 use chronik_core::catalog::{self, DEFAULT_LISTENER, Node};
 use chronik_core::consumer_group;
-use chronik_core::feature::{FeatureLevel, UnsupportedLevel};
+use chronik_core::feature::{Feature, FeatureLevel, UnsupportedLevel};
 use chronik_core::ids::{NodeId, ReplicaId};
+use chronik_core::membership::fencing::Fenced;
 use chronik_core::security::Founding;
 use chronik_core::transaction_coordinator;
 use chronik_fault::injected;
@@ -35,11 +36,12 @@ use crate::broker::{self, Broker, RemoteReads, View};
 use crate::bucket::Bucket;
 use crate::cluster::bootstrap::{self, Bootstrapper, JoinError};
 use crate::cluster::discovery::Discovery;
-use crate::cluster::fencing::{FenceMonitor, Fenced};
+use crate::cluster::fencing::FenceMonitor;
 use crate::cluster::registration::Registration;
 use crate::cluster::rejoin::{self, NoRejoin};
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler, TransactionHandler};
 use crate::cluster::version;
+use crate::cluster::witness::{self, SharedWitness};
 use crate::config::{Config, Endpoint, Loaded, PEER_PORT, Setting, ThreadCounts};
 use crate::coordinator;
 use crate::coordinator::transport::TransactionReceiver;
@@ -59,7 +61,7 @@ use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::scrubber::Scrubber;
 use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
 use crate::storage::DirectoryId;
-use crate::storage::data_dir::{DataDir, DataDirError, DirectoryIdentity, new_history_id};
+use crate::storage::data_dir::{Amnesia, DataDir, DataDirError, DirectoryIdentity, new_history_id};
 use crate::storage::snapshot::Restored;
 use crate::telemetry::logging::{self, LogControl};
 use crate::telemetry::metrics::{Metrics, Visit};
@@ -109,6 +111,8 @@ pub enum ServerError {
         "node id {0} is in use by another running process of this cluster; give this node another `node.id`, or stop that process first"
     )]
     IdInUse(u32),
+    #[error("{REMOVED}")]
+    Removed,
     #[error("cannot join the cluster")]
     UnsupportedLevel(#[source] UnsupportedLevel),
 }
@@ -132,6 +136,11 @@ const MAX_LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(20);
 const CLIENT_REDIRECT_GRACE: Duration = Duration::from_millis(500);
 /// Timeout for draining client requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the only voter of a Raft group waits after a start for peers that may know better.
+const PEER_WAIT: Duration = Duration::from_secs(2);
+/// The same for a single node that only processes of its own machine can reach. If it has peers, they dial it this soon.
+const LOCAL_PEER_WAIT: Duration = peer::REDIAL_AFTER_REFUSAL.saturating_mul(2);
 
 /// What runs from the moment that the listeners are bound until the process exits.
 ///
@@ -183,6 +192,8 @@ struct Services {
     shard: shard::ShardRouter,
     shard_thread: JoinHandle<()>,
     scrubber: Scrubber,
+    witness: Arc<SharedWitness>,
+    data_dir: Arc<DataDir>,
 }
 
 /// Serves until a signal requests shutdown, or the node has to stop.
@@ -215,8 +226,9 @@ async fn run_until_exit(
     // Not later: recovery may take long, and a quorum needs nodes that systemd may start only after this one.
     systemd::notify(notify_socket, "READY=1");
 
+    let checks_directory = must_ask_peers(&node);
     let recovered = tokio::select! {
-        recovered = recover_or_give_up(&mut node) => recovered?,
+        recovered = recover_or_give_up(&mut node, checks_directory, &process.readiness) => recovered?,
         () = process.signals.next() => {
             systemd::notify(notify_socket, "STOPPING=1");
             info!("stopped during startup, before serving any client");
@@ -227,7 +239,7 @@ async fn run_until_exit(
         return Ok(Exit::Restart);
     };
 
-    let mut services = start_services(node, started, &mut process).await?;
+    let mut services = start_services(node, started, checks_directory, &mut process).await?;
     let outcome = await_exit_reason(&mut services, &mut process.signals).await;
 
     // For systemd, a process that restarts in place keeps running.
@@ -375,12 +387,31 @@ async fn bind_node(
     Ok((process, node))
 }
 
-/// Recovers the replicas and starts the shards. Returns `None` if the log is damaged and has been given up: the process
+/// Whether the node has a past that its peers may know better; see [`chronik_core::membership::witness`].
+fn must_ask_peers(node: &BoundNode) -> bool {
+    let level = node.identity.feature_level;
+    level.require(Feature::DirectoryChecks).is_ok()
+        && node.identity.incarnation > 0
+        && node.data_dir.has_segment()
+}
+
+/// Recovers the replicas and starts the shards. Returns `None` if the log cannot be used and has been given up: the process
 /// must then restart, and rejoins the cluster with an empty data directory.
-async fn recover_or_give_up(node: &mut BoundNode) -> Result<Option<shard::Started>, ServerError> {
-    let metrics = node.metrics.clone();
-    match recover(&node.config, &node.identity, &node.peer_context, metrics).await {
-        Ok(started) => Ok(Some(started)),
+async fn recover_or_give_up(
+    node: &mut BoundNode,
+    checks_directory: bool,
+    readiness: &watch::Sender<Readiness>,
+) -> Result<Option<shard::Started>, ServerError> {
+    if let Some(amnesia) = node.data_dir.check_amnesia(&node.identity) {
+        give_up_forgetful(node, amnesia, readiness).await?;
+        return Ok(None);
+    }
+
+    match recover(node, checks_directory).await {
+        Ok(started) => {
+            node.data_dir.mark_log_created()?;
+            Ok(Some(started))
+        }
         Err(error) if error.is_damage() => {
             give_up_damaged(node, &error).await?;
             Ok(None)
@@ -393,6 +424,7 @@ async fn recover_or_give_up(node: &mut BoundNode) -> Result<Option<shard::Starte
 async fn start_services(
     node: BoundNode,
     started: shard::Started,
+    checks_directory: bool,
     process: &mut Process,
 ) -> Result<Services, ServerError> {
     let BoundNode {
@@ -516,9 +548,21 @@ async fn start_services(
         admin_handler(admin, admin_executor.clone()),
         transaction_handler(receiver),
     );
+    let witness = Arc::new(SharedWitness::new(
+        started.start_lsn,
+        started.durable_lsn,
+        broker.clone(),
+        shard.clone(),
+        peer_context.peers.clone(),
+        started.health.clone(),
+    ));
+    if identity.incarnation > 0 && identity.cluster().is_some() {
+        let wait = checks_directory.then(|| peer_wait(&config, &addresses, &broker.view()));
+        witness.begin(identity.incarnation, data_dir.read_peer_positions(), wait);
+    }
     peer_context
         .request_handler
-        .open(shard.clone(), broker.clone(), handlers);
+        .open(shard.clone(), broker.clone(), witness.clone(), handlers);
 
     let threads = peer_context.threads.clone();
     let frozen = threads.subscribe();
@@ -531,7 +575,8 @@ async fn start_services(
         config: config.clone(),
         identity,
         founding,
-        data_dir,
+        data_dir: data_dir.clone(),
+        witness: witness.clone(),
         addresses,
         peer_context,
         broker: broker.clone(),
@@ -621,7 +666,19 @@ async fn start_services(
         shard,
         shard_thread: started.thread,
         scrubber: started.scrubber,
+        witness,
+        data_dir,
     })
+}
+
+/// Returns how long the node waits for its peers after a start.
+fn peer_wait(config: &Config, listening: &Addresses, stored: &View) -> Duration {
+    let is_alone = config.cluster.is_single_node() && stored.catalog.nodes.len() <= 1;
+    if is_alone && listening.peer.ip().is_loopback() {
+        LOCAL_PEER_WAIT
+    } else {
+        PEER_WAIT
+    }
 }
 
 /// Waits until the node has to stop, and returns what the process does afterwards.
@@ -668,6 +725,11 @@ async fn shut_down(
     _ = tokio::task::spawn_blocking(move || shard_thread.join()).await;
 
     close_peers.send_replace(true);
+    if let Some(positions) = services.witness.heard()
+        && !positions.is_empty()
+    {
+        witness::store_positions(services.data_dir, positions).await;
+    }
     if let Some(traces) = traces {
         traces.stop().await;
     }
@@ -881,6 +943,7 @@ struct NodeLifecycle {
     identity: DirectoryIdentity,
     founding: Founding,
     data_dir: Arc<DataDir>,
+    witness: Arc<SharedWitness>,
     addresses: Addresses,
     peer_context: PeerContext,
     broker: Broker,
@@ -925,8 +988,22 @@ impl NodeLifecycle {
 
         let id = self.config.node.id;
         let data_dir = self.data_dir.clone();
+        let older_copy = await_older_copy(
+            self.witness,
+            self.data_dir.clone(),
+            identity.feature_level,
+            self.peer_context.cluster_identity.subscribe(),
+        );
         let fence = async {
-            match Box::pin(monitor.run()).await {
+            let fenced = tokio::select! {
+                fenced = Box::pin(monitor.run()) => fenced,
+                fenced = Box::pin(older_copy) => fenced,
+            };
+            match fenced {
+                Fenced::Outdated => {
+                    self.stop_clients.send_replace(true);
+                    _ = exit.send(prepare_waiting(data_dir).await);
+                }
                 Fenced::IdInUse => _ = exit.send(Err(ServerError::IdInUse(id))),
                 Fenced::RolledBack => _ = exit.send(prepare_rejoin(data_dir).await),
                 Fenced::Barred => {
@@ -1019,6 +1096,36 @@ impl NodeLifecycle {
 }
 
 const REMOVED: &str = "this node was decommissioned and serves no clients; stop it, and empty its data directory before it joins a cluster again";
+
+/// Keeps the peers informed of this node's log, and returns if they show that the data directory is an older copy.
+async fn await_older_copy(
+    witness: Arc<SharedWitness>,
+    data_dir: Arc<DataDir>,
+    level: FeatureLevel,
+    mut identity: watch::Receiver<ClusterIdentity>,
+) -> Fenced {
+    let member = identity.wait_for(|identity| identity.cluster.is_some());
+    let Ok(incarnation) = member.await.map(|identity| identity.incarnation) else {
+        // The node is stopping.
+        return std::future::pending().await;
+    };
+
+    witness.begin(incarnation, Default::default(), None);
+    let is_enabled = level.require(Feature::DirectoryChecks).is_ok();
+    let evidence = witness.run(&data_dir, is_enabled).await;
+    warn!("the data directory is an older copy: {evidence}");
+    Fenced::Outdated
+}
+
+/// The next process finds the mark, and waits without running a replica.
+async fn prepare_waiting(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
+    warn!(
+        "restarting, so that the node neither votes nor leads with an older copy of its data directory"
+    );
+    let marked = tokio::task::spawn_blocking(move || data_dir.mark_outdated()).await;
+    marked.expect("writing does not panic")?;
+    Ok(Exit::Restart)
+}
 
 async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
     let marked = tokio::task::spawn_blocking(move || data_dir.mark_rolled_back()).await;
@@ -1243,11 +1350,16 @@ impl Signals {
 }
 
 async fn recover(
-    config: &Config,
-    identity: &DirectoryIdentity,
-    peer_context: &PeerContext,
-    metrics: Arc<Metrics>,
+    node: &BoundNode,
+    holds_sole_voters: bool,
 ) -> Result<shard::Started, shard::StartError> {
+    let BoundNode {
+        config,
+        identity,
+        peer_context,
+        metrics,
+        ..
+    } = node;
     let start = shard::Start {
         shards: ThreadCounts::of(config).shards,
         log: log_options(config, identity),
@@ -1285,7 +1397,8 @@ async fn recover(
         },
         snapshot_log_entries: config.raft.snapshot_log_entries,
         restored: Restored::of(&config.node.data_dir, identity),
-        metrics,
+        holds_sole_voters,
+        metrics: metrics.clone(),
     };
     let started = tokio::task::spawn_blocking(move || shard::start(start)).await;
     started.expect("recovery does not panic")
@@ -1305,6 +1418,54 @@ fn tier_options(config: &Config) -> shard::TierOptions {
         check_interval: tier.check_interval,
         threads: tier.threads as usize,
         is_private: config.object_store.url.is_none(),
+    }
+}
+
+/// Waits until the cluster can do without a directory that has lost what its node promised, and marks it to be set aside
+/// by the next start. Meanwhile operators see why the node waits.
+async fn give_up_forgetful(
+    node: &mut BoundNode,
+    amnesia: Amnesia,
+    readiness: &watch::Sender<Readiness>,
+) -> Result<(), ServerError> {
+    let admin = node.admin.clone();
+    let context = &node.peer_context;
+    context
+        .request_handler
+        .open_without_log(Arc::new(move |request| {
+            let admin = admin.clone();
+            Box::pin(async move { admin.handle_peer_request_without_log(&request).await.into() })
+        }));
+
+    let problem = format!("{amnesia}, so the node neither votes nor leads with this directory");
+    warn!("{problem}; asking the other nodes whether they can do without it");
+    readiness.send_replace(Readiness::waiting_for(&problem));
+    let report = |refusal: NoRejoin| {
+        let reason = format!(
+            "{problem}, and it cannot rejoin with an empty one: {refusal}. Put back the latest directory if it still exists. {} (docs/older-directory.md)",
+            refusal.remedy()
+        );
+        let waiting = Readiness::waiting_for(&reason);
+        if readiness.send_replace(waiting.clone()) != waiting {
+            warn!("{reason}");
+        }
+    };
+
+    let fenced = rejoin::wait_until_dispensable(
+        &node.identity,
+        context.boot,
+        &mut node.discovery,
+        &context.peers,
+        report,
+    );
+    match fenced.await {
+        Fenced::IdInUse => Err(ServerError::IdInUse(node.config.node.id)),
+        Fenced::Removed => Err(ServerError::Removed),
+        Fenced::Barred => Err(node.data_dir.mark_barred().into()),
+        Fenced::RolledBack | Fenced::Outdated => {
+            warn!("{amnesia}, and the cluster can do without it; setting it aside and rejoining");
+            prepare_rejoin(node.data_dir.clone()).await.map(drop)
+        }
     }
 }
 

@@ -30,7 +30,7 @@ use super::codec::{FrameCodec, Received};
 use super::frame::{Hello, NodeHeartbeat, NodeIdentity, PeerFrame, RequestBody};
 use super::limits::{
     BULK_PING, BULK_TIMEOUT, CALL_BYTES, CONTROL_TIMEOUT_FACTOR, FAILED_DIALS, PADDING_BYTES,
-    PADDING_INTERVAL, STREAM_WINDOW_BYTES,
+    PADDING_INTERVAL, REDIAL_AFTER_REFUSAL, STREAM_WINDOW_BYTES,
 };
 use super::link::{ConnectFailure, Link};
 use super::liveness::{Liveness, LivenessSignal};
@@ -151,8 +151,14 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: LaneId) {
             record_failure(shared, link, &error, large_packets_lost);
         }
 
+        let mut delay = backoff.next();
+        let is_refused = matches!(&error, DialError::Connect(cause) if cause.kind() == io::ErrorKind::ConnectionRefused);
+        if lane == LaneId::CONTROL && is_refused {
+            delay = delay.min(REDIAL_AFTER_REFUSAL);
+        }
+
         tokio::select! {
-            () = sleep(backoff.next()) => {}
+            () = sleep(delay) => {}
             () = peer_appeared => {}
         }
     }

@@ -107,6 +107,9 @@ pub(super) const PADDING_INTERVAL: Duration = Duration::from_secs(3);
 pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 /// Consecutive failed attempts after which a node whose connection broke is suspected, and its breaker opens.
 pub(super) const FAILED_DIALS: u32 = 2;
+/// The longest delay before a peer whose machine refuses connections is dialed again. Such an attempt costs next to nothing,
+/// and a node that starts without knowing its peers has to wait for it.
+pub(crate) const REDIAL_AFTER_REFUSAL: Duration = Duration::from_millis(200);
 
 // A frame's messages and its header fit within the receive limit.
 const _: () = assert!(FRAME_BYTES * 2 < CALL_BYTES);

@@ -3,6 +3,7 @@
 use chronik_core::catalog::{NodeVersion, Origin};
 use chronik_core::ids::{ClusterHistory, HistoryId};
 use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_core::membership::witness::Position;
 use chronik_core::partition::LocalStart;
 use chronik_core::repair::OfferedEntry;
 use chronik_core::transaction::{
@@ -16,6 +17,13 @@ use super::*;
 
 const GROUP: GroupUid = GroupUid(1030);
 const PRODUCER: ProducerEpoch = ProducerEpoch { id: 7, epoch: 2 };
+const EXCHANGE: Exchange = Exchange {
+    own: None,
+    yours: Some(Position {
+        incarnation: 2,
+        lsn: 4711,
+    }),
+};
 
 fn transaction_requests() -> Vec<TransactionRequest> {
     let inquiry = Inquiry {
@@ -144,6 +152,11 @@ fn requests() -> Vec<Request> {
         },
         Request::Digest(Digest::default()),
         Request::Starting,
+        Request::Positions {
+            boot: 9,
+            exchange: EXCHANGE,
+        },
+        Request::Commits(vec![GROUP]),
         Request::Damaged(vec![GroupUid(1030)]),
         Request::CleanOffsets(vec![CleanLog {
             group: GroupUid(1030),
@@ -187,6 +200,12 @@ fn replies() -> Vec<Reply> {
         Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
         Reply::Rollback(RollbackVerdict::Rejoin),
         Reply::HeldIndex(7),
+        Reply::Positions(EXCHANGE),
+        Reply::Commits(vec![Committed {
+            group: GROUP,
+            replica: ReplicaId::new(NodeId(2), 3),
+            index: 9,
+        }]),
         Reply::LocalStart(Some(Holding {
             start: LocalStart {
                 index: 4,

@@ -1,6 +1,7 @@
 //! The payloads of requests and replies between nodes.
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::CompletionReport;
 use serde::{Deserialize, Serialize};
 
 /// The leader and ISR of one group, as its leader sees them.
@@ -12,7 +13,8 @@ pub(crate) struct LeaderAndIsr {
     pub(crate) is_leader: bool,
     /// Nodes that hold a replica and are out of the ISR.
     pub(crate) lagging: Vec<NodeId>,
-    /// The catalog version in which the now completed reassignment started; 0 if there is none.
+    /// The catalog version in which the reassignment started, once the sender has committed the proof that it is
+    /// complete; otherwise 0.
     pub(crate) completed_reassignment: u64,
     /// The voters during a reassignment, when the catalog does not list them; otherwise empty.
     pub(crate) voters: Vec<ReplicaId>,
@@ -26,16 +28,6 @@ pub(crate) struct CleanLog {
     /// The membership that the replica knew at the time; a report made under another membership is ignored.
     pub(crate) members_as_of: u64,
     pub(crate) offset: i64,
-}
-
-/// A leader's messages show that its log and this node's are from different moments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LostEntries {
-    pub(crate) group: GroupUid,
-    pub(crate) leader: NodeId,
-    /// If not, this node lacks entries that it has acknowledged. If so, the leader's majority has lost entries that
-    /// this node has committed, and has gone on without them.
-    pub(crate) has_diverged: bool,
 }
 
 /// The metadata group and the replication progress of its members.
@@ -56,6 +48,18 @@ pub struct QuorumMember {
 }
 
 impl LeaderAndIsr {
+    /// Returns the report that the partition's reassignment is complete, if this is one.
+    pub(crate) fn completion(&self) -> Option<CompletionReport> {
+        if self.completed_reassignment == 0 {
+            return None;
+        }
+        Some(CompletionReport {
+            group: self.group,
+            term: u64::try_from(self.epoch).ok()?,
+            reassignment: self.completed_reassignment,
+        })
+    }
+
     pub(crate) fn leaderless(group: GroupUid, epoch: i32) -> LeaderAndIsr {
         LeaderAndIsr {
             group,

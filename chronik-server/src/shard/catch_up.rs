@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::GroupUid;
+use chronik_core::membership::Assignment;
 use chronik_core::raft::payload_bytes;
 use chronik_core::throttle::Throttle;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::peer_io::PeerIo;
-use super::replica::{Assignment, ReplicaTable};
+use super::replica::ReplicaTable;
 use crate::telemetry::metrics::Metrics;
 
 pub(crate) struct CatchUpThrottle {

@@ -32,6 +32,9 @@ pub(crate) struct Elections {
     failover: Option<Failover>,
     /// When the event loop last began to handle an event or to drain a group.
     progress_at: Instant,
+    /// The scheduler does not see the only voter of a group, because the data directory may still turn out to be an older
+    /// copy.
+    holds_sole_voters: bool,
     metrics: Arc<Metrics>,
 }
 
@@ -48,18 +51,29 @@ struct ElectionHost<'a> {
     is_disk_full: bool,
     /// Whether lookups count towards the metric of visited replicas. An event about one group has been counted already.
     counts_visits: bool,
+    holds_sole_voters: bool,
 }
 
 impl Elections {
-    pub(crate) fn new(settings: Settings, metrics: Arc<Metrics>) -> Elections {
+    pub(crate) fn new(
+        settings: Settings,
+        holds_sole_voters: bool,
+        metrics: Arc<Metrics>,
+    ) -> Elections {
         Elections {
             scheduler: Scheduler::new(settings),
             history: History::default(),
             handoff_reply: None,
             failover: None,
             progress_at: Instant::now(),
+            holds_sole_voters,
             metrics,
         }
+    }
+
+    /// Returns whether the only voters of groups were held until now.
+    pub(crate) fn release_sole_voters(&mut self) -> bool {
+        std::mem::take(&mut self.holds_sole_voters)
     }
 
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
@@ -117,6 +131,7 @@ impl Elections {
             damaged,
             is_disk_full,
             counts_visits: is_node_wide,
+            holds_sole_voters: self.holds_sole_voters,
         };
         let actions = self.scheduler.step(Instant::now(), event, &host);
         if is_node_wide {
@@ -213,6 +228,7 @@ impl Elections {
             damaged,
             is_disk_full,
             counts_visits: true,
+            holds_sole_voters: self.holds_sole_voters,
         };
         if self.handoff_reply.is_some()
             && !self.scheduler.has_transferable_leadership(&host)
@@ -229,8 +245,11 @@ impl Host for ElectionHost<'_> {
             self.replicas.visit(group, Visit::Scan)
         } else {
             self.replicas.get(group)
-        };
-        replica.map(local_replica)
+        }?;
+        if self.holds_sole_voters && replica.group().is_sole_voter() {
+            return None;
+        }
+        Some(local_replica(replica))
     }
 
     fn groups(&self) -> impl Iterator<Item = GroupUid> {

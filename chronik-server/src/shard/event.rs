@@ -21,6 +21,7 @@ use bytes::Bytes;
 use chronik_core::catalog::{Outcome, Proposal};
 use chronik_core::hibernation::Digest;
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::membership::CompletionReport;
 use chronik_core::raft::Fetch;
 use chronik_core::raft::eraftpb::Entry;
 use tokio::sync::oneshot;
@@ -35,7 +36,7 @@ pub(crate) use catalog::{
     Caller, CatalogCopy, CatalogUpdate, Membership, MetaBootstrap, TopicCreation,
 };
 pub(crate) use inspection::{
-    Captured, CatchUp, GroupView, Inspection, NodeLiveness, Progress, Role, TierFailure,
+    Captured, CatchUp, GroupView, Inspection, LogEnd, NodeLiveness, Progress, Role, TierFailure,
     TierStatus, Transfer, TransferError, Transferring,
 };
 pub(crate) use log::{CopiedChunk, FinishedPass, Installed, PassError, Token};
@@ -146,7 +147,7 @@ pub(crate) enum ControlEvent {
     Catalog(Vec<CatalogUpdate>),
     /// These groups have reached the members that their reassignment aims for. The other shards send this to the first,
     /// because only that one can propose to the metadata group.
-    FinishReassignments(Vec<LeaderAndIsr>),
+    FinishReassignments(Vec<CompletionReport>),
     /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
     AwaitProposal {
         number: u64,
@@ -174,6 +175,10 @@ pub(crate) enum ControlEvent {
     WantLeaders(Vec<GroupUid>),
     /// Transfers leadership away; responds once this node leads no group that another node could lead.
     HandOffLeadership {
+        reply: oneshot::Sender<()>,
+    },
+    /// Lets the replicas that are the only voters of their groups elect themselves; see [`chronik_core::membership::witness`].
+    ReleaseSoleVoters {
         reply: oneshot::Sender<()>,
     },
     Repair(RepairEvent),
@@ -216,6 +221,8 @@ pub(crate) enum Query {
     Liveness {
         reply: oneshot::Sender<Vec<NodeLiveness>>,
     },
+    /// Where the log of each replica ends.
+    LogEnds { reply: oneshot::Sender<Vec<LogEnd>> },
     /// The history of leader changes.
     History { reply: oneshot::Sender<Vec<Change>> },
     /// Asks what a partition knows of its idempotent and transactional producers.
@@ -308,6 +315,7 @@ impl Event {
                 ControlEvent::TransferToNodes(_)
                 | ControlEvent::WantLeaders(_)
                 | ControlEvent::HandOffLeadership { .. }
+                | ControlEvent::ReleaseSoleVoters { .. }
                 | ControlEvent::Tier(_)
                 | ControlEvent::Catalog(_),
             )
@@ -315,6 +323,7 @@ impl Event {
                 Query::Describe { .. }
                 | Query::Locate { .. }
                 | Query::Inspect { .. }
+                | Query::LogEnds { .. }
                 | Query::History { .. },
             ) => None,
             Event::Control(
@@ -367,6 +376,7 @@ impl Event {
                     EventKind::Transfer
                 }
                 ControlEvent::HandOffLeadership { .. }
+                | ControlEvent::ReleaseSoleVoters { .. }
                 | ControlEvent::TransferToNodes(_)
                 | ControlEvent::WantLeaders(_) => EventKind::LeaderHandoff,
                 ControlEvent::Repair(_) => EventKind::Repair,
@@ -381,6 +391,7 @@ impl Event {
                 Query::Inspect { .. }
                 | Query::Capture { .. }
                 | Query::Liveness { .. }
+                | Query::LogEnds { .. }
                 | Query::History { .. } => EventKind::Inspect,
                 Query::StoredLog { .. } => EventKind::Repair,
                 Query::Producers { .. } => EventKind::Producers,

@@ -15,12 +15,15 @@ pub(crate) mod startup;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use chronik_admin::LogCode;
+use chronik_core::deletion::Timing;
 use chronik_core::election::{self, Cause, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::PlannedStep;
 use chronik_core::partition::Action;
 use chronik_core::plan::membership::Step;
 use chronik_core::raft::eraftpb::{Message, MessageType};
@@ -97,6 +100,11 @@ struct Shard {
     review: Review,
     /// The groups led here whose members differ from their assignment in the catalog.
     unsettled: BTreeSet<GroupUid>,
+    /// When the node started or woke up, until that is settled; see [`Timing::is_return_settled`].
+    returned_at: Option<Instant>,
+    timing: Timing,
+    /// How far the WAL is durable, as of the last tick. The node tells its peers.
+    durable_lsn: Arc<AtomicU64>,
     checkpointer: Checkpointer,
     window: WindowMonitor,
     retention: Retention,
@@ -388,9 +396,9 @@ impl Shard {
                     self.follow_catalog(update);
                 }
             }
-            ControlEvent::FinishReassignments(updates) => self
+            ControlEvent::FinishReassignments(reports) => self
                 .metadata
-                .finish_reassignments(&updates, &mut self.replicas),
+                .finish_reassignments(reports, &mut self.replicas),
             ControlEvent::AwaitProposal { number, reply } => {
                 self.metadata.await_proposal(number, reply)
             }
@@ -430,6 +438,12 @@ impl Shard {
                 // Otherwise the new leaders would soon transfer the groups back to this node as their preferred leader.
                 self.announce_eligibility();
                 self.complete_handoff_if_done();
+            }
+            ControlEvent::ReleaseSoleVoters { reply } => {
+                if self.elections.release_sole_voters() {
+                    self.step_elections(election::Event::Started);
+                }
+                _ = reply.send(());
             }
             ControlEvent::Repair(event) => self.on_repair(event),
             ControlEvent::Tier(event) => {
@@ -540,6 +554,9 @@ impl Shard {
                 _ = reply.send(snapshot_source::capture(&groups, queued_from, replicas))
             }
             Query::Liveness { reply } => _ = reply.send(self.elections.describe_liveness()),
+            Query::LogEnds { reply } => {
+                _ = reply.send(replicas.iter().map(inspect::describe_log_end).collect())
+            }
             Query::History { reply } => _ = reply.send(self.elections.history().changes()),
             Query::Producers {
                 group,
@@ -577,7 +594,9 @@ impl Shard {
         }
 
         // The topic may have been deleted, or the producer may have lost its right to write.
-        if self.replicas.is_cut_off() && matches!(append.payload, Payload::Batch { .. }) {
+        if matches!(append.payload, Payload::Batch { .. })
+            && (self.replicas.is_cut_off() || self.may_have_missed_deletion(append.group))
+        {
             let hint = reads::redirect_from_cut_off(append.group, &self.replicas);
             _ = append.reply.send(Err(AppendError::NotLeader(hint)));
             return;
@@ -620,6 +639,25 @@ impl Shard {
             Some(partition) => partition.append(append),
             None => _ = append.reply.send(Err(AppendError::UnknownGroup)),
         }
+    }
+
+    /// Whether the node has just returned, and no other replica of this partition would notice if its topic was deleted
+    /// meanwhile. Internal topics are never deleted.
+    fn may_have_missed_deletion(&mut self, group: GroupUid) -> bool {
+        self.settle_return();
+        self.returned_at.is_some()
+            && self
+                .replicas
+                .get(group)
+                .is_some_and(|replica| replica.group().is_sole_voter() && !replica.is_stateful())
+    }
+
+    fn settle_return(&mut self) {
+        self.returned_at.take_if(|returned_at| {
+            let catalog = self.replicas.catalog_state();
+            self.timing
+                .is_return_settled(catalog, *returned_at, Instant::now())
+        });
     }
 
     /// Serves a read at once if that is safe. Otherwise the read waits for a ReadIndex round, and is served when Raft
@@ -751,9 +789,12 @@ impl Shard {
         }
 
         self.confirm_catalog(now);
+        self.settle_return();
         self.publish_health();
         self.poll_disk();
         let stats = self.log.writer().stats();
+        self.durable_lsn
+            .fetch_max(stats.durable_lsn, Ordering::Relaxed);
         gauges::publish_shard(
             &self.metrics,
             &self.replicas,
@@ -864,6 +905,7 @@ impl Shard {
         }
 
         if stall >= self.settings.stall_timeout && !self.replicas.is_single_node() {
+            self.returned_at = Some(Instant::now());
             self.step_elections(election::Event::Stalled(stall));
         }
     }
@@ -925,6 +967,7 @@ impl Shard {
             self.force_leadership_if_chosen(group);
         }
 
+        membership::propose_proofs(&self.unsettled, &mut self.replicas);
         if self.replicas.is_single_node() {
             return;
         }
@@ -938,12 +981,7 @@ impl Shard {
             &self.is_alive(),
             |replica| self.tiering.handover_wait(replica).is_some(),
         );
-        for membership::PlannedStep {
-            group,
-            step,
-            handover,
-        } in steps
-        {
+        for (group, PlannedStep { step, handover }) in steps {
             let Some(replica) = self.replicas.get(group) else {
                 continue;
             };
@@ -992,7 +1030,7 @@ impl Shard {
         let is_ready = self.health.readiness().is_ready();
         let round = self.broadcaster.run_round(&self.replicas, is_ready);
         self.metadata
-            .finish_reassignments(&round.reassigned, &mut self.replicas);
+            .finish_reassignments(round.reassigned, &mut self.replicas);
 
         if round.is_full {
             self.announce_eligibility();

@@ -12,6 +12,7 @@ use chronik_admin::LogCode;
 use chronik_core::deletion::{Pause, Status};
 use chronik_core::election::{Liveness, QuorumContact};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::fencing::LostEntries;
 use chronik_core::shard::ShardId;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -20,7 +21,6 @@ use super::log_io::LogIo;
 use super::peer_io::PeerIo;
 use super::readiness::Readiness;
 use super::replica::{Replica, ReplicaTable};
-use crate::rpc::LostEntries;
 use crate::telemetry::metrics::{Metrics, PauseCause};
 
 /// The health status reported to operators.
@@ -29,6 +29,7 @@ pub(crate) struct Health {
     /// Why the node is not ready; `None` while it is ready.
     pub(crate) not_ready: Option<String>,
     pub(crate) has_metadata_leader: bool,
+    pub(crate) has_leaderless_replica: bool,
     /// The latest evidence that the data directory was rolled back.
     pub(crate) lost_entries: Option<LostEntries>,
 }
@@ -57,6 +58,7 @@ impl NodeHealth {
         let health = Health {
             not_ready: shards.iter().find_map(|shard| shard.not_ready.clone()),
             has_metadata_leader: shards[0].has_metadata_leader,
+            has_leaderless_replica: shards.iter().any(|shard| shard.has_leaderless_replica),
             lost_entries: shards.iter().find_map(|shard| shard.lost_entries),
         };
         self.health.send_if_modified(|published| {
@@ -145,6 +147,7 @@ impl HealthMonitor {
                 .get(GroupUid::META)
                 .and_then(Replica::leader)
                 .is_some(),
+            has_leaderless_replica: replicas.leaderless_count() > 0,
             lost_entries: peers.lost_entries(),
         };
         self.node.publish(replicas.shard(), health);

@@ -6,6 +6,7 @@
 use std::time::Instant;
 
 use chronik_core::ids::{NodeId, ReplicaId};
+use chronik_core::membership::witness::Committed;
 use chronik_core::plan::handover::HandoverWait;
 use chronik_core::plan::recovery::ReplicaLog;
 use chronik_core::raft::RaftGroup;
@@ -14,7 +15,7 @@ use chronik_wal::Index;
 use super::catch_up::CatchUpThrottle;
 use super::damage::DamagedReplicas;
 use super::event::{
-    CatchUp, DamagedFile, GroupView, Progress, Role, Transfer, TransferError, Transferring,
+    CatchUp, DamagedFile, GroupView, LogEnd, Progress, Role, Transfer, TransferError, Transferring,
 };
 use super::replica::{Replica, ReplicaTable};
 
@@ -220,5 +221,18 @@ fn describe_replica(replica: &Replica, now: Instant) -> GroupView {
         damage: None,
         log,
         last_election: replica.last_election().cloned(),
+    }
+}
+
+pub(crate) fn describe_log_end(replica: &Replica) -> LogEnd {
+    let raft = replica.group();
+    LogEnd {
+        committed: Committed {
+            group: raft.uid(),
+            replica: ReplicaId(raft.replica()),
+            index: raft.committed(),
+        },
+        last_index: raft.last_index(),
+        is_sole_voter: raft.is_sole_voter(),
     }
 }

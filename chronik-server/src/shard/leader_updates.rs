@@ -16,12 +16,13 @@ use std::time::Duration;
 use chronik_core::catalog::Catalog;
 use chronik_core::hibernation::{Comparison, Digest};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::CompletionReport;
 use chronik_core::shard::{MAX_SHARDS, ShardId, slot_of};
 use tokio::sync::mpsc;
 
 use super::damage::DamagedReplicas;
 use super::event::NodeUpdate;
-use super::maintenance::{RECONCILE_INTERVAL, membership};
+use super::maintenance::RECONCILE_INTERVAL;
 use super::replica::{Replica, ReplicaTable};
 use crate::rpc::LeaderAndIsr;
 
@@ -57,7 +58,7 @@ pub(crate) type DamagedGroups = Mutex<[Vec<GroupUid>; MAX_SHARDS]>;
 #[derive(Default)]
 pub(crate) struct Round {
     /// Groups led here that have completed their reassignment; this node may also be the metadata leader.
-    pub(crate) reassigned: Vec<LeaderAndIsr>,
+    pub(crate) reassigned: Vec<CompletionReport>,
     /// The other kinds of updates are due as well.
     pub(crate) is_full: bool,
 }
@@ -173,9 +174,8 @@ impl UpdateBroadcaster {
         }
 
         let reassigning = self.reassigning.iter().filter_map(current);
-        let reassigned = reassigning.filter(|update| update.completed_reassignment != 0);
         Round {
-            reassigned: reassigned.cloned().collect(),
+            reassigned: reassigning.filter_map(LeaderAndIsr::completion).collect(),
             is_full,
         }
     }
@@ -282,7 +282,7 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
 
     let mut voters = Vec::new();
     let mut completed_reassignment = 0;
-    if let Some(reassignment) = assignment.reassignment() {
+    if assignment.reassignment().is_some() {
         voters.extend(
             members
                 .voters
@@ -291,8 +291,8 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
                 .copied()
                 .map(ReplicaId),
         );
-        if membership::has_target_members(replica, catalog) {
-            completed_reassignment = reassignment;
+        if let Some(report) = replica.completion().report(replica.as_leader(catalog)) {
+            completed_reassignment = report.reassignment;
         }
     }
 

@@ -16,6 +16,7 @@ use std::time::Instant;
 
 use chronik_core::catalog::{Catalog, Command, Origin, Outcome, Proposal, TopicOutcome};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::{self, CompletionReport};
 use chronik_inbox::Sender;
 use imbl::OrdMap;
 use tokio::sync::{oneshot, watch};
@@ -178,26 +179,19 @@ impl MetadataService {
         }
     }
 
-    /// Takes the reports of partition leaders whose groups have reached their target members. On the metadata leader,
-    /// it proposes to mark those reassignments as finished.
+    /// Takes the reports of partition leaders that have completed a reassignment. On the metadata leader, it proposes to
+    /// mark those reassignments as finished.
     pub(crate) fn finish_reassignments(
         &self,
-        updates: &[LeaderAndIsr],
+        reports: Vec<CompletionReport>,
         replicas: &mut ReplicaTable,
     ) {
-        let completed = updates
-            .iter()
-            .filter(|update| update.completed_reassignment != 0);
-        let operations: BTreeSet<(GroupUid, u64)> = completed
-            .clone()
-            .map(|update| (update.group, update.completed_reassignment))
-            .collect();
-        if operations.is_empty() {
+        if reports.is_empty() {
             return;
         }
         if !replicas.shard().is_first() {
             // Only the first shard can propose. If its inbox is full, the partition's leader soon repeats the report.
-            let event = ControlEvent::FinishReassignments(completed.cloned().collect());
+            let event = ControlEvent::FinishReassignments(reports);
             _ = self.first_shard.try_send(event.into());
             return;
         }
@@ -209,22 +203,18 @@ impl MetadataService {
             return;
         }
 
-        // A report may be late. It counts only for the reassignment that it names, not for a newer one.
-        let mut commands = Vec::new();
-        for (topic, number, partition) in metadata.catalog().reassigning() {
-            if operations.contains(&(partition.group, partition.reassigned_at)) {
-                commands.push(Command::FinishReassignment {
-                    topic: topic.id,
-                    partition: number as u32,
-                    reassigned_at: partition.reassigned_at,
-                });
-            }
-        }
-
-        for command in commands {
+        let known_term = |group| self.term_of_known_leader(group).unwrap_or(0);
+        for command in membership::finish_reassignments(metadata.catalog(), &reports, known_term) {
             // If this fails, the next metadata leader receives the update again.
             self.propose_unawaited(command, replicas);
         }
+    }
+
+    /// A term without a leader does not count: it may be that of a removed replica which has campaigned in vain.
+    fn term_of_known_leader(&self, group: GroupUid) -> Option<u64> {
+        let known = self.statuses.get(&group)?.leader();
+        known.node?;
+        u64::try_from(known.epoch).ok()
     }
 
     /// Responds to the caller of an applied proposal, if that is a task of this process.
@@ -411,7 +401,9 @@ impl MetadataService {
         replicas: &mut ReplicaTable,
         readiness: &mut Readiness,
     ) {
-        self.finish_reassignments(updates, replicas);
+        let reports = updates.iter().filter_map(LeaderAndIsr::completion);
+        self.finish_reassignments(reports.collect(), replicas);
+
         for update in updates {
             let group = update.group;
             let Some(status) = self.statuses.get(&group).cloned() else {
@@ -503,25 +495,11 @@ pub(super) fn check_upgrade(
     }
 }
 
-/// Nodes close their connections to a node that has left the catalog, so the leader appends `RemoveNode` only once Raft no
-/// longer counts the node's vote. Until then the proposer tries again.
+/// Until the node may be removed, the proposer tries again.
 fn check_node_removal(leader: &MetadataReplica, command: &Command) -> Result<(), ProposeError> {
-    let Command::RemoveNode(node) = command else {
-        return Ok(());
-    };
-
-    // An unapplied entry may give the node a vote.
-    if leader.applied() < leader.group().last_index() {
-        return Err(ProposeError::NotLeader(None));
-    }
-    // There is nothing to wait for: the catalog rejects the command.
-    if leader.catalog().meta_voters.contains(node) {
-        return Ok(());
-    }
-
-    let members = leader.group().members();
-    let mut voters = members.voters.iter().chain(&members.voters_outgoing);
-    if voters.any(|voter| ReplicaId(*voter).node() == *node) {
+    if let Command::RemoveNode(node) = *command
+        && !membership::may_remove_node(leader.group(), leader.catalog(), leader.applied(), node)
+    {
         return Err(ProposeError::NotLeader(None));
     }
     Ok(())

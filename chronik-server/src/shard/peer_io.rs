@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::catalog::{Catalog, Ending};
 use chronik_core::feature::LevelRange;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::fencing::LostEntries;
+use chronik_core::membership::hosting::is_excluded;
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_core::raft::{
     InvalidMessage, announces_initial_leader, is_vote_request, payload_bytes,
@@ -23,7 +24,6 @@ use tracing::{error, warn};
 
 use super::replica::{Replica, ReplicaTable, batches_of};
 use crate::peer::{GroupMessage, Lane, Peers};
-use crate::rpc::LostEntries;
 use crate::telemetry::metrics::Metrics;
 
 pub(crate) struct PeerIo {
@@ -150,8 +150,6 @@ impl PeerIo {
         });
     }
 
-    /// Returns the message if the local replica should process it now.
-    ///
     /// Returns the message if the local replica should process it now. If there is no such replica yet, the message may
     /// be held until it is created.
     pub(crate) fn admit(
@@ -167,7 +165,7 @@ impl PeerIo {
 
         let sender = ReplicaId(message.from);
         if let Some(catalog) = replicas.catalog()
-            && is_excluded(sender, replica, catalog)
+            && is_excluded(sender, replica.group(), replica.assignment(), catalog)
         {
             self.record_invalid(sender.node(), group, InvalidMessage::NotMember, replicas);
             return None;
@@ -210,15 +208,7 @@ impl PeerIo {
             warn!(%from, partition = %replicas.name(group), "dropped an invalid Raft message: {reason}");
         }
 
-        // A leader commits only what a follower has acknowledged, so this node must have had those entries once.
-        let has_lost_entries = matches!(reason, InvalidMessage::CommitBeyondLog { .. });
-        let has_diverged = matches!(reason, InvalidMessage::Diverged { .. });
-        if has_lost_entries || has_diverged {
-            let problem = LostEntries {
-                group,
-                leader: from,
-                has_diverged,
-            };
+        if let Some(problem) = LostEntries::of(group, from, reason) {
             self.lost_entries = Some(Report {
                 problem,
                 reported_at: now,
@@ -276,26 +266,6 @@ impl<T> Report<T> {
         } else {
             None
         }
-    }
-}
-
-/// Whether the sender may no longer take part in the group of the local replica.
-///
-/// Not being a member is no reason by itself, because a lagging replica may not know of its leader's membership yet.
-fn is_excluded(sender: ReplicaId, replica: &Replica, catalog: &Catalog) -> bool {
-    // The replicas that a recovery from a lost majority has discarded may still elect a leader among themselves.
-    if catalog.recoveries.forced_leader(replica.uid()).is_some() {
-        let current = replica.assignment().replica_on(sender.node(), catalog);
-        if sender.removal_count() < current.removal_count() {
-            return true;
-        }
-    }
-
-    match catalog.ending(sender.node(), sender.incarnation()) {
-        Some(Ending::Barred) => true,
-        // An incarnation that was replaced or removed takes part until the group has removed its replica.
-        Some(_) => !replica.group().members().contains(sender.0),
-        None => false,
     }
 }
 

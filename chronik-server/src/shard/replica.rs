@@ -7,12 +7,12 @@
 //!
 //! [`ReplicaTable`] holds all replicas of a shard, and tracks which of them need attention.
 
-mod assignment;
 mod cached_batches;
 mod changes;
 mod creation;
 mod lag_history;
 mod metadata;
+mod name;
 mod partition;
 mod restored_state;
 mod table;
@@ -25,6 +25,7 @@ use bytes::Bytes;
 use chronik_core::buffers::shrink_if_sparse;
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::{Assignment, Completion, Leader};
 use chronik_core::partition::{Action, LocalStart};
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{InvalidMessage, Peer, RaftGroup, Trim};
@@ -34,12 +35,12 @@ use super::history::Change;
 use super::request::{Hint, Ticket};
 use crate::metadata::{FollowerLag, GroupStatus};
 use crate::telemetry::produce_times::ProduceTimes;
-pub(crate) use assignment::{Assignment, GroupName};
 pub(crate) use cached_batches::CachedBatches;
 use changes::ChangeFlag;
 pub(crate) use creation::{InitialState, ReplicaCreation};
 use lag_history::LagHistory;
 pub(crate) use metadata::{Applied, MetadataReplica, MetadataState};
+pub(crate) use name::GroupName;
 pub(crate) use partition::{PartitionReplica, batches_of, header_of};
 pub(crate) use restored_state::{RestoredState, RestoredStateError};
 pub(crate) use table::ReplicaTable;
@@ -50,6 +51,7 @@ pub(crate) struct Replica {
     /// The leader and ISR, shared with the published views.
     status: Arc<GroupStatus>,
     assignment: Assignment,
+    completion: Completion,
     /// Set if the replica's state has changed since the last checkpoint, so that the next one must encode it.
     dirty: ChangeFlag,
     /// Set if its ISR, members or size may have changed since the event loop last reviewed it.
@@ -125,6 +127,7 @@ impl Replica {
             state,
             status,
             assignment: Assignment::initial(nodes),
+            completion: Completion::default(),
             dirty: ChangeFlag::detached(),
             changed: ChangeFlag::detached(),
             role: Role::Leaderless,
@@ -200,11 +203,35 @@ impl Replica {
     }
 
     pub(crate) fn name(&self) -> GroupName {
-        self.assignment.name(self.uid())
+        match self.assignment.partition() {
+            Some((topic, number)) => GroupName::Partition(topic.clone(), number),
+            None => GroupName::from_uid(self.uid()),
+        }
     }
 
     pub(crate) fn assignment(&self) -> &Assignment {
         &self.assignment
+    }
+
+    /// Returns what the decisions about the members of a group that this replica leads are based on.
+    pub(crate) fn as_leader<'a>(&'a self, catalog: &'a Catalog) -> Leader<'a> {
+        Leader {
+            raft: self.group(),
+            assignment: &self.assignment,
+            catalog,
+        }
+    }
+
+    pub(crate) fn completion(&self) -> &Completion {
+        &self.completion
+    }
+
+    /// Proposes the entry that proves this reassignment complete.
+    pub(crate) fn propose_proof(&mut self, reassignment: u64) {
+        if let State::Partition(partition) = &mut self.state {
+            let raft = partition.core_mut().group_mut();
+            self.completion.propose(reassignment, raft);
+        }
     }
 
     /// Updates the assignment from the catalog entry of a topic's partition.
@@ -216,9 +243,7 @@ impl Replica {
     /// Whether this replica is an observer: a permanent learner, usually in a remote zone, which serves reads but never
     /// votes.
     pub(crate) fn is_observer(&self) -> bool {
-        self.assignment
-            .observers()
-            .contains(&ReplicaId(self.group().replica()).node())
+        self.assignment.is_observer(self.group().replica())
     }
 
     /// On a leader, returns the observers that are not members yet, or are further behind than their topic allows.

@@ -12,9 +12,9 @@ use chronik_inbox::Sender;
 use tokio::sync::oneshot;
 
 use super::event::{
-    Captured, ControlEvent, DataEvent, Description, Enlisted, Event, Found, Inspection, Membership,
-    NodeLiveness, NodeUpdate, PeerEvent, Query, Read, ReadError, RepairEvent, StoredLog, TierEvent,
-    Transfer, TransferError, Transferring,
+    Captured, ControlEvent, DataEvent, Description, Enlisted, Event, Found, Inspection, LogEnd,
+    Membership, NodeLiveness, NodeUpdate, PeerEvent, Query, Read, ReadError, RepairEvent,
+    StoredLog, TierEvent, Transfer, TransferError, Transferring,
 };
 use super::history::Change;
 use super::inboxes::Inboxes;
@@ -258,6 +258,18 @@ impl ShardRouter {
     /// Returns the liveness of the other nodes.
     pub(crate) async fn node_liveness(&self) -> Option<Vec<NodeLiveness>> {
         self.call(|reply| Query::Liveness { reply }).await
+    }
+
+    /// Returns where the log of each local replica ends.
+    pub(crate) async fn log_ends(&self) -> Option<Vec<LogEnd>> {
+        let parts = self.call_all(|reply| Query::LogEnds { reply }).await?;
+        Some(parts.concat())
+    }
+
+    /// Lets the only voters of Raft groups elect themselves. Returns false if a shard was too busy to take the event.
+    pub(crate) async fn release_sole_voters(&self) -> bool {
+        let released = self.call_all(|reply| ControlEvent::ReleaseSoleVoters { reply });
+        released.await.is_some()
     }
 
     /// Returns the history of leader changes, oldest first.

@@ -2,6 +2,7 @@
 
 mod identity;
 mod lock;
+mod peer_positions;
 mod permissions;
 mod read_only;
 mod retired;
@@ -13,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 use chronik_core::discovery::RetiredAddresses;
 use chronik_core::feature::UnsupportedLevel;
+use chronik_core::membership::fencing;
+use chronik_core::membership::witness::Positions;
 
 use crate::config::Config;
 
@@ -27,6 +30,15 @@ pub(crate) use read_only::ReadOnlyDir;
 pub struct DataDir {
     path: PathBuf,
     _lock: Lock,
+}
+
+/// How a data directory has lost what its node once promised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Amnesia {
+    #[error("the log in `wal/` is gone")]
+    LogMissing,
+    #[error("the data directory is an older copy")]
+    OlderCopy,
 }
 
 /// Why a data directory cannot be used.
@@ -285,7 +297,59 @@ impl DataDir {
         retired::write(&self.path, addresses)
     }
 
-    /// Records that the contents are an older copy. The next start moves them aside and rejoins the cluster empty.
+    /// The log positions that this node has heard from its peers.
+    pub(crate) fn read_peer_positions(&self) -> Positions {
+        peer_positions::read(&self.path)
+    }
+
+    pub(crate) fn write_peer_positions(&self, positions: &Positions) -> Result<(), DataDirError> {
+        peer_positions::write(&self.path, positions)
+    }
+
+    /// Returns why the node must not vote or lead with this directory, as far as the directory itself shows that.
+    pub(crate) fn check_amnesia(&self, identity: &DirectoryIdentity) -> Option<Amnesia> {
+        if fencing::has_lost_its_log(identity.incarnation, self.has_segment(), self.is_new()) {
+            Some(Amnesia::LogMissing)
+        } else if self.path.join(OUTDATED_MARK).exists() {
+            Some(Amnesia::OlderCopy)
+        } else {
+            None
+        }
+    }
+
+    /// A log always has a segment. One that cannot be listed is left to the replay, which reports the error.
+    pub(crate) fn has_segment(&self) -> bool {
+        match fs::read_dir(self.path.join(LOG_DIR)) {
+            Ok(entries) => entries
+                .flatten()
+                .any(|entry| entry.path().extension().is_some_and(|name| name == "seg")),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Whether the directory has got its identity without a log, as a single node or by a restore, and has had none since.
+    fn is_new(&self) -> bool {
+        self.path.join(NEW_MARK).exists() || self.path.join(RESTORED_FILE).exists()
+    }
+
+    /// Records that the directory has a log, which from now on must not be missing.
+    pub(crate) fn mark_log_created(&self) -> Result<(), DataDirError> {
+        remove_mark(&self.path, NEW_MARK)
+    }
+
+    /// Records that the contents are an older copy, so that no later start votes with them, even out of the peers' reach.
+    pub(crate) fn mark_outdated(&self) -> Result<(), DataDirError> {
+        create_directory(&self.path.join(OUTDATED_MARK))
+    }
+
+    /// An operator has chosen to recover the cluster from the directories as they are. None of the survivors counts as an
+    /// older copy any more.
+    pub(crate) fn accept_as_survivor(&self) -> Result<(), DataDirError> {
+        replace_copy(&self.path, peer_positions::FILE, None)?;
+        remove_mark(&self.path, OUTDATED_MARK)
+    }
+
+    /// Records that the cluster can do without the contents. The next start moves them aside and rejoins the cluster empty.
     pub fn mark_rolled_back(&self) -> Result<(), DataDirError> {
         rollback::begin(&self.path)
     }
@@ -319,6 +383,10 @@ impl DataDir {
 
 /// An empty directory inside a data directory that a recovery has barred.
 const BARRED_MARK: &str = "barred";
+/// An empty directory inside a data directory that is known to be an older copy.
+const OUTDATED_MARK: &str = "outdated";
+/// An empty directory that exists from before a single node has its identity until it has its log.
+const NEW_MARK: &str = "new";
 /// The directory of the log inside the data directory.
 const LOG_DIR: &str = "wal";
 /// The directory of cold files inside the data directory.
@@ -343,6 +411,19 @@ fn create_directory(path: &Path) -> Result<(), DataDirError> {
     {
         Some(parent) => sync_directory(parent),
         None => sync_directory(Path::new(".")),
+    }
+}
+
+fn remove_mark(directory: &Path, name: &str) -> Result<(), DataDirError> {
+    let path = directory.join(name);
+    match fs::remove_dir(&path) {
+        Ok(()) => sync_directory(directory),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(source) => Err(DataDirError::Io {
+            action: "remove",
+            path,
+            source,
+        }),
     }
 }
 
@@ -372,6 +453,9 @@ fn create_identity(path: &Path, config: &Config) -> Result<DirectoryIdentity, Da
     }
 
     let identity = DirectoryIdentity::new(config);
+    if identity.incarnation > 0 {
+        create_directory(&path.join(NEW_MARK))?;
+    }
     identity.write(path)?;
     Ok(identity)
 }

@@ -11,6 +11,7 @@ use super::{ALL, CHANGE_BOUND, Three};
 use crate::support::ctl::create_on;
 use crate::support::partitions::try_produce;
 use crate::support::reassignment::reassign_of;
+use crate::support::recovery::await_output;
 use crate::support::wire::Wire;
 use crate::support::{drive, server, test_dir, tolerant_options};
 
@@ -180,7 +181,7 @@ fn a_rolled_back_node_rejoins_as_a_new_incarnation_and_keeps_its_old_data() {
 }
 
 #[test]
-fn a_rolled_back_node_keeps_its_place_while_a_partition_has_no_majority_without_it() {
+fn a_rolled_back_node_waits_while_a_partition_has_no_majority_without_it() {
     let mut three = Three::start();
     create_on(&three, TOPIC, &ALL);
     create_on(&three, "single", &[3]);
@@ -190,20 +191,23 @@ fn a_rolled_back_node_keeps_its_place_while_a_partition_has_no_majority_without_
         .unwrap();
     roll_back_node_3(&mut three);
     let node = three.cluster.node(3);
-    await_unready(node, "partition single/0 has no in-sync majority");
-    assert_eq!(incarnation(node), Some(1));
+    await_unready(
+        node,
+        "partition single/0 has no leader and in-sync majority",
+    );
     assert!(kept_directories(node).is_empty());
-    produce(&three, "single", &[3]);
+    let command = "partition recover --all --accept-data-loss";
+    await_output(&three, &["doctor"], command);
 
-    // The runbook's remedy: a new leader sends the node the entries that it lacks.
-    let moved = three.run(&["raft", "transfer", "-g", "orders/0", "--to", "2", "--yes"]);
-    assert_eq!(moved.code, 0, "{moved:?}");
-    // One of the two nodes is the metadata leader already, and that transfer is refused.
-    for to in ["2", "1"] {
-        three.run(&["raft", "transfer", "-g", "meta", "--to", to, "--yes"]);
-    }
+    let mut arguments = Vec::from_iter(command.split(' '));
+    arguments.push("--yes");
+    let recovered = three.run(&arguments);
+    assert_eq!(recovered.code, 0, "{recovered:?}");
     three.cluster.await_ready(&[3]).unwrap();
-    assert_eq!(incarnation(three.cluster.node(3)), Some(1));
+    let node = three.cluster.node(3);
+    assert_eq!(incarnation(node), Some(2));
+    assert!(kept_directories(node)[0].join("wal").is_dir());
+    produce(&three, "single", &ALL);
 }
 
 /// Stops all nodes, and starts nodes 1 and 2 with empty directories.

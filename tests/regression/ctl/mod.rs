@@ -23,6 +23,7 @@ mod latency;
 mod lifecycle;
 mod local;
 mod majorities;
+mod membership;
 mod migrate;
 mod operations;
 mod output;

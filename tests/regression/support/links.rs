@@ -16,6 +16,8 @@ const SENDER_AT: usize = HELLO_MAGIC.len() + 2 + 2 + 1 + 8;
 pub(crate) struct Links {
     /// The pairs of nodes that cannot reach each other.
     cut: Arc<Mutex<Vec<[usize; 2]>>>,
+    /// The pairs of nodes whose bytes are held back.
+    stalled: Arc<Mutex<Vec<[usize; 2]>>>,
     packet_limit: Arc<Mutex<Option<PacketLimit>>>,
 }
 
@@ -49,6 +51,11 @@ impl Links {
         self.cut.lock().unwrap().push([first, second]);
     }
 
+    /// What either node sends from now on arrives only after [`Links::heal`]. Their connections stay open.
+    pub(crate) fn stall(&self, first: usize, second: usize) {
+        self.stalled.lock().unwrap().push([first, second]);
+    }
+
     /// From now on, what is larger than `max_bytes` is lost on its way to or from a node.
     pub(crate) fn limit_packets(&self, node: usize, max_bytes: usize) {
         *self.packet_limit.lock().unwrap() = Some(PacketLimit { node, max_bytes });
@@ -57,6 +64,7 @@ impl Links {
     pub(crate) fn heal(&self) {
         *self.packet_limit.lock().unwrap() = None;
         self.cut.lock().unwrap().clear();
+        self.stalled.lock().unwrap().clear();
     }
 
     fn start_proxy(&self, node: usize, target: SocketAddr) -> SocketAddr {
@@ -110,7 +118,10 @@ impl Connection {
                     _ = io::copy(&mut from, &mut io::sink());
                     break;
                 }
-                if connection.is_cut() || to.write_all(bytes).is_err() {
+                while connection.is_among(&connection.links.stalled) {
+                    thread::sleep(Duration::from_millis(10));
+                }
+                if connection.is_among(&connection.links.cut) || to.write_all(bytes).is_err() {
                     break;
                 }
             }
@@ -142,12 +153,13 @@ impl Connection {
         has_node && bytes > limit.max_bytes
     }
 
-    fn is_cut(&self) -> bool {
+    fn is_among(&self, pairs: &Mutex<Vec<[usize; 2]>>) -> bool {
         let Some(sender) = *self.sender.lock().unwrap() else {
             return false;
         };
-        let cut = self.links.cut.lock().unwrap();
-        cut.iter()
+        let pairs = pairs.lock().unwrap();
+        pairs
+            .iter()
             .any(|nodes| nodes.contains(&sender) && nodes.contains(&self.receiver))
     }
 }

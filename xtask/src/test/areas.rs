@@ -175,11 +175,12 @@ const AREAS: &[Area] = &[
     Area {
         sources: &["chronik-server/src/cluster", "chronik-server/src/metadata", "chronik-server/src/peer",
             "crates/chronik-core/src/raft", "crates/chronik-core/src/election", "crates/chronik-core/src/hibernation",
-            "crates/chronik-core/src/catalog", "crates/chronik-core/src/plan", "crates/chronik-core/src/discovery"],
+            "crates/chronik-core/src/catalog", "crates/chronik-core/src/plan", "crates/chronik-core/src/discovery",
+            "crates/chronik-core/src/membership"],
         tests: &["cluster::", "discovery::", "half_failed::", "reassignment::", "stale_catalog::", "steady_state::",
             "many_partitions::", "security::peer::", "chaos::", "ctl::raft::", "ctl::growth::", "ctl::histories::",
             "ctl::lifecycle::", "ctl::majorities::", "ctl::reassignments::", "ctl::recovery::",
-            "ctl::second_cluster::"],
+            "ctl::membership::", "ctl::second_cluster::"],
     },
     Area {
         sources: &["chronik-server/src/shard", "chronik-server/src/deletion", "crates/chronik-core/src/shard",

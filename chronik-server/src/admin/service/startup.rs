@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
+use chronik_core::catalog::Catalog;
 use futures_util::Stream;
+use prost::Message;
 
 use crate::admin::events::EventLog;
 use crate::admin::local_node::LocalNode;
@@ -76,6 +78,23 @@ impl StartupService {
         request: &EventsRequest,
     ) -> impl Stream<Item = ClusterEvent> + Send + use<> {
         self.events.subscribe(request)
+    }
+
+    /// Responds to an encoded request of another node.
+    pub(in crate::admin) async fn handle_peer_request(&self, request: &[u8]) -> Vec<u8> {
+        let response = match PeerRequest::decode(request).unwrap_or_default().request {
+            Some(peer_request::Request::Report(_)) => {
+                let inspection = Inspection::default();
+                let report = self.local.report(&inspection, &Catalog::default()).await;
+                peer_response::Response::Report(report)
+            }
+            Some(peer_request::Request::AdminEndpoint(_)) => {
+                peer_response::Response::AdminEndpoint(self.local.admin_endpoint())
+            }
+            _ => peer_response::Response::Error(not_ready().to_json()),
+        };
+        let response = Some(response);
+        PeerResponse { response }.encode_to_vec()
     }
 
     fn target(&self, node: Option<u64>) -> Result<&LocalNode, AdminError> {

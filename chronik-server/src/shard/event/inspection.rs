@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chronik_core::deletion::Pause;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::witness::Committed;
 use chronik_core::plan::handover::HandoverWait;
 use chronik_core::plan::recovery::ReplicaLog;
 use tokio::sync::oneshot;
@@ -73,6 +74,14 @@ pub(crate) struct TierStatus {
 pub(crate) struct TierFailure {
     pub(crate) reason: String,
     pub(crate) duration: Duration,
+}
+
+/// Where the log of a local replica ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogEnd {
+    pub(crate) committed: Committed,
+    pub(crate) last_index: u64,
+    pub(crate) is_sole_voter: bool,
 }
 
 /// The liveness of another node, as this node sees it.

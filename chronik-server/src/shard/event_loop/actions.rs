@@ -16,6 +16,7 @@ use std::time::Instant;
 use chronik_core::catalog::{Catalog, Outcome, RestoredLog, Topic, TopicOutcome};
 use chronik_core::election::{self, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::membership::hosting::{self, DeletedGroups};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Leadership, RaftAction};
@@ -309,9 +310,7 @@ impl Shard {
     /// never older than a destruction record, so it never brings back a destroyed replica.
     fn on_joined(&mut self) {
         self.restored = RestoredState::default();
-        if let Some(next_group) = self.replicas.catalog().map(Catalog::next_group) {
-            self.destroy_unlisted(next_group);
-        }
+        self.destroy_deleted();
         self.host_all_partitions();
     }
 
@@ -612,37 +611,26 @@ impl Shard {
 
     /// After a snapshot replaced the catalog, creates and destroys local replicas to match it.
     fn on_catalog_replaced(&mut self) {
-        self.destroy_unlisted(GroupUid(u64::MAX));
+        self.destroy_deleted();
         self.host_all_partitions();
         self.compactor.cancel_outdated_passes(&self.replicas);
         self.publish_catalog(CatalogUpdate::Replaced);
         self.publish_view();
     }
 
-    /// Destroys the local replicas that the catalog does not list, if their group id is below `end`.
-    fn destroy_unlisted(&mut self, end: GroupUid) {
+    /// Destroys the local replicas of the topics that the catalog shows to be deleted.
+    fn destroy_deleted(&mut self) {
         self.create_queued_replicas(usize::MAX);
+        let Some(deleted) = self.replicas.catalog().map(DeletedGroups::of) else {
+            return;
+        };
 
-        let mut known = BTreeSet::new();
-        if let Some(catalog) = self.replicas.catalog() {
-            for topic in catalog.topics.values() {
-                known.extend(topic.partitions.iter().map(|partition| partition.group));
-            }
-        }
-
-        let is_deleted =
-            |group: &GroupUid| *group != GroupUid::META && *group < end && !known.contains(group);
-        let deleted: Vec<GroupUid> = self
-            .replicas
-            .iter()
-            .map(Replica::uid)
-            .filter(is_deleted)
-            .collect();
-
-        for group in deleted {
+        let local = self.replicas.iter().map(Replica::uid);
+        for group in Vec::from_iter(local.filter(|group| deleted.contains(*group))) {
             self.destroy_replica(group);
         }
-        self.metadata.unregister_groups(is_deleted);
+        self.metadata
+            .unregister_groups(|group| deleted.contains(*group));
     }
 
     /// Makes the local replicas of all topics match their assignments.
@@ -681,12 +669,8 @@ impl Shard {
             return;
         }
 
-        // A replica that was removed from the group must no longer take part in it. It is not enough that the assignment
-        // lacks this node, because after a restart the catalog may be older than the replica. The catalog counts the
-        // removals of each node, and a replica id includes that count as of its creation, so a higher count is proof.
         if let Some(replica) = self.replicas.get(group)
-            && ReplicaId(replica.group().replica()).removal_count()
-                < partition.removal_count(me.node())
+            && hosting::is_removed(ReplicaId(replica.group().replica()), partition)
         {
             let catalog = self.replicas.catalog();
             if catalog.is_some_and(|catalog| has_discarded_records(replica, catalog)) {

@@ -4,8 +4,9 @@
 //! WAL's writer, creates what the shards share, and gives each shard the replicas that hash to it.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_core::deletion::Timing;
 use chronik_core::election;
@@ -87,6 +88,8 @@ pub(crate) struct Start {
     pub(crate) snapshot_log_entries: u64,
     /// The snapshot that this node was restored from, if any.
     pub(crate) restored: Option<Restored>,
+    /// The only voter of a group does not elect itself until [`ShardRouter::release_sole_voters`] is called.
+    pub(crate) holds_sole_voters: bool,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -111,6 +114,10 @@ pub(crate) struct Started {
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
     pub(crate) scrubber: Scrubber,
+    /// The last frame that the replay has found.
+    pub(crate) start_lsn: u64,
+    /// The last frame that is durable, at most a tick ago.
+    pub(crate) durable_lsn: Arc<AtomicU64>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -169,6 +176,14 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     }
 
     let lost = std::mem::take(&mut recovered.lost);
+    let start_lsn = recovered.durable_lsn;
+    let durable_lsn = Arc::new(AtomicU64::new(start_lsn));
+    // A node with a new log has no catalog that could be outdated.
+    let returned_at = if start_lsn > 0 {
+        Some(Instant::now())
+    } else {
+        None
+    };
     info!(
         replicas = recovered.groups.len(),
         direct_io = recovered.direct_io,
@@ -275,6 +290,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             catch_up: CatchUpThrottle::new(Arc::clone(&throttle), metrics.clone()),
             elections: Elections::new(
                 election::Settings::new(start.node, settings.stall_timeout),
+                start.holds_sole_voters,
                 metrics.clone(),
             ),
             metadata: MetadataService::new(
@@ -296,6 +312,9 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             ticker: Ticker::new(start.tick, start.heartbeat_ticks, start.lag_max),
             review: Default::default(),
             unsettled: Default::default(),
+            returned_at,
+            timing,
+            durable_lsn: durable_lsn.clone(),
             checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
             window: WindowMonitor::new(producer_limit.clone()),
             producer_accounts: producer_accounts.clone(),
@@ -353,6 +372,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         health: health_receiver,
         state_log,
         scrubber,
+        start_lsn,
+        durable_lsn,
     })
 }
 
@@ -419,7 +440,11 @@ fn add_replicas(shards: &mut [Shard], rebuilt: Vec<Rebuilt>) {
 
     // The first flush then applies the metadata entries that are known to be committed, before any replica is created
     // from the catalog.
-    first.replicas.touch(GroupUid::META);
+    let replica = first.replicas.touch(GroupUid::META);
+    if let Some(metadata) = replica.and_then(Replica::metadata_mut) {
+        // It shares its ReadIndex round with the one that makes the node ready.
+        metadata.request_confirmation(Instant::now());
+    }
     first.step_elections(election::Event::Started);
 
     // The view must be there before any peer can ask whether it is still a member.

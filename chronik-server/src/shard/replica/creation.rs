@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, RestoredLog, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
+use chronik_core::membership::hosting;
 use chronik_core::partition::{Log, Restore};
 use chronik_core::raft::{self, Install, Members, RaftGroup, Settings as GroupSettings, Stored};
 use chronik_core::wire::{Reader, WireError, Writer};
@@ -39,35 +40,18 @@ const VERSION: u8 = 2;
 
 impl ReplicaCreation {
     /// Returns the replica of a partition that `me`, this incarnation of the node, should have, if any.
-    ///
-    /// A restored cluster starts with one node, which has all partitions until the other nodes have joined, whether
-    /// they are assigned to it or not.
     pub(crate) fn of_partition(
         me: ReplicaId,
         topic: &Topic,
         number: usize,
         is_restored: bool,
     ) -> Option<ReplicaCreation> {
-        let partition = &topic.partitions[number];
-        let replica = me.with_removal_count(partition.removal_count(me.node()));
-        let is_initial_voter = partition.initial_voters.contains(&replica);
-        let is_hosted = partition.replicas.contains(&me.node())
-            || partition.observers.contains(&me.node())
-            || (is_initial_voter && is_restored);
-
-        if !is_hosted {
-            return None;
-        }
-
+        let new = hosting::plan_replica(me, &topic.partitions[number], is_restored)?;
         Some(ReplicaCreation {
             topic: topic.id,
             partition: number as u32,
-            replica,
-            voters: if is_initial_voter {
-                partition.initial_voters.clone()
-            } else {
-                Vec::new()
-            },
+            replica: new.id,
+            voters: new.voters,
         })
     }
 

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Command, Origin, Outcome, Proposal};
-use chronik_core::deletion::RECONFIRM_AFTER;
 use chronik_core::ids::NodeId;
+use chronik_core::membership::Confirmation;
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::{Entry, Message};
 use chronik_core::raft::{Install, InvalidMessage, RaftAction, RaftGroup, changes_members};
@@ -26,17 +26,9 @@ pub(crate) struct MetadataReplica {
     applied: u64,
     /// The last index in the log when this process opened the group: an earlier process may have applied it.
     last_index_at_start: u64,
-    /// When the latest completed ReadIndex round was requested. The log has all that was committed by then.
-    confirmed_at: Option<Instant>,
-    pending_confirmation: Option<PendingConfirmation>,
+    confirmation: Confirmation<Instant>,
     /// A buffer for Raft's actions, reused to avoid allocations.
     actions: Vec<RaftAction>,
-}
-
-/// A ReadIndex round that has not completed yet. Raft repeats it until it does.
-struct PendingConfirmation {
-    round: u64,
-    requested_at: Instant,
 }
 
 /// The effect of one committed proposal.
@@ -86,8 +78,7 @@ impl MetadataReplica {
             group,
             catalog,
             applied,
-            confirmed_at: None,
-            pending_confirmation: None,
+            confirmation: Confirmation::default(),
             actions: Vec::new(),
         }
     }
@@ -110,46 +101,13 @@ impl MetadataReplica {
 
     /// Returns how sure this node can be that its catalog is current; see [`chronik_core::deletion`].
     pub(crate) fn catalog_state(&self) -> CatalogState {
-        CatalogState {
-            confirmed_at: self.confirmed_at,
-            is_applied: self.is_applied(),
-            is_sole_member: self.catalog.nodes.len() <= 1,
-        }
+        self.confirmation
+            .state(&self.group, &self.catalog, self.applied)
     }
 
     /// Has the leader confirm the catalog again, if that is due. Returns whether the replica must be drained.
     pub(crate) fn request_confirmation(&mut self, now: Instant) -> bool {
-        // No other replica can have committed anything.
-        if self.group.is_sole_voter() && self.group.is_serving() {
-            self.confirmed_at = Some(now);
-            self.pending_confirmation = None;
-            return false;
-        }
-
-        let is_recent = self
-            .confirmed_at
-            .is_some_and(|confirmed_at| now < confirmed_at + RECONFIRM_AFTER);
-        if is_recent || self.pending_confirmation.is_some() {
-            return false;
-        }
-
-        self.pending_confirmation = Some(PendingConfirmation {
-            round: self.group.read_index(),
-            requested_at: now,
-        });
-        true
-    }
-
-    /// Whether the metadata group has a leader, and this node has applied an entry of that leader's term, everything
-    /// that was committed when it started, and everything that it has received since.
-    fn is_applied(&self) -> bool {
-        let leadership = self.group.leadership();
-        leadership.leader != 0
-            && !self.group.awaits_confirmation()
-            && self.group.term_of(self.applied) == Some(leadership.term)
-            && self.group.is_caught_up()
-            // Only committed entries are applied, so the commit index is at the last index too.
-            && self.applied == self.group.last_index()
+        self.confirmation.request(&mut self.group, now)
     }
 
     /// Whether the catalog has everything that was committed when this node started; see
@@ -274,10 +232,7 @@ impl MetadataReplica {
             match action {
                 RaftAction::Committed { .. } => {}
                 RaftAction::ReadConfirmed { round, .. } => {
-                    let pending = &mut self.pending_confirmation;
-                    if let Some(completed) = pending.take_if(|pending| pending.round <= round) {
-                        self.confirmed_at = Some(completed.requested_at);
-                    }
+                    self.confirmation.on_read_confirmed(round)
                 }
                 RaftAction::SnapshotWanted => {
                     self.group

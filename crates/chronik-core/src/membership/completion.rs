@@ -53,7 +53,10 @@ impl Completion {
 
     /// Proposes the proof. If Raft rejects it, for example because another change is still in progress, it stays due.
     pub fn propose(&mut self, reassignment: u64, raft: &mut RaftGroup) {
-        if raft.change_members(&[Change::Voter(raft.replica())]).is_ok() {
+        if raft
+            .change_members(&[Change::Voter(raft.replica())])
+            .is_ok()
+        {
             self.proof = Some(Proof {
                 reassignment,
                 term: raft.term(),

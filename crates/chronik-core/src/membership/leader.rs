@@ -93,14 +93,17 @@ impl Leader<'_> {
     /// Whether a replica's node is alive and the replica belongs to its current incarnation.
     pub fn is_available(self, replica: u64, is_alive: impl Fn(NodeId) -> bool) -> bool {
         let replica = ReplicaId(replica);
-        is_alive(replica.node()) && self.catalog.incarnation(replica.node()) == replica.incarnation()
+        is_alive(replica.node())
+            && self.catalog.incarnation(replica.node()) == replica.incarnation()
     }
 
     /// Removes the observers from `target` that are not members yet, unless they can be added now.
     fn omit_new_observers(self, target: &mut Target, can_add: impl Fn(u64) -> bool) {
         let members = self.raft.members();
         target.learners.retain(|learner| {
-            !self.assignment.is_observer(*learner) || members.contains(*learner) || can_add(*learner)
+            !self.assignment.is_observer(*learner)
+                || members.contains(*learner)
+                || can_add(*learner)
         });
     }
 

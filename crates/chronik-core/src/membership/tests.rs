@@ -145,6 +145,10 @@ fn a_node_that_has_forgotten_stops_and_one_that_has_not_waits() {
         (Replaced, None, None, Decision::Wait(Obstacle::Superseded)),
     ];
     for (status, lost, verdict, expected) in table {
-        assert_eq!(decide(status, lost, verdict), expected, "{status:?} {lost:?}");
+        assert_eq!(
+            decide(status, lost, verdict),
+            expected,
+            "{status:?} {lost:?}"
+        );
     }
 }

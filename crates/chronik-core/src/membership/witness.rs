@@ -54,13 +54,17 @@ pub struct Committed {
 /// Why the data directory is known to be an older copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Evidence {
-    #[error("it has told node {witness} that its log reaches LSN {told}, but the log ends at {found}")]
+    #[error(
+        "it has told node {witness} that its log reaches LSN {told}, but the log ends at {found}"
+    )]
     Position {
         witness: NodeId,
         told: u64,
         found: u64,
     },
-    #[error("it counts as the only voter of Raft group {group}, but node {witness} has later entries of that group")]
+    #[error(
+        "it counts as the only voter of Raft group {group}, but node {witness} has later entries of that group"
+    )]
     SoleVoter { witness: NodeId, group: GroupUid },
 }
 

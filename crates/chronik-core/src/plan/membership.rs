@@ -262,9 +262,13 @@ pub fn current_targets(members: &Members, present: impl Fn(u64) -> u64) -> (Vec<
 }
 
 /// The name of a Raft group that would have no in-sync majority if `node` lost its data, if there is one.
+///
+/// `voter_sets` returns the voters that the leader of a partition reports, as two sets in a joint state. During a
+/// reassignment, only they say what the partition depends on. The reassignment may be waiting for this very node.
 pub fn without_majority(
     catalog: &Catalog,
     node: NodeId,
+    voter_sets: impl Fn(GroupUid) -> Option<[Vec<NodeId>; 2]>,
     is_in_sync: impl Fn(GroupUid, NodeId) -> bool,
 ) -> Option<String> {
     let survives = |group: GroupUid, voters: &[NodeId]| {
@@ -281,10 +285,20 @@ pub fn without_majority(
 
     catalog.topics.values().find_map(|topic| {
         let number = topic.partitions.iter().position(|partition| {
-            // During a reassignment any mix of the old and the new replicas may be the voters.
-            let sets = [&partition.replicas, &partition.original_replicas];
-            let mut sets = sets.into_iter().filter(|nodes| nodes.contains(&node));
-            sets.any(|nodes| !survives(partition.group, nodes))
+            let mut sets = None;
+            if partition.is_reassigning() {
+                sets = voter_sets(partition.group);
+            }
+
+            // Without a leader, any mix of the old and the new replicas may be the voters.
+            let sets = sets.unwrap_or_else(|| {
+                [
+                    partition.replicas.clone(),
+                    partition.original_replicas.clone(),
+                ]
+            });
+            sets.iter()
+                .any(|nodes| nodes.contains(&node) && !survives(partition.group, nodes))
         })?;
         Some(format!("partition {}/{number}", topic.name))
     })

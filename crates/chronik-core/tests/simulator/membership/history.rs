@@ -97,7 +97,8 @@ impl History {
         }
 
         assert!(
-            members.is_majority(|voter| !history.destroyed.contains(&voter) && !self.is_lost(voter)),
+            members
+                .is_majority(|voter| !history.destroyed.contains(&voter) && !self.is_lost(voter)),
             "a Raft group keeps a majority of existing replicas: group {group} has {members:x?}, and {:x?} were destroyed",
             history.destroyed
         );

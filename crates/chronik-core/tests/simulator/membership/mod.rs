@@ -15,6 +15,7 @@ mod operator;
 mod process;
 mod world;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -34,15 +35,13 @@ const TICK: Duration = Duration::from_millis(100);
 const FAULTS_FOR: Duration = Duration::from_secs(50);
 const HEALS_WITHIN: Duration = Duration::from_secs(60);
 /// Enough to meet every situation, few enough for an unoptimized build.
-const SEEDS: u64 = 24;
+const SEEDS: u64 = 40;
 
 /// A defect that is planted to show that the simulation finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
     /// A leader reports a reassignment as complete as soon as it sees the target members, as in version 0.1.0.
     ReportWithoutProof,
-    /// A new leader changes the members before its catalog is confirmed.
-    StaleCatalogMoves,
     /// A node that has lost its log starts with an empty one, as in version 0.1.0.
     EmptyLogVotes,
     /// No peer tells a node that its directory is an older copy, as in version 0.1.0.
@@ -51,17 +50,38 @@ enum Bug {
     SoleVoterUnquestioned,
 }
 
-/// How often the situations that matter have occurred.
-#[derive(Clone, Copy, Debug, Default)]
-struct Coverage {
-    cancellations: u64,
-    decommissions: u64,
-    disks_wiped: u64,
-    logs_lost: u64,
-    rollbacks: u64,
-    rollbacks_to_a_sole_voter: u64,
-    older_copies_recognized: u64,
-    directories_set_aside: u64,
+/// Each bug with the first seed that detects it.
+const BUGS: [(Bug, u64); 4] = [
+    (Bug::ReportWithoutProof, 301),
+    (Bug::EmptyLogVotes, 29),
+    (Bug::OlderCopyVotes, 29),
+    (Bug::SoleVoterUnquestioned, 427),
+];
+
+/// What the seeds have to reach, or they prove little.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Situation {
+    Cancellation,
+    Decommission,
+    DiskWiped,
+    LogLost,
+    Rollback,
+    RollbackToSoleVoter,
+    OlderCopyRecognized,
+    DirectorySetAside,
+}
+
+impl Situation {
+    const ALL: [Situation; 8] = [
+        Situation::Cancellation,
+        Situation::Decommission,
+        Situation::DiskWiped,
+        Situation::LogLost,
+        Situation::Rollback,
+        Situation::RollbackToSoleVoter,
+        Situation::OlderCopyRecognized,
+        Situation::DirectorySetAside,
+    ];
 }
 
 #[derive(Debug)]
@@ -74,7 +94,8 @@ struct Failure {
 
 #[derive(Default)]
 struct Outcome {
-    coverage: Vec<Coverage>,
+    /// How often each situation has occurred.
+    coverage: BTreeMap<Situation, u64>,
     failures: Vec<Failure>,
 }
 
@@ -83,7 +104,7 @@ fn all_nodes() -> impl Iterator<Item = NodeId> {
 }
 
 #[test]
-fn all_membership_seeds_keep_the_invariants() {
+fn all_seeds_keep_the_invariants() {
     let from = setting("CHRONIK_SIM_FROM", 1);
     let outcome = run_all(from..from + setting("CHRONIK_SIM_SEEDS", SEEDS), None);
 
@@ -95,40 +116,43 @@ fn all_membership_seeds_keep_the_invariants() {
     }
     assert_eq!(outcome.failures.len(), 0, "some seeds fail");
 
-    let situations: [(&str, fn(&Coverage) -> u64); 8] = [
-        ("cancellations", |run| run.cancellations),
-        ("decommissions", |run| run.decommissions),
-        ("wiped disks", |run| run.disks_wiped),
-        ("lost logs", |run| run.logs_lost),
-        ("rollbacks", |run| run.rollbacks),
-        ("rollbacks to a sole voter", |run| run.rollbacks_to_a_sole_voter),
-        ("recognized copies", |run| run.older_copies_recognized),
-        ("directories set aside", |run| run.directories_set_aside),
-    ];
-    for (name, count) in situations {
-        let total: u64 = outcome.coverage.iter().map(count).sum();
-        println!("{total} {name}");
-        assert!(total > 0, "the seeds have no {name}");
+    println!("{:#?}", outcome.coverage);
+    for situation in Situation::ALL {
+        assert!(
+            outcome.coverage.contains_key(&situation),
+            "{situation:?} never occurred"
+        );
     }
 }
 
-/// Tries the seeds in order, until one detects the bug. `cargo xtask sim --mutants` runs this.
+/// The search for each bug begins at the seed that found it last. If this test has become slow, the next one prints new seeds.
+#[test]
+fn planted_bugs_are_detected() {
+    for (bug, seed) in BUGS {
+        find_detecting_seed(bug, seed..seed + 1000);
+    }
+}
+
+/// `cargo xtask sim --mutants` runs this.
 #[test]
 #[ignore = "minutes without optimization"]
-fn every_planted_fault_is_detected_in_membership() {
-    for bug in [
-        Bug::ReportWithoutProof,
-        Bug::EmptyLogVotes,
-        Bug::OlderCopyVotes,
-        Bug::SoleVoterUnquestioned,
-        Bug::StaleCatalogMoves,
-    ] {
-        let outcome = run_all(1..1 + setting("CHRONIK_SIM_SEEDS", 2000), Some(bug));
-        match outcome.failures.first() {
-            Some(failure) => println!("{bug:?}: seed {} finds that {}", failure.seed, failure.reason),
-            None => println!("{bug:?} SURVIVES"),
-        }
+fn every_planted_fault_is_detected() {
+    for (bug, _) in BUGS {
+        find_detecting_seed(bug, 1..1 + setting("CHRONIK_SIM_SEEDS", 2000));
     }
+}
+
+fn find_detecting_seed(bug: Bug, seeds: Range<u64>) {
+    let outcome = run_all(seeds.clone(), Some(bug));
+    let failure = outcome.failures.first();
+    let failure = failure.unwrap_or_else(|| panic!("{bug:?} survives the seeds {seeds:?}"));
+    println!("{bug:?}: seed {} finds: {}", failure.seed, failure.reason);
+
+    let control = run(failure.seed, None).err();
+    assert!(
+        control.is_none(),
+        "the seed also fails without {bug:?}: {control:?}"
+    );
 }
 
 /// Runs seeds on two threads. With a bug, it stops at the first failure.
@@ -144,7 +168,11 @@ fn run_all(seeds: Range<u64>, bug: Option<Bug>) -> Outcome {
 
             let mut outcome = outcome.lock().expect("no thread panics here");
             match result {
-                Ok(coverage) => outcome.coverage.push(coverage),
+                Ok(situations) => {
+                    for situation in situations {
+                        *outcome.coverage.entry(situation).or_default() += 1;
+                    }
+                }
                 Err(failure) => outcome.failures.push(failure),
             }
             if bug.is_some() && !outcome.failures.is_empty() {
@@ -162,7 +190,7 @@ fn run_all(seeds: Range<u64>, bug: Option<Bug>) -> Outcome {
     outcome
 }
 
-fn run(seed: u64, bug: Option<Bug>) -> Result<Coverage, Failure> {
+fn run(seed: u64, bug: Option<Bug>) -> Result<Vec<Situation>, Failure> {
     let mut rng = Rng::new(!seed);
     let founders = if rng.per_mille(350) { 1 } else { 3 };
     let mut world = World::new(seed, founders, bug);
@@ -184,18 +212,25 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<Coverage, Failure> {
             if rng.per_mille(faults_per_mille) {
                 nemesis.act(&mut world, &mut operator);
             }
-            if nemesis.has_disk_faults && rng.per_mille(5) {
+            if nemesis.has_disk_faults && rng.per_mille(15) {
                 nemesis.take_snapshots(&world);
             }
         }
-        heal(&mut world, &operator);
+
+        // A planted bug has to break one of the three invariants, and not just keep the cluster from coming to rest.
+        if bug.is_none() {
+            heal(&mut world, &operator);
+        }
     });
 
-    result.map(|()| world.coverage).map_err(|reason| Failure {
-        seed,
-        reason,
-        story: format!("{}\n{}", world.events.join("\n"), world.describe()),
-    })
+    match result {
+        Ok(()) => Ok(world.situations),
+        Err(reason) => Err(Failure {
+            seed,
+            reason,
+            story: format!("{}\n{}", world.events.join("\n"), world.describe()),
+        }),
+    }
 }
 
 /// Ends all faults, and waits until the cluster is at rest.
@@ -210,9 +245,15 @@ fn heal(world: &mut World, operator: &Operator) {
         }
     }
 
-    let committed_before = Vec::from_iter(
-        (world.history.partitions()).map(|partition| (partition.group, world.history.committed(partition.group))),
-    );
+    let mut committed_before = Vec::new();
+    for group in world
+        .history
+        .live_groups()
+        .filter(|group| *group != GroupUid::META)
+    {
+        committed_before.push((group, world.history.committed(group)));
+    }
+
     let deadline = world.now + HEALS_WITHIN;
     loop {
         for _ in 0..20 {

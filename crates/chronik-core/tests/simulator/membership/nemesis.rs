@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::raft::changes_members;
+use chronik_core::raft::{Members, changes_members};
 
 use super::disk::Directory;
 use super::operator::Operator;
 use super::world::World;
-use super::{Bug, all_nodes};
+use super::{Bug, Situation, all_nodes};
 
 /// Long enough for a starting node to hear from the peers that it reaches.
 const FIRST_CONTACT: Duration = Duration::from_secs(1);
@@ -51,6 +51,8 @@ impl Nemesis {
             _ if !self.has_disk_faults || !may_lose_disk(world, operator, node) => {}
             11..=12 => lose_disk(world, node),
             13..=15 => lose_log(world, node),
+            // This bug also silences the witnesses, and an older copy would be found in its place.
+            _ if world.bug == Some(Bug::EmptyLogVotes) => lose_log(world, node),
             _ => self.roll_back(world, node),
         }
     }
@@ -68,14 +70,17 @@ impl Nemesis {
 
     fn roll_back(&mut self, world: &mut World, node: NodeId) {
         let snapshots = self.snapshots.entry(node).or_default();
-        let Some(snapshot) = world.rng.pick(snapshots).cloned() else {
+        // The snapshots from before the cluster or a partition grew are few, and the most dangerous.
+        let mut candidates = Vec::from_iter(snapshots.iter());
+        candidates.retain(|snapshot| !sole_voter_logs(snapshot).is_empty());
+        if candidates.is_empty() || world.rng.per_mille(200) {
+            candidates = Vec::from_iter(snapshots.iter());
+        }
+        let Some(snapshot) = world.rng.pick(&candidates).copied().cloned() else {
             return;
         };
         // A log without a write counts as lost, which is another fault.
         if snapshot.id != world.machine(node).directory.id || snapshot.lsn() == 0 {
-            return;
-        }
-        if world.bug == Some(Bug::EmptyLogVotes) {
             return;
         }
 
@@ -94,9 +99,9 @@ impl Nemesis {
         }
 
         world.note(format!("node {node} goes back to LSN {}", snapshot.lsn()));
-        world.coverage.rollbacks += 1;
+        world.situations.push(Situation::Rollback);
         if !sole_voter_logs(&snapshot).is_empty() {
-            world.coverage.rollbacks_to_a_sole_voter += 1;
+            world.situations.push(Situation::RollbackToSoleVoter);
         }
         world.history.on_directory_lost(node, snapshot.incarnation);
         world.kill(node, Duration::ZERO);
@@ -105,19 +110,34 @@ impl Nemesis {
     }
 }
 
-/// Whether a lost disk has not been replaced in every Raft group yet.
+/// Whether a lost disk has not been replaced in every Raft group yet, or a member has not stored that.
 pub(super) fn is_degraded(world: &World) -> bool {
     let history = &world.history;
-    let has_lost_directory = world.nodes_in_use().into_iter().any(|node| {
-        let current = history.catalog.replica_on(node);
-        history.is_lost(current.0)
-    });
-    let mut members = history.live_groups().filter_map(|group| history.members(group));
-    has_lost_directory
-        || members.any(|members| {
-            let mut voters = members.voters.iter().chain(&members.voters_outgoing);
-            voters.any(|voter| history.is_lost(*voter))
-        })
+    let counts_on_lost_disk = |members: &Members| {
+        let mut voters = members.voters.iter().chain(&members.voters_outgoing);
+        voters.any(|voter| history.is_lost(*voter))
+    };
+
+    for node in world.nodes_in_use() {
+        if history.is_lost(history.catalog.replica_on(node).0) {
+            return true;
+        }
+    }
+
+    history.live_groups().any(|group| {
+        let Some(members) = history.members(group) else {
+            return false;
+        };
+        let logs = world
+            .machines
+            .iter()
+            .flat_map(|machine| &machine.directory.log);
+        let mut replicas = logs.filter_map(|log| log.replicas.get(&group));
+        counts_on_lost_disk(members)
+            || replicas.any(|replica| {
+                members.is_voter(replica.id.0) && counts_on_lost_disk(&replica.stored.members)
+            })
+    })
 }
 
 fn may_lose_disk(world: &World, operator: &mut Operator, node: NodeId) -> bool {
@@ -148,8 +168,7 @@ fn may_lose_disk(world: &World, operator: &mut Operator, node: NodeId) -> bool {
 
     groups.chain([GroupUid::META]).all(|group| {
         let has_three_voters = history.members(group).is_some_and(|members| {
-            members.voters.len() >= 3
-                && (!members.is_joint() || members.voters_outgoing.len() >= 3)
+            members.voters.len() >= 3 && (!members.is_joint() || members.voters_outgoing.len() >= 3)
         });
         has_three_voters && !operator.shrinking.contains(&group)
     })
@@ -167,8 +186,9 @@ fn can_recognize(world: &World, peer: NodeId, node: NodeId, snapshot: &Directory
 
     let sole_logs = sole_voter_logs(snapshot);
     let heard = process.witness.heard().get(&node);
-    let has_heard_more = heard
-        .is_some_and(|heard| heard.incarnation == snapshot.incarnation && heard.lsn > snapshot.lsn());
+    let has_heard_more = heard.is_some_and(|heard| {
+        heard.incarnation == snapshot.incarnation && heard.lsn > snapshot.lsn()
+    });
     // A cluster of one node asks no peer.
     let has_committed_more = !sole_logs.contains_key(&GroupUid::META)
         && sole_logs.iter().any(|(group, last_index)| {
@@ -194,14 +214,14 @@ fn sole_voter_logs(snapshot: &Directory) -> BTreeMap<GroupUid, u64> {
 
 fn lose_disk(world: &mut World, node: NodeId) {
     world.note(format!("node {node} is wiped"));
-    world.coverage.disks_wiped += 1;
+    world.situations.push(Situation::DiskWiped);
     stop_and_lose(world, node);
     world.wipe(node);
 }
 
 fn lose_log(world: &mut World, node: NodeId) {
     world.note(format!("node {node} loses its log"));
-    world.coverage.logs_lost += 1;
+    world.situations.push(Situation::LogLost);
     stop_and_lose(world, node);
     world.machine_mut(node).directory.log = None;
 }

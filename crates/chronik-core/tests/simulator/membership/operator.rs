@@ -12,8 +12,8 @@ use chronik_core::catalog::{
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::plan::membership::plan_voters_without;
 
-use super::all_nodes;
 use super::world::World;
+use super::{Situation, all_nodes};
 
 const TOPICS: [&str; 2] = ["orders", "payments"];
 
@@ -143,9 +143,13 @@ impl Operator {
         if shrinks {
             self.shrinking.insert(partition.group);
         }
-        world.coverage.cancellations += 1;
+        world.situations.push(Situation::Cancellation);
         let since = partition.reassigned_at;
-        let command = reassignment(topic, Destination::Cancel, Precondition::Reassigning { since });
+        let command = reassignment(
+            topic,
+            Destination::Cancel,
+            Precondition::Reassigning { since },
+        );
         submit(world, format!("cancel group {}", partition.group), command);
     }
 
@@ -193,7 +197,11 @@ impl Operator {
             return;
         };
         if wanted == catalog.meta_voters {
-            submit(world, format!("remove node {node}"), Command::RemoveNode(node));
+            submit(
+                world,
+                format!("remove node {node}"),
+                Command::RemoveNode(node),
+            );
         } else if wanted.len() >= 3 {
             let event = format!("set the metadata voters to {wanted:?}");
             let present = catalog.meta_voters.clone();
@@ -209,7 +217,7 @@ impl Operator {
 
         if world.machine(node).is_in_use && !world.history.catalog.nodes.contains_key(&node) {
             world.note(format!("node {node} is switched off"));
-            world.coverage.decommissions += 1;
+            world.situations.push(Situation::Decommission);
             world.kill(node, std::time::Duration::MAX / 2);
             world.machine_mut(node).is_in_use = false;
         }
@@ -245,7 +253,11 @@ fn pause_or_resume(world: &mut World) {
             operation: partition.reassigned_at,
             is_paused,
         };
-        submit(world, format!("set group {} paused: {is_paused}", partition.group), command);
+        submit(
+            world,
+            format!("set group {} paused: {is_paused}", partition.group),
+            command,
+        );
     }
 }
 

@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::catalog::{
-    Catalog, Command, Ending, Listeners, Node, Origin, Outcome, Proposal,
-};
+use chronik_core::catalog::{Catalog, Command, Ending, Listeners, Node, Origin, Outcome, Proposal};
 use chronik_core::deletion::{CatalogState, Timing};
 use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{GroupUid, HistoryId, NodeId, ReplicaId};
@@ -75,7 +73,12 @@ pub(super) struct Replica {
 
 impl Process {
     /// Starts from a directory that has been admitted and has a log.
-    pub(super) fn start(node: NodeId, directory: &Directory, boot: u64, io: &mut Io<'_>) -> Process {
+    pub(super) fn start(
+        node: NodeId,
+        directory: &Directory,
+        boot: u64,
+        io: &mut Io<'_>,
+    ) -> Process {
         let log = directory.log.clone().expect("the directory has a log");
         let start = Position {
             incarnation: directory.incarnation,
@@ -145,7 +148,9 @@ impl Process {
         if catalog.ending(peer, catalog.incarnation(peer)) == Some(Ending::Removed) {
             return false;
         }
-        !self.metadata().is_sole_voter() || catalog.meta_learners().any(|node| node == peer) || catalog.meta_voters.contains(&peer)
+        !self.metadata().is_sole_voter()
+            || catalog.meta_learners().any(|node| node == peer)
+            || catalog.meta_voters.contains(&peer)
     }
 
     pub(super) fn is_alive(&self, node: NodeId, now: Duration) -> bool {
@@ -212,16 +217,20 @@ impl Process {
                 self.send(from, Message::CommitsResponse(commits.collect()), io);
             }
             Message::CommitsResponse(mut commits) => {
-                if matches!(io.bug, Some(Bug::OlderCopyVotes | Bug::SoleVoterUnquestioned)) {
+                if matches!(
+                    io.bug,
+                    Some(Bug::OlderCopyVotes | Bug::SoleVoterUnquestioned)
+                ) {
                     commits.clear();
                 }
                 let groups = self.replicas.keys();
                 let last_indexes = BTreeMap::from_iter(
                     groups.filter_map(|group| Some((*group, self.sole_last_index(*group)?))),
                 );
-                self.witness.compare(from, &commits, &self.catalog, |group| {
-                    last_indexes.get(&group).copied()
-                });
+                self.witness
+                    .compare(from, &commits, &self.catalog, |group| {
+                        last_indexes.get(&group).copied()
+                    });
             }
         }
     }
@@ -229,8 +238,9 @@ impl Process {
     fn receive_positions(&mut self, from: NodeId, exchange: Exchange, io: &Io<'_>) {
         let mut replicas = self.replicas.values();
         let has_recovered = self.catalog.meta_voters.len() > 1
-            && replicas
-                .all(|replica| replica.raft.is_caught_up() && replica.raft.leadership().leader != 0);
+            && replicas.all(|replica| {
+                replica.raft.is_caught_up() && replica.raft.leadership().leader != 0
+            });
         self.witness
             .receive(from, censor(exchange, io.bug), has_recovered);
     }
@@ -293,7 +303,9 @@ impl Process {
         };
         let entry = Proposal { origin, command }.encode();
         let raft = self.raft_mut(GroupUid::META);
-        _ = raft.expect("a node has the metadata group").propose([entry]);
+        _ = raft
+            .expect("a node has the metadata group")
+            .propose([entry]);
     }
 
     fn finish_reassignment(&mut self, report: CompletionReport, io: &Io<'_>) {
@@ -407,7 +419,8 @@ impl Process {
                 rack: None,
             })
         } else if self.metadata().is_serving()
-            && let Some(wanted) = growth::plan_voters(catalog, 3, |node| self.is_alive(node, io.now))
+            && let Some(wanted) =
+                growth::plan_voters(catalog, 3, |node| self.is_alive(node, io.now))
         {
             Command::SetMetaVoters {
                 present: catalog.meta_voters.clone(),
@@ -436,8 +449,7 @@ impl Process {
             Some(Bug::ReportWithoutProof) => report_without_proof(leader),
             _ => replica.completion.report(leader),
         };
-        let has_current_catalog = io.bug == Some(Bug::StaleCatalogMoves)
-            || io.bug == Some(Bug::ReportWithoutProof)
+        let has_current_catalog = io.bug == Some(Bug::ReportWithoutProof)
             || membership::may_change_members(self.catalog_state(), replica.leader_since);
         let proof_due = replica.completion.due(leader);
         let planned = leader.plan_step(true, is_alive, |_| 0);
@@ -695,7 +707,10 @@ impl Process {
         let replica = self.replicas.remove(&group).expect("a local replica");
         io.history
             .on_destroyed(group, ReplicaId(replica.raft.replica()));
-        self.write(GroupUid::META, Record::HardState(self.metadata().hard_state()));
+        self.write(
+            GroupUid::META,
+            Record::HardState(self.metadata().hard_state()),
+        );
         self.write(group, Record::Destroy);
     }
 }

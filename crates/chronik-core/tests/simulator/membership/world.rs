@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use chronik_core::catalog::Command;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::membership::fencing::{
-    self, Decision, Fenced, MemberStatus, RollbackVerdict,
-};
+use chronik_core::membership::fencing::{self, Decision, Fenced, MemberStatus, RollbackVerdict};
 use chronik_core::plan::membership::without_majority;
 use chronik_core::raft::RaftGroup;
 
@@ -14,7 +12,7 @@ use super::disk::{Directory, Log};
 use super::history::History;
 use super::network::Network;
 use super::process::{Io, Process};
-use super::{Bug, Coverage, TICK, all_nodes};
+use super::{Bug, Situation, TICK, all_nodes};
 use crate::rng::Rng;
 
 const STEPS_PER_TICK: u64 = 4;
@@ -25,7 +23,7 @@ pub(super) struct World {
     pub(super) machines: Vec<Machine>,
     pub(super) network: Network,
     pub(super) history: History,
-    pub(super) coverage: Coverage,
+    pub(super) situations: Vec<Situation>,
     pub(super) bug: Option<Bug>,
     /// What happened, for the report of a failure.
     pub(super) events: Vec<String>,
@@ -74,7 +72,7 @@ impl World {
             machines: machines.collect(),
             network: Network::default(),
             history,
-            coverage: Coverage::default(),
+            situations: Vec::new(),
             bug,
             events: Vec::new(),
             steps: 0,
@@ -232,7 +230,7 @@ impl World {
             "an intact directory is never given up: node {node} has {evidence:?} and {lost:?}"
         );
         self.note(format!("node {node} is fenced: {evidence:?} {lost:?}"));
-        self.coverage.older_copies_recognized += 1;
+        self.situations.push(Situation::OlderCopyRecognized);
         self.kill(node, Duration::ZERO);
         if fenced == Fenced::RolledBack {
             self.wipe(node);
@@ -257,10 +255,20 @@ impl World {
                 .is_some_and(|raft| raft.members().is_voter(id) && raft.is_in_sync(id))
         };
 
-        Some(match without_majority(catalog, node, is_in_sync) {
-            None => RollbackVerdict::Rejoin,
-            Some(group) => RollbackVerdict::NoMajority(group),
-        })
+        let voter_sets = |group| {
+            let members = self.leader(group)?.members();
+            Some([members.voters, members.voters_outgoing].map(|voters| {
+                let nodes = voters.into_iter().map(|voter| ReplicaId(voter).node());
+                nodes.collect()
+            }))
+        };
+
+        Some(
+            match without_majority(catalog, node, voter_sets, is_in_sync) {
+                None => RollbackVerdict::Rejoin,
+                Some(group) => RollbackVerdict::NoMajority(group),
+            },
+        )
     }
 
     /// Starts the process of a node, or takes the next step that it needs before that.
@@ -280,7 +288,7 @@ impl World {
         if directory.is_outdated || has_lost_its_log {
             if self.request_verdict(node) == Some(RollbackVerdict::Rejoin) {
                 self.note(format!("node {node} sets its directory aside"));
-                self.coverage.directories_set_aside += 1;
+                self.situations.push(Situation::DirectorySetAside);
                 self.wipe(node);
             }
         } else if directory.incarnation == 0 {
@@ -298,7 +306,8 @@ impl World {
         }
 
         let member = NodeId(self.rng.within(1, self.machines.len() as u64));
-        if self.reach(node, member).is_some() {
+        let process = self.reach(node, member);
+        if process.is_some_and(|process| !process.catalog.cluster_id.is_empty()) {
             self.with_process(member, |process, _, io| {
                 process.propose(Command::Admit { node, directory }, io)
             });
