@@ -12,6 +12,7 @@ mod pools;
 mod replication;
 mod restores;
 mod tiering;
+mod upgrade;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,11 +32,12 @@ pub(super) use deletions::{check_deletions, pause_to_proto};
 pub(super) use discarded::find_discarded_replicas;
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
 pub(super) use min_insync::{apply_min_insync_replicas, check_min_insync_replicas};
-pub(super) use only_copy::{find_only_copy, find_other_cluster};
+pub(super) use only_copy::{check_other_clusters, foreign_node_to_proto};
 pub(super) use pools::{check_pools, list_full_pools};
 pub(super) use replication::check_replication;
 pub(super) use restores::check_restores;
 pub(super) use tiering::check_tiering;
+pub(super) use upgrade::check_feature_level;
 pub(super) use zones::check_zones;
 
 /// The report of every member, or an error message where there is none.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chronik_core::catalog::{Catalog, Command, Ending, Outcome};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::membership::fencing::{LostEntries, MemberStatus, RollbackVerdict};
 use chronik_core::plan::membership::without_majority;
 use futures_util::future::join_all;
 use tracing::warn;
@@ -12,7 +13,7 @@ use tracing::warn;
 use super::positions::ObservedPositions;
 use super::{Leadership, MetadataWatch, Proposals, View};
 use crate::peer::Peers;
-use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
+use crate::rpc::{Reply, Request};
 use crate::shard::ShardRouter;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,8 +50,7 @@ impl Incarnations {
 
     /// Whether this incarnation was decommissioned or declared lost. Its node may still be in `cluster.peers`.
     pub(crate) fn is_removed(&self, node: NodeId, incarnation: u64) -> bool {
-        let ending = self.metadata.view().catalog.ending(node, incarnation);
-        incarnation > 0 && matches!(ending, Some(Ending::Removed | Ending::Barred))
+        MemberStatus::of(&self.metadata.view().catalog, node, incarnation).is_final()
     }
 
     /// The status of the process `boot`, which claims to be this incarnation of `node` (0 with an empty directory).
@@ -61,19 +61,8 @@ impl Incarnations {
         boot: u64,
     ) -> MemberStatus {
         let catalog = self.metadata.view().catalog.clone();
-        let ending = if incarnation > 0 {
-            catalog.ending(node, incarnation)
-        } else {
-            None
-        };
-        let status = match ending {
-            Some(Ending::Removed) => return MemberStatus::Removed,
-            Some(Ending::Barred) => return MemberStatus::Barred,
-            Some(Ending::Replaced) => MemberStatus::Replaced,
-            None => MemberStatus::Current,
-        };
-
-        if !self.peers.is_member(node) {
+        let status = MemberStatus::of(&catalog, node, incarnation);
+        if status.is_final() || !self.peers.is_member(node) {
             return status;
         }
 
@@ -182,16 +171,17 @@ impl Incarnations {
             is_in_isr && is_present && counts(group, other)
         };
 
-        if let Some(group) = without_majority(&view.catalog, node, is_in_sync) {
-            return Some(RollbackVerdict::NoMajority(group));
-        }
-
         let mut others = current.clone();
         others.retain(|other| *other != self.node);
         let positions = ObservedPositions::collect(&groups, &self.peers, &others, &view).await;
+        let voter_sets = |group| positions.voter_sets(group);
+        if let Some(group) = without_majority(&view.catalog, node, voter_sets, is_in_sync) {
+            return Some(RollbackVerdict::NoMajority(group));
+        }
+
         let is_caught_up =
             |group, other| is_in_sync(group, other) && positions.is_caught_up(group, other);
-        match without_majority(&view.catalog, node, is_caught_up) {
+        match without_majority(&view.catalog, node, voter_sets, is_caught_up) {
             None => Some(RollbackVerdict::Rejoin),
             Some(_) => None,
         }

@@ -27,6 +27,8 @@ pub(super) struct ObservedPositions(BTreeMap<GroupUid, Observation>);
 struct Observation {
     term: u64,
     caught_up: Vec<NodeId>,
+    /// The voters, and the outgoing ones of a joint state.
+    voter_sets: [Vec<NodeId>; 2],
 }
 
 impl ObservedPositions {
@@ -58,6 +60,10 @@ impl ObservedPositions {
         observation.is_some_and(|observation| observation.caught_up.contains(&node))
     }
 
+    pub(super) fn voter_sets(&self, group: GroupUid) -> Option<[Vec<NodeId>; 2]> {
+        Some(self.0.get(&group)?.voter_sets.clone())
+    }
+
     fn add_local(&mut self, replica: &GroupView) {
         let Some(term_start) = replica.term_start else {
             return;
@@ -72,8 +78,13 @@ impl ObservedPositions {
             };
             position.is_caught_up()
         });
-        let nodes = caught_up.map(|peer| peer.replica.node());
-        self.add(replica.group, replica.term, nodes.collect());
+        let observation = Observation {
+            term: replica.term,
+            caught_up: caught_up.map(|peer| peer.replica.node()).collect(),
+            voter_sets: [&replica.voters, &replica.outgoing]
+                .map(|voters| voters.iter().map(|voter| voter.node()).collect()),
+        };
+        self.add(replica.group, observation);
     }
 
     fn add_report(&mut self, report: NodeReport) {
@@ -85,14 +96,20 @@ impl ObservedPositions {
 
             let members = leader.progress.iter().map(|peer| peer.node_id);
             let caught_up = members.filter(|node| availability::is_caught_up(&leader, *node));
-            let nodes = caught_up.map(NodeId).collect();
-            self.add(GroupUid(replica.group_id), leader.term(), nodes);
+            let observation = Observation {
+                term: leader.term(),
+                caught_up: caught_up.map(NodeId).collect(),
+                voter_sets: [&leader.voters, &leader.outgoing]
+                    .map(|voters| voters.iter().copied().map(NodeId).collect()),
+            };
+            self.add(GroupUid(replica.group_id), observation);
         }
     }
 
-    fn add(&mut self, group: GroupUid, term: u64, caught_up: Vec<NodeId>) {
-        if self.0.get(&group).is_none_or(|known| known.term < term) {
-            self.0.insert(group, Observation { term, caught_up });
+    fn add(&mut self, group: GroupUid, observation: Observation) {
+        let known = self.0.get(&group);
+        if known.is_none_or(|known| known.term < observation.term) {
+            self.0.insert(group, observation);
         }
     }
 }
