@@ -103,7 +103,7 @@ impl Discovery {
     ) -> Result<(), DataDirError> {
         let mut ticks = tokio::time::interval(PROBE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut round = JoinSet::new();
+        let mut round = JoinSet::<Vec<Probed>>::new();
         views.mark_changed();
 
         loop {
