@@ -63,6 +63,8 @@ fn a_tls_handshake_that_loses_large_packets_is_named() {
 #[ignore = "full: waits for several timeouts"]
 fn an_isolated_node_is_alive_but_not_ready() {
     let (three, links) = start_filtered();
+    // `doctor` asks the isolated node directly, at the admin address that node 1 has learned from it.
+    three.run_on(&[1], &["health"]);
 
     links.limit_packets(FILTERED, 0);
     await_write_without_node_3(&three);

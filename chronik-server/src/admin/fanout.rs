@@ -303,6 +303,13 @@ impl Fanout {
         let mut responses = self
             .broadcast_to(NodeReportRequest {}, timeout, |_| true)
             .await?;
+        for (node, response) in &responses {
+            let report = response.result.as_ref().ok();
+            if let Some(status) = report.and_then(|report| report.status.as_ref()) {
+                self.endpoints.insert(*node, status.admin_address.clone());
+            }
+        }
+
         responses.insert(self.local_id(), local);
         Ok(responses)
     }

@@ -1428,6 +1428,9 @@ async fn give_up_forgetful(
     amnesia: Amnesia,
     readiness: &watch::Sender<Readiness>,
 ) -> Result<(), ServerError> {
+    // Clients would wait for their own timeouts at a listener that accepts no connection.
+    node.kafka_sockets.clear();
+
     let admin = node.admin.clone();
     let context = &node.peer_context;
     context

@@ -107,7 +107,10 @@ fn a_node_that_has_lost_only_its_segments_does_not_vote_either() {
 fn a_follower_that_is_behind_still_knows_that_its_peer_runs_from_an_older_copy() {
     let mut three = Three::with_topic(TOPIC);
     take_snapshot(&mut three, 2);
-    three.data(&["wait", "caught-up", "-o", "json"]);
+    write_records(&three, TOPIC, "after the snapshot");
+    // A start tells the peers the position at once.
+    three.cluster.node_mut(2).stop().unwrap();
+    three.cluster.node_mut(2).start().unwrap();
     let held = write_without_node_3(&mut three);
     put_back_snapshot(&three, 2);
 
@@ -291,7 +294,8 @@ fn await_diagnosis(three: &Three, queried: usize, text: &str) {
     let mut last = None;
     let found = wait::until("the diagnosis", CHANGE_BOUND, || {
         let doctor = last.insert(three.run_on(&[queried], &["doctor"]));
-        (doctor.code != 0 && doctor.stdout.contains(text)).then_some(())
+        let is_named = doctor.stdout.contains(text) || doctor.stderr.contains(text);
+        (doctor.code != 0 && is_named).then_some(())
     });
     assert!(found.is_ok(), "{last:?} lacks {text:?}");
 }

@@ -87,7 +87,7 @@ pub(super) enum Api {
 impl Api {
     pub(super) fn services(&self) -> Result<&AdminServices, AdminError> {
         match self {
-            Api::Starting(_) => Err(startup::not_ready()),
+            Api::Starting(startup) => Err(startup.not_ready()),
             Api::Running(services) => Ok(services),
         }
     }

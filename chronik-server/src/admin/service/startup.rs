@@ -8,6 +8,7 @@ use chronik_core::catalog::Catalog;
 use futures_util::Stream;
 use prost::Message;
 
+use crate::admin::Readiness;
 use crate::admin::events::EventLog;
 use crate::admin::local_node::LocalNode;
 use crate::shard::event::Inspection;
@@ -51,7 +52,7 @@ impl StartupService {
     }
 
     pub(in crate::admin) async fn clock(&self, _: ClockRequest) -> Result<Clocks, AdminError> {
-        Err(not_ready())
+        Err(self.not_ready())
     }
 
     pub(in crate::admin) async fn log_digest(
@@ -67,7 +68,7 @@ impl StartupService {
     ) -> Result<LogLevel, AdminError> {
         match &request.expect {
             // The cluster id is not known yet, so it cannot be checked.
-            Some(expect) if expect.cluster_id.is_some() => Err(not_ready()),
+            Some(expect) if expect.cluster_id.is_some() => Err(self.not_ready()),
             _ => self.target(request.node_id)?.set_log_level(&request),
         }
     }
@@ -91,21 +92,26 @@ impl StartupService {
             Some(peer_request::Request::AdminEndpoint(_)) => {
                 peer_response::Response::AdminEndpoint(self.local.admin_endpoint())
             }
-            _ => peer_response::Response::Error(not_ready().to_json()),
+            _ => peer_response::Response::Error(self.not_ready().to_json()),
         };
         let response = Some(response);
         PeerResponse { response }.encode_to_vec()
     }
 
+    /// A node that cannot use its log stays in this state, so the error says what it waits for.
+    pub(super) fn not_ready(&self) -> AdminError {
+        let readiness = self.local.readiness();
+        if readiness.ready || readiness == Readiness::starting() {
+            return AdminError::new(Code::NotReady, "the node is starting: recovering its log")
+                .hint("chronikctl health --wait");
+        }
+        AdminError::new(Code::NotReady, readiness.reasons.join("; ")).hint("chronikctl doctor")
+    }
+
     fn target(&self, node: Option<u64>) -> Result<&LocalNode, AdminError> {
         match node {
-            Some(node) if node != self.local.id().0 => Err(not_ready()),
+            Some(node) if node != self.local.id().0 => Err(self.not_ready()),
             _ => Ok(&self.local),
         }
     }
-}
-
-pub(super) fn not_ready() -> AdminError {
-    AdminError::new(Code::NotReady, "the node is starting: recovering its log")
-        .hint("chronikctl health --wait")
 }
