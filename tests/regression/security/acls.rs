@@ -47,6 +47,29 @@ const DUPLICATE: i16 = 92;
 const UNACCEPTABLE: i16 = 93;
 
 #[test]
+fn a_denial_that_would_match_no_client_is_refused() {
+    const DENY: i8 = 2;
+
+    let broker = Broker::start_with(&[]);
+    let denials = ["Group:*", "Group:guests"].map(|principal| {
+        AclCreation::default()
+            .with_resource_type(TOPIC)
+            .with_resource_name(text("shop-"))
+            .with_resource_pattern_type(PREFIXED)
+            .with_principal(text(principal))
+            .with_host(text("*"))
+            .with_operation(READ)
+            .with_permission_type(DENY)
+    });
+
+    let request = CreateAclsRequest::default().with_creations(denials.into());
+    let results = Wire::connect(&broker).call(2, &request).results;
+    let errors = Vec::from_iter(results.iter().map(|result| result.error_code));
+    assert_eq!(errors, [INVALID_REQUEST, 0]);
+    broker.finish();
+}
+
+#[test]
 fn a_client_can_do_only_what_its_acls_allow() {
     let (broker, _) = secured_broker(|options| options.with_listener("open", "plaintext"));
     for topic in ["shop-orders", "payroll"] {

@@ -122,6 +122,8 @@ fn why_without_effect(write: &Change) -> Option<&'static str> {
                 Some("the name is not a pattern; write a prefix with prefixed = true, or * alone")
             } else if !acl.principal.starts_with("User:") && !acl.principal.starts_with("Group:") {
                 Some("a principal begins with User: or Group:")
+            } else if acl.principal == "Group:*" {
+                Some("Group:* matches no client; name one group, or User:* for all clients")
             } else {
                 None
             }

@@ -195,8 +195,20 @@ impl Acl {
             operation: Operation::from_code(operation)?,
             permission: Permission::from_code(permission)?,
         };
-        acl.validate()?;
+        acl.validate_new()?;
         Ok(acl)
+    }
+
+    /// Validates an ACL that a client wants to create. Unlike [`Self::validate`], this is not applied to the metadata
+    /// log, which may hold ACLs that an earlier version has accepted.
+    pub fn validate_new(&self) -> Result<(), SecurityError> {
+        // Kafka stores such a denial, and it denies nothing. Its author would believe that the resource is protected.
+        if self.permission == Permission::Deny && !self.principal.can_match_client() {
+            return Err(SecurityError::invalid(
+                "this denial would match no client; name User:NAME or Group:NAME, or User:* for all clients",
+            ));
+        }
+        self.validate()
     }
 
     pub fn validate(&self) -> Result<(), SecurityError> {

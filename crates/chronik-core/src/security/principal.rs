@@ -14,7 +14,7 @@ use super::error::check_name;
 const SUBJECT_ATTRIBUTES: [&str; 9] = ["CN", "C", "L", "ST", "STREET", "O", "OU", "UID", "DC"];
 
 /// A client is always of the type `User`, and its JWT may make it a member of principals of the type `Group`. As in
-/// Kafka, an ACL may name another type, and then matches no client.
+/// Kafka, an ACL may allow another type, and then matches no client.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Principal(Arc<str>);
 
@@ -47,6 +47,12 @@ impl Principal {
 
     pub fn is_user(&self) -> bool {
         self.0.starts_with("User:")
+    }
+
+    /// Whether an ACL for this principal can apply to any client. As in Kafka, `User:*` is the only wildcard.
+    pub(super) fn can_match_client(&self) -> bool {
+        let is_one_group = self.0.starts_with("Group:") && self.name() != "*";
+        self.is_user() || is_one_group
     }
 
     /// Whether the name begins like the subject of a certificate. Only a certificate authority may vouch for such a

@@ -333,6 +333,24 @@ fn enforcement_needs_an_administrator() {
 }
 
 #[test]
+fn a_new_denial_must_be_able_to_match_a_client() {
+    for (principal, is_accepted) in [
+        ("User:*", true),
+        ("Group:staff", true),
+        ("Group:*", false),
+        ("user:alice", false),
+        ("Role:staff", false),
+    ] {
+        let denial = Acl {
+            permission: Permission::Deny,
+            ..alter_on_cluster(principal, Permission::Allow)
+        };
+        assert_eq!(denial.validate_new().is_ok(), is_accepted, "{principal}");
+        assert_eq!(denial.validate(), Ok(()), "{principal}");
+    }
+}
+
+#[test]
 fn invalid_acls_and_quotas_are_refused() {
     let long = "a".repeat(MAX_NAME_BYTES + 1);
     for refused in [

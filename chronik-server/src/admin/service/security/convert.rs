@@ -116,7 +116,7 @@ pub(super) fn parse_acl(acl: &v1::Acl) -> Result<Acl, AdminError> {
         operation: parse(&acl.operation)?,
         permission: parse(&acl.permission)?,
     };
-    acl.validate().map_err(invalid)?;
+    acl.validate_new().map_err(invalid)?;
     Ok(acl)
 }
 
