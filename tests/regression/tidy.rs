@@ -156,6 +156,7 @@ const CORE_LAYERS: Layers = Layers {
     layers: &[
         &["buffers", "ids", "pool", "time", "wire"],
         &[
+            "budget",
             "deletion",
             "feature",
             "lane",

@@ -19,6 +19,7 @@
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
 //! - [`membership`]: when a reassignment is complete, when a replica is destroyed, and when a node may not vote.
 //! - [`pool`]: how much of a shared pool each tenant holds, and its fair share.
+//! - [`budget`]: which requests get memory from a budget that all users share, and which wait.
 //! - [`repair`]: how a damaged replica is repaired, and which entries of its peers it may take.
 //! - [`security`]: users, ACLs, roles and quotas, and the decisions that follow from them.
 //! - [`shard`]: which shard owns a Raft group, and the order in which shards write to their common WAL.
@@ -29,6 +30,7 @@
 //! - [`transaction_coordinator`]: gives out producer epochs, and decides the outcome of transactions.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
 
+pub mod budget;
 pub mod buffers;
 pub mod catalog;
 pub mod compaction;
