@@ -18,7 +18,7 @@ use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use crate::telemetry::metrics::{Closing, Listener, Metrics};
+use crate::telemetry::metrics::{Closing, Limit, Listener, Metrics, report_limit};
 use proxy::HeaderError;
 
 /// Pause after a failed accept: running out of file descriptors is not cured by retrying at once.
@@ -341,9 +341,13 @@ impl Connections {
         counter.at(listener).increment();
         if listener == Listener::Kafka {
             self.metrics.kafka.closed.at(Closing::Rejected).increment();
-        }
-
-        if self.warnings.may_warn() {
+            let limit = if is_of_address {
+                Limit::ConnectionsPerAddress
+            } else {
+                Limit::Connections
+            };
+            report_limit(&self.metrics, limit, client);
+        } else if self.warnings.may_warn() {
             warn!(?listener, cap, %client, "connection limit reached{scope}; closing a connection for each new one")
         } else {
             debug!(?listener, cap, %client, "connection limit reached{scope}")

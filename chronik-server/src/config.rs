@@ -388,7 +388,7 @@ config_table! {
         admin_requests_per_address: u32 = "2000", range "0" to "1000000", change Restart;
         /// Requests per second that change metadata, such as topics, configs or ACLs, from one principal, or from one IP address without authentication; 0 means no limit.
         metadata_changes: u32 = "1000", range "0" to "1000000", change Restart;
-        /// Memory for requests that were read and not yet responded to; at least `limits.max_request_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted and stalled clients hold a large share of it, their connections are closed. What the node builds from requests has a budget of the same size (at least 64MiB), and so have fetched records. One user gets only a share of each.
+        /// Memory for requests that are arriving or have no response yet; at least `limits.max_request_bytes`, and raised to one and a half times that. What the node builds from requests has a budget of the same size (at least 64MiB), and so have fetched records. A user may take seven eighths of what other users leave of each. Unless it is set, a node with more than 8GiB takes 1/32 of its memory, up to 4GiB.
         queued_request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
         /// Maximum number of partitions in all fetch sessions together; 0 turns sessions off. A consumer whose partitions do not fit uses full fetches, which cost more when many partitions are idle.
         fetch_session_partitions: u32 = "250000", range "0" to "100000000", change Restart;

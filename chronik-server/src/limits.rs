@@ -40,10 +40,12 @@ pub const CONNECTION_OUTBOX_BYTES: usize = 1 << 20;
 pub const CONNECTION_IDLE: Duration = Duration::from_secs(600);
 /// How long a client may go without accepting any byte of a response.
 pub const CONNECTION_WRITE: Duration = Duration::from_secs(30);
-/// Time allowed for a request to arrive, on top of its transfer time at the slowest rate.
+/// Time allowed for each step of a request to arrive, on top of its transfer time at the slowest rate.
 pub const REQUEST_ARRIVAL: Duration = Duration::from_secs(30);
-/// The slowest sender that is served.
-pub const SLOWEST_BYTES_PER_S: u64 = 64 << 10;
+/// A client that sends its request at least this fast is never disconnected for its speed.
+pub const SLOWEST_BYTES_PER_S: u64 = 16 << 10;
+/// How far a sender may fall behind that rate while other requests wait for its memory.
+pub const SENDER_PAUSE: Duration = Duration::from_secs(2);
 /// How long requests in progress may take once the node stops.
 pub const CONNECTION_DRAIN: Duration = Duration::from_secs(5);
 

@@ -197,7 +197,7 @@ const DASHBOARDS: [(&str, &str, &[Row]); 5] = [
             Chart("Produce latency by phase, p99", "s", "The followers phase is the wait that remains after the leader's fsync.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_produce_latency_seconds_bucket{}[])))")]),
             Chart("Fetch latency by phase, p99", "s", "The wait phase is the time until records exist.", &[("{{phase}}", "histogram_quantile(0.99, sum by (phase, le) (rate(chronik_fetch_latency_seconds_bucket{}[])))")]),
             Chart("Request memory", "bytes", "Held by requests that have no response yet.", &[("{{instance}}", "chronik_kafka_request_bytes_in_flight{}")]),
-            Chart("Requests waiting for memory", "short", "Their user has used up its share of the working memory.", &[("{{instance}}", "chronik_kafka_requests_awaiting_memory{}")]),
+            Chart("Clients delayed or refused", "ops", "By limit. chronikctl top clients names the clients, and the setting that raises the limit.", &[("{{limit}}", "sum by (limit) (rate(chronik_kafka_limited_total{}[]))")]),
         ]),
     ]),
     ("transactions", "Transactions", &[

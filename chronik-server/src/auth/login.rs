@@ -15,6 +15,7 @@ use super::{Auth, Identity, Method, Unavailable, passwords};
 use crate::audit::Outcome;
 use crate::clock;
 use crate::config::ADMIN_PORT;
+use crate::telemetry::metrics::{Limit, report_limit};
 
 /// The least time that a failed login takes. It also hides whether the user exists, and with how many iterations.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
@@ -215,7 +216,7 @@ impl<'a> Attempt<'a> {
             Some(self.report(user, WrongCredentials))
         };
         if !wait.is_zero() {
-            shared.metrics.auth.throttled_logins.increment();
+            self.count_throttled();
             sleep(wait).await;
         }
 
@@ -283,8 +284,14 @@ impl<'a> Attempt<'a> {
     }
 
     fn turn_away(&self) -> LoginError {
-        self.auth.0.metrics.auth.throttled_logins.increment();
+        self.count_throttled();
         Unavailable::Throttled.into()
+    }
+
+    fn count_throttled(&self) {
+        let metrics = &self.auth.0.metrics;
+        metrics.auth.throttled_logins.increment();
+        report_limit(metrics, Limit::Logins, self.connection.address());
     }
 }
 

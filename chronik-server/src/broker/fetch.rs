@@ -62,6 +62,15 @@ impl Fetched {
     }
 }
 
+/// The result of one attempt to serve a fetch.
+pub(crate) enum FetchAttempt {
+    Done(Vec<Result<Fetched, ReadError>>),
+    /// Another attempt may do better at once.
+    Retry,
+    /// There are too few records. Pass the waiter to [`Fetcher::await_records`], and then make another attempt.
+    Wait(Arc<Waiter>),
+}
+
 /// Reads committed batches.
 #[derive(Clone)]
 pub struct Fetcher {
@@ -99,15 +108,17 @@ impl Fetcher {
             let reserve = |_: usize| usize::MAX;
             let attempt =
                 self.try_fetch(&mut partitions, limits, None, read_session, reserve, span);
-            if let Some(fetched) = attempt.await {
-                return fetched;
+            match attempt.await {
+                FetchAttempt::Done(fetched) => return fetched,
+                FetchAttempt::Retry => {}
+                FetchAttempt::Wait(waiter) => self.await_records(&waiter, deadline, span).await,
             }
             limits.max_wait = deadline.saturating_duration_since(Instant::now());
         }
     }
 
-    /// One attempt of [`Self::fetch`]. Returns `None` once another may do better, which includes a change of any idle
-    /// partition of the session. The caller then passes the same partitions again, and may add others.
+    /// One attempt of [`Self::fetch`]. For a further attempt, the caller passes the same partitions again, and may
+    /// add others.
     ///
     /// Before a disk read, `reserve` gets the planned size of the response, and returns how many bytes it may have.
     pub(crate) async fn try_fetch(
@@ -118,7 +129,7 @@ impl Fetcher {
         read_session: &mut ReadSession,
         reserve: impl FnOnce(usize) -> usize,
         span: &Span,
-    ) -> Option<Vec<Result<Fetched, ReadError>>> {
+    ) -> FetchAttempt {
         let started_at = Instant::now();
         let deadline = started_at + limits.max_wait;
         let may_wait = !limits.max_wait.is_zero() && limits.min_bytes > 0;
@@ -146,10 +157,10 @@ impl Fetcher {
             let _waiting = self.metrics.fetch.waiting.raise();
             let retries = attempt.await_retry(waiter, deadline).await;
             if retries || hide_empty_batches(&mut fetched, partitions, limits) {
-                return None;
+                return FetchAttempt::Retry;
             }
             self.add_aborted(&mut fetched, aborted, partitions).await;
-            return Some(fetched);
+            return FetchAttempt::Done(fetched);
         }
 
         let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
@@ -158,21 +169,26 @@ impl Fetcher {
                 .load(found, partitions, limits, read_session, reserve)
                 .await;
             if has_skipped_gap || hide_empty_batches(&mut fetched, partitions, limits) {
-                return None;
+                return FetchAttempt::Retry;
             }
             self.observe_phase(FetchPhase::Serve, started_at);
             self.add_aborted(&mut fetched, aborted, partitions).await;
-            return Some(fetched);
+            return FetchAttempt::Done(fetched);
         };
 
-        // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
-        // leadership since the first read, so it has to check again.
+        FetchAttempt::Wait(waiter)
+    }
+
+    /// Waits until another attempt may do better, which includes a change of any idle partition of the session.
+    ///
+    /// The caller reads again after a timeout too. This node may have lost leadership since the first read, so it has to
+    /// check again.
+    pub(crate) async fn await_records(&self, waiter: &Waiter, deadline: Instant, span: &Span) {
         span.start_phase("fetch.wait");
         let waiting_since = Instant::now();
         let _waiting = self.metrics.fetch.waiting.raise();
         let _ = tokio::time::timeout_at(deadline, waiter.woken()).await;
         self.observe_phase(FetchPhase::Wait, waiting_since);
-        None
     }
 
     /// Adds the aborted transactions that overlap each partition's batches, and drops the batches whose outcome cannot be

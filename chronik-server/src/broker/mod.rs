@@ -39,6 +39,7 @@ pub use crate::shard::{ProducerLimit, UploadState};
 pub use append::{Appends, PendingAppend, check_batch_size};
 pub use chronik_core::partition::Acks;
 pub use chronik_wal::ReadSession;
+pub(crate) use fetch::FetchAttempt;
 pub use fetch::{FetchLimits, Fetched, Fetcher};
 pub use incarnations::Incarnations;
 pub use leadership::Leadership;

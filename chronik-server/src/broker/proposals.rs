@@ -20,7 +20,7 @@ use crate::rpc::{Reply, Request};
 use crate::shard::ShardRouter;
 use crate::shard::event::ControlEvent;
 use crate::storage::DirectoryId;
-use crate::telemetry::metrics::{Metrics, Pool};
+use crate::telemetry::metrics::{Limit, Metrics, Pool, report_limit};
 use crate::telemetry::traces::{ErrorName, Span, VariantName};
 
 /// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
@@ -303,5 +303,6 @@ fn record_rejection(span: &Span, metrics: &Metrics, error: &CatalogError) {
         CatalogError::Full { .. } | CatalogError::ShareExceeded { .. }
     ) {
         metrics.pool.refusals.at(Pool::Catalog).increment();
+        report_limit(metrics, Limit::Catalog, error);
     }
 }

@@ -13,7 +13,7 @@ use chronik_core::plan::placement::{self, Placer};
 use tracing::{info, warn};
 
 use super::{MetadataWatch, Proposals, ProposeError, Settings, View};
-use crate::telemetry::metrics::{Metrics, Pool};
+use crate::telemetry::metrics::{Limit, Metrics, Pool, report_limit};
 
 /// A topic as a client asks for it.
 #[derive(Clone, Debug, Default)]
@@ -455,11 +455,9 @@ impl Topics {
             self.settings.max_partitions,
         );
         checked.inspect_err(|error| {
-            let rejections = self.metrics.pool.refusals.at(Pool::Partitions);
-            rejections.increment();
-            if rejections.get().is_power_of_two() {
-                warn!(topic, "partitions were not created: {error}");
-            }
+            self.metrics.pool.refusals.at(Pool::Partitions).increment();
+            let source = format!("the creator of topic {topic}: {error}");
+            report_limit(&self.metrics, Limit::Partitions, source);
         })
     }
 

@@ -3,7 +3,8 @@
 //! Some defaults grow with the cores of the machine, but a container's memory limit does not. The kernel kills a process
 //! that exceeds it, usually under the heaviest load. So the settings that the operator has left at their defaults are
 //! lowered until the budgets fit, and a node does not start if its caches alone would exceed the limit.
-//! The tail cache takes the place of the page cache, so its default also grows with the limit.
+//! The tail cache takes the place of the page cache, so its default also grows with the limit. The default of the request
+//! budget grows with the limit or the machine's memory.
 
 use std::fs;
 use std::path::Path;
@@ -27,6 +28,10 @@ const TAIL_CACHE_PATH: &str = "cache.tail_bytes";
 const TAIL_CACHE_SHARE: u64 = 4;
 const MIN_TAIL_CACHE_BYTES: u64 = 28 * MIB;
 const MAX_TAIL_CACHE_BYTES: u64 = 64 << 30;
+const REQUEST_BUDGET_PATH: &str = "limits.queued_request_bytes";
+/// On a large node, the request budget gets one part in this many of the memory, up to the following bound.
+const REQUEST_BUDGET_SHARE: u64 = 32;
+const MAX_REQUEST_BUDGET_BYTES: u64 = 4 << 30;
 const WAL_INDEX_PATH: &str = "wal.index_bytes";
 /// The WAL's index grows with the partitions, so its default must fit into what the budgets leave: one part in this many.
 const WAL_INDEX_SHARE: u64 = 8;
@@ -64,7 +69,7 @@ const ADJUSTABLE: [Adjustable; 8] = [
         is_size: false,
     },
     Adjustable {
-        path: "limits.queued_request_bytes",
+        path: REQUEST_BUDGET_PATH,
         get: |config| config.limits.queued_request_bytes.bytes(),
         set: |config, bytes| config.limits.queued_request_bytes = Size(bytes),
         floor: |config| config.limits.max_request_bytes.bytes(),
@@ -172,8 +177,20 @@ fn size_tail_cache(default_bytes: u64, environment: &Environment) -> Size {
     Size(bytes.clamp(MIN_TAIL_CACHE_BYTES, MAX_TAIL_CACHE_BYTES) / MIB * MIB)
 }
 
-/// Sizes the tail cache, and then lowers settings until the budgets fit, always the one that frees the most. It changes
-/// only settings for which `is_default` holds, and returns the path and the new text of each change, in order.
+/// Unlike a cache, this budget fills only under overload. So it follows the machine's memory even without a limit.
+fn size_request_budget(default_bytes: u64, environment: &Environment) -> Size {
+    let memory = match environment.memory_limit {
+        Some(limit) if environment.machine_memory == 0 => limit,
+        Some(limit) => limit.min(environment.machine_memory),
+        None => environment.machine_memory,
+    };
+    let bytes = (memory / REQUEST_BUDGET_SHARE).min(MAX_REQUEST_BUDGET_BYTES);
+    Size(default_bytes.max(bytes / MIB * MIB))
+}
+
+/// Sizes the tail cache and the request budget, and then lowers settings until the budgets fit, always the one that frees
+/// the most. It changes only settings for which `is_default` holds, and returns the path and the new text of each change,
+/// in order.
 pub(super) fn fit_defaults(
     mut config: Config,
     environment: &Environment,
@@ -184,6 +201,13 @@ pub(super) fn fit_defaults(
     if is_default(TAIL_CACHE_PATH) && tail_bytes != config.cache.tail_bytes {
         changes.push((TAIL_CACHE_PATH, tail_bytes.to_string()));
         config.cache.tail_bytes = tail_bytes;
+    }
+
+    let default_request_bytes = config.limits.queued_request_bytes;
+    let request_bytes = size_request_budget(default_request_bytes.bytes(), environment);
+    if is_default(REQUEST_BUDGET_PATH) && request_bytes != default_request_bytes {
+        changes.push((REQUEST_BUDGET_PATH, request_bytes.to_string()));
+        config.limits.queued_request_bytes = request_bytes;
     }
 
     let Some(limit) = environment.memory_limit else {
@@ -356,6 +380,28 @@ mod tests {
             };
             let config = sources.load().unwrap().config;
             assert_eq!(config.cache.tail_bytes, Size(expected_mib * MIB));
+        }
+    }
+
+    #[test]
+    fn the_request_budget_grows_with_the_limit_and_the_machine() {
+        for (limit_mib, machine_mib, expected_mib) in [
+            (None, 2048, 256),
+            (None, 65_536, 2048),
+            (None, 1 << 20, 4096),
+            (Some(32_768), 65_536, 1024),
+            (Some(32_768), 8192, 256),
+        ] {
+            let sources = Sources {
+                environment: Environment {
+                    memory_limit: limit_mib.map(|mib: u64| mib * MIB),
+                    machine_memory: machine_mib * MIB,
+                    ..Environment::default()
+                },
+                ..Sources::default()
+            };
+            let limits = sources.load().unwrap().config.limits;
+            assert_eq!(limits.queued_request_bytes, Size(expected_mib * MIB));
         }
     }
 

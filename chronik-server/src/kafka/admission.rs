@@ -2,12 +2,17 @@
 //!
 //! A request takes its whole charge in one step, and its connection reads nothing else meanwhile. So a request that holds
 //! working memory never waits for more of it, nor for a request that does, and the budget cannot deadlock.
+//!
+//! A fetch that waits, for records or for its client to read them, is *parked*: its charge moves to the budget for
+//! records, for which no request waits. A fetch that wakes up takes its working memory again. A pipelined fetch behind
+//! it may hold that memory, but only until [`Admission::blocks_others`] has its connection closed.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use kafka_protocol::messages::ApiKey;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -21,7 +26,8 @@ use super::request_order::RequestOrder;
 use crate::limits::{
     LIGHT_REQUEST_BYTES, REQUEST_WORKING_BYTES, WORKING_MEMORY_HOLD, WORKING_MEMORY_WAIT,
 };
-use crate::telemetry::metrics::Operation;
+use crate::telemetry::metrics::{Limit, Operation};
+use crate::traffic::Meter;
 
 /// Working memory that each connection has for itself. Most requests need no more, and so never wait.
 const RESERVE_BYTES: u64 = 32 << 10;
@@ -46,16 +52,30 @@ pub(super) struct Admitted {
 
 /// What a request holds while it is served.
 pub(super) struct RequestMemory {
-    _frame: Reservation,
+    /// A decoded fetch has none, because it keeps no part of its frame.
+    frame: Option<Reservation>,
     pub(super) charge: Arc<Charge>,
 }
 
 /// The working memory of a request, and then of its response until that is written.
 pub(super) struct Charge {
     account: Arc<Account>,
-    reservation: Mutex<Reservation>,
-    taken_at: Instant,
+    held: Mutex<Held>,
     is_heavy: bool,
+}
+
+struct Held {
+    reservation: Reservation,
+    /// When the request was admitted or woke up, or when its response was encoded.
+    since: Instant,
+}
+
+/// A fetch that has given up its working memory while it waits for records.
+#[must_use = "a fetch has to resume before it reads again"]
+pub(super) struct Parked<'a> {
+    charge: &'a Charge,
+    /// What it has given up; 0 if it has kept its charge.
+    working_bytes: usize,
 }
 
 /// Where the memory and the processing time of one connection are charged.
@@ -64,6 +84,7 @@ struct Account {
     user: Arc<UserMemory>,
     reserve: Budget,
     throttle: Arc<Throttle>,
+    meter: Arc<Meter>,
 }
 
 impl Admission {
@@ -71,12 +92,14 @@ impl Admission {
         kafka: Arc<KafkaContext>,
         user: Arc<UserMemory>,
         throttle: Arc<Throttle>,
+        meter: Arc<Meter>,
     ) -> Admission {
         let account = Account {
             kafka,
             user,
-            reserve: Budget::new(RESERVE_BYTES),
+            reserve: Budget::for_one_user(RESERVE_BYTES),
             throttle,
+            meter,
         };
         Admission {
             account: Arc::new(account),
@@ -111,7 +134,7 @@ impl Admission {
         let admitted = result?;
         self.charges.retain(|charge| charge.strong_count() > 0);
         self.charges.push(Arc::downgrade(&admitted.memory.charge));
-        if admitted.memory.charge.lock().is_shared() {
+        if admitted.memory.charge.lock().reservation.is_shared() {
             self.newest_shared = Arc::downgrade(&admitted.memory.charge);
         }
         Ok(admitted)
@@ -124,7 +147,8 @@ impl Admission {
     /// Whether the connection has long held working memory that another request waits for.
     pub(super) fn blocks_others(&self) -> bool {
         self.charges.iter().filter_map(Weak::upgrade).any(|charge| {
-            charge.taken_at.elapsed() > WORKING_MEMORY_HOLD && charge.lock().is_awaited()
+            let held = charge.lock();
+            held.since.elapsed() > WORKING_MEMORY_HOLD && held.reservation.is_awaited()
         })
     }
 
@@ -154,19 +178,21 @@ impl Account {
             .await?;
 
         let bytes = self.estimate(&validated)?;
-        let reservation = match self.try_take(bytes) {
-            Some(reservation) => reservation,
-            None => Box::pin(self.await_memory(bytes)).await?,
-        };
+        let reservation = self.take(bytes).await?;
+        let api = validated.api();
         let metrics = &self.kafka.metrics().kafka;
-        metrics.charged_bytes.at(validated.api()).add(bytes as u64);
+        metrics.charged_bytes.at(api).add(bytes as u64);
 
         let is_heavy = is_long || bytes > LIGHT_REQUEST_BYTES;
         let request = self.run(is_heavy, move || validated.decode()).await?;
+        let frame_reservation = if api == ApiKey::Fetch {
+            None
+        } else {
+            Some(frame.reservation)
+        };
         let charge = Charge {
             account: self,
-            reservation: Mutex::new(reservation),
-            taken_at: Instant::now(),
+            held: Mutex::new(Held::new(reservation)),
             is_heavy,
         };
 
@@ -175,7 +201,7 @@ impl Account {
             frame_bytes,
             arrived_at,
             memory: RequestMemory {
-                _frame: frame.reservation,
+                frame: frame_reservation,
                 charge: Arc::new(charge),
             },
         })
@@ -200,10 +226,20 @@ impl Account {
         own.or_else(|| self.user.try_take_working(bytes))
     }
 
+    async fn take(&self, bytes: usize) -> Result<Reservation, RequestError> {
+        match self.try_take(bytes) {
+            Some(reservation) => Ok(reservation),
+            None => Box::pin(self.await_memory(bytes)).await,
+        }
+    }
+
     async fn await_memory(&self, bytes: usize) -> Result<Reservation, RequestError> {
         let metrics = self.kafka.metrics();
         let _waiting = metrics.kafka.requests_awaiting_memory.raise();
-        let taken = timeout(WORKING_MEMORY_WAIT, self.user.take_working(bytes)).await;
+        let wait = self
+            .meter
+            .await_limit(Limit::WorkingMemory, self.user.take_working(bytes));
+        let taken = timeout(WORKING_MEMORY_WAIT, wait).await;
         taken.map_err(|_| {
             metrics.io.timeouts.at(Operation::RequestRead).increment();
             RequestError::NoWorkingMemory
@@ -237,13 +273,40 @@ impl Account {
     }
 }
 
+impl RequestMemory {
+    /// What the request holds of the budget for requests.
+    pub(super) fn frame_bytes(&self) -> usize {
+        self.frame.as_ref().map_or(0, Reservation::bytes)
+    }
+}
+
+impl Held {
+    fn new(reservation: Reservation) -> Held {
+        Held {
+            reservation,
+            since: Instant::now(),
+        }
+    }
+}
+
+impl Parked<'_> {
+    /// Waits until the fetch has its working memory again.
+    pub(super) async fn resume(self) -> Result<(), RequestError> {
+        if self.working_bytes > 0 {
+            let reservation = self.charge.account.take(self.working_bytes).await?;
+            *self.charge.lock() = Held::new(reservation);
+        }
+        Ok(())
+    }
+}
+
 impl Charge {
     pub(super) fn user(&self) -> &UserMemory {
         &self.account.user
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.lock().bytes()
+        self.lock().reservation.bytes()
     }
 
     /// Whether the request may take too long for an I/O thread.
@@ -262,8 +325,8 @@ impl Charge {
     /// Makes the charge cover a response, before that is encoded. Returns false if the response exceeds the estimate and
     /// no memory is free. Waiting here could deadlock, so this also tries the budget for records, which has no queue.
     pub(super) fn try_cover(&self, response_bytes: usize) -> bool {
-        let mut reservation = self.lock();
-        if response_bytes <= reservation.bytes() {
+        let mut held = self.lock();
+        if response_bytes <= held.reservation.bytes() {
             return true;
         }
 
@@ -271,24 +334,58 @@ impl Charge {
         let Some(larger) = larger.or_else(|| self.user().records().try_take(response_bytes)) else {
             return false;
         };
-        *reservation = larger;
+        held.reservation = larger;
         true
     }
 
-    /// Gives back what the encoded response does not need.
+    /// Gives back what the encoded response does not need. The time that the node took for the response does not count
+    /// against the client.
     pub(super) fn shrink_to(&self, response_bytes: usize) {
-        self.lock().shrink_to(response_bytes);
+        let mut held = self.lock();
+        held.reservation.shrink_to(response_bytes);
+        held.since = Instant::now();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Reservation> {
-        self.reservation
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    /// Parks a fetch that is going to wait for records, and that keeps `kept_bytes` meanwhile.
+    pub(super) fn park(&self, kept_bytes: usize) -> Parked<'_> {
+        Parked {
+            charge: self,
+            working_bytes: self.move_to_records(kept_bytes),
+        }
+    }
+
+    /// Parks an encoded fetch response, which the client reads at its own pace.
+    pub(super) fn park_response(&self) {
+        self.move_to_records(usize::MAX);
+    }
+
+    /// Replaces the charge with at most `kept_bytes` of the budget for records, and returns its former size. Changes
+    /// nothing and returns 0 if the charge is in the connection's own reserve, or if that budget is exhausted.
+    fn move_to_records(&self, kept_bytes: usize) -> usize {
+        let mut held = self.lock();
+        if !held.reservation.is_shared() {
+            return 0;
+        }
+
+        let working_bytes = held.reservation.bytes();
+        let Some(kept) = self
+            .user()
+            .records()
+            .try_take(kept_bytes.min(working_bytes))
+        else {
+            return 0;
+        };
+        held.reservation = kept;
+        working_bytes
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl std::fmt::Debug for Charge {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "a charge of {} bytes", self.lock().bytes())
+        write!(formatter, "a charge of {} bytes", self.bytes())
     }
 }

@@ -1,48 +1,57 @@
 //! Memory budgets shared by all connections of the node: bytes are reserved before use and released on drop.
+//!
+//! `chronik_core::budget` decides which request gets memory. This module adds the lock, and wakes waiting requests.
 
-use std::hash::{BuildHasher, RandomState};
-use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
-
-use crate::accept::network_of;
+use chronik_core::budget::{Claim, Scheduler, Ticket, UserId};
+use tokio::sync::oneshot;
 
 /// Reservations are rounded up to this.
 pub(super) const UNIT_BYTES: usize = 1 << 10;
-/// How long a client may hold request memory without progress while other requests wait for that memory.
+/// How long a request may wait at its client's pace before it counts as stalled, and how often that is checked.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The largest request of each size class, and the eighths of `limits.queued_request_bytes` that the class gets.
-const SIZE_CLASSES: [(usize, u64); 3] = [(2 << 20, 4), (16 << 20, 1), (usize::MAX, 3)];
-/// Requests from one address that may be in a class's queue at once, so that another address waits behind only these.
-const QUEUED_PER_ADDRESS: usize = 4;
-/// Addresses are hashed to this many groups, which needs no table of addresses.
-const ADDRESS_GROUPS: usize = 256;
+/// The user of a handle that is not from [`Budget::new_share`].
+const ONLY_USER: UserId = UserId(0);
 
-/// Memory for requests, with a separate budget per size class, so that a request never queues behind much larger ones.
+type WakingScheduler = Scheduler<oneshot::Sender<()>>;
+
+/// One user's handle to a limit on the total bytes reserved.
 #[derive(Clone, Debug)]
-pub(super) struct RequestBudget {
-    classes: [SizeClass; SIZE_CLASSES.len()],
-    hasher: RandomState,
-    /// Of the client that this handle is for.
-    address_group: usize,
+pub(super) struct Budget {
+    shared: Arc<Shared>,
+    user: UserId,
 }
 
-#[derive(Clone, Debug)]
-struct SizeClass {
+#[derive(Debug)]
+struct Shared {
+    scheduler: Mutex<WakingScheduler>,
+    next_user: AtomicU64,
+}
+
+/// A reservation in a budget.
+#[derive(Debug)]
+pub(super) struct Reservation {
     budget: Budget,
-    largest_request_bytes: usize,
-    /// Places in the queue of `budget`, for each group of addresses.
-    places: Arc<[Semaphore]>,
-    /// The sum of all [`StalledBytes`] of this class.
+    request_bytes: usize,
+    bytes: usize,
+    /// Set while [`Budget::take_step`] waits, so that a request that is dropped leaves the queue.
+    ticket: Option<Ticket>,
+}
+
+/// The memory for requests, and how much of it is held by requests that wait for as long as their clients like.
+#[derive(Clone, Debug)]
+pub(super) struct RequestBudget {
+    budget: Budget,
+    /// The sum of all [`StalledBytes`].
     stalled_bytes: Arc<AtomicUsize>,
-    /// A quarter of the class, or less if that would leave no room for its largest request.
+    /// A quarter of the budget, or less if that would leave no room for the largest request.
     stalled_limit_bytes: usize,
 }
 
-/// Counts a request as stalled in its size class until it is dropped.
+/// Counts a request as stalled until it is dropped.
 #[derive(Debug)]
 pub(super) struct StalledBytes {
     total: Arc<AtomicUsize>,
@@ -55,211 +64,204 @@ impl Drop for StalledBytes {
     }
 }
 
-/// A limit on the total bytes reserved.
-#[derive(Clone, Debug)]
-pub(super) struct Budget {
-    units: Arc<Semaphore>,
-    total_units: usize,
-    /// What is left of one user's share, if this handle is for a user. A reservation takes from both.
-    share: Option<Arc<Semaphore>>,
-}
-
-/// A reservation in a budget.
-#[derive(Debug)]
-pub(super) struct Reservation {
-    permit: OwnedSemaphorePermit,
-    share: Option<OwnedSemaphorePermit>,
-}
-
 impl Reservation {
     pub(super) fn bytes(&self) -> usize {
-        self.permit.num_permits() * UNIT_BYTES
+        self.bytes
     }
 
+    /// Whether this is part of a user's share of one of the node's budgets.
     pub(super) fn is_shared(&self) -> bool {
-        self.share.is_some()
+        self.budget.user != ONLY_USER
+    }
+
+    /// Adds a further step of the same request.
+    pub(super) fn absorb(&mut self, mut step: Reservation) {
+        self.bytes += std::mem::take(&mut step.bytes);
     }
 
     pub(super) fn shrink_to(&mut self, bytes: usize) {
-        let surplus = self.bytes().saturating_sub(bytes) / UNIT_BYTES;
-        drop(self.permit.split(surplus));
-        if let Some(share) = &mut self.share {
-            drop(share.split(surplus));
+        let surplus = self.bytes.saturating_sub(round_up(bytes));
+        if surplus == 0 {
+            return;
         }
+
+        self.bytes -= surplus;
+        self.budget.change(|scheduler| {
+            scheduler.release(self.budget.user, self.request_bytes, surplus);
+        });
     }
 
-    /// Whether this is part of a user's share, and a request waits for that share or for the budget.
+    /// Whether this is part of a user's share, and a request waits for what that user holds.
     pub(super) fn is_awaited(&self) -> bool {
-        let Some(share) = &self.share else {
-            return false;
+        self.is_shared() && self.budget.is_awaited()
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let was_waiting = match self.ticket {
+            Some(ticket) => self.budget.change(|scheduler| scheduler.cancel(ticket)),
+            None => false,
         };
-        is_exhausted(share.semaphore()) || is_exhausted(self.permit.semaphore())
+        if !was_waiting {
+            self.shrink_to(0);
+        }
     }
 }
 
 impl Budget {
+    /// A budget for several users, each of which gets a handle from [`Self::new_share`].
     pub(super) fn new(bytes: u64) -> Self {
-        let units = (bytes as usize)
-            .div_ceil(UNIT_BYTES)
-            .min(Semaphore::MAX_PERMITS);
+        let shared = Shared {
+            scheduler: Mutex::new(Scheduler::new(bytes as usize)),
+            next_user: AtomicU64::new(ONLY_USER.0 + 1),
+        };
         Budget {
-            units: Arc::new(Semaphore::new(units)),
-            total_units: units,
-            share: None,
+            shared: Arc::new(shared),
+            user: ONLY_USER,
         }
     }
 
-    /// A handle for one user. Its share leaves a quarter of the budget to the others, or room for the largest
-    /// reservation if that is more. In a budget that cannot hold two of those, users take turns.
-    pub(super) fn new_share(&self, largest_bytes: usize) -> Budget {
-        let largest = units(largest_bytes) as usize;
-        let for_others = largest.max(self.total_units / 4);
-        // One unit more, so that a single reservation does not make the share look exhausted.
-        let share = self.total_units.saturating_sub(for_others).max(largest + 1);
+    /// A budget whose only user can reserve this much. A lone user gets seven eighths of a budget.
+    pub(super) fn for_one_user(bytes: u64) -> Self {
+        Budget::new(bytes.div_ceil(7) * 8)
+    }
+
+    /// A handle for another user.
+    pub(super) fn new_share(&self) -> Budget {
         Budget {
-            share: Some(Arc::new(Semaphore::new(share))),
-            ..self.clone()
+            shared: self.shared.clone(),
+            user: UserId(self.shared.next_user.fetch_add(1, Ordering::Relaxed)),
         }
     }
 
-    pub(super) fn total_bytes(&self) -> usize {
-        self.total_units * UNIT_BYTES
+    /// The largest reservation that can ever be made.
+    pub(super) fn largest_bytes(&self) -> usize {
+        self.lock().largest_bytes() / UNIT_BYTES * UNIT_BYTES
     }
 
-    fn held_bytes(&self) -> u64 {
-        ((self.total_units - self.units.available_permits()) * UNIT_BYTES) as u64
-    }
-
-    /// Whether a request waits for the budget, or for this user's share.
-    pub(super) fn is_exhausted(&self) -> bool {
-        is_exhausted(&self.units) || self.share.as_deref().is_some_and(is_exhausted)
+    pub(super) fn held_bytes(&self) -> usize {
+        self.lock().held_bytes()
     }
 
     /// Waits until `bytes` can be reserved.
-    pub(super) async fn take(&self, bytes: usize) -> Result<Reservation, AcquireError> {
-        self.take_with_place(bytes, None).await
-    }
-
-    /// Takes from the share first, so that a user beyond its share waits in no queue that other users are in.
-    async fn take_with_place(
-        &self,
-        bytes: usize,
-        places: Option<&Semaphore>,
-    ) -> Result<Reservation, AcquireError> {
-        let share = match &self.share {
-            Some(share) => Some(share.clone().acquire_many_owned(units(bytes)).await?),
-            None => None,
-        };
-        let _place = match places {
-            Some(places) => Some(places.acquire().await?),
-            None => None,
-        };
-
-        let permit = self.units.clone().acquire_many_owned(units(bytes)).await?;
-        Ok(Reservation { permit, share })
+    pub(super) async fn take(&self, bytes: usize) -> Reservation {
+        self.take_step(Claim::whole(bytes)).await
     }
 
     /// Reserves `bytes` only if they are available now.
     pub(super) fn try_take(&self, bytes: usize) -> Option<Reservation> {
-        let units = units(bytes);
-        let share = match &self.share {
-            Some(share) => Some(share.clone().try_acquire_many_owned(units).ok()?),
-            None => None,
-        };
-        let permit = self.units.clone().try_acquire_many_owned(units).ok()?;
-        Some(Reservation { permit, share })
+        self.try_take_step(Claim::whole(bytes))
+    }
+
+    /// Waits until the bytes that a claim adds can be reserved.
+    pub(super) async fn take_step(&self, claim: Claim) -> Reservation {
+        if let Some(reservation) = self.try_take_step(claim) {
+            return reservation;
+        }
+
+        let claim = round_claim(claim);
+        let (waker, granted) = oneshot::channel();
+        let ticket = self.change(|scheduler| scheduler.enqueue(self.user, claim, waker));
+        let mut reservation = self.new_reservation(claim, Some(ticket));
+
+        granted.await.expect("a claim waits until it is granted");
+        reservation.ticket = None;
+        reservation
+    }
+
+    pub(super) fn try_take_step(&self, claim: Claim) -> Option<Reservation> {
+        let claim = round_claim(claim);
+        let is_granted = claim.added_bytes() == 0
+            || self.change(|scheduler| scheduler.try_grant(self.user, claim));
+        if is_granted {
+            Some(self.new_reservation(claim, None))
+        } else {
+            None
+        }
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.lock().is_awaited(self.user)
+    }
+
+    fn new_reservation(&self, claim: Claim, ticket: Option<Ticket>) -> Reservation {
+        Reservation {
+            budget: self.clone(),
+            request_bytes: claim.request_bytes,
+            bytes: claim.added_bytes(),
+            ticket,
+        }
+    }
+
+    /// Changes the scheduler, and then wakes the requests whose claims fit now.
+    fn change<T>(&self, change: impl FnOnce(&mut WakingScheduler) -> T) -> T {
+        let mut scheduler = self.lock();
+        let result = change(&mut scheduler);
+        let wakers = Vec::from_iter(std::iter::from_fn(|| scheduler.grant_next()));
+        drop(scheduler);
+
+        for waker in wakers {
+            // A request that was dropped meanwhile releases its memory itself.
+            _ = waker.send(());
+        }
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, WakingScheduler> {
+        let scheduler = self.shared.scheduler.lock();
+        scheduler.unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl RequestBudget {
+    /// The budget is raised if the largest request would not fit beside some ordinary ones.
     pub(super) fn new(total_bytes: u64, largest_request_bytes: usize) -> Self {
-        let class = |(class_bytes, eighths): (usize, u64)| {
-            // One unit more, so that a single request does not make its class look exhausted.
-            let largest = class_bytes.min(largest_request_bytes);
-            let bytes = ((total_bytes / 8 * eighths) as usize).max(largest + UNIT_BYTES);
-            SizeClass {
-                budget: Budget::new(bytes as u64),
-                largest_request_bytes: largest,
-                places: (0..ADDRESS_GROUPS)
-                    .map(|_| Semaphore::new(QUEUED_PER_ADDRESS))
-                    .collect(),
-                stalled_bytes: Arc::default(),
-                stalled_limit_bytes: (bytes / 4).min(bytes - largest),
-            }
-        };
+        let total_bytes = total_bytes.max(largest_request_bytes as u64 / 2 * 3);
+        let budget = Budget::new(total_bytes);
+        let spare_bytes = budget.largest_bytes().saturating_sub(largest_request_bytes);
         RequestBudget {
-            classes: SIZE_CLASSES.map(class),
-            hasher: RandomState::new(),
-            address_group: 0,
+            budget,
+            stalled_bytes: Arc::default(),
+            stalled_limit_bytes: spare_bytes.min(total_bytes as usize / 4),
         }
     }
 
-    /// A handle for one user, with a share of each size class.
+    /// A handle for another user.
     pub(super) fn new_share(&self) -> RequestBudget {
-        let mut share = self.clone();
-        for class in &mut share.classes {
-            class.budget = class.budget.new_share(class.largest_request_bytes);
-        }
-        share
-    }
-
-    /// A handle for the requests from one address.
-    pub(super) fn for_address(&self, address: IpAddr) -> RequestBudget {
-        let address_group = self.hasher.hash_one(network_of(address)) as usize % ADDRESS_GROUPS;
         RequestBudget {
-            address_group,
+            budget: self.budget.new_share(),
             ..self.clone()
         }
     }
 
-    /// Waits until a request of this length can be reserved. Addresses take turns, however many connections each has.
-    pub(super) fn take_in_turn(
-        &self,
-        len: usize,
-    ) -> impl Future<Output = Result<Reservation, AcquireError>> + use<> {
-        let class = self.size_class(len).clone();
-        let group = self.address_group;
-        async move {
-            let places = &class.places[group];
-            class.budget.take_with_place(len, Some(places)).await
-        }
-    }
-
-    /// The budget for a request of this length.
-    pub(super) fn class_of(&self, len: usize) -> &Budget {
-        &self.size_class(len).budget
+    pub(super) fn budget(&self) -> &Budget {
+        &self.budget
     }
 
     pub(super) fn count_as_stalled(&self, bytes: usize) -> StalledBytes {
-        let total = self.size_class(bytes).stalled_bytes.clone();
+        let total = self.stalled_bytes.clone();
         total.fetch_add(bytes, Ordering::Relaxed);
         StalledBytes { total, bytes }
     }
 
-    /// Whether the class of this length is exhausted, and stalled requests hold enough of it to be a cause.
-    pub(super) fn is_exhausted_by_stalled(&self, len: usize) -> bool {
-        let class = self.size_class(len);
-        class.budget.is_exhausted()
-            && class.stalled_bytes.load(Ordering::Relaxed) >= class.stalled_limit_bytes
-    }
-
-    fn size_class(&self, len: usize) -> &SizeClass {
-        &self.classes[SIZE_CLASSES.partition_point(|(largest, _)| *largest < len)]
-    }
-
-    pub(super) fn held_bytes(&self) -> u64 {
-        let budgets = self.classes.iter().map(|class| &class.budget);
-        budgets.map(Budget::held_bytes).sum()
+    /// Whether a request waits for what this user holds, and stalled requests hold enough to be a cause.
+    pub(super) fn is_exhausted_by_stalled(&self) -> bool {
+        self.stalled_bytes.load(Ordering::Relaxed) >= self.stalled_limit_bytes
+            && self.budget.is_awaited()
     }
 }
 
-/// Whether a request waits: a semaphore assigns all that is free to its first waiter.
-fn is_exhausted(units: &Semaphore) -> bool {
-    units.available_permits() == 0
+fn round_up(bytes: usize) -> usize {
+    bytes.next_multiple_of(UNIT_BYTES)
 }
 
-fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("a reservation is below 4 TiB")
+fn round_claim(claim: Claim) -> Claim {
+    Claim {
+        request_bytes: round_up(claim.request_bytes),
+        held_bytes: round_up(claim.held_bytes),
+        target_bytes: round_up(claim.target_bytes),
+    }
 }
 
 #[cfg(test)]
@@ -268,48 +270,38 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_user_beyond_its_share_delays_no_other_user_at_the_same_address() {
-        const LEN: usize = 1 << 20;
+    const MIB: usize = 1 << 20;
 
-        let node = RequestBudget::new(8 << 20, LEN);
+    #[test]
+    fn a_user_beyond_its_share_delays_no_other_user() {
+        let node = Budget::new(8 << 20);
         let greedy = node.new_share();
-        let mut held = greedy.class_of(LEN).try_take(3 * LEN).unwrap();
-        let mut flood: Vec<_> = (0..100).map(|_| greedy.take_in_turn(LEN).boxed()).collect();
+        let mut held = Vec::from_iter(std::iter::from_fn(|| greedy.try_take(MIB)));
+        let mut flood: Vec<_> = (0..100).map(|_| greedy.take(MIB).boxed()).collect();
         for waiting in &mut flood {
             assert!(waiting.now_or_never().is_none());
         }
 
-        assert!(held.is_awaited());
-        assert!(node.new_share().take_in_turn(LEN).now_or_never().is_some());
+        assert!(held[0].is_awaited());
+        assert!(node.new_share().take(MIB / 2).now_or_never().is_some());
 
-        held.shrink_to(2 * LEN);
+        held[0].shrink_to(0);
         assert!(flood.remove(0).now_or_never().is_some());
     }
 
     #[test]
-    fn a_request_waits_behind_only_a_few_from_another_address() {
-        const LEN: usize = 1 << 20;
-
-        let flooding = RequestBudget::new(8 << 20, LEN);
-        let other = RequestBudget {
-            address_group: 1,
-            ..flooding.clone()
-        };
-        let everything = flooding.class_of(LEN).try_take(4 * LEN).unwrap();
-        let mut flood: Vec<_> = (0..100)
-            .map(|_| flooding.take_in_turn(LEN).boxed())
-            .collect();
-        assert!(
-            flood
-                .iter_mut()
-                .all(|waiting| waiting.now_or_never().is_none())
-        );
-
-        let mut waiting = other.take_in_turn(LEN).boxed();
+    fn a_request_that_is_dropped_holds_nothing_whether_or_not_it_was_granted() {
+        let budget = Budget::for_one_user(MIB as u64);
+        let held = budget.try_take(MIB).unwrap();
+        let mut granted = budget.take(MIB).boxed();
+        let mut waiting = budget.take(MIB).boxed();
+        assert!((&mut granted).now_or_never().is_none());
         assert!((&mut waiting).now_or_never().is_none());
-        drop(everything);
-        drop(flood.remove(0).now_or_never().unwrap());
-        assert!(waiting.now_or_never().is_some());
+
+        drop(held);
+        drop(waiting);
+        assert_eq!(budget.held_bytes(), MIB);
+        drop(granted);
+        assert_eq!(budget.held_bytes(), 0);
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::accept::{Activity, Busy};
 use crate::auth::Unavailable;
-use crate::telemetry::metrics::{Closing, Direction, Operation};
+use crate::telemetry::metrics::{Closing, Direction, Limit, Operation};
 
 use super::admission::{Admission, Admitted};
 use super::budget::STALL_TIMEOUT;
@@ -30,6 +30,8 @@ use super::{CHECKS_PER_TIMEOUT, KafkaContext, stopped};
 
 /// A longer SaslHandshake starts no re-authentication: it is kept outside the request budget until earlier requests end.
 const HANDSHAKE_BYTES: usize = 4 << 10;
+/// The highest `limits.max_request_bytes`. A greater length is the beginning of another protocol, such as HTTP.
+const PLAUSIBLE_FRAME_BYTES: i64 = 1 << 30;
 
 /// The limits of one connection.
 #[derive(Clone, Debug)]
@@ -57,6 +59,8 @@ pub(super) enum ConnectionError {
     Reply(#[from] CloseReason),
     #[error("its unanswered requests hold memory that other requests wait for")]
     HoldsRequestMemory,
+    #[error("its long polls or unread responses hold working memory that other requests wait for")]
+    HoldsWorkingMemory,
     #[error("write: {0}")]
     Write(#[source] std::io::Error),
     #[error("{wait:?} took longer than {limit:?}")]
@@ -84,8 +88,8 @@ impl ConnectionError {
             ConnectionError::RequestFrame(FrameError::Io(_) | FrameError::Truncated)
             | ConnectionError::Write(_) => Closing::Network,
             ConnectionError::RequestFrame(FrameError::Stalled)
-            | ConnectionError::HoldsRequestMemory => Closing::RequestMemory,
-            ConnectionError::RequestFrame(FrameError::Closed(_)) => Closing::Stopping,
+            | ConnectionError::HoldsRequestMemory
+            | ConnectionError::HoldsWorkingMemory => Closing::RequestMemory,
             ConnectionError::RequestFrame(
                 FrameError::TooLarge { .. } | FrameError::TooSmall { .. },
             ) => Closing::Malformed,
@@ -116,6 +120,24 @@ impl ConnectionError {
             ConnectionError::Quota(QuotaExceeded::ProducerByteRate { .. }) => {
                 Closing::ProducerQuota
             }
+        }
+    }
+
+    /// The limit that has ended the connection, if one did.
+    fn limit(&self) -> Option<Limit> {
+        match self {
+            ConnectionError::RequestFrame(FrameError::Stalled)
+            | ConnectionError::HoldsRequestMemory => Some(Limit::RequestMemory),
+            ConnectionError::HoldsWorkingMemory
+            | ConnectionError::Request(RequestError::NoWorkingMemory)
+            | ConnectionError::Reply(CloseReason::NoResponseMemory) => Some(Limit::WorkingMemory),
+            ConnectionError::Request(RequestError::TooCostly { .. }) => Some(Limit::RequestCost),
+            ConnectionError::RequestFrame(FrameError::TooLarge { announced, .. })
+                if *announced <= PLAUSIBLE_FRAME_BYTES && !self.is_tls_hello() =>
+            {
+                Some(Limit::RequestSize)
+            }
+            _ => None,
         }
     }
 
@@ -181,16 +203,17 @@ pub(super) async fn serve(
         client.identity.principal(),
         client.identity.address(),
     );
+    let meter = client.meter.clone();
     let _admitted = kafka
         .quota_usage()
-        .admit_user(client.identity.principal())?;
+        .admit_user(client.identity.principal())
+        .inspect_err(|_| meter.report_limit(Limit::MaxConnections))?;
     let _tracked = kafka
         .auth()
         .track_connection(&client.identity, protocol.has_tls());
     let user_deleted = kafka.auth().user_deleted(&client.identity);
     let mut state = ConnectionState::new(kafka, client, activity, session_expires_at);
-    let share = state.admission.user().requests();
-    reader.set_budget(share.for_address(state.client.address.ip()));
+    reader.set_budget(state.admission.user().requests().clone(), meter.clone());
     let throttle = state.gate.throttle().clone();
     let requests = pin!(serve_requests(
         &mut state,
@@ -199,11 +222,17 @@ pub(super) async fn serve(
         &stopping
     ));
 
-    tokio::select! {
+    let served = tokio::select! {
         biased;
         () = user_deleted => Err(ConnectionError::UserDeleted),
         served = throttle.measure_task(requests) => served,
+    };
+    if let Err(error) = &served
+        && let Some(limit) = error.limit()
+    {
+        meter.report_limit(limit);
     }
+    served
 }
 
 async fn serve_requests(
@@ -246,8 +275,8 @@ async fn serve_requests(
             },
             () = &mut stop, if state.reading => timeout_check = state.no_more_requests(),
             _ = timeout_check.tick() => {
-                // A client is not idle while the node does not read its request.
-                if reader.is_waiting_for_memory() || state.is_muted() {
+                // A client is not idle while its request arrives, or while the node does not read it.
+                if reader.deadline().is_some() || reader.is_waiting_for_memory() || state.is_muted() {
                     state.active_at = Instant::now();
                 }
                 state.check_timeouts(reader.deadline())?;
@@ -330,7 +359,12 @@ impl ConnectionState {
             } else {
                 None
             },
-            admission: Admission::new(kafka.clone(), memory, gate.throttle().clone()),
+            admission: Admission::new(
+                kafka.clone(),
+                memory,
+                gate.throttle().clone(),
+                client.meter.clone(),
+            ),
             gate,
             kafka,
             client: Arc::new(client),
@@ -407,7 +441,8 @@ impl ConnectionState {
 
         let (header, body) = admitted.request.into_parts();
         self.busy.get_or_insert_with(|| self.activity.mark_busy());
-        self.unanswered.push(body.api(), len, self.active_at);
+        self.unanswered
+            .push(body.api(), admitted.memory.frame_bytes(), self.active_at);
         self.kafka.update_budget_metric();
         let client_id = header.client_id.as_deref().unwrap_or_default();
         self.client.meter.count_request(client_id);
@@ -517,7 +552,7 @@ impl ConnectionState {
 
         let client_sets_pace = !self.outbox.is_empty() || self.unanswered.has_long_poll();
         if client_sets_pace && self.admission.blocks_others() {
-            return Err(ConnectionError::HoldsRequestMemory);
+            return Err(ConnectionError::HoldsWorkingMemory);
         }
         Ok(())
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::api::fetch::SessionBudget;
 use super::budget::Budget;
-use super::decompression::Decompression;
 use super::memory::NodeMemory;
 use super::quota::Usage;
 use super::{Limits, NodeSettings};
@@ -30,9 +29,6 @@ pub struct KafkaContext {
     session_budget: Arc<SessionBudget>,
     _heavy_threads: ThreadPool,
     heavy_executor: Executor,
-    produce_decompression: Decompression,
-    /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
-    lookup_decompression: Decompression,
     quota_usage: Arc<Usage>,
     traffic: Arc<Traffic>,
     metrics: Arc<Metrics>,
@@ -48,11 +44,10 @@ impl KafkaContext {
         traffic: Arc<Traffic>,
         metrics: Arc<Metrics>,
     ) -> io::Result<KafkaContext> {
-        let memory = NodeMemory::new(limits.request_bytes, limits.frame.produce_bytes);
+        let memory = NodeMemory::new(&limits);
         let (heavy_threads, heavy_executor) =
             ThreadPool::start("heavy-requests", limits.heavy_request_threads)?;
         let session_budget = SessionBudget::new(limits.fetch_session_partitions, metrics.clone());
-        let (small_threads, large_threads) = limits.decompression_threads;
         let quota_usage = Usage::new(
             broker.view_changes(),
             limits.metadata_changes_per_s,
@@ -68,12 +63,10 @@ impl KafkaContext {
             node,
             limits,
             memory,
-            login_budget: Budget::new(LOGIN_BUDGET_BYTES),
+            login_budget: Budget::for_one_user(LOGIN_BUDGET_BYTES),
             _heavy_threads: heavy_threads,
             heavy_executor,
             session_budget,
-            produce_decompression: Decompression::new(small_threads, large_threads),
-            lookup_decompression: Decompression::new(small_threads, large_threads),
             quota_usage: Arc::new(quota_usage),
             traffic,
             metrics,
@@ -124,14 +117,6 @@ impl KafkaContext {
         &self.session_budget
     }
 
-    pub(super) fn produce_decompression(&self) -> &Decompression {
-        &self.produce_decompression
-    }
-
-    pub(super) fn lookup_decompression(&self) -> &Decompression {
-        &self.lookup_decompression
-    }
-
     pub(super) fn quota_usage(&self) -> &Arc<Usage> {
         &self.quota_usage
     }
@@ -142,7 +127,7 @@ impl KafkaContext {
 
     /// Updates the metric of memory currently held by requests.
     pub(super) fn update_budget_metric(&self) {
-        let held_bytes = self.memory.requests().held_bytes();
+        let held_bytes = self.memory.requests().budget().held_bytes();
         self.metrics
             .kafka
             .request_bytes_in_flight

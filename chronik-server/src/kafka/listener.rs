@@ -69,11 +69,6 @@ impl Listener {
 
         if reason.is_tls_hello() && !protocol.has_tls() && may_warn() {
             warn!(listener, %client, "a client began a TLS handshake, but the listener's protocol is {protocol}; check the client's port and `security.protocol`");
-        } else if matches!(reason, ConnectionError::Quota(_)) && may_warn() {
-            // The protocol has no way to tell the client why.
-            warn!(listener, %client, "connection closed: {reason}; see `chronikctl quota list`");
-        } else if reason.closing() == Closing::RequestCost && may_warn() {
-            warn!(listener, %client, %reason, "closed a connection because its request needs too much memory");
         } else {
             debug!(listener, %client, %reason, "connection closed");
         }
@@ -233,7 +228,7 @@ async fn serve_stream(
         listener: listener.clone(),
         identity: identity.map_err(|error| ConnectionError::LoginRefused(error.to_string()))?,
         connected_at: Instant::now(),
-        meter: kafka.traffic().new_meter(),
+        meter: kafka.traffic().new_meter(kafka.metrics().clone()),
     };
 
     let kafka = kafka.clone();

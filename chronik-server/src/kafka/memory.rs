@@ -1,4 +1,5 @@
-//! The node's three budgets, for requests, working memory and fetched records, and each user's share of them.
+//! The node's three budgets, for requests, working memory and fetched records, and each user's share of them and of the
+//! decompression threads.
 //!
 //! A user is a principal, or an address without authentication. All its connections draw on one share, so a user that
 //! exhausts its share makes only its own requests wait.
@@ -9,24 +10,26 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use chronik_core::pool::Tenant;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::budget::{Budget, RequestBudget, Reservation, UNIT_BYTES};
+use super::Limits;
+use super::budget::{Budget, RequestBudget, Reservation};
+use super::decompression::Decompression;
 use crate::auth::Identity;
-use crate::limits::{FETCH_RESPONSE_BYTES, LIGHT_REQUEST_BYTES};
 
 /// There is this much working memory even if `limits.queued_request_bytes` is lower.
 const WORKING_BYTES_MIN: u64 = 64 << 20;
 /// What the short fetch responses of one user may hold while the budget for records is exhausted.
-const SPARE_RECORD_BYTES: usize = 64 << 20;
+const SPARE_RECORD_BYTES: u64 = 64 << 20;
 /// Searches by timestamp that one user runs at once. Each holds a batch in memory.
 const SEARCHES_PER_USER: usize = 32;
 
 /// The budgets of the whole node.
 pub(super) struct NodeMemory {
     requests: RequestBudget,
-    /// Working memory has two parts, so that produce requests and heartbeats never queue behind large listings.
-    light_work: Budget,
-    heavy_work: Budget,
+    working: Budget,
     records: Budget,
+    produce_decompression: Decompression,
+    /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
+    lookup_decompression: Decompression,
     users: Mutex<BTreeMap<Tenant, Weak<UserMemory>>>,
 }
 
@@ -34,21 +37,27 @@ pub(super) struct NodeMemory {
 #[derive(Debug)]
 pub(super) struct UserMemory {
     requests: RequestBudget,
-    light_work: Budget,
-    heavy_work: Budget,
+    working: Budget,
+    /// No request is charged more working memory than this, so that it does not have to wait until the node is idle.
+    largest_charge_bytes: usize,
+    /// No request waits for this budget, so its reservations never delay one.
     records: Budget,
     spare_records: Budget,
+    produce_decompression: Decompression,
+    lookup_decompression: Decompression,
     searches: Semaphore,
 }
 
 impl NodeMemory {
-    pub(super) fn new(budget_bytes: u64, largest_request_bytes: usize) -> NodeMemory {
-        let working_bytes = budget_bytes.max(WORKING_BYTES_MIN);
+    pub(super) fn new(limits: &Limits) -> NodeMemory {
+        let budget_bytes = limits.request_bytes;
+        let (small_threads, large_threads) = limits.decompression_threads;
         NodeMemory {
-            requests: RequestBudget::new(budget_bytes, largest_request_bytes),
-            light_work: Budget::new(working_bytes / 4),
-            heavy_work: Budget::new(working_bytes / 4 * 3),
+            requests: RequestBudget::new(budget_bytes, limits.frame.produce_bytes),
+            working: Budget::new(budget_bytes.max(WORKING_BYTES_MIN)),
             records: Budget::new(budget_bytes),
+            produce_decompression: Decompression::new(small_threads, large_threads),
+            lookup_decompression: Decompression::new(small_threads, large_threads),
             users: Mutex::default(),
         }
     }
@@ -68,10 +77,12 @@ impl NodeMemory {
 
         let user = Arc::new(UserMemory {
             requests: self.requests.new_share(),
-            light_work: self.light_work.new_share(LIGHT_REQUEST_BYTES),
-            heavy_work: self.heavy_work.new_share(largest_charge(&self.heavy_work)),
-            records: self.records.new_share(FETCH_RESPONSE_BYTES),
-            spare_records: Budget::new(SPARE_RECORD_BYTES as u64),
+            working: self.working.new_share(),
+            largest_charge_bytes: self.working.largest_bytes() / 2,
+            records: self.records.new_share(),
+            spare_records: Budget::for_one_user(SPARE_RECORD_BYTES),
+            produce_decompression: self.produce_decompression.new_share(),
+            lookup_decompression: self.lookup_decompression.new_share(),
             searches: Semaphore::new(SEARCHES_PER_USER),
         });
         users.retain(|_, user| user.strong_count() > 0);
@@ -89,38 +100,32 @@ impl UserMemory {
         &self.records
     }
 
+    pub(super) fn produce_decompression(&self) -> &Decompression {
+        &self.produce_decompression
+    }
+
+    pub(super) fn lookup_decompression(&self) -> &Decompression {
+        &self.lookup_decompression
+    }
+
     /// Reserves memory for a short fetch response, which other users cannot have used up.
     pub(super) fn try_take_spare(&self, bytes: usize) -> Option<Reservation> {
-        self.spare_records.try_take(bytes.min(SPARE_RECORD_BYTES))
+        let largest_bytes = self.spare_records.largest_bytes();
+        self.spare_records.try_take(bytes.min(largest_bytes))
     }
 
     pub(super) fn try_take_working(&self, bytes: usize) -> Option<Reservation> {
-        let budget = self.working_budget(bytes);
-        budget.try_take(bytes.min(largest_charge(budget)))
+        self.working.try_take(bytes.min(self.largest_charge_bytes))
     }
 
-    /// Waits for working memory. A request that needs more than the share takes all of it, and so runs alone.
     pub(super) async fn take_working(&self, bytes: usize) -> Reservation {
-        let budget = self.working_budget(bytes);
-        let taken = budget.take(bytes.min(largest_charge(budget))).await;
-        taken.expect("a budget is never closed")
+        self.working
+            .take(bytes.min(self.largest_charge_bytes))
+            .await
     }
 
     pub(super) async fn await_search_turn(&self) -> SemaphorePermit<'_> {
         let turn = self.searches.acquire().await;
         turn.expect("the semaphore is never closed")
     }
-
-    fn working_budget(&self, bytes: usize) -> &Budget {
-        if bytes <= LIGHT_REQUEST_BYTES {
-            &self.light_work
-        } else {
-            &self.heavy_work
-        }
-    }
-}
-
-/// Just under half, so that it fits beside the share of another user.
-fn largest_charge(budget: &Budget) -> usize {
-    budget.total_bytes() / 2 - 2 * UNIT_BYTES
 }

@@ -84,7 +84,7 @@ impl RequestContext {
         &self.client
     }
 
-    pub(super) fn meter(&self) -> &Meter {
+    pub(super) fn meter(&self) -> &Arc<Meter> {
         &self.client.meter
     }
 
@@ -178,15 +178,19 @@ impl RequestContext {
     }
 
     pub(super) fn coordinator(&self) -> CoordinatorHandle {
-        self.kafka
-            .coordinator()
-            .for_tenant(self.tenant(), self.memory.clone())
+        self.kafka.coordinator().for_tenant(
+            self.tenant(),
+            self.memory.clone(),
+            self.meter().clone(),
+        )
     }
 
     pub(super) fn transactions(&self) -> TransactionHandle {
-        self.kafka
-            .transactions()
-            .for_tenant(self.tenant(), self.memory.clone())
+        self.kafka.transactions().for_tenant(
+            self.tenant(),
+            self.memory.clone(),
+            self.meter().clone(),
+        )
     }
 
     /// Counts an error carried by any part of the response.

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::budget::{RequestBudget, STALL_TIMEOUT, StalledBytes, UNIT_BYTES};
 
-/// What a connection may always keep: the long polls of an ordinary consumer.
+/// What a connection may always keep: the JoinGroup of an ordinary consumer, and small requests behind a long poll.
 const TOLERATED_BYTES: usize = 8 << 10;
 
 /// The requests of one connection that were read and not yet answered, oldest first.
@@ -26,6 +26,7 @@ struct Request {
 }
 
 impl Unanswered {
+    /// `len` is the request memory that the request holds.
     pub(super) fn push(&mut self, api: ApiKey, len: usize, arrived_at: Instant) {
         let bytes = len.next_multiple_of(UNIT_BYTES);
         self.bytes += bytes;
@@ -74,9 +75,7 @@ impl Unanswered {
             }
         }
 
-        self.requests.iter().any(|request| {
-            request.stalled.is_some() && budget.is_exhausted_by_stalled(request.bytes)
-        })
+        !is_tolerated && budget.is_exhausted_by_stalled()
     }
 }
 
@@ -86,43 +85,50 @@ fn is_long_poll(api: ApiKey) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn only_memory_that_the_client_holds_up_and_others_need_counts() {
-        let budget = RequestBudget::new(8 << 20, 1 << 20);
+        let budget = RequestBudget::new(4 << 20, 1 << 20);
         let with = |api, len| {
             let mut unanswered = Unanswered::default();
             unanswered.push(api, len, Instant::now());
             unanswered
         };
         let mut produce = with(ApiKey::Produce, 1 << 20);
-        let mut fetch = with(ApiKey::Fetch, 1 << 20);
-        let mut small_fetch = with(ApiKey::Fetch, 200);
-        let mut behind_fetch = with(ApiKey::Fetch, 200);
+        let mut join = with(ApiKey::JoinGroup, 1 << 20);
+        let mut small_join = with(ApiKey::JoinGroup, 200);
+        let mut behind_fetch = with(ApiKey::Fetch, 0);
         behind_fetch.push(ApiKey::Produce, 1 << 20, Instant::now());
-        let everything = budget.class_of(1).try_take(4 << 20).unwrap();
-        assert!(!fetch.blocks_others(&budget, false));
+
+        let _held = budget.budget().try_take(3 << 20).unwrap();
+        let mut waiting = budget.budget().take(1 << 20).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(!join.blocks_others(&budget, false));
 
         tokio::time::advance(2 * STALL_TIMEOUT).await;
-        assert!(fetch.blocks_others(&budget, false));
+        assert!(join.blocks_others(&budget, false));
         assert!(behind_fetch.blocks_others(&budget, false));
-        assert!(!small_fetch.blocks_others(&budget, false));
+        assert!(!small_join.blocks_others(&budget, false));
         assert!(!produce.blocks_others(&budget, false));
         assert!(produce.blocks_others(&budget, true));
-        drop(everything);
-        assert!(!fetch.blocks_others(&budget, true));
+        drop(waiting);
+        assert!(!join.blocks_others(&budget, true));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn long_polls_count_only_while_together_they_hold_a_quarter_of_the_class() {
-        let budget = RequestBudget::new(8 << 20, 1 << 20);
+    async fn long_polls_count_only_while_together_they_hold_a_quarter_of_the_budget() {
+        let budget = RequestBudget::new(4 << 20, 1 << 20);
         let mut connections: [Unanswered; 16] = Default::default();
         for connection in &mut connections {
-            connection.push(ApiKey::Fetch, 64 << 10, Instant::now());
+            connection.push(ApiKey::JoinGroup, 64 << 10, Instant::now());
         }
 
-        let _everything = budget.class_of(1).try_take(4 << 20).unwrap();
+        let _held = budget.budget().try_take(3 << 20).unwrap();
+        let mut waiting = budget.budget().take(1 << 20).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
         tokio::time::advance(2 * STALL_TIMEOUT).await;
         let [mut last, mut others @ ..] = connections;
         for connection in &mut others {

@@ -6,6 +6,7 @@
 
 pub mod docs;
 mod label;
+mod limit;
 mod pool;
 mod process;
 mod sampled;
@@ -24,6 +25,7 @@ pub use label::{
     Listener, MoveCause, Operation, PauseCause, PeerNode, PeerRefusal, Pool, ProducePhase, Queue,
     QuotaKind, SegmentState, SeriesKind, ShardNumber, TopicPhase, Version, Visit,
 };
+pub use limit::{Limit, LimitCounter, report_limit};
 pub use pool::PoolGauge;
 pub use sampled::{
     FollowerLabels, GroupLabels, GroupStatusLabels, LabelSet, ListenerLabels, PartitionLabels,
@@ -83,6 +85,8 @@ metrics_table! {
         charged_bytes: Family<ApiKey, Counter> = "chronik_kafka_request_charged_bytes_total";
         /// Requests that wait for working memory, because their user's share of it or the whole budget is exhausted.
         requests_awaiting_memory: Gauge = "chronik_kafka_requests_awaiting_memory";
+        /// Times that a budget, a limit or a quota delayed or refused a client. A wait for memory or for a thread counts once it has lasted 250 ms, and again every 5 s. `chronikctl top clients` names the clients, and the setting that raises the limit.
+        limited: Family<Limit, LimitCounter> = "chronik_kafka_limited_total";
     }
 
     /// Client quotas and `limits.metadata_changes` on the Kafka listeners.

@@ -2,6 +2,8 @@
 
 use std::ops::AddAssign;
 
+use crate::telemetry::metrics::Limit;
+
 pub(super) const WINDOW_MS: u64 = 5_000;
 /// A connection's further topics are counted together.
 pub(crate) const MAX_TOPICS: usize = 8;
@@ -25,6 +27,8 @@ pub(crate) struct Counts {
     pub(crate) requests: u64,
     pub(crate) errors: u64,
     pub(crate) throttled_ms: u64,
+    /// One bit for each [`Limit`] that has delayed or refused the client.
+    limit_bits: u64,
 }
 
 /// Both windows together.
@@ -33,6 +37,8 @@ pub(crate) struct Summary {
     pub(crate) span_ms: u64,
     pub(crate) counts: Counts,
     pub(crate) last_error: i16,
+    /// Those that have delayed or refused the client.
+    pub(crate) limits: Vec<Limit>,
     pub(crate) topics: Vec<TopicSummary>,
     pub(crate) other_topics: Volume,
 }
@@ -49,6 +55,7 @@ pub(super) struct History {
     muted_until_ms: u64,
     counts: Windows<Counts>,
     last_error: i16,
+    last_limit: Option<Limit>,
     /// An idle topic stays until another needs its place, so that a producer that writes once an hour is still known.
     topics: Vec<TopicSlot>,
     other_topics: Windows<Volume>,
@@ -99,6 +106,11 @@ impl History {
     pub(super) fn count_error(&mut self, code: i16) {
         self.counts.current.errors += 1;
         self.last_error = code;
+    }
+
+    pub(super) fn count_limit(&mut self, limit: Limit) {
+        self.counts.current.limit_bits |= bit_of(limit);
+        self.last_limit = Some(limit);
     }
 
     pub(super) fn set_mute(&mut self, remaining_ms: u64) {
@@ -158,9 +170,21 @@ impl History {
             span_ms: (WINDOW_MS + self.now_ms % WINDOW_MS).min(self.now_ms.max(1)),
             counts: self.counts.sum(),
             last_error: self.last_error,
+            limits: self.list_limits(),
             topics: topics.collect(),
             other_topics: self.other_topics.sum(),
         }
+    }
+
+    fn list_limits(&self) -> Vec<Limit> {
+        let mut bits = self.counts.sum().limit_bits;
+        // A mute can outlast the windows in which its quota was counted.
+        if self.muted_until_ms > self.now_ms {
+            bits |= self.last_limit.map_or(0, bit_of);
+        }
+
+        let limits = Limit::ALL.iter().copied();
+        limits.filter(|limit| bits & bit_of(*limit) != 0).collect()
     }
 
     fn uncounted_mute_ms(&self, from_ms: u64, until_ms: u64) -> u64 {
@@ -255,5 +279,11 @@ impl AddAssign for Counts {
         self.requests += other.requests;
         self.errors += other.errors;
         self.throttled_ms += other.throttled_ms;
+        self.limit_bits |= other.limit_bits;
     }
+}
+
+fn bit_of(limit: Limit) -> u64 {
+    const { assert!(Limit::ALL.len() <= u64::BITS as usize) };
+    1 << (limit as u32)
 }

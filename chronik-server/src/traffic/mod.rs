@@ -9,19 +9,25 @@ mod history;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use chronik_admin::CUT_MARK;
 use chronik_core::security::Principal;
+use tokio::time::timeout;
 
+use crate::telemetry::metrics::{Limit, Metrics, report_limit};
 use closed::ClosedConnections;
-use history::History;
+use history::{History, WINDOW_MS};
 pub(crate) use history::{MAX_TOPICS, Summary, Volume};
 
 /// Client ids and the names of client software are cut at this length.
 const NAME_BYTES: usize = 128;
+/// A shorter wait for memory or for a thread is ordinary queueing, and is not reported.
+const REPORTED_WAIT: Duration = Duration::from_millis(250);
 
 /// The connections of a node: those that are open, and those that have closed in the last seconds.
 pub struct Traffic {
@@ -41,6 +47,7 @@ pub(crate) struct Meter {
     /// The same for all meters of a node, so that their windows rotate together.
     started_at: Instant,
     state: Mutex<MeterState>,
+    metrics: Arc<Metrics>,
 }
 
 #[derive(Clone, Default)]
@@ -84,10 +91,11 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    pub(crate) fn new_meter(&self) -> Arc<Meter> {
+    pub(crate) fn new_meter(&self, metrics: Arc<Metrics>) -> Arc<Meter> {
         Arc::new(Meter {
             started_at: self.started_at,
             state: Mutex::default(),
+            metrics,
         })
     }
 
@@ -169,6 +177,31 @@ impl Meter {
         }
     }
 
+    /// Tells the operator that a limit has delayed or refused this client: in the list of clients, in a metric, and in
+    /// the log.
+    pub(crate) fn report_limit(&self, limit: Limit) {
+        let mut state = self.current_state();
+        state.history.count_limit(limit);
+        let label = state.label.clone();
+        drop(state);
+
+        report_limit(&self.metrics, limit, label);
+    }
+
+    /// Awaits something that a limit holds back. A long wait is reported once in each window, so that the list of
+    /// clients shows the limit for as long as the wait lasts.
+    pub(crate) async fn await_limit<T>(&self, limit: Limit, wait: impl Future<Output = T>) -> T {
+        let mut wait = pin!(wait);
+        let mut report_after = REPORTED_WAIT;
+        loop {
+            if let Ok(output) = timeout(report_after, wait.as_mut()).await {
+                return output;
+            }
+            self.report_limit(limit);
+            report_after = Duration::from_millis(WINDOW_MS);
+        }
+    }
+
     /// Says for how long, from now on, the connection is muted.
     pub(crate) fn set_mute(&self, remaining_ms: u64) {
         self.current_state().history.set_mute(remaining_ms);
@@ -187,6 +220,20 @@ impl Meter {
         let mut state = lock(&self.state);
         state.history.advance(elapsed_ms(self.started_at));
         state
+    }
+}
+
+/// Reads `client "checkout" of User:alice at 10.0.0.7`.
+impl fmt::Display for Label {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "client {:?}", self.client_id.as_deref().unwrap_or(""))?;
+        if let Some(principal) = &self.principal {
+            write!(f, " of {principal}")?;
+        }
+        if let Some(host) = self.host {
+            write!(f, " at {host}")?;
+        }
+        Ok(())
     }
 }
 

@@ -65,6 +65,23 @@ fn a_long_mute_counts_for_as_long_as_it_lasts() {
 }
 
 #[test]
+fn a_limit_is_listed_in_two_windows_or_until_its_mute_ends() {
+    let mut history = History::default();
+    history.count_limit(Limit::RequestMemory);
+    history.count_limit(Limit::ProducerByteRate);
+    history.set_mute(60_000);
+
+    for (now_ms, limits) in [
+        (9_999, vec![Limit::RequestMemory, Limit::ProducerByteRate]),
+        (10_000, vec![Limit::ProducerByteRate]),
+        (60_000, vec![]),
+    ] {
+        history.advance(now_ms);
+        assert_eq!(history.summarize().limits, limits, "at {now_ms}");
+    }
+}
+
+#[test]
 fn a_busy_topic_gets_a_row_although_quiet_ones_came_first() {
     let mut history = History::default();
     for now_ms in [0, 5_000] {

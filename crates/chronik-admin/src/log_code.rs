@@ -74,6 +74,8 @@ log_codes! {
         "check whether the machine is overloaded or swaps; see docs/runbooks/high-latency.md";
     ThreadFrozen = "THREAD_FROZEN", TransientIfRare,
         "check whether the machine is overloaded or swaps; see docs/half-failed-nodes.md";
+    LimitReached = "LIMIT_REACHED", TransientIfRare,
+        "`chronikctl top clients` shows which clients a limit delays or refuses, and the setting that raises it";
     InternalTopicRefused = "INTERNAL_TOPIC_REFUSED", Lasting,
         "add or undrain nodes, or change the limit that the error names";
 }

@@ -67,8 +67,8 @@ impl ChronikOptions {
         }
     }
 
-    /// As [`Self::new`], with no setting changed but the sizes of the tail cache and of segments, whose defaults suit a node that has
-    /// its machine to itself.
+    /// As [`Self::new`], with no setting changed but the sizes of the tail cache, of the request budget and of segments, whose
+    /// defaults suit a node that has its machine to itself.
     pub fn with_server_defaults(program: impl Into<PathBuf>, dir: impl Into<PathBuf>) -> Self {
         Self {
             program: program.into(),

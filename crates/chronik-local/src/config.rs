@@ -69,6 +69,11 @@ pub(crate) fn next_shards(dir: &Path) -> usize {
 pub(crate) fn local_sizes() -> Vec<(String, String)> {
     let sizes = [
         ("cache.tail_bytes", "CHRONIK_CACHE_TAIL_BYTES", "112MiB"),
+        (
+            "limits.queued_request_bytes",
+            "CHRONIK_LIMITS_QUEUED_REQUEST_BYTES",
+            "256MiB",
+        ),
         ("wal.segment_size", "CHRONIK_WAL_SEGMENT_SIZE", "128MiB"),
     ];
     let settings = sizes.map(|(key, variable, size)| {

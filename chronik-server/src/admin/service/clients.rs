@@ -136,6 +136,11 @@ fn to_row(sample: Sample, node: u64) -> ClientRow {
         throttled_share: (counts.throttled_ms as f64 / summary.span_ms as f64).min(1.0),
         topics,
         other_topics_per_second: None,
+        limits: summary
+            .limits
+            .iter()
+            .map(|limit| (limit.name().to_owned(), limit.advice().to_owned()))
+            .collect(),
     };
     if counts.errors > 0 {
         row.last_error = ResponseError::try_from_code(summary.last_error)

@@ -11,7 +11,8 @@ use chronik_core::transaction::End;
 
 use crate::broker::Broker;
 use crate::coordinator::runtime::{Leadership, MemoryGuard, RuntimeError, RuntimeHandle};
-use crate::telemetry::metrics::Pool;
+use crate::telemetry::metrics::{Limit, Pool};
+use crate::traffic::Meter;
 
 /// Sends requests to this node's group coordinator. Cheap to clone.
 #[derive(Clone)]
@@ -42,10 +43,15 @@ impl CoordinatorHandle {
     }
 
     /// Returns a handle whose requests count against this tenant's share of the coordinator's time, and hold
-    /// `memory` while they are queued.
-    pub(crate) fn for_tenant(&self, tenant: Tenant, memory: MemoryGuard) -> CoordinatorHandle {
+    /// `memory` while they are queued. A limit that refuses them is reported to `meter`.
+    pub(crate) fn for_tenant(
+        &self,
+        tenant: Tenant,
+        memory: MemoryGuard,
+        meter: Arc<Meter>,
+    ) -> CoordinatorHandle {
         let mut handle = self.clone();
-        handle.runtime = self.runtime.for_tenant(tenant, Some(memory));
+        handle.runtime = self.runtime.for_tenant(tenant, memory, meter);
         handle
     }
 
@@ -219,13 +225,24 @@ impl CoordinatorHandle {
             return;
         };
 
-        let pool = match error {
-            GroupError::NoRoomForMembers => Pool::GroupMembers,
-            GroupError::NoRoomForOffsets => Pool::GroupOffsets,
-            GroupError::NoRoomForTransaction => Pool::OpenTransactions,
+        let refusals = &self.broker.metrics().pool.refusals;
+        let limit = match error {
+            GroupError::NoRoomForMembers => {
+                refusals.at(Pool::GroupMembers).increment();
+                Limit::GroupMembers
+            }
+            GroupError::NoRoomForOffsets => {
+                refusals.at(Pool::GroupOffsets).increment();
+                Limit::GroupOffsets
+            }
+            GroupError::NoRoomForTransaction => {
+                refusals.at(Pool::OpenTransactions).increment();
+                Limit::OpenTransactions
+            }
+            GroupError::GroupMaxSizeReached => Limit::GroupSize,
             _ => return,
         };
-        self.broker.metrics().pool.refusals.at(pool).increment();
+        self.runtime.report_limit(limit);
     }
 }
 

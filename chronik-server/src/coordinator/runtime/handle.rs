@@ -13,7 +13,8 @@ use super::MemoryGuard;
 use super::partition::PendingRequest;
 use super::topic::{self, InternalTopic};
 use crate::broker::{Broker, ReadError};
-use crate::telemetry::metrics::Queue;
+use crate::telemetry::metrics::{Limit, Queue};
+use crate::traffic::Meter;
 
 /// Why a request did not reach a state machine. Clients retry in each case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +53,8 @@ pub(crate) struct RuntimeHandle<M: StateMachine> {
     /// Whose turn the requests wait for. The nodes' own requests and the admin API share the default.
     tenant: Tenant,
     memory: Option<MemoryGuard>,
+    /// That of the Kafka connection which sends the requests.
+    meter: Option<Arc<Meter>>,
     /// Shared, because a handle is copied for every request.
     broker: Arc<Broker>,
     topic: InternalTopic,
@@ -60,7 +63,14 @@ pub(crate) struct RuntimeHandle<M: StateMachine> {
 
 impl<M: StateMachine> Clone for RuntimeHandle<M> {
     fn clone(&self) -> Self {
-        self.for_tenant(self.tenant.clone(), self.memory.clone())
+        RuntimeHandle {
+            tenant: self.tenant.clone(),
+            memory: self.memory.clone(),
+            meter: self.meter.clone(),
+            broker: self.broker.clone(),
+            topic: self.topic,
+            inbox: self.inbox.clone(),
+        }
     }
 }
 
@@ -73,19 +83,31 @@ impl<M: StateMachine> RuntimeHandle<M> {
         RuntimeHandle {
             tenant: Tenant::default(),
             memory: None,
+            meter: None,
             broker: Arc::new(broker),
             topic,
             inbox,
         }
     }
 
-    pub(crate) fn for_tenant(&self, tenant: Tenant, memory: Option<MemoryGuard>) -> Self {
+    pub(crate) fn for_tenant(
+        &self,
+        tenant: Tenant,
+        memory: MemoryGuard,
+        meter: Arc<Meter>,
+    ) -> Self {
         RuntimeHandle {
             tenant,
-            memory,
-            broker: self.broker.clone(),
-            topic: self.topic,
-            inbox: self.inbox.clone(),
+            memory: Some(memory),
+            meter: Some(meter),
+            ..self.clone()
+        }
+    }
+
+    /// Reports that a limit has refused the Kafka client of this handle, if there is one.
+    pub(crate) fn report_limit(&self, limit: Limit) {
+        if let Some(meter) = &self.meter {
+            meter.report_limit(limit);
         }
     }
 
@@ -229,10 +251,15 @@ impl<M: StateMachine> RuntimeHandle<M> {
             if matches!(error, TrySendError::Full(_)) {
                 let rejected = &self.broker.metrics().queue.rejected;
                 rejected.at(Queue::Coordinator).increment();
+                self.report_limit(Limit::CoordinatorQueue);
             }
             return Err(RuntimeError::Unavailable);
         }
 
-        response.await.unwrap_or(Err(RuntimeError::NotCoordinator))
+        let result = response.await.unwrap_or(Err(RuntimeError::NotCoordinator));
+        if matches!(result, Err(RuntimeError::Unavailable)) {
+            self.report_limit(Limit::CoordinatorQueue);
+        }
+        result
     }
 }

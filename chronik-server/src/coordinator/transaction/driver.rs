@@ -5,12 +5,12 @@ use std::time::Duration;
 use chronik_core::ids::GroupUid;
 use chronik_core::transaction::{End, Outcome};
 use chronik_core::transaction_coordinator::{Cause, Coordinator, Effect, Phase, Request};
-use tracing::{info, warn};
+use tracing::info;
 
 use super::TRANSACTIONS_TOPIC;
 use crate::broker::Broker;
 use crate::coordinator::runtime::{Call, Driver};
-use crate::telemetry::metrics::{AbortCause, Pool};
+use crate::telemetry::metrics::{AbortCause, Limit, Pool, report_limit};
 
 pub(super) struct TransactionDriver {
     broker: Broker,
@@ -101,15 +101,9 @@ impl TransactionDriver {
             }
             Effect::Evicted => pools.evictions.at(Pool::TransactionalIds).increment(),
             Effect::Full => {
-                let refusals = pools.refusals.at(Pool::TransactionalIds);
-                refusals.increment();
-                let refused = refusals.get();
-                if refused.is_power_of_two() {
-                    warn!(
-                        refused,
-                        "the unfinished transactions of a tenant fill its share of `transaction.max_state_bytes`, so its requests are refused; see `chronikctl health`"
-                    );
-                }
+                pools.refusals.at(Pool::TransactionalIds).increment();
+                let source = "a tenant whose unfinished transactions fill its share";
+                report_limit(self.broker.metrics(), Limit::TransactionalIds, source);
             }
         }
 

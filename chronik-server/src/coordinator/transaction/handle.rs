@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::broker::Broker;
 use crate::coordinator::runtime::{MemoryGuard, RuntimeError, RuntimeHandle};
+use crate::traffic::Meter;
 
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -51,10 +52,15 @@ impl TransactionHandle {
     }
 
     /// Returns a handle whose requests count against this tenant's share of the coordinator's time, and hold
-    /// `memory` while they are queued.
-    pub(crate) fn for_tenant(&self, tenant: Tenant, memory: MemoryGuard) -> TransactionHandle {
+    /// `memory` while they are queued. A limit that refuses them is reported to `meter`.
+    pub(crate) fn for_tenant(
+        &self,
+        tenant: Tenant,
+        memory: MemoryGuard,
+        meter: Arc<Meter>,
+    ) -> TransactionHandle {
         let mut handle = self.clone();
-        handle.runtime = self.runtime.for_tenant(tenant, Some(memory));
+        handle.runtime = self.runtime.for_tenant(tenant, memory, meter);
         handle
     }
 

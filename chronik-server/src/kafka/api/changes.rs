@@ -8,6 +8,7 @@ use kafka_protocol::messages::ApiKey;
 use crate::audit::{Change, Event, Outcome};
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
+use crate::telemetry::metrics::Limit;
 use crate::telemetry::traces::ErrorName;
 
 /// The APIs whose changes are not in the catalog, and so not subject to `limits.metadata_changes`.
@@ -54,7 +55,10 @@ pub(super) async fn begin(
             .await;
     }
     let begun = context.kafka().auth().audit().begin_changes(events);
-    begun.map_err(|full| (ErrorCode::RequestTimedOut, full.to_string()))
+    begun.map_err(|full| {
+        context.meter().report_limit(Limit::AuditEvents);
+        (ErrorCode::RequestTimedOut, full.to_string())
+    })
 }
 
 /// Takes one error code for each event. Error messages are not recorded, because they may quote the request.

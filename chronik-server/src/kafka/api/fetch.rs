@@ -21,16 +21,18 @@ use tokio::time::Instant;
 use super::convert::broker_id;
 use super::redirect;
 use crate::audit;
-use crate::broker::{FetchLimits, Fetched, ReadError, ReadPartition, ReadSession, Source, View};
+use crate::broker::{
+    FetchAttempt, FetchLimits, Fetched, ReadError, ReadPartition, ReadSession, Source, View,
+};
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::budget::Reservation;
 use crate::kafka::codec::response::Hold;
-use crate::kafka::dispatch::{Outcome, Reply};
+use crate::kafka::dispatch::{CloseReason, Outcome, Reply, RequestError};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::FetchPermit;
 use crate::limits::FETCH_RESPONSE_BYTES;
-use crate::telemetry::metrics::FetchPhase;
+use crate::telemetry::metrics::{FetchPhase, Limit};
 use crate::telemetry::traces::ErrorName;
 use crate::traffic::Volume;
 pub(in crate::kafka) use request::FetchRequest;
@@ -42,6 +44,10 @@ pub(in crate::kafka) use session::{FetchSession, SessionBudget};
 const UNBUDGETED_BYTES: usize = 1 << 20;
 /// How long a response is delayed whose records found no memory at all: the client fetches again at once.
 const NO_MEMORY_DELAY: Duration = Duration::from_millis(100);
+/// What a fetch keeps while it waits for records: for itself, and for each topic and partition in its [`Rows`]. The
+/// latter includes the spare capacity of vectors, and the entry for its waiter in the partition.
+const PARKED_FETCH_BYTES: usize = 2 << 10;
+const PARKED_ROW_BYTES: usize = 128;
 const MAX_WAIT_MS: i32 = 5 * 60 * 1000;
 /// Clients before this version cannot read zstd.
 const ZSTD_FROM: i16 = 10;
@@ -117,7 +123,9 @@ pub(in crate::kafka) async fn handle(
     };
 
     let sessions = (session.as_deref_mut(), &mut permit.read_session);
-    let (mut topics, planned) = fetch(&context, request, quota_bytes, sessions).await;
+    let Ok((mut topics, planned)) = fetch(&context, request, quota_bytes, sessions).await else {
+        return Outcome::Close(CloseReason::NoResponseMemory);
+    };
     context.span().start_phase("fetch.respond");
     drop(planned);
 
@@ -151,6 +159,7 @@ pub(in crate::kafka) async fn handle(
         &endpoints,
     );
 
+    context.charge().park_response();
     response.charge = Some(context.charge().clone());
     response.hold = Some(Box::new(Hold {
         permit,
@@ -168,10 +177,15 @@ fn reserve_memory(context: &RequestContext, topics: &mut [TopicResponse]) -> Opt
         return Some(reservation);
     }
 
+    let wanted_bytes = record_bytes(topics);
     truncate_records(topics, UNBUDGETED_BYTES);
     let reservation = memory.try_take_spare(record_bytes(topics));
     if reservation.is_none() {
         truncate_records(topics, 0);
+    }
+
+    if record_bytes(topics) < wanted_bytes {
+        context.meter().report_limit(Limit::FetchMemory);
     }
     reservation
 }
@@ -254,13 +268,13 @@ fn describe_response(context: &RequestContext, topics: &[TopicResponse]) {
 }
 
 /// Also returns the reservation for a disk read. It is made before the read, or each blocking thread could hold a whole
-/// response outside the budget.
+/// response outside the budget. Fails if the fetch gets no working memory after its wait.
 async fn fetch(
     context: &RequestContext,
     mut request: FetchRequest,
     quota_bytes: usize,
     (mut session, read_session): (Option<&mut FetchSession>, &mut ReadSession),
-) -> (Vec<TopicResponse>, Option<Reservation>) {
+) -> Result<(Vec<TopicResponse>, Option<Reservation>), RequestError> {
     let mut rows = Rows::default();
     let access = Access::of(context);
     let authorized_version = access.view().catalog.security.version();
@@ -270,6 +284,9 @@ async fn fetch(
     };
     rows.add(context, &access, &request, topics);
     drop(access);
+    // The session has what it needs of these, and a fetch that waits is not charged for them.
+    request.topics = Vec::new();
+    request.forgotten = Vec::new();
 
     let max_bytes = request.max_bytes.clamp(0, FETCH_RESPONSE_BYTES as i32) as usize;
     // There is nothing to wait for in a request that closes a session.
@@ -312,14 +329,25 @@ async fn fetch(
         let mut reservation: Option<Reservation> = None;
         let reserve = |bytes: usize| {
             reservation = context.charge().user().records().try_take(bytes);
+            if reservation.is_none() && bytes > UNBUDGETED_BYTES {
+                context.meter().report_limit(Limit::FetchMemory);
+            }
             let reserved = if reservation.is_some() { bytes } else { 0 };
             reserved.max(UNBUDGETED_BYTES)
         };
         let attempt =
             fetcher.try_fetch(&mut rows.reads, limits, marks, read_session, reserve, span);
         let outcome = attempt.await;
-        if let Some(fetched) = outcome {
-            break (fetched.into_iter(), reservation);
+        match outcome {
+            FetchAttempt::Done(fetched) => break (fetched.into_iter(), reservation),
+            FetchAttempt::Retry => {}
+            FetchAttempt::Wait(waiter) => {
+                let parked = context
+                    .charge()
+                    .park(estimate_parked(context, &request, &rows));
+                fetcher.await_records(&waiter, deadline, span).await;
+                parked.resume().await?;
+            }
         }
 
         limits.max_wait = deadline.saturating_duration_since(Instant::now());
@@ -335,7 +363,7 @@ async fn fetch(
 
     let rack = request.rack.as_deref();
     let mut response = |row: Row| match row {
-        Row::Resolved(response) => response,
+        Row::Resolved(response) => *response,
         Row::Read(index, group) => {
             let fetched = fetched.next().expect("one result per partition read");
             match return_to_leader(context, rack, group, &fetched) {
@@ -357,7 +385,20 @@ async fn fetch(
     if context.broker().view().catalog.security.version() != authorized_version {
         withhold_revoked_topics(context, &request, &mut responses);
     }
-    (responses, reservation)
+    Ok((responses, reservation))
+}
+
+/// The memory that a fetch keeps while it waits for records.
+fn estimate_parked(context: &RequestContext, request: &FetchRequest, rows: &Rows) -> usize {
+    let rack_bytes = request.rack.as_deref().map_or(0, str::len);
+    let mut bytes = PARKED_FETCH_BYTES + context.client_id().len() + rack_bytes;
+    for (topic, partitions) in &rows.topics {
+        bytes += (1 + partitions.len()) * PARKED_ROW_BYTES;
+        if let TopicKey::Name(name) = topic {
+            bytes += name.len();
+        }
+    }
+    bytes
 }
 
 /// Authorizes a fetch again after its records were read, because an ACL may have been revoked while it waited for them.
@@ -379,7 +420,8 @@ fn withhold_revoked_topics(
 /// A partition of the request: still to be read, or already resolved.
 enum Row {
     Read(i32, GroupUid),
-    Resolved(PartitionResponse),
+    /// Boxed, so that the rows of a waiting fetch are small.
+    Resolved(Box<PartitionResponse>),
 }
 
 /// The partitions that a fetch looks at.
@@ -413,7 +455,7 @@ impl Rows {
                 }
                 Err(response) => {
                     self.has_resolved = true;
-                    Row::Resolved(response)
+                    Row::Resolved(Box::new(response))
                 }
             };
             let rows = partitions.into_iter().map(row).collect();

@@ -290,9 +290,14 @@ async fn search_batch(
         let bytes = bytes.clone();
         let search = move || first_record(&bytes, timestamp_ms, bounds, lane);
         match context
-            .kafka()
+            .charge()
+            .user()
             .lookup_decompression()
-            .run(lane, context.throttle().measure_job(search))
+            .run(
+                lane,
+                context.meter(),
+                context.throttle().measure_job(search),
+            )
             .await
         {
             Ok(position) => return position,

@@ -28,7 +28,7 @@ use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::RequestOrder;
 use crate::metadata::{GroupStatus, View};
-use crate::telemetry::metrics::Operation;
+use crate::telemetry::metrics::{Limit, Operation};
 use crate::telemetry::produce_times::ProduceTimes;
 use crate::telemetry::traces::Span;
 use crate::traffic::Volume;
@@ -487,13 +487,27 @@ impl Pending {
                 }
                 accepted(self.index, self.log_append_time_ms, appended)
             }
-            Ok(Err(error)) => failed(self.index, &error),
+            Ok(Err(error)) => {
+                if let Some(limit) = find_limit(&error) {
+                    context.meter().report_limit(limit);
+                }
+                failed(self.index, &error)
+            }
             Err(_) => {
                 metrics.io.timeouts.at(Operation::Commit).increment();
                 // After the append, the outcome is unknown.
                 failed(self.index, &AppendError::Unknown)
             }
         }
+    }
+}
+
+/// Returns the limit that has refused a batch. The client only sees REQUEST_TIMED_OUT.
+fn find_limit(error: &AppendError) -> Option<Limit> {
+    match error {
+        AppendError::TooManyProducers => Some(Limit::Producers),
+        AppendError::Overloaded => Some(Limit::ShardQueue),
+        _ => None,
     }
 }
 

@@ -1,23 +1,26 @@
 //! Reads length-prefixed frames without trusting the length.
 //!
-//! The length is checked before anything is reserved, and a frame's buffer grows as bytes actually arrive. A frame
-//! reserves its whole length in the node's request budget in one step, so waiting frames hold nothing and cannot
-//! deadlock. If a frame stalls while it holds its reservation, the connection is closed as soon as another request
-//! needs the memory.
+//! The length is checked before anything is reserved. A frame then takes its memory from the node's request budget in
+//! steps, each of which doubles its buffer. So a client holds little more than it has sent, whatever it announces.
+//! `chronik_core::budget` keeps unfinished frames from deadlocking. If a client sends more slowly than the floor while
+//! another request waits for its memory, its connection is closed.
 
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::{Buf, BufMut, BytesMut};
+use chronik_core::budget::{Claim, ORDINARY_BYTES};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::AcquireError;
 use tokio::time::{Instant, timeout_at};
 
 use crate::kafka::budget::{Budget, RequestBudget, Reservation, STALL_TIMEOUT};
 use crate::kafka::dispatch;
-use crate::limits::LOGIN_FRAME_BYTES;
+use crate::limits::{LOGIN_FRAME_BYTES, SENDER_PAUSE};
+use crate::telemetry::metrics::Limit;
+use crate::traffic::Meter;
 
 /// The minimum value of the length prefix: API key, version and correlation id.
 const SMALLEST_FRAME_BYTES: usize = 8;
@@ -28,9 +31,7 @@ const READ_BUFFER_BYTES: usize = 4 << 10;
 /// Initial size of a frame's buffer on a connection that has not yet sent a larger frame.
 const FIRST_GROWTH_BYTES: usize = 64 << 10;
 /// Factor by which the buffer grows in each further step.
-const GROWTH_FACTOR: usize = 4;
-/// Minimum bytes of a frame that must arrive per [`STALL_TIMEOUT`] while other requests wait for its memory.
-const MIN_PROGRESS_BYTES: usize = 256 << 10;
+const GROWTH_FACTOR: usize = 2;
 const PRODUCE_KEY: i16 = 0;
 
 /// The limits on one connection's frames.
@@ -40,7 +41,7 @@ pub struct FrameLimits {
     pub produce_bytes: usize,
     /// The largest request of any other kind.
     pub other_bytes: usize,
-    /// Time allowed for a frame to arrive, on top of its transfer time at `slowest_bytes_per_s`.
+    /// Time allowed for each step of a frame to arrive, on top of its transfer time at `slowest_bytes_per_s`.
     pub arrival_timeout: Duration,
     /// The slowest sender that is still served.
     pub slowest_bytes_per_s: u64,
@@ -86,8 +87,6 @@ pub(in crate::kafka) enum FrameError {
     Stalled,
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the node is shutting down")]
-    Closed(#[from] AcquireError),
 }
 
 /// Splits one connection's byte stream into frames.
@@ -95,26 +94,40 @@ pub(in crate::kafka) struct FrameReader<R> {
     source: R,
     read_buffer: BytesMut,
     partial: Option<Partial>,
-    largest_frame_bytes: usize,
+    /// The first step of a frame: the largest frame so far, up to the size of an ordinary request.
+    first_step_bytes: usize,
     limits: FrameLimits,
-    budget: RequestBudget,
+    memory: FrameMemory,
+}
+
+/// Where the frames of one connection get their memory.
+struct FrameMemory {
+    shared: RequestBudget,
     /// Memory for this connection alone, so that its small requests proceed while the shared budget is exhausted.
     reserve: Budget,
+    /// Reports long waits. A connection has it from its login on.
+    meter: Option<Arc<Meter>>,
 }
 
 /// A frame whose length is known and whose bytes are still arriving.
 struct Partial {
     len: usize,
     bytes: BytesMut,
+    /// How much of the frame the reservation and the buffer cover.
     granted_bytes: usize,
     reservation: Option<Reservation>,
     /// The frame's place in the budget's queue, which outlives the future of [`FrameReader::next`].
-    acquire: Option<BoxFuture<'static, Result<Reservation, AcquireError>>>,
-    /// How long the frame may take once it has its reservation.
-    arrival_timeout: Duration,
+    acquire: Option<BoxFuture<'static, Reservation>>,
     deadline: Option<Instant>,
-    /// When the frame got its reservation or last made [`MIN_PROGRESS_BYTES`] of progress, and how much had arrived by then.
-    progress: (Instant, usize),
+    /// From this time on, the client is too slow. Each byte postpones it by its transfer time at the slowest rate.
+    stalls_at: Instant,
+}
+
+impl FrameLimits {
+    /// How long these bytes take at the slowest rate.
+    fn transfer_time(&self, bytes: usize) -> Duration {
+        Duration::from_micros(bytes as u64 * 1_000_000 / self.slowest_bytes_per_s.max(1))
+    }
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -123,19 +136,23 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             source,
             read_buffer: BytesMut::with_capacity(READ_BUFFER_BYTES),
             partial: None,
-            largest_frame_bytes: FIRST_GROWTH_BYTES,
+            first_step_bytes: FIRST_GROWTH_BYTES,
             limits,
-            budget,
-            reserve: Budget::new(READ_BUFFER_BYTES as u64),
+            memory: FrameMemory {
+                shared: budget,
+                reserve: Budget::for_one_user(READ_BUFFER_BYTES as u64),
+                meter: None,
+            },
         }
     }
 
     /// Later frames draw on this budget: the share of the user that has logged in.
-    pub(in crate::kafka) fn set_budget(&mut self, budget: RequestBudget) {
-        self.budget = budget;
+    pub(in crate::kafka) fn set_budget(&mut self, budget: RequestBudget, meter: Arc<Meter>) {
+        self.memory.shared = budget;
+        self.memory.meter = Some(meter);
     }
 
-    /// When the frame that is arriving must be complete; `None` between frames and until it has its reservation.
+    /// When the current step of a frame must have arrived; `None` between frames and while a frame waits for memory.
     pub(in crate::kafka) fn deadline(&self) -> Option<Instant> {
         self.partial.as_ref()?.deadline
     }
@@ -156,9 +173,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Whether the frame that is arriving has stalled while it holds memory that another request waits for.
     pub(in crate::kafka) fn blocks_others(&self) -> bool {
         self.partial.as_ref().is_some_and(|partial| {
-            partial.reservation.is_some()
-                && partial.progress.0.elapsed() >= STALL_TIMEOUT
-                && self.budget.class_of(partial.len).is_exhausted()
+            partial.acquire.is_none()
+                && Instant::now() >= partial.stalls_at
+                && partial
+                    .reservation
+                    .as_ref()
+                    .is_some_and(Reservation::is_awaited)
         })
     }
 
@@ -169,8 +189,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 self.partial = self.announced()?;
             }
             if let Some(partial) = &mut self.partial {
-                partial.reserve_memory(&self.budget, &self.reserve).await?;
-                partial.grow(self.largest_frame_bytes);
+                if partial.free_bytes() == 0 && !partial.is_complete() {
+                    partial
+                        .grow(self.first_step_bytes, &self.memory, &self.limits)
+                        .await;
+                }
                 partial.fill_from(&mut self.read_buffer);
                 if partial.is_complete() {
                     return Ok(self.partial.take().map(|partial| self.finish(partial)));
@@ -249,9 +272,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             });
         }
 
-        let reservation = match self.reserve.try_take(len) {
+        let reservation = match self.memory.reserve.try_take(len) {
             Some(reservation) => reservation,
-            None => budget.take(len).await?,
+            None => budget.take(len).await,
         };
         let mut bytes = BytesMut::with_capacity(len);
         loop {
@@ -267,29 +290,33 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Reads once from the socket. Inside a frame, the wait ends with an error if the frame blocks other requests.
+    /// Reads once from the socket.
     async fn receive(&mut self) -> Result<usize, FrameError> {
-        let Some(partial) = &mut self.partial else {
+        let Some(stalls_at) = self.partial.as_ref().map(|partial| partial.stalls_at) else {
             return Ok(self.read().await?);
         };
 
-        if partial.bytes.len() >= partial.progress.1 + MIN_PROGRESS_BYTES {
-            partial.progress = (Instant::now(), partial.bytes.len());
+        let received = self.read_unless_stalled(stalls_at).await?;
+        if let Some(partial) = &mut self.partial {
+            partial.postpone_stall(self.limits.transfer_time(received));
         }
-        let mut check_at = partial.progress.0 + STALL_TIMEOUT;
+        Ok(received)
+    }
 
+    /// Reads inside a frame. The wait ends with an error if the frame blocks other requests.
+    async fn read_unless_stalled(&mut self, stalls_at: Instant) -> Result<usize, FrameError> {
         // Bytes that have already arrived need no timer, and the fuzz target has no runtime for one.
         if let Some(received) = self.read().now_or_never() {
             return Ok(received?);
         }
 
-        loop {
-            match timeout_at(check_at, self.read()).await {
-                Ok(received) => return Ok(received?),
-                Err(_) if self.blocks_others() => return Err(FrameError::Stalled),
-                Err(_) => check_at = Instant::now() + STALL_TIMEOUT / 4,
+        while !self.blocks_others() {
+            let check_at = stalls_at.max(Instant::now() + STALL_TIMEOUT / 4);
+            if let Ok(received) = timeout_at(check_at, self.read()).await {
+                return Ok(received?);
             }
         }
+        Err(FrameError::Stalled)
     }
 
     async fn read(&mut self) -> io::Result<usize> {
@@ -333,26 +360,24 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
         let len = announced as usize;
         // Six bytes alone do not reserve more than this connection has sent before.
-        if len > self.largest_frame_bytes && self.read_buffer.len() < READ_BUFFER_BYTES {
+        if len > self.first_step_bytes && self.read_buffer.len() < READ_BUFFER_BYTES {
             return Ok(None);
         }
 
         self.read_buffer.advance(4);
-        let arrival = Duration::from_secs(len as u64 / self.limits.slowest_bytes_per_s.max(1));
         Ok(Some(Partial {
             len,
             bytes: BytesMut::new(),
             granted_bytes: 0,
             reservation: None,
             acquire: None,
-            arrival_timeout: self.limits.arrival_timeout + arrival,
             deadline: None,
-            progress: (Instant::now(), 0),
+            stalls_at: Instant::now(),
         }))
     }
 
     fn finish(&mut self, partial: Partial) -> RequestFrame {
-        self.largest_frame_bytes = self.largest_frame_bytes.max(partial.len);
+        self.first_step_bytes = partial.len.clamp(self.first_step_bytes, ORDINARY_BYTES);
         let reservation = partial
             .reservation
             .expect("a complete frame was granted its bytes");
@@ -370,7 +395,7 @@ pub fn fuzz_stream(bytes: &[u8]) -> usize {
         produce_bytes: 100 << 20,
         other_bytes: 16 << 20,
         arrival_timeout: Duration::from_secs(30),
-        slowest_bytes_per_s: 64 << 10,
+        slowest_bytes_per_s: 16 << 10,
     };
     let mut reader = FrameReader::new(bytes, limits, RequestBudget::new(256 << 20, 100 << 20));
     let mut requests = 0;
@@ -390,42 +415,52 @@ impl Partial {
         self.granted_bytes - self.bytes.len()
     }
 
-    async fn reserve_memory(
-        &mut self,
-        shared: &RequestBudget,
-        reserve: &Budget,
-    ) -> Result<(), FrameError> {
-        if self.reservation.is_some() {
-            return Ok(());
+    /// Reserves the next step of the frame, and enlarges the buffer to it. Cancel safe.
+    async fn grow(&mut self, first_step_bytes: usize, memory: &FrameMemory, limits: &FrameLimits) {
+        let target_bytes = (self.granted_bytes * GROWTH_FACTOR).max(first_step_bytes);
+        let claim = Claim {
+            request_bytes: self.len,
+            held_bytes: self.granted_bytes,
+            target_bytes: target_bytes.min(self.len),
+        };
+
+        let step = self.take_step(claim, memory).await;
+        match &mut self.reservation {
+            Some(reservation) => reservation.absorb(step),
+            None => self.reservation = Some(step),
         }
 
-        let free = shared
-            .class_of(self.len)
-            .try_take(self.len)
-            .or_else(|| reserve.try_take(self.len));
-        self.reservation = Some(match free {
-            Some(reservation) => reservation,
-            None => {
-                let acquire = || shared.take_in_turn(self.len).boxed();
-                self.acquire.get_or_insert_with(acquire).await?
-            }
-        });
-        self.acquire = None;
-        self.progress.0 = Instant::now();
-        self.deadline = Some(self.progress.0 + self.arrival_timeout);
-        Ok(())
+        // `BytesMut::reserve` may double the capacity, and the batches keep the whole buffer for as long as they are cached.
+        let mut bytes = BytesMut::with_capacity(claim.target_bytes + PREFIX_AND_KEY_BYTES);
+        bytes.put_slice(&self.bytes);
+        self.bytes = bytes;
+        self.granted_bytes = claim.target_bytes;
+
+        // The time for which the node has made the client wait does not count against the client.
+        let now = Instant::now();
+        let allowed = limits.arrival_timeout + limits.transfer_time(claim.added_bytes());
+        self.deadline = Some(now + allowed);
+        self.stalls_at = now + SENDER_PAUSE;
     }
 
-    /// Grows the buffer: immediately to the largest frame that this connection has sent, then in steps.
-    fn grow(&mut self, proven_bytes: usize) {
-        if self.free_bytes() > 0 || self.is_complete() {
-            return;
+    async fn take_step(&mut self, claim: Claim, memory: &FrameMemory) -> Reservation {
+        if self.acquire.is_none()
+            && let Some(step) = memory.try_take(claim)
+        {
+            return step;
         }
-        let target = self
-            .len
-            .min((self.granted_bytes * GROWTH_FACTOR).max(proven_bytes));
-        self.bytes.reserve_exact_for(target + PREFIX_AND_KEY_BYTES);
-        self.granted_bytes = target;
+
+        self.deadline = None;
+        let step = self.acquire.get_or_insert_with(|| memory.take(claim)).await;
+        self.acquire = None;
+        step
+    }
+
+    /// Neither a burst nor a pause in the past counts for more than [`SENDER_PAUSE`].
+    fn postpone_stall(&mut self, earned: Duration) {
+        let now = Instant::now();
+        let stalls_at = self.stalls_at.max(now - SENDER_PAUSE) + earned;
+        self.stalls_at = stalls_at.min(now + SENDER_PAUSE);
     }
 
     /// Reads slightly more than is granted; the excess goes to the empty `read_buffer`. The read that completes a frame thus
@@ -449,18 +484,26 @@ impl Partial {
     }
 }
 
-trait ReserveExact {
-    fn reserve_exact_for(&mut self, capacity: usize);
-}
-
-impl ReserveExact for BytesMut {
-    /// `BytesMut::reserve` may double the capacity of a vector; a frame's final size is known.
-    fn reserve_exact_for(&mut self, capacity: usize) {
-        if self.is_empty() {
-            *self = BytesMut::with_capacity(capacity);
-        } else {
-            self.reserve(capacity - self.len());
+impl FrameMemory {
+    fn try_take(&self, claim: Claim) -> Option<Reservation> {
+        if claim.request_bytes <= READ_BUFFER_BYTES
+            && let Some(reservation) = self.reserve.try_take_step(claim)
+        {
+            return Some(reservation);
         }
+        self.shared.budget().try_take_step(claim)
+    }
+
+    fn take(&self, claim: Claim) -> BoxFuture<'static, Reservation> {
+        let budget = self.shared.budget().clone();
+        let meter = self.meter.clone();
+        Box::pin(async move {
+            let step = budget.take_step(claim);
+            match meter {
+                Some(meter) => meter.await_limit(Limit::RequestMemory, step).await,
+                None => step.await,
+            }
+        })
     }
 }
 
@@ -507,13 +550,13 @@ mod tests {
             produce_bytes: 1 << 20,
             other_bytes: 1 << 10,
             arrival_timeout: Duration::from_secs(30),
-            slowest_bytes_per_s: 1 << 16,
+            slowest_bytes_per_s: READ_BUFFER_BYTES as u64,
         }
     }
 
     /// Room for two of the largest frames.
     fn budget() -> RequestBudget {
-        RequestBudget::new(5 << 20, 1 << 20)
+        RequestBudget::new(5 << 19, 1 << 20).new_share()
     }
 
     fn framed(key: i16, len: usize) -> Vec<u8> {
@@ -619,7 +662,7 @@ mod tests {
             let bytes: Vec<u8> = sizes.iter().flat_map(message).chain(framed(0, 100)).collect();
             let source = Trickle { bytes: &bytes, step_bytes, reads: 0 };
             let mut reader = FrameReader::new(source, limits(), budget());
-            let logins = Budget::new(LOGIN_FRAME_BYTES as u64);
+            let logins = Budget::for_one_user(LOGIN_FRAME_BYTES as u64);
             for len in sizes {
                 let read = reader.next_for_login(&logins).now_or_never().expect("all is there");
                 if len > LOGIN_FRAME_BYTES {
@@ -646,12 +689,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_reserves_its_whole_length_once_it_arrives_and_releases_it() {
+    async fn a_frame_reserves_memory_as_it_arrives_and_releases_it() {
         let budget = budget();
+        let held_bytes = || budget.budget().held_bytes();
         let _announced = partly_sent(&budget, 10).await;
-        assert_eq!(budget.held_bytes(), 0);
+        assert_eq!(held_bytes(), 0);
         let (mut reader, mut client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
-        assert_eq!(budget.held_bytes(), 1 << 20);
+        assert_eq!(held_bytes(), FIRST_GROWTH_BYTES);
         assert!(reader.deadline().is_some());
 
         client
@@ -660,59 +704,54 @@ mod tests {
             .unwrap();
 
         let frame = reader.next().await.unwrap().unwrap();
-        assert_eq!(budget.held_bytes(), 1 << 20);
+        assert_eq!(held_bytes(), 1 << 20);
         drop(frame);
-        assert_eq!(budget.held_bytes(), 0);
+        assert_eq!(held_bytes(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_waiting_frame_keeps_its_place_and_its_deadline_starts_with_its_reservation() {
+    async fn a_waiting_frame_has_no_deadline_until_it_has_its_memory() {
         let budget = budget();
-        let holder = partly_sent(&budget, READ_BUFFER_BYTES).await;
-        let _other_holder = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        let held = budget.budget().try_take(2 << 20).unwrap();
         let (mut first, _client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
         let (mut second, _client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
         assert!(first.next().now_or_never().is_none());
         assert_eq!(first.deadline(), None);
 
         tokio::time::advance(Duration::from_secs(600)).await;
-        drop(holder);
-        assert!(second.next().now_or_never().is_none());
+        drop(held);
         assert!(first.next().now_or_never().is_none());
         assert!(first.deadline().unwrap() > Instant::now());
         assert!(second.is_waiting_for_memory());
 
-        drop(first);
         second.leave_memory_queue();
-        assert_eq!(budget.held_bytes(), 1 << 20);
+        assert_eq!(budget.budget().held_bytes(), FIRST_GROWTH_BYTES);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stalled_frame_fails_only_once_another_request_waits() {
+    async fn only_a_sender_below_the_floor_fails_and_only_once_another_request_waits() {
+        const SECOND: Duration = Duration::from_secs(1);
+
         let budget = budget();
         let (mut stalled, _client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
-        let (mut steady, mut steady_client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
-        timeout(10 * STALL_TIMEOUT, stalled.next())
-            .await
-            .unwrap_err();
+        timeout(10 * SECOND, stalled.next()).await.unwrap_err();
 
-        let whole = framed(0, 1 << 20);
-        let mut waiting = FrameReader::new(&whole[..], limits(), budget.clone());
-        let mut waiting = std::pin::pin!(waiting.next());
-        assert!(waiting.as_mut().now_or_never().is_none());
+        let (mut steady, mut steady_client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        let (mut slow, mut slow_client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        let _held = budget.budget().try_take(3 << 19).unwrap();
+        let mut waiting = budget.budget().take(1 << 20).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
         let small = framed(0, 100);
         let mut small = FrameReader::new(&small[..], limits(), budget.clone());
         assert!(matches!(small.next().now_or_never(), Some(Ok(Some(_)))));
 
-        for part in whole[READ_BUFFER_BYTES..]
-            .chunks(MIN_PROGRESS_BYTES + READ_BUFFER_BYTES)
-            .take(3)
-        {
-            steady_client.write_all(part).await.unwrap();
-            timeout(STALL_TIMEOUT / 2, steady.next()).await.unwrap_err();
+        for _ in 0..10 {
+            let floor = [0; READ_BUFFER_BYTES];
+            steady_client.write_all(&floor).await.unwrap();
+            slow_client.write_all(&floor[..10]).await.unwrap();
+            timeout(SECOND, steady.next()).await.unwrap_err();
         }
         assert!(matches!(stalled.next().await, Err(FrameError::Stalled)));
-        drop(stalled);
-        assert!(matches!(waiting.await, Ok(Some(_))));
+        assert!(matches!(slow.next().await, Err(FrameError::Stalled)));
     }
 }

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::auth::Identity;
 use crate::broker::{ProducerLimit, View};
-use crate::telemetry::metrics::{Metrics, QuotaKind};
+use crate::telemetry::metrics::{Limit, Metrics, QuotaKind, report_limit};
 pub(super) use gate::Gate;
 pub(super) use throttle::{Strictness, Throttle};
 pub(super) use throttle_time::ThrottleTime;
@@ -112,6 +112,7 @@ impl Usage {
 
         if wait_ms > 0 {
             self.count_throttle(QuotaKind::ConnectionCreationRate, wait_ms);
+            report_limit(&self.metrics, Limit::ConnectionCreationRate, address);
             sleep(Duration::from_millis(wait_ms)).await;
         }
         is_admitted

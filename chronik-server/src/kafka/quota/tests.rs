@@ -72,7 +72,7 @@ impl Node {
         let mut gate = Gate::new(
             &self.usage,
             Principal::anonymous(),
-            Traffic::default().new_meter(),
+            Traffic::default().new_meter(Arc::default()),
         );
         gate.set_client_id("app");
         gate

@@ -177,6 +177,7 @@ impl Throttle {
             }
             (Strictness::Automatic, _) => {
                 self.usage.count_throttle(kind, 0);
+                self.meter.report_limit(kind.into());
                 false
             }
         }
@@ -334,6 +335,7 @@ impl Throttle {
         let previous_ms = self.muted_until_ms.fetch_max(until_ms, Relaxed);
         let added_ms = until_ms.saturating_sub(previous_ms.max(now_ms));
         self.usage.count_throttle(kind, added_ms);
+        self.meter.report_limit(kind.into());
         self.meter.set_mute(until_ms.max(previous_ms) - now_ms);
     }
 }

@@ -1,5 +1,7 @@
 //! `chronikctl top clients`: the traffic of each client, as Chronik's nodes have counted it.
 
+use std::collections::BTreeMap;
+
 use chronik_admin::v1::{ClientList, ClientListRequest, ClientRow};
 use clap::ValueEnum;
 use schemars::JsonSchema;
@@ -59,7 +61,7 @@ pub(super) enum Order {
     /// Errors in responses
     #[value(alias = "errors/s")]
     Errors,
-    /// The share of the time for which a quota has held the client back
+    /// The share of the time for which a quota has held the client back, with all clients that have met a limit first
     Throttled,
     /// Open connections
     Connections,
@@ -137,6 +139,7 @@ fn render(cluster: &Cluster, list: &ClientList, args: &Args) -> Report {
         report.footers.push((Tone::Dim, line));
     }
     report.footers.extend(describe_lack(list));
+    report.footers.extend(describe_limits(list));
     if let Some(first) = list.clients.first()
         && let Some(suggestion) = suggest_quota(first, args)
     {
@@ -157,6 +160,7 @@ fn choose_columns(list: &ClientList, args: &Args) -> Vec<Column> {
     let is_by_client = args.by == Grouping::Client;
     let has_errors = rows.iter().any(|row| row.errors_per_second > 0.0);
     let is_throttled = rows.iter().any(|row| row.throttled_share > 0.0);
+    let is_limited = rows.iter().any(|row| !row.limits.is_empty());
     let reconnects = rows.iter().any(|row| row.connects_per_second >= 5.0);
 
     let columns = [
@@ -204,6 +208,7 @@ fn choose_columns(list: &ClientList, args: &Args) -> Vec<Column> {
         (Column::text("topics"), true),
         (Column::text("nodes"), false),
         (Column::text("last-error"), has_errors),
+        (Column::text("limited-by"), is_limited),
     ];
     columns
         .map(|(column, is_shown)| if is_shown { column } else { column.wide() })
@@ -237,7 +242,25 @@ fn list_cells(row: &ClientRow) -> Vec<Cell> {
         Cell::maybe(topics_text(row)),
         listed(&row.nodes).into(),
         Cell::maybe(row.last_error.as_deref()),
+        limits_cell(row),
     ]
+}
+
+fn limits_cell(row: &ClientRow) -> Cell {
+    if row.limits.is_empty() {
+        return Cell::none();
+    }
+    Cell::toned(Tone::Warn, listed(&Vec::from_iter(row.limits.keys())))
+}
+
+/// One line for each limit that a client has met, even if that client has no row of its own.
+fn describe_limits(list: &ClientList) -> Vec<(Tone, String)> {
+    let rows = list.clients.iter().chain(&list.remainder);
+    let limits: BTreeMap<&String, &String> = rows.flat_map(|row| &row.limits).collect();
+    limits
+        .into_iter()
+        .map(|(name, advice)| (Tone::Warn, format!("limited by {name}: {advice}")))
+        .collect()
 }
 
 fn warn_above_zero(value: f64) -> Tone {

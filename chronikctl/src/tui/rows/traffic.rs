@@ -104,7 +104,9 @@ fn create_grid(rows: &[ClientRow], grouping: Grouping) -> Grid {
         ];
         cells.extend(list_figures(row, grouping));
         grid.rows.push(Row {
-            is_problem: row.errors_per_second > 0.0 || row.throttled_share > 0.0,
+            is_problem: row.errors_per_second > 0.0
+                || row.throttled_share > 0.0
+                || !row.limits.is_empty(),
             link: row
                 .topics
                 .first()

@@ -46,7 +46,10 @@ const ORDERS: [(&str, WeightOf); 10] = [
     }),
     ("requests", |row| row.requests_per_second),
     ("errors", |row| row.errors_per_second),
-    ("throttled", |row| row.throttled_share),
+    ("throttled", |row| {
+        // A budget delays or refuses a client without muting it.
+        row.throttled_share + f64::from(!row.limits.is_empty())
+    }),
     ("connections", |row| row.connections as f64),
     ("connects", |row| row.connects_per_second),
 ];
@@ -153,6 +156,7 @@ fn merge_rows(sum: &mut ClientRow, row: ClientRow) {
     sum.requests_per_second += row.requests_per_second;
     sum.errors_per_second += row.errors_per_second;
     sum.throttled_share = sum.throttled_share.max(row.throttled_share);
+    sum.limits.extend(row.limits);
 
     add_rates(&mut sum.per_second, row.per_second);
     add_rates(

@@ -14,7 +14,8 @@ use super::response::{PartitionResponse, TopicResponse};
 use crate::broker::{SessionMarks, View};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
-use crate::telemetry::metrics::{Metrics, Pool};
+use crate::telemetry::metrics::{Limit, Metrics, Pool};
+use crate::traffic::Meter;
 
 const TOPIC_IDS_FROM: i16 = 13;
 /// No topic has a longer name. A session keeps none, so that its partition count bounds its memory.
@@ -72,10 +73,20 @@ impl SessionBudget {
     }
 
     /// Sets the size of a session, if necessary by evicting sessions of larger tenants.
-    fn resize(&self, key: &SessionKey, partitions: usize) -> Result<(), SessionError> {
+    fn resize(
+        &self,
+        key: &SessionKey,
+        partitions: usize,
+        meter: &Meter,
+    ) -> Result<(), SessionError> {
         let metrics = &self.metrics.pool;
         let Some(evicted) = self.change_pool(|pool| pool.try_resize(key, partitions)) else {
             metrics.refusals.at(Pool::FetchSessions).increment();
+            // With a capacity of zero, the operator has turned sessions off.
+            let capacity = lock(&self.pool).usage().capacity;
+            if capacity > 0 {
+                meter.report_limit(Limit::FetchSessions);
+            }
             return Err(SessionError::NotFound);
         };
 
@@ -116,7 +127,7 @@ impl FetchSession {
             budget: budget.clone(),
         });
 
-        match session.update_partitions(&request.topics, &[]) {
+        match session.update_partitions(&request.topics, &[], context.meter()) {
             Ok(0) | Err(_) => None,
             Ok(_) => Some(session),
         }
@@ -137,7 +148,8 @@ impl FetchSession {
             .advance(request.session_id, request.session_epoch, uses_topic_ids)?;
 
         let topics = std::mem::take(&mut request.topics);
-        let partition_count = session.update_partitions(&topics, &request.forgotten);
+        let partition_count =
+            session.update_partitions(&topics, &request.forgotten, context.meter());
         if matches!(partition_count, Ok(0) | Err(_)) {
             *slot = None;
         }
@@ -238,6 +250,7 @@ impl FetchSession {
         &self,
         topics: &[FetchTopic],
         forgotten: &[(TopicKey, Vec<i32>)],
+        meter: &Meter,
     ) -> Result<usize, SessionError> {
         let requested = topics.iter().flat_map(|FetchTopic { topic, partitions }| {
             partitions
@@ -261,7 +274,7 @@ impl FetchSession {
 
         // Most fetches only move offsets, and do not touch the pool.
         if added > 0 {
-            self.budget.resize(&self.key, reserved)?;
+            self.budget.resize(&self.key, reserved, meter)?;
         }
 
         let mut guard = lock(&self.state);
@@ -276,7 +289,7 @@ impl FetchSession {
         drop(guard);
 
         if count < reserved {
-            self.budget.resize(&self.key, count)?;
+            self.budget.resize(&self.key, count, meter)?;
         }
         Ok(count)
     }

@@ -104,7 +104,7 @@ pub(super) async fn validate_off_thread(
     mut rows: Vec<Row>,
     now_ms: i64,
 ) -> Vec<Row> {
-    let decompression = context.kafka().produce_decompression();
+    let decompression = context.charge().user().produce_decompression();
     let mut next = 0;
     let mut lane = Lane::Small;
     while next < rows.len() {
@@ -113,7 +113,7 @@ pub(super) async fn validate_off_thread(
             (rows, next + done, lane)
         };
         let job = context.throttle().measure_job(job);
-        (rows, next, lane) = decompression.run(lane, job).await;
+        (rows, next, lane) = decompression.run(lane, context.meter(), job).await;
     }
 
     rows
