@@ -11,7 +11,7 @@ use chronik_client::requests;
 use chronik_local::{ChronikOptions, Listeners, probe, wait};
 use kafka_protocol::messages::ApiVersionsRequest;
 
-use crate::support::frames::{allow_files, framed, request};
+use crate::support::frames::{allow_files, framed, partial_produce, request};
 use crate::support::partitions::try_produce;
 use crate::support::topics::try_create;
 use crate::support::wire::Wire;
@@ -20,7 +20,6 @@ use crate::support::{Broker, counter, server, test_dir};
 const TOPIC: &str = "t";
 const MIB: usize = 1 << 20;
 const BOUND: Duration = Duration::from_secs(60);
-const PRODUCE: i16 = 0;
 const FETCH: i16 = 1;
 const RECLAIMED: &str = "chronik_kafka_connections_closed_total{reason=\"request_memory\"}";
 
@@ -30,7 +29,7 @@ fn four_connections_that_send_17_of_100_mib_hold_up_no_other_client() {
     let _stalled = send_from(&broker, 4, &partial_produce(100 * MIB, 17 * MIB));
     assert_served(broker.kafka_address());
 
-    // Larger requests are in another size class than these, too.
+    // They leave room for large requests, too.
     let mut wire = Wire::connect(&broker);
     const MESSAGE_TOO_LARGE: i16 = 10;
 
@@ -45,8 +44,8 @@ fn four_connections_that_send_17_of_100_mib_hold_up_no_other_client() {
 fn four_hundred_trickling_connections_hold_up_no_other_client() {
     allow_files(2_000);
     let broker = start(&[]);
-    let mut trickling = send_from(&broker, 200, &partial_produce(100 * MIB, 300 << 10));
-    // These are the same size as ordinary requests, so the node has to close them.
+    let mut trickling = send_from(&broker, 200, &partial_produce(100 * MIB, 600 << 10));
+    // They have sent so much before they slowed down that the node has to close some.
     trickling.extend(send_from(&broker, 200, &partial_produce(MIB, 300 << 10)));
 
     let is_done = AtomicBool::new(false);
@@ -63,7 +62,7 @@ fn four_hundred_trickling_connections_hold_up_no_other_client() {
         is_done.store(true, Ordering::Relaxed);
         served.unwrap();
     });
-    assert!(counter(&broker, RECLAIMED) > 0);
+    await_reclaimed(&broker);
     broker.finish();
 }
 
@@ -75,7 +74,22 @@ fn padded_long_polls_hold_up_no_other_client() {
     ]);
     let _parked = send_from(&broker, 1, &padded_fetch(300_000, i32::MAX, MIB).repeat(12));
     assert_served(broker.kafka_address());
-    assert_eq!(counter(&broker, RECLAIMED), 1);
+    // A decoded fetch keeps nothing of its frame.
+    assert_eq!(counter(&broker, RECLAIMED), 0);
+    broker.finish();
+}
+
+#[test]
+fn requests_behind_long_polls_hold_up_no_other_client() {
+    let broker = start(&[
+        ("limits.max_request_bytes", "4MiB"),
+        ("limits.queued_request_bytes", "8MiB"),
+    ]);
+    let long_poll = padded_fetch(300_000, i32::MAX, 100);
+    let whole_produce = partial_produce(MIB, 4 + MIB);
+    let _parked = send_from(&broker, 12, &[long_poll, whole_produce].concat());
+    await_reclaimed(&broker);
+    assert_served(broker.kafka_address());
     broker.finish();
 }
 
@@ -103,7 +117,7 @@ fn clients_that_do_not_read_responses_hold_up_no_other_client() {
         .unwrap();
     assert!(records.len() > 800_000, "only {} bytes", records.len());
 
-    // This one's requests, which wait behind its responses, exhaust the memory for requests.
+    // This one's requests, which wait behind its responses, are together larger than the memory for requests.
     let _queued = send_from(&broker, 1, &padded_fetch(0, 1, 256 << 10).repeat(60));
     assert_served(broker.kafka_address());
     broker.finish();
@@ -214,6 +228,13 @@ fn assert_served(address: SocketAddr) {
     }
 }
 
+fn await_reclaimed(broker: &Broker) {
+    wait::until("a connection to be closed for its memory", BOUND, || {
+        (counter(broker, RECLAIMED) > 0).then_some(())
+    })
+    .unwrap();
+}
+
 /// Opens connections that each send as much of `bytes` as the node accepts, and read nothing.
 fn send_from(broker: &Broker, connections: usize, bytes: &[u8]) -> Vec<TcpStream> {
     let send = || {
@@ -233,13 +254,6 @@ fn send_from(broker: &Broker, connections: usize, bytes: &[u8]) -> Vec<TcpStream
             .map(|sender| sender.join().unwrap())
             .collect()
     })
-}
-
-fn partial_produce(announced: usize, sent: usize) -> Vec<u8> {
-    let mut bytes = (announced as u32).to_be_bytes().to_vec();
-    bytes.extend(request(PRODUCE, 3, &[]));
-    bytes.resize(sent, 0);
-    bytes
 }
 
 /// Fetch version 4 of all of partition 0, followed by zeros up to a length of `len`.

@@ -18,6 +18,7 @@ mod tidy;
 mod applications;
 mod backfill;
 mod bench;
+mod budgets;
 mod chaos;
 mod chaos_agent;
 mod clients;

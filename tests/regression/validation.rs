@@ -1,6 +1,5 @@
 //! Produced batches are validated as Kafka validates them, and their timestamps are corrected before retention uses them.
 
-use std::io::Write;
 use std::time::Duration;
 
 use chronik_client::{requests, topic_name};
@@ -8,7 +7,9 @@ use chronik_local::{ChronikOptions, wait};
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 
-use crate::support::batches::{batch_around, now_ms, record, varint, with_varint_length};
+use crate::support::batches::{
+    GZIP, batch_around, gzip, gzip_of_zeros, now_ms, record, with_varint_length,
+};
 use crate::support::partitions::{append, fetch_records};
 use crate::support::topics::{alter_configs, create_topic};
 use crate::support::wire::Wire;
@@ -19,7 +20,6 @@ const INVALID_TIMESTAMP: i16 = 32;
 const INVALID_RECORD: i16 = 87;
 const NO_TIMESTAMP: i64 = -1;
 const EARLIEST: i64 = -2;
-const GZIP: u8 = 1;
 const ZSTD: u8 = 4;
 const LOG_APPEND_TIME: u8 = 8;
 const HOUR_MS: i64 = 3_600_000;
@@ -305,23 +305,6 @@ fn decompression_bombs_are_rejected() {
     let peak_kib: u64 = peak.trim_end_matches("kB").trim().parse().unwrap();
     assert!(peak_kib < 512 << 10, "{peak_kib} KiB");
     broker.finish();
-}
-
-fn gzip(bytes: &[u8]) -> Vec<u8> {
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-    encoder.write_all(bytes).unwrap();
-    encoder.finish().unwrap()
-}
-
-/// A valid batch of one keyed record whose value is this many MiB of zeros, one gzip member per MiB.
-fn gzip_of_zeros(mebibytes: usize) -> Vec<u8> {
-    let mut fields = vec![0, 0, 0, 2, b'k'];
-    varint(&mut fields, (mebibytes << 20) as i64);
-    let mut start = Vec::new();
-    varint(&mut start, (fields.len() + (mebibytes << 20) + 1) as i64);
-    start.extend(fields);
-    let value = gzip(&vec![0; 1 << 20]).repeat(mebibytes);
-    batch_around(GZIP, 1, (0, 0), &[gzip(&start), value, gzip(&[0])].concat())
 }
 
 /// All batches go to partition 0.

@@ -1,8 +1,12 @@
 //! Builds and reads record batches by hand, independently of the code under test.
 
+use std::io::Write;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+
+/// The attributes of a batch that is compressed with gzip.
+pub(crate) const GZIP: u8 = 1;
 
 /// A batch of one record without key and headers.
 pub(crate) fn batch(value: &[u8]) -> Vec<u8> {
@@ -115,4 +119,21 @@ pub(crate) fn with_varint_length(bytes: &[u8]) -> Vec<u8> {
     varint(&mut framed, bytes.len() as i64);
     framed.extend(bytes);
     framed
+}
+
+pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+/// A valid batch of one keyed record whose value is this many MiB of zeros, one gzip member per MiB.
+pub(crate) fn gzip_of_zeros(mebibytes: usize) -> Vec<u8> {
+    let mut fields = vec![0, 0, 0, 2, b'k'];
+    varint(&mut fields, (mebibytes << 20) as i64);
+    let mut start = Vec::new();
+    varint(&mut start, (fields.len() + (mebibytes << 20) + 1) as i64);
+    start.extend(fields);
+    let value = gzip(&vec![0; 1 << 20]).repeat(mebibytes);
+    batch_around(GZIP, 1, (0, 0), &[gzip(&start), value, gzip(&[0])].concat())
 }

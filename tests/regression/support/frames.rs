@@ -18,6 +18,14 @@ pub(crate) fn framed(frame: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// The first `sent` bytes of a produce request that announces a length of `announced`.
+pub(crate) fn partial_produce(announced: usize, sent: usize) -> Vec<u8> {
+    let mut bytes = (announced as u32).to_be_bytes().to_vec();
+    bytes.extend(request(0, 3, &[]));
+    bytes.resize(sent, 0);
+    bytes
+}
+
 /// Raises the open file limit, because this process holds all the client sockets.
 pub(crate) fn allow_files(files: u64) {
     let limit = getrlimit(Resource::Nofile);

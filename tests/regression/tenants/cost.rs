@@ -147,7 +147,7 @@ fn unread_responses_hold_only_the_share_of_their_user() {
         not_reading.push(wire);
     }
 
-    // The node builds a few responses. It goes on only after it has closed a connection that does not read.
+    // About ten responses fill the share of their user. The node goes on only after it has closed a connection that does not read.
     wait::until("a closed connection", 5 * TIMEOUT, || {
         let built = counter(
             &broker,
@@ -157,7 +157,7 @@ fn unread_responses_hold_only_the_share_of_their_user() {
             &broker,
             "chronik_kafka_connections_closed_total{reason=\"request_memory\"}",
         );
-        assert!(built <= closed + 8, "the node holds {built} responses");
+        assert!(built <= closed + 16, "the node holds {built} responses");
         let gave_up = counter(
             &broker,
             "chronik_kafka_connections_closed_total{reason=\"request_cost\"}",

@@ -161,10 +161,10 @@ const AREAS: &[Area] = &[
     },
     Area {
         sources: &["chronik-server/src/kafka", "chronik-server/src/broker", "chronik-server/src/accept",
-            "crates/chronik-core/src/fetch_session"],
+            "crates/chronik-core/src/fetch_session", "crates/chronik-core/src/budget"],
         tests: &["clients::", "produce_fetch::", "pipelining::", "protocol_edge_cases::", "request_order::",
             "retriable_errors::", "fetch_sessions::", "follower_fetch::", "connection_limits::", "hostile_clients::",
-            "validation::", "topic_configs::", "tenants::", "security::matrix::", "security::quotas::"],
+            "budgets::", "validation::", "topic_configs::", "tenants::", "security::matrix::", "security::quotas::"],
     },
     Area {
         sources: &["chronik-server/src/coordinator", "crates/chronik-core/src/coordinator",
