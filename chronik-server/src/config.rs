@@ -392,7 +392,7 @@ config_table! {
         queued_request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
         /// Maximum number of partitions in all fetch sessions together; 0 turns sessions off. A consumer whose partitions do not fit uses full fetches, which cost more when many partitions are idle.
         fetch_session_partitions: u32 = "250000", range "0" to "100000000", change Restart;
-        /// Idempotent producers that the replicas of a node remember, counted once for each partition that they have written to; each takes 50 to 200 bytes. A tenant that has used up its share cannot start further producers until older ones expire.
+        /// Idempotent producers that the replicas of a node remember, counted once for each partition that they have written to; each takes 50 to 200 bytes. A user that nears the end of its share loses those of its producers that have been idle for 15 minutes, or for a minute after a transaction. If it has none, it cannot start further producers.
         producers: u32 = "1000000", range "16" to "1000000000", change Restart;
     }
 

@@ -15,6 +15,7 @@ use kafka_protocol::records::{
 use crate::support::batches::batch_of;
 use crate::support::cluster::finish;
 use crate::support::partitions::{append, try_append};
+use crate::support::transactional_producer::Producer;
 use crate::support::wire::Wire;
 use crate::support::{Broker, counter, server, test_dir, tolerant_options};
 
@@ -53,6 +54,47 @@ fn an_idle_producer_expires_on_every_replica() {
     let mut wire = Wire::connect_to(cluster.node(next).kafka_address());
     assert_eq!(append(&mut wire, "t", 0, batch, -1), (0, 1));
     cluster.node_mut(leader).start().unwrap();
+    finish(cluster, &[]);
+}
+
+/// As Flink does for every checkpoint. No producer stays idle for 15 minutes, so only the ends of the transactions make room.
+#[test]
+#[ignore = "full: a producer stays for a minute after its transaction"]
+fn a_job_with_a_new_producer_for_every_transaction_outlasts_the_limit_on_every_replica() {
+    const LIMIT: usize = 32;
+
+    let dir = test_dir();
+    let options = tolerant_options(&dir).with("limits.producers", &LIMIT.to_string());
+    let mut cluster = options.cluster(3).unwrap();
+    cluster.start().unwrap();
+    assert_eq!(
+        probe::create_topic(cluster.node(1).kafka_address(), "t", 1, 3).unwrap(),
+        0
+    );
+    let nodes = [1, 2, 3].map(|id| cluster.node(id));
+    let run_transaction = |number: usize| {
+        let mut producer = Producer::start(&nodes, &format!("job-{number}"), "t");
+        producer.send("value");
+        producer.commit();
+    };
+
+    (0..LIMIT * 7 / 8).for_each(run_transaction);
+    for node in nodes {
+        wait::until("room on every replica", 4 * BOUND, || {
+            let page = probe::http_ok(node.admin_endpoint()?, "/metrics")?;
+            let series = "chronik_pool_usage_ratio{pool=\"producers\"} ";
+            let ratio: f64 = page
+                .lines()
+                .find_map(|line| line.strip_prefix(series))?
+                .parse()
+                .ok()?;
+            let evictions =
+                nodes.map(|node| counter(node, "chronik_pool_evictions_total{pool=\"producers\"}"));
+            (evictions != [0; 3] && ratio < 0.7).then_some(())
+        })
+        .unwrap();
+    }
+    (LIMIT..LIMIT + 6).for_each(run_transaction);
     finish(cluster, &[]);
 }
 

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::{Acks, Admission};
+use chronik_core::pool::Tenant;
 use chronik_core::transaction::End;
 use chronik_records::{BatchHeader, batch};
 use tokio::sync::oneshot;
@@ -26,6 +27,7 @@ pub struct PendingAppend {
 pub struct Appends {
     batches: Vec<Append>,
     expected_epoch: Option<i32>,
+    user: Option<Tenant>,
 }
 
 impl Appends {
@@ -52,6 +54,11 @@ impl Appends {
     /// Batches pushed from now on are rejected unless their partition has this leader epoch.
     pub fn expect_epoch(&mut self, epoch: i32) {
         self.expected_epoch = Some(epoch);
+    }
+
+    /// The new producers of the batches pushed from now on are charged to this user.
+    pub fn charge_to(&mut self, user: Tenant) {
+        self.user = Some(user);
     }
 
     /// Adds a batch whose bytes were validated (`BatchHeader::check`). `acks` determines when it is acknowledged;
@@ -94,6 +101,7 @@ impl Appends {
             group,
             payload,
             expected_epoch: self.expected_epoch,
+            user: self.user.clone(),
             dequeued: PhaseStart::default(),
             times: None,
             reply: sender,

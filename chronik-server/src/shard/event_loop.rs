@@ -602,10 +602,9 @@ impl Shard {
             return;
         }
 
-        if let Payload::Batch { header, .. } = &append.payload
-            && !self
-                .producer_accounts
-                .admit(append.group, header, &mut self.replicas)
+        if !self
+            .producer_accounts
+            .admit(&mut append, &mut self.replicas)
         {
             _ = append.reply.send(Err(AppendError::TooManyProducers));
             return;
@@ -617,6 +616,9 @@ impl Shard {
                 .full_peers
                 .blocks_commits(append.group, &self.replicas, liveness);
         if cannot_commit || !self.log.record_budget().admit_batch(bytes) {
+            if let Some(partition) = self.replicas.partition_mut(append.group) {
+                partition.core_mut().restart_idle_times();
+            }
             let result = if injected!(FullDiskAcked) {
                 Ok(Appended {
                     base_offset: -1,
@@ -943,7 +945,8 @@ impl Shard {
     fn review_replicas(&mut self) {
         for group in self.review.next_groups() {
             self.replicas.mark_reviewed(group);
-            self.producer_accounts.review(group, &self.replicas);
+            self.producer_accounts
+                .review(group, &mut self.replicas, self.log.is_disk_full());
             self.broadcaster
                 .review(group, &self.replicas, &self.damaged);
             self.unsettled.remove(&group);

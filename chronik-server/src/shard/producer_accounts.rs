@@ -1,74 +1,89 @@
-//! Keeps the node's pool of idempotent producers in step with the replicas of all shards.
+//! Keeps the node's pool of idempotent producers in step with the replicas of all shards, and has leaders make room in it.
 //!
 //! A leader charges a new producer when it queues the batch. The next review of the replica replaces that charge with the
-//! real count, which also covers followers, expiry and restarts. Batches of known producers take no lock.
+//! real counts, which also cover followers, expiry, eviction and restarts. Batches of known producers take no lock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use chronik_core::feature::Feature;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::{NewProducer, ProducerPool};
 use chronik_core::pool::Tenant;
-use chronik_records::BatchHeader;
 
 use super::replica::{Replica, ReplicaTable};
+use super::request::{Append, Payload, Ticket};
 use crate::telemetry::metrics::{Metrics, Pool};
 
 #[derive(Clone)]
 pub(crate) struct ProducerAccounts {
     pool: Arc<Mutex<ProducerPool>>,
+    expiration: Duration,
     origin: Instant,
     metrics: Arc<Metrics>,
 }
 
 impl ProducerAccounts {
-    pub(crate) fn new(capacity: usize, metrics: Arc<Metrics>) -> ProducerAccounts {
+    /// `expiration` is the time after which an idle producer expires.
+    pub(crate) fn new(
+        capacity: usize,
+        expiration: Duration,
+        metrics: Arc<Metrics>,
+    ) -> ProducerAccounts {
         ProducerAccounts {
             pool: Arc::new(Mutex::new(ProducerPool::new(capacity))),
+            expiration,
             origin: Instant::now(),
             metrics,
         }
     }
 
-    /// Returns false if the batch is from a new producer for which there is no room.
-    pub(crate) fn admit(
-        &self,
-        group: GroupUid,
-        batch: &BatchHeader,
-        replicas: &mut ReplicaTable,
-    ) -> bool {
-        let Some(new) = find_new_producer(group, batch, replicas) else {
+    /// Returns false if this is a batch from a new producer for which there is no room. It also removes the batch's user
+    /// if the cluster's feature level does not let the log name it.
+    pub(crate) fn admit(&self, append: &mut Append, replicas: &mut ReplicaTable) -> bool {
+        if append.user.is_some() && !is_eviction_enabled(replicas) {
+            append.user = None;
+        }
+        let Some(new) = find_new_producer(append, replicas) else {
             return true;
         };
 
         // The charge must be corrected even if the replica rejects the batch.
-        replicas.mark_changed(group);
+        replicas.mark_changed(append.group);
 
         let topics = replicas.catalog().map_or(0, |catalog| catalog.topics.len());
-        let now_ms = self.origin.elapsed().as_millis() as u64;
-        let is_admitted = self.lock().admit(new, topics, now_ms);
+        let is_admitted = self.lock().admit(new, topics, self.now_ms());
         if !is_admitted {
             self.metrics.pool.refusals.at(Pool::Producers).increment();
         }
         is_admitted
     }
 
-    /// Charges a replica for the producers that it has now.
-    pub(crate) fn review(&self, group: GroupUid, replicas: &ReplicaTable) {
-        let mut pool = self.lock();
+    /// Charges a replica for the producers that it has now. A leader also evicts producers of the crowded accounts.
+    pub(crate) fn review(&self, group: GroupUid, replicas: &mut ReplicaTable, is_disk_full: bool) {
+        let now_ms = self.now_ms();
         let Some(replica) = replicas.get(group) else {
-            pool.remove(group);
+            self.lock().set_holdings(group, Vec::new(), now_ms);
             return;
         };
         let Some(partition) = replica.partition() else {
             return;
         };
 
-        let producers = partition.log().producers().len();
-        if producers != pool.count_of(group)
-            && let Some(account) = account_of(replica, replicas)
-        {
-            pool.set_count(group, account, producers);
+        let producers = partition.log().producers();
+        if producers.is_empty() {
+            self.lock().set_holdings(group, Vec::new(), now_ms);
+            return;
+        }
+        let Some(unowned) = account_without_owner(replica, replicas) else {
+            return;
+        };
+        let holdings = producers.count_by_owner(&unowned);
+        self.lock().set_holdings(group, holdings, now_ms);
+
+        // An eviction frees no disk space, so it must not use the reserve of a full disk.
+        if replica.group().is_leader() && !is_disk_full && is_eviction_enabled(replicas) {
+            self.evict(group, &unowned, replicas);
         }
     }
 
@@ -77,38 +92,75 @@ impl ProducerAccounts {
         self.metrics.pool.usage.at(Pool::Producers).set(usage);
     }
 
+    /// `unowned` is the account of the partition's producers without an owner.
+    fn evict(&self, group: GroupUid, unowned: &Tenant, replicas: &mut ReplicaTable) {
+        let mut owners = self.lock().find_crowded(group);
+        if owners.remove(unowned) {
+            owners.insert(Tenant::default());
+        }
+        let Some(partition) = replicas.partition_mut(group) else {
+            return;
+        };
+
+        let expiration_ms = self.expiration.as_millis() as u64;
+        let evicted = partition.core_mut().evict_producers(
+            Ticket::Unawaited,
+            owners,
+            self.now_ms(),
+            expiration_ms,
+        );
+        if evicted > 0 {
+            replicas.touch(group);
+            replicas.mark_changed(group);
+            let evictions = &self.metrics.pool.evictions;
+            evictions.at(Pool::Producers).add(evicted as u64);
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.origin.elapsed().as_millis() as u64
+    }
+
     fn lock(&self) -> MutexGuard<'_, ProducerPool> {
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn find_new_producer(
-    group: GroupUid,
-    batch: &BatchHeader,
-    replicas: &ReplicaTable,
-) -> Option<NewProducer> {
-    if !batch.is_idempotent() {
+fn is_eviction_enabled(replicas: &ReplicaTable) -> bool {
+    replicas
+        .catalog()
+        .is_some_and(|catalog| catalog.require(Feature::ProducerEviction).is_ok())
+}
+
+fn find_new_producer(append: &Append, replicas: &ReplicaTable) -> Option<NewProducer> {
+    let Payload::Batch { header, .. } = &append.payload else {
+        return None;
+    };
+    if !header.is_idempotent() {
         return None;
     }
 
-    let replica = replicas.get(group)?;
+    let replica = replicas.get(append.group)?;
     let producers = replica.partition()?.log().producers();
-    if !replica.group().is_leader() || producers.contains(batch.producer_id) {
+    if !replica.group().is_leader() || producers.contains(header.producer_id) {
         return None;
     }
 
+    let unowned = account_without_owner(replica, replicas)?;
     Some(NewProducer {
-        group,
-        account: account_of(replica, replicas)?,
-        base_sequence: batch.base_sequence,
+        group: append.group,
+        account: append.user.clone().unwrap_or(unowned),
+        base_sequence: header.base_sequence,
     })
 }
 
 /// Internal topics have no account: all tenants depend on them, and no client can add to their partitions.
-fn account_of(replica: &Replica, replicas: &ReplicaTable) -> Option<Tenant> {
+fn account_without_owner(replica: &Replica, replicas: &ReplicaTable) -> Option<Tenant> {
     let (topic, number) = replicas.topic_of(replica)?;
     if topic.internal {
         return None;
     }
-    Some(topic.owners.producer_account(&topic.name, number))
+
+    let level = replicas.catalog()?.feature_level;
+    Some(topic.owners.producer_account(&topic.name, number, level))
 }

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::producers::SequenceError;
 use chronik_core::partition::{Acks, Admission, TransactionError};
+use chronik_core::pool::Tenant;
 use chronik_core::transaction::End;
 use chronik_records::BatchHeader;
 use tokio::sync::oneshot;
@@ -20,6 +21,8 @@ pub(crate) struct Append {
     pub(crate) payload: Payload,
     /// The batch is rejected in any other leader epoch.
     pub(crate) expected_epoch: Option<i32>,
+    /// The authenticated user that sent the batch. A new producer is charged to it.
+    pub(crate) user: Option<Tenant>,
     /// For a traced request: when the shard took the batch from its inbox.
     pub(crate) dequeued: PhaseStart,
     /// Set on the first batch of a produce request.

@@ -100,6 +100,7 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
                 admission: None,
             },
             expected_epoch: None,
+            user: None,
             dequeued: Default::default(),
             times: None,
             reply,

@@ -247,7 +247,7 @@ metrics_table! {
         usage: Family<Pool, PoolGauge> = "chronik_pool_usage_ratio";
         /// New entries that were refused because their tenant has used up its share of the pool.
         refusals: Family<Pool, Counter> = "chronik_pool_refusals_total";
-        /// Fetch sessions and finished transactional ids that were evicted to make room.
+        /// Fetch sessions, finished transactional ids and idle producers that were evicted to make room.
         evictions: Family<Pool, Counter> = "chronik_pool_evictions_total";
         /// Consumer groups that get no assignment for new partitions, because their tenant has used up its share of `group.max_members_bytes`.
         stalled_groups: Gauge = "chronik_pool_stalled_groups";

@@ -146,6 +146,7 @@ macro_rules! features {
 // What each level adds. The rows of a released level never change.
 features! {
     DirectoryChecks V2 "the checks that recognize an older copy of a data directory",
+    ProducerEviction V2 "the eviction of idle producers, which are charged to their own user",
     TestCommand TEST "a metadata command that exists only to test upgrades",
 }
 

@@ -162,6 +162,15 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
+    /// Consumes `prefix` if the input continues with it, and returns whether it does.
+    pub(crate) fn skip_prefix(&mut self, prefix: &[u8]) -> bool {
+        let is_next = self.bytes[self.position..].starts_with(prefix);
+        if is_next {
+            self.position += prefix.len();
+        }
+        is_next
+    }
+
     /// Checks that all input was consumed: trailing bytes indicate a different format.
     pub fn end(self) -> Result<(), WireError> {
         match self.remaining() {

@@ -13,7 +13,7 @@ use chronik_core::consumer_group::records::{
 };
 use chronik_core::consumer_group::{Image, Record};
 use chronik_core::ids::TopicId;
-use chronik_core::partition::control::Expiry;
+use chronik_core::partition::control::{Eviction, Expiry};
 use chronik_core::partition::manifest::ObjectName;
 use chronik_core::partition::{Control, Log, Open};
 use chronik_core::pool::Tenant;
@@ -153,6 +153,40 @@ fn a_partition_has_its_golden_bytes() {
     log.encode(&mut state);
     golden.add("state", state.finish());
     golden.add("snapshot", log.snapshot(7));
+    golden.check();
+}
+
+#[test]
+fn the_owners_and_the_eviction_of_producers_have_their_golden_bytes() {
+    let owner = |name| Control::ProducerOwner(Tenant::named(name)).encode();
+    let evict = Control::EvictProducers(Eviction {
+        owners: BTreeSet::from([Tenant::default(), Tenant::named("User:b")]),
+        idle_below: 2,
+        finished_below: 3,
+    });
+    let entries = [
+        owner("User:a"),
+        build_batch(BatchBuilder::idempotent(5, 1, 0), 0),
+        owner("User:b"),
+        build_batch(BatchBuilder::idempotent(6, 1, 0), 1),
+        evict.encode(),
+        owner("User:c"),
+        owner("User:a"),
+    ];
+
+    let mut log = Log::default();
+    for (index, entry) in (1..).zip(&entries) {
+        log.entry(index, 1, entry);
+    }
+    log.committed(2);
+    let mut state = Writer::new();
+    log.encode(&mut state);
+
+    let mut golden = new_golden("producer_owners");
+    golden.add("entry: producer owner", owner("User:a"));
+    golden.add("entry: evict producers", evict.encode());
+    golden.add("state", state.finish());
+    golden.add("snapshot", log.snapshot(2));
     golden.check();
 }
 

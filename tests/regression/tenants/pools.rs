@@ -191,6 +191,50 @@ fn a_user_with_too_many_producers_is_refused_and_no_producer_is_forgotten() {
 }
 
 #[test]
+fn a_user_with_too_many_producers_does_not_lock_out_the_owner_of_the_topic() {
+    const SHARED: &str = "orders-shared";
+    let mut node = SharedNode::start_with(&[("limits.producers", "64")]);
+    node.modest
+        .create_topic(requests::new_topic(SHARED, 1, 1, &[]), BOUND);
+
+    let refused = (0..64).find(|producer| produce_as(&mut node.greedy, SHARED, *producer).is_err());
+    assert_eq!(refused, Some(56));
+    assert_eq!(produce_as(&mut node.modest, SHARED, 100), Ok(56));
+
+    // The log names the user of each producer.
+    node.broker.kill_and_restart();
+    await_warning(&node.broker, "producers", "User:CN=greedy");
+    node.broker.finish();
+}
+
+#[test]
+fn a_user_that_keeps_starting_producers_loses_only_its_own_idle_ones() {
+    // The short expiration makes producers evictable, but no check lets them expire.
+    let mut node = SharedNode::start_with(&[
+        ("limits.producers", "32"),
+        ("retention.producer_id_expiration", "1s"),
+        ("retention.check_interval", "1h"),
+    ]);
+    assert_eq!(produce_as(&mut node.modest, TOPIC, 100), Ok(0));
+
+    for producer in 0..40 {
+        let offset = wait::until("room for a producer", BOUND, || {
+            produce_as(&mut node.greedy, TOPIC, producer).ok()
+        });
+        assert_eq!(offset.unwrap(), 1 + producer as i64);
+    }
+    assert!(pool_counter(&node.broker, "evictions", "producers") > 0);
+
+    // The other user's older producer is still known. An evicted one returns as after an expiry.
+    assert_records_eq!(produce_as(&mut node.modest, TOPIC, 100), Ok(0));
+    let returned = wait::until("room for a producer", BOUND, || {
+        produce_as(&mut node.greedy, TOPIC, 0).ok()
+    });
+    assert_eq!(returned.unwrap(), 41);
+    node.broker.finish();
+}
+
+#[test]
 fn health_names_the_user_with_the_most_partitions() {
     let mut node = SharedNode::start_with(&[("cluster.max_partitions", "20")]);
     node.greedy

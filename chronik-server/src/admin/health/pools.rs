@@ -104,7 +104,7 @@ fn hint_for(pool: Pool) -> &'static str {
             "stop the producers that leave transactions open, or lower their `transaction.timeout.ms`"
         }
         Pool::Producers => {
-            "reuse producers, lower `retention.producer_id_expiration`, or raise `limits.producers`"
+            "reuse producers, or raise `limits.producers`; idle ones are evicted after 15 minutes, from feature level 2 on"
         }
     }
 }

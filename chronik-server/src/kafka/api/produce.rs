@@ -272,6 +272,10 @@ fn check_transaction(access: &Access<'_>, request: &ProduceRequest) -> Result<()
 
 fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Submitted {
     let mut appends = Appends::default();
+    if !context.identity().is_anonymous() {
+        appends.charge_to(context.tenant());
+    }
+
     let progress = rows.into_iter().map(|row| match row {
         Ok(batch) => push_batch(&mut appends, batch, now_ms),
         Err(response) => Progress::Rejected(response),

@@ -254,7 +254,11 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let throttle = Arc::default();
     let damaged_groups = Arc::default();
     let producer_limit = ProducerLimit::default();
-    let producer_accounts = ProducerAccounts::new(start.max_producers, metrics.clone());
+    let producer_accounts = ProducerAccounts::new(
+        start.max_producers,
+        start.producer_id_expiration,
+        metrics.clone(),
+    );
 
     let mut shards = Vec::new();
     for (id, inbox) in ShardId::all(count).zip(receivers) {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use chronik_core::fetch_session::ReadNumber;
-use chronik_core::partition::{self, Control, LocalStart, Log};
+use chronik_core::partition::{self, Control, LocalStart, Log, ProducedBatch};
 use chronik_core::raft::changes_members;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_fault::injected;
@@ -108,16 +108,17 @@ impl PartitionReplica {
                 bytes,
                 acks,
                 admission,
-            } => match admission {
-                None => self.core.produce(ticket, header, bytes, acks, epoch),
-                Some(admission) => self.core.produce_transactional(
-                    ticket,
-                    (header, bytes),
+            } => {
+                let batch = ProducedBatch {
+                    header,
+                    bytes,
                     acks,
-                    epoch,
-                    *admission,
-                ),
-            },
+                    expected_epoch: epoch,
+                    admission,
+                    user: append.user,
+                };
+                self.core.submit(ticket, batch);
+            }
             Payload::Marker { end, now_ms } => {
                 self.core.end_transaction(ticket, end, now_ms, epoch)
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::feature::{Feature, FeatureLevel};
 use crate::pool::{Ledger, Tenant};
 use crate::security::Principal;
 use crate::wire::{as_sequence, encoded_len};
@@ -76,12 +77,17 @@ impl TopicOwners {
         }
     }
 
-    /// Returns the account for the idempotent producers of a partition. The log does not say which user wrote a batch,
-    /// so this is the user who added the partition. Administrators create topics for many tenants, and without
-    /// authentication all clients are one user, so each of those topics is an account of its own.
-    pub fn producer_account(&self, topic: &str, number: usize) -> Tenant {
+    /// Returns the account for the idempotent producers of a partition whose user the log does not name. Without
+    /// authentication all clients are one user, so each topic is an account of its own.
+    ///
+    /// At feature level 1 the log names no user at all. The user who added the partition then pays, because it could
+    /// otherwise take a share for each of its topics.
+    pub fn producer_account(&self, topic: &str, number: usize, level: FeatureLevel) -> Tenant {
+        let log_names_users = level.require(Feature::ProducerEviction).is_ok();
         match self.of_partition(number) {
-            Owner::User(user) if *user != Principal::anonymous() => Tenant::named(user.as_str()),
+            Owner::User(user) if !log_names_users && *user != Principal::anonymous() => {
+                Tenant::named(user.as_str())
+            }
             _ => Tenant::named(&format!("Topic:{topic}")),
         }
     }

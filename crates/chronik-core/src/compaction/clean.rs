@@ -144,7 +144,11 @@ impl Pass {
             Control::Trim { .. } | Control::Keep { .. } => false,
             Control::Open(open) => !self.transactions.needs_open_entry(open.first_offset),
             Control::Settled { below } => !self.transactions.needs_settled_entry(*below),
-            Control::ExpireProducers(_) | Control::Manifest { .. } | Control::Restored(_) => true,
+            Control::ExpireProducers(_)
+            | Control::EvictProducers(_)
+            | Control::ProducerOwner(_)
+            | Control::Manifest { .. }
+            | Control::Restored(_) => true,
         }
     }
 

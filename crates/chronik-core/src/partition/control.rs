@@ -2,12 +2,15 @@
 //!
 //! A batch begins with its offset, which is never negative. That distinguishes the two without another column on disk.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::manifest::Change;
 use super::restored::RestoredRecords;
+use crate::pool::Tenant;
 use crate::transaction::{ProducerEpoch, Serial};
-use crate::wire::{Reader, WireError, Writer};
+use crate::wire::{Reader, WireError, Writer, read_all};
 
 /// A command for all replicas of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +32,11 @@ pub enum Control {
     Settled { below: i64 },
     /// Gives a log that awaits its restore the records of a backup. It has no effect on any other log.
     Restored(Box<RestoredRecords>),
+    /// Names the owner of the producers whose first batch follows. It takes effect when it is appended, and needs
+    /// feature level 2.
+    ProducerOwner(Tenant),
+    /// Forgets producers before they expire. It takes effect when it is appended, and needs feature level 2.
+    EvictProducers(Eviction),
 }
 
 /// The beginning of a transaction in a partition.
@@ -71,6 +79,35 @@ pub struct Expiry {
     pub cutoff_ms: i64,
 }
 
+/// Which producers make room for new ones. A producer with an open transaction always stays.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Eviction {
+    /// Only their producers are forgotten. The default tenant stands for the producers without an owner.
+    pub owners: BTreeSet<Tenant>,
+    /// A producer is forgotten if it last wrote below this offset.
+    pub idle_below: i64,
+    /// A producer is also forgotten if its last transaction has ended below this offset.
+    pub finished_below: i64,
+}
+
+impl Eviction {
+    fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.count(self.owners.len());
+        for owner in &self.owners {
+            out.text(owner.as_str());
+        }
+        out.i64(self.idle_below).i64(self.finished_below)
+    }
+
+    fn decode(input: &mut Reader<'_>) -> Result<Eviction, WireError> {
+        Ok(Eviction {
+            owners: read_tenants(input)?.into_iter().collect(),
+            idle_below: input.i64()?,
+            finished_below: input.i64()?,
+        })
+    }
+}
+
 /// Marks a control entry, in the position where a batch has its offset.
 const MARK: i64 = -1;
 const TRIM: u8 = 1;
@@ -80,6 +117,8 @@ const MANIFEST: u8 = 4;
 const OPEN: u8 = 5;
 const SETTLED: u8 = 6;
 const RESTORED: u8 = 7;
+const PRODUCER_OWNER: u8 = 8;
+const EVICT_PRODUCERS: u8 = 9;
 
 impl Control {
     /// Returns whether an entry's bytes are a control entry rather than batches.
@@ -94,7 +133,9 @@ impl Control {
             Control::ExpireProducers(_)
             | Control::Open(_)
             | Control::Settled { .. }
-            | Control::Restored(_) => 0,
+            | Control::Restored(_)
+            | Control::ProducerOwner(_)
+            | Control::EvictProducers(_) => 0,
             Control::Manifest { start_offset, .. } => *start_offset,
         }
     }
@@ -117,6 +158,8 @@ impl Control {
             Control::Open(open) => open.encode(out.u8(OPEN)),
             Control::Settled { below } => out.u8(SETTLED).i64(*below),
             Control::Restored(records) => records.encode(out.u8(RESTORED)),
+            Control::ProducerOwner(owner) => out.u8(PRODUCER_OWNER).text(owner.as_str()),
+            Control::EvictProducers(eviction) => eviction.encode(out.u8(EVICT_PRODUCERS)),
         };
 
         out.finish()
@@ -151,9 +194,19 @@ impl Control {
                 below: input.i64()?,
             },
             RESTORED => Control::Restored(Box::new(RestoredRecords::decode(&mut input)?)),
+            PRODUCER_OWNER => Control::ProducerOwner(read_tenant(&mut input)?),
+            EVICT_PRODUCERS => Control::EvictProducers(Eviction::decode(&mut input)?),
             other => return Err(input.unknown("control entry type", other.into())),
         };
         input.end()?;
         Ok(control)
     }
+}
+
+pub(super) fn read_tenant(input: &mut Reader<'_>) -> Result<Tenant, WireError> {
+    Ok(Tenant::named(&input.text()?))
+}
+
+pub(super) fn read_tenants(input: &mut Reader<'_>) -> Result<Vec<Tenant>, WireError> {
+    read_all(input, size_of::<u32>(), read_tenant)
 }

@@ -7,9 +7,10 @@ use chronik_records::{BatchHeader, Marker, batch};
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-use super::control::Expiry;
+use super::control::{Eviction, Expiry};
 use super::{Acks, Action, Control, Log, Open, Replica, Restore};
 use crate::ids::GroupUid;
+use crate::pool::Tenant;
 use crate::raft::{Install, Lag, Members, RaftAction, Settings, Trim};
 use crate::transaction::{ProducerEpoch, Serial};
 
@@ -199,7 +200,18 @@ impl Input<'_> {
                 let rest = if rest.len() > 18 { &rest[..] } else { &[] };
                 [&change, rest].concat().into()
             }
-            8 => Control::Settled { below: offset }.encode(),
+            8 => match self.below(3) {
+                0 => Control::Settled { below: offset }.encode(),
+                1 => Control::ProducerOwner(self.owner()).encode(),
+                _ => {
+                    let eviction = Eviction {
+                        owners: [self.owner()].into(),
+                        idle_below: self.near(2) as i64,
+                        finished_below: offset,
+                    };
+                    Control::EvictProducers(eviction).encode()
+                }
+            },
             9 => {
                 let open = Open {
                     producer: ProducerEpoch {
@@ -227,6 +239,10 @@ impl Input<'_> {
             }
         };
         entry
+    }
+
+    fn owner(&mut self) -> Tenant {
+        Tenant::named(["", "a", "b"][usize::from(self.below(3))])
     }
 
     fn install(&mut self, index: u64, term: u64) -> Install {

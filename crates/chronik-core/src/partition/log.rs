@@ -345,6 +345,10 @@ impl Log {
             Some(Control::ExpireProducers(expiry)) => {
                 undo.push(self.producers.expire(expiry, &self.transactions))
             }
+            Some(Control::EvictProducers(ref eviction)) => {
+                undo.push(self.producers.evict(eviction, &self.transactions))
+            }
+            Some(Control::ProducerOwner(ref owner)) => undo.push(self.producers.set_owner(owner)),
             Some(Control::Open(open)) => self.transactions.begin(index, open),
             Some(Control::Restored(ref records)) if self.lacks_restored_entry() => {
                 self.transactions = records.transactions.clone();

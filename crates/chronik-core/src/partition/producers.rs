@@ -2,21 +2,33 @@
 //!
 //! The state follows from the log alone, so that every replica and every restart computes the same.
 
+mod owners;
 mod producer;
 mod table;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chronik_records::batch::BatchHeader;
 
-use super::control::Expiry;
+use super::control::{Eviction, Expiry};
 use super::transactions::Transactions;
+use crate::pool::{Holding, Tenant};
 use crate::wire::{Reader, WireError, Writer, read_all};
+use owners::{OwnerChange, OwnerNumber, Owners};
 use producer::MIN_ENCODED_BYTES;
 pub use producer::{BatchMetadata, LastMarker, Producer, RecentBatches};
-use table::ProducerTable;
+use table::{ProducerTable, Summary};
 
-/// Beyond this many producers the quarter that wrote longest ago is forgotten, except those with an open transaction.
+/// Beyond this many producers, the owner that has the most loses the quarter that wrote longest ago. Producers with an
+/// open transaction stay.
 const MAX_PRODUCERS: usize = 16_384;
+/// If no owner has this many, a quarter of its producers would make too little room, and all owners lose some.
+const LARGE_OWNER_PRODUCERS: usize = MAX_PRODUCERS / 64;
+/// Bounds the size of an eviction entry.
+const MAX_EVICTED_OWNERS: usize = 256;
+/// Precedes the owners in the encoding. Without owners, the encoding begins with the number of time marks.
+const OWNERS_FOLLOW: [u8; 4] = [0xff; 4];
 /// Time marks per expiration period: a producer is forgotten at most one such step late.
 const MARKS_PER_EXPIRATION: i64 = 10;
 
@@ -25,6 +37,15 @@ pub struct Producers {
     by_id: ProducerTable,
     /// Oldest first. They date batches by the leader's clock, because record timestamps are the client's choice.
     marks: Vec<TimeMark>,
+    owners: Owners,
+}
+
+/// An eviction that a leader should propose.
+#[derive(Debug)]
+pub(super) struct PlannedEviction {
+    pub(super) eviction: Eviction,
+    /// How many producers it removes.
+    pub(super) producers: usize,
 }
 
 /// All records below `offset` were appended by `at_ms`.
@@ -34,10 +55,10 @@ struct TimeMark {
     at_ms: i64,
 }
 
-/// How to roll back a batch or an expiry if its entry is replaced.
+/// How to roll back a batch or a control entry if its entry is replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Undo {
-    /// Unused for an expiry.
+    /// Unused for a control entry.
     producer: i64,
     before: Before,
     /// Producers that expired, or were forgotten to make room.
@@ -51,8 +72,10 @@ enum Before {
     Other(Option<Box<Producer>>),
     /// The same state without the newest batch, plus the batch that it evicted.
     Same { oldest: Option<BatchMetadata> },
-    /// The entry is an expiry, and these were the time marks.
+    /// The entry is an expiry or an eviction, and these were the time marks.
     Marks(Vec<TimeMark>),
+    /// The entry names an owner.
+    Owner(OwnerChange),
 }
 
 /// Whether a batch is new to a partition or a duplicate.
@@ -136,6 +159,9 @@ impl Producers {
                     epoch: batch.producer_epoch,
                     batches: RecentBatches::default(),
                     marker: older.as_ref().and_then(|older| older.marker),
+                    owner: older
+                        .as_ref()
+                        .map_or(self.owners.current(), |older| older.owner),
                 };
                 producer.batches.push(seen);
                 self.by_id.insert(batch.producer_id, &producer);
@@ -169,6 +195,10 @@ impl Producers {
             epoch,
             batches,
             marker: Some(marker),
+            // A marker comes from the coordinator, so the current owner has nothing to do with it.
+            owner: before
+                .as_ref()
+                .map_or(OwnerNumber::NONE, |known| known.owner),
         };
         self.by_id.insert(batch.producer_id, &producer);
 
@@ -238,11 +268,99 @@ impl Producers {
         Undo {
             producer: -1,
             before,
-            evicted: self.remove_below(below, transactions),
+            evicted: self.by_id.remove_if(|producer| {
+                producer.last_offset < below && transactions.open_of(producer.id).is_none()
+            }),
         }
     }
 
-    /// Rolls back the newest batch or expiry.
+    /// Narrows the widest eviction that is safe to a quarter of its owners' producers, those that wrote longest ago.
+    /// Returns none if it would remove no producer.
+    pub(super) fn plan_eviction(
+        &self,
+        widest: &Eviction,
+        transactions: &Transactions,
+    ) -> Option<PlannedEviction> {
+        let owners = self.numbers_of(&widest.owners);
+        let held: usize = owners.iter().map(|owner| self.by_id.count_of(*owner)).sum();
+        let mut oldest: Vec<Summary> = self
+            .by_id
+            .summaries()
+            .filter(|producer| is_evicted(*producer, &owners, widest, transactions))
+            .collect();
+        oldest.sort_unstable_by_key(|producer| producer.last_offset);
+        oldest.truncate(held.div_ceil(4));
+
+        let mut names = BTreeSet::new();
+        let mut producers = 0;
+        let mut below = 0;
+        for producer in oldest {
+            let name = self.owners.name_of(producer.owner);
+            names.insert(name.cloned().unwrap_or_default());
+            producers += 1;
+            below = producer.last_offset + 1;
+            if names.len() == MAX_EVICTED_OWNERS {
+                break;
+            }
+        }
+        if producers == 0 {
+            return None;
+        }
+
+        let eviction = Eviction {
+            owners: names,
+            idle_below: widest.idle_below.min(below),
+            finished_below: widest.finished_below.min(below),
+        };
+        Some(PlannedEviction {
+            eviction,
+            producers,
+        })
+    }
+
+    /// Applies an eviction entry. A producer that returns is treated as after an expiry.
+    pub(super) fn evict(&mut self, eviction: &Eviction, transactions: &Transactions) -> Undo {
+        let owners = self.numbers_of(&eviction.owners);
+        Undo {
+            producer: -1,
+            before: Before::Marks(self.marks.clone()),
+            evicted: self
+                .by_id
+                .remove_if(|producer| is_evicted(producer, &owners, eviction, transactions)),
+        }
+    }
+
+    /// The owner that the next new producer gets.
+    pub(super) fn current_owner(&self) -> Option<&Tenant> {
+        self.owners.name_of(self.owners.current())
+    }
+
+    /// Applies an entry that names the owner of the new producers after it.
+    pub(super) fn set_owner(&mut self, owner: &Tenant) -> Undo {
+        let by_id = &self.by_id;
+        let change = self
+            .owners
+            .select(owner, |number| by_id.count_of(number) > 0);
+        Undo {
+            producer: -1,
+            before: Before::Owner(change),
+            evicted: Vec::new(),
+        }
+    }
+
+    /// Returns how many producers each owner has. Those without an owner come first, under the name `unowned`. An owner
+    /// keeps its position for as long as it has producers.
+    pub fn count_by_owner(&self, unowned: &Tenant) -> Vec<Holding> {
+        std::iter::once((OwnerNumber::NONE, unowned))
+            .chain(self.owners.iter())
+            .map(|(number, tenant)| Holding {
+                tenant: tenant.clone(),
+                amount: self.by_id.count_of(number),
+            })
+            .collect()
+    }
+
+    /// Rolls back the newest batch or control entry.
     pub(super) fn undo(&mut self, undo: Undo) {
         for (id, producer) in &undo.evicted {
             self.by_id.insert(*id, producer);
@@ -250,6 +368,7 @@ impl Producers {
 
         match undo.before {
             Before::Marks(marks) => self.marks = marks,
+            Before::Owner(change) => self.owners.undo(change),
             Before::Other(Some(producer)) => self.by_id.insert(undo.producer, &producer),
             Before::Other(None) => self.by_id.remove(undo.producer),
             Before::Same { oldest } => {
@@ -290,44 +409,89 @@ impl Producers {
 
     /// Writes the beginning of the encoding, and returns the rest by reference. Later changes do not affect it.
     pub(super) fn encode_shared(&self, out: &mut Writer) -> Vec<Bytes> {
+        if !self.owners.is_unused() {
+            self.owners.encode(out.raw(&OWNERS_FOLLOW));
+        }
         encode_marks(&self.marks, out);
         out.count(self.len());
         self.by_id.share_chunks()
     }
 
     pub fn decode(input: &mut Reader<'_>) -> Result<Producers, WireError> {
+        let mut owners = Owners::default();
+        if input.skip_prefix(&OWNERS_FOLLOW) {
+            owners = Owners::decode(input)?;
+        }
+
         let marks = decode_marks(input)?;
         let mut by_id = ProducerTable::default();
         for _ in 0..input.count(MIN_ENCODED_BYTES)? {
             let (id, producer) = Producer::decode_checked(input)?;
             by_id.insert(id, &producer);
         }
-        Ok(Producers { by_id, marks })
+        Ok(Producers {
+            by_id,
+            marks,
+            owners,
+        })
     }
 
-    /// Forgets the producers that wrote longest ago, once there are too many. The choice depends only on offsets, so
+    /// Forgets the producers that wrote longest ago, once there are too many. The choice depends only on the log, so
     /// that all replicas forget the same ones.
     fn evict_oldest(&mut self, transactions: &Transactions) -> Vec<(i64, Producer)> {
         if self.by_id.len() <= MAX_PRODUCERS {
             return Vec::new();
         }
 
+        let largest = self.find_large_owner(transactions);
+        let is_candidate = |producer: &Summary| largest.is_none_or(|owner| owner == producer.owner);
         let mut last_offsets: Vec<i64> = self
             .by_id
-            .last_offsets()
-            .map(|(id, last_offset)| match transactions.open_of(id) {
+            .summaries()
+            .filter(is_candidate)
+            .map(|producer| match transactions.open_of(producer.id) {
                 Some(_) => i64::MAX,
-                None => last_offset,
+                None => producer.last_offset,
             })
             .collect();
-        let (_, oldest_kept, _) = last_offsets.select_nth_unstable(MAX_PRODUCERS / 4);
-        self.remove_below(*oldest_kept, transactions)
+        let quarter = last_offsets.len().min(MAX_PRODUCERS) / 4;
+        let oldest_kept = *last_offsets.select_nth_unstable(quarter).1;
+
+        self.by_id.remove_if(|producer| {
+            is_candidate(&producer)
+                && producer.last_offset < oldest_kept
+                && transactions.open_of(producer.id).is_none()
+        })
     }
 
-    /// Removes the producers that last wrote below `offset` and have no open transaction.
-    fn remove_below(&mut self, offset: i64, transactions: &Transactions) -> Vec<(i64, Producer)> {
-        self.by_id
-            .remove_if(|id, last_offset| last_offset < offset && transactions.open_of(id).is_none())
+    /// Returns the owner with the most producers outside a transaction, if it has [`LARGE_OWNER_PRODUCERS`].
+    fn find_large_owner(&self, transactions: &Transactions) -> Option<OwnerNumber> {
+        let mut counts: BTreeMap<OwnerNumber, usize> = BTreeMap::new();
+        for producer in self.by_id.summaries() {
+            if transactions.open_of(producer.id).is_none() {
+                *counts.entry(producer.owner).or_default() += 1;
+            }
+        }
+
+        counts
+            .into_iter()
+            .filter(|(_, count)| *count >= LARGE_OWNER_PRODUCERS)
+            .max_by_key(|(_, count)| *count)
+            .map(|(owner, _)| owner)
+    }
+
+    /// The default tenant stands for the producers without an owner.
+    fn numbers_of(&self, names: &BTreeSet<Tenant>) -> BTreeSet<OwnerNumber> {
+        let mut numbers: BTreeSet<OwnerNumber> = self
+            .owners
+            .iter()
+            .filter(|(_, name)| names.contains(*name))
+            .map(|(number, _)| number)
+            .collect();
+        if names.contains(&Tenant::default()) {
+            numbers.insert(OwnerNumber::NONE);
+        }
+        numbers
     }
 }
 
@@ -346,6 +510,7 @@ impl Undo {
                 out.u8(3).raw(oldest.encode().as_bytes());
             }
             Before::Marks(marks) => encode_marks(marks, out.u8(4)),
+            Before::Owner(change) => change.encode(out.u8(5)),
         }
 
         out.count(self.evicted.len());
@@ -367,6 +532,7 @@ impl Undo {
                 oldest: Some(BatchMetadata::decode(input)?),
             },
             4 => Before::Marks(decode_marks(input)?),
+            5 => Before::Owner(OwnerChange::decode(input)?),
             other => return Err(input.unknown("producer undo", other.into())),
         };
 
@@ -404,6 +570,20 @@ impl Producer {
         let batch = self.batches.last().map_or(-1, |seen| seen.last_offset);
         batch.max(self.marker.map_or(-1, |marker| marker.offset))
     }
+}
+
+/// `owners` has the numbers of the eviction's owners.
+fn is_evicted(
+    producer: Summary,
+    owners: &BTreeSet<OwnerNumber>,
+    eviction: &Eviction,
+    transactions: &Transactions,
+) -> bool {
+    let is_idle = producer.last_offset < eviction.idle_below;
+    let has_finished = producer.is_finished && producer.last_offset < eviction.finished_below;
+    (is_idle || has_finished)
+        && owners.contains(&producer.owner)
+        && transactions.open_of(producer.id).is_none()
 }
 
 fn encode_marks(marks: &[TimeMark], out: &mut Writer) {

@@ -6,7 +6,7 @@
 
 mod transactions;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use chronik_fault::{injected, without_faults};
@@ -16,8 +16,10 @@ use raft::eraftpb::{Entry, Message};
 use super::control::Control;
 use super::enlistments::{Enlistments, Question};
 use super::log::{Appended, LocalStart, Log, Rejected};
+use super::producer_ages::ProducerAges;
 use super::validate::validate;
 use crate::buffers::shrink_if_sparse;
+use crate::pool::Tenant;
 use crate::raft::{
     HardState, Install, InvalidMessage, Leadership, Members, Persist, ProposeRejected, RaftAction,
     RaftGroup, Settings, Trim,
@@ -33,6 +35,20 @@ pub enum Acks {
     Leader,
     /// Once it is committed and the given number of replicas hold it durably.
     All { min_replicas: usize },
+}
+
+/// A validated batch, with what the leader needs to place it.
+#[derive(Debug)]
+pub struct ProducedBatch {
+    pub header: BatchHeader,
+    pub bytes: BytesMut,
+    pub acks: Acks,
+    /// If it is set, the batch is proposed in that leader epoch or not at all.
+    pub expected_epoch: Option<i32>,
+    /// Only a transactional batch has one.
+    pub admission: Option<Box<Admission>>,
+    /// The user that sent the batch. It becomes the owner of a new producer, which needs feature level 2.
+    pub user: Option<Tenant>,
 }
 
 /// The result of a batch or a control entry.
@@ -82,6 +98,8 @@ pub struct Replica<T> {
     /// Duplicate batches whose original is not committed yet.
     duplicates: Vec<Duplicate<T>>,
     enlistments: Enlistments<Queued<T>>,
+    /// Only a leader that has producers measures their idle times.
+    producer_ages: Option<Box<ProducerAges>>,
     /// This and the next are empty between calls, and are kept only for their capacity.
     actions: Vec<RaftAction>,
     cycle_entries: Vec<Bytes>,
@@ -92,6 +110,8 @@ struct Queued<T> {
     ticket: T,
     payload: Payload,
     expected_epoch: Option<i32>,
+    /// See [`ProducedBatch::user`].
+    user: Option<Tenant>,
 }
 
 enum Payload {
@@ -136,6 +156,7 @@ impl<T> Replica<T> {
             written: VecDeque::new(),
             duplicates: Vec::new(),
             enlistments: Enlistments::new(),
+            producer_ages: None,
             actions: Vec::new(),
             cycle_entries: Vec::new(),
             is_tiered: false,
@@ -165,8 +186,17 @@ impl<T> Replica<T> {
         self.queued.len()
     }
 
-    /// Queues a validated batch; its offset is assigned when the replica is drained. With `expected_epoch`, it is
-    /// proposed in that leader epoch or not at all.
+    /// Queues a batch; its offset is assigned when the replica is drained.
+    pub fn submit(&mut self, ticket: T, batch: ProducedBatch) {
+        self.queued.push_back(Queued {
+            ticket,
+            payload: Payload::Batch(batch.header, batch.bytes, batch.acks, batch.admission),
+            expected_epoch: batch.expected_epoch,
+            user: batch.user,
+        });
+    }
+
+    /// Like [`Replica::submit`], for a batch that has neither a transaction nor a user.
     pub fn produce(
         &mut self,
         ticket: T,
@@ -175,12 +205,15 @@ impl<T> Replica<T> {
         acks: Acks,
         expected_epoch: Option<i32>,
     ) {
-        let payload = Payload::Batch(header, bytes, acks, None);
-        self.queued.push_back(Queued {
-            ticket,
-            payload,
+        let batch = ProducedBatch {
+            header,
+            bytes,
+            acks,
             expected_epoch,
-        });
+            admission: None,
+            user: None,
+        };
+        self.submit(ticket, batch);
     }
 
     /// Queues a control entry for all replicas; everything below its offset must be committed.
@@ -190,7 +223,39 @@ impl<T> Replica<T> {
             ticket,
             payload,
             expected_epoch,
+            user: None,
         });
+    }
+
+    /// On a leader, queues an entry that evicts the oldest producers of these owners, if some of them no longer retry.
+    /// Returns how many. The default tenant stands for the producers without an owner.
+    ///
+    /// These calls also measure the idle times, so they must be made regularly even without owners. `now_ms` is
+    /// monotonic, and `expiration_ms` is the time after which an idle producer expires.
+    pub fn evict_producers(
+        &mut self,
+        ticket: T,
+        owners: BTreeSet<Tenant>,
+        now_ms: u64,
+        expiration_ms: u64,
+    ) -> usize {
+        if !self.group.is_serving() || self.log.producers().is_empty() {
+            return 0;
+        }
+
+        let ages = self.producer_ages.get_or_insert_default();
+        let Some(planned) = ages.plan_eviction(&self.log, owners, now_ms, expiration_ms) else {
+            return 0;
+        };
+        let control = Control::EvictProducers(planned.eviction);
+        self.propose_control(ticket, control, Some(epoch(self.group.term())));
+        planned.producers
+    }
+
+    /// Begins to measure idle times anew, because the partition refuses batches. A producer that is refused keeps
+    /// retrying, perhaps a batch that is already in the log.
+    pub fn restart_idle_times(&mut self) {
+        self.producer_ages = None;
     }
 
     pub fn step(&mut self, mut message: Message) -> Result<(), InvalidMessage> {
@@ -385,6 +450,7 @@ impl<T> Replica<T> {
             } else if let Payload::Batch(_, _, Acks::All { min_replicas }, _) = queued.payload
                 && in_sync < min_replicas
             {
+                self.restart_idle_times();
                 self.reject(queued, Outcome::NotEnoughReplicas, out);
             } else if let Some(queued) = self.admit(queued, &mut cycle, out) {
                 self.append(queued, &mut cycle, out);
@@ -406,10 +472,14 @@ impl<T> Replica<T> {
 
     fn append(&mut self, queued: Queued<T>, cycle: &mut Cycle, out: &mut Vec<Action<T>>) {
         let Queued {
-            ticket, payload, ..
+            ticket,
+            payload,
+            user,
+            ..
         } = queued;
         let outcome = match payload {
             Payload::Batch(header, bytes, acks, _) => {
+                self.name_owner_if_needed(&header, user, cycle);
                 let index = cycle.next_index();
                 if let Some(bytes) = self.place(index, ticket, header, bytes, acks, out) {
                     self.log.entry_appended(index, self.log.end_offset());
@@ -436,6 +506,23 @@ impl<T> Replica<T> {
             outcome,
         };
         self.proposed.entry(1).or_default().push_back(proposed);
+    }
+
+    /// Precedes the first batch of a producer with the name of its user, unless that is the log's current owner.
+    fn name_owner_if_needed(
+        &mut self,
+        batch: &BatchHeader,
+        user: Option<Tenant>,
+        cycle: &mut Cycle,
+    ) {
+        let producers = self.log.producers();
+        if batch.is_idempotent()
+            && producers.current_owner() != user.as_ref()
+            && !producers.contains(batch.producer_id)
+        {
+            let control = Control::ProducerOwner(user.unwrap_or_default());
+            self.append_entry(control.encode(), cycle);
+        }
     }
 
     /// Appends an entry that the leader itself has made.
@@ -625,6 +712,7 @@ impl<T> Replica<T> {
         };
         out.extend(tickets.map(|ticket| Action::Respond(ticket, outcome)));
 
+        self.restart_idle_times();
         let not_leader = Outcome::NotLeader(self.group.leadership());
         let waiting = self.enlistments.clear();
         out.extend(waiting.map(|queued| Action::Respond(queued.ticket, not_leader)));

@@ -7,7 +7,10 @@ use chronik_records::{BatchBuilder, BatchHeader, Marker};
 use raft::eraftpb::Entry;
 
 use super::control::Expiry;
-use super::{Acks, Action, Admission, Control, Log, Outcome, Overdue, Question, Replica, Restore};
+use super::{
+    Acks, Action, Admission, Control, Log, Outcome, Overdue, ProducedBatch, Question, Replica,
+    Restore,
+};
 use crate::ids::GroupUid;
 use crate::raft::{Lag, RaftAction, Settings};
 use crate::transaction::{self, End, Enlist, EnlistError, Grant, ProducerEpoch, Serial};
@@ -88,13 +91,15 @@ impl Leader {
         builder.push(5, Some(b"key"), Some(b"value"), &[]);
         let bytes = BytesMut::from(&builder.build()[..]);
         let header = BatchHeader::check(&bytes).unwrap();
-        match admission {
-            Some(admission) => {
-                self.replica
-                    .produce_transactional((), (header, bytes), ACKS, None, admission)
-            }
-            None => self.replica.produce((), header, bytes, ACKS, None),
-        }
+        let batch = ProducedBatch {
+            header,
+            bytes,
+            acks: ACKS,
+            expected_epoch: None,
+            admission: admission.map(Box::new),
+            user: None,
+        };
+        self.replica.submit((), batch);
         self.settle(Vec::new())
     }
 

@@ -4,17 +4,21 @@
 
 use std::ops::Deref;
 
+use super::owners::OwnerNumber;
 use crate::transaction::Serial;
 use crate::wire::{Reader, WireError};
 
 /// Number of recent batches remembered per producer: as many as a client may have in flight.
 const REMEMBERED_BATCHES: usize = 5;
 const MAX_VARINT_BYTES: usize = 10;
-/// The id, the epoch, whether there is a marker, and the number of batches.
+/// The id, the epoch, the flags, and the number of batches.
 pub(super) const MIN_ENCODED_BYTES: usize = 4;
-/// A marker adds four numbers to those, and each batch five.
+/// An owner adds one number to those, a marker four, and each batch five.
 const MAX_ENCODED_BYTES: usize =
-    (MIN_ENCODED_BYTES + 4 + 5 * REMEMBERED_BATCHES) * MAX_VARINT_BYTES;
+    (MIN_ENCODED_BYTES + 1 + 4 + 5 * REMEMBERED_BATCHES) * MAX_VARINT_BYTES;
+/// The flags say which optional parts follow.
+const HAS_MARKER: u8 = 1;
+const HAS_OWNER: u8 = 2;
 
 /// One producer's recent past in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +27,7 @@ pub struct Producer {
     /// Empty if the epoch is known from a marker alone.
     pub batches: RecentBatches,
     pub marker: Option<LastMarker>,
+    pub(super) owner: OwnerNumber,
 }
 
 /// The marker that ended a producer's latest transaction.
@@ -64,7 +69,13 @@ impl Producer {
         out.push(id);
         out.push(self.epoch.into());
 
-        out.push(self.marker.is_some().into());
+        let has_owner = self.owner != OwnerNumber::NONE;
+        let marker_flag = if self.marker.is_some() { HAS_MARKER } else { 0 };
+        let owner_flag = if has_owner { HAS_OWNER } else { 0 };
+        out.push(i64::from(marker_flag | owner_flag));
+        if has_owner {
+            out.push(self.owner.0.into());
+        }
         if let Some(marker) = self.marker {
             out.push(marker.serial.0);
             out.push(marker.offset);
@@ -85,16 +96,24 @@ impl Producer {
     pub(super) fn decode(input: &mut Reader<'_>) -> Result<(i64, Producer), WireError> {
         let id = read_varint(input)?;
         let epoch = read_varint(input)?;
-        let marker = match read_varint::<u8>(input)? {
-            0 => None,
-            1 => Some(LastMarker {
+        let flags: u8 = read_varint(input)?;
+        if flags > (HAS_MARKER | HAS_OWNER) {
+            return Err(input.unknown("flags of a producer", flags.into()));
+        }
+
+        let mut owner = OwnerNumber::NONE;
+        if flags & HAS_OWNER != 0 {
+            owner = OwnerNumber(read_varint(input)?);
+        }
+        let mut marker = None;
+        if flags & HAS_MARKER != 0 {
+            marker = Some(LastMarker {
                 serial: Serial(read_varint(input)?),
                 offset: read_varint(input)?,
                 timestamp_ms: read_varint(input)?,
                 coordinator_epoch: read_varint(input)?,
-            }),
-            other => return Err(input.unknown("markers of a producer", other.into())),
-        };
+            });
+        }
 
         let count: usize = read_varint(input)?;
         if count > REMEMBERED_BATCHES {
@@ -113,6 +132,7 @@ impl Producer {
                 epoch,
                 batches,
                 marker,
+                owner,
             },
         ))
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Producer;
+use super::owners::OwnerNumber;
 use crate::wire::Reader;
 
 /// A chunk with more producers is split in two. A change moves or copies the bytes of one chunk at most.
@@ -24,6 +25,19 @@ pub(super) struct ProducerTable {
     /// Sorted by id. None is empty.
     chunks: Vec<Chunk>,
     len: usize,
+    /// The number of producers, by the number of their owner.
+    owned: Vec<usize>,
+}
+
+/// What expiry and eviction need to know of a producer. It is kept beside the encoding, so that they decode only the
+/// producers that they remove.
+#[derive(Clone, Copy)]
+pub(super) struct Summary {
+    pub(super) id: i64,
+    pub(super) last_offset: i64,
+    pub(super) owner: OwnerNumber,
+    /// Whether the producer has written nothing since the marker of its last transaction.
+    pub(super) is_finished: bool,
 }
 
 #[derive(Clone, Default)]
@@ -34,13 +48,15 @@ struct Chunk {
     bytes: Arc<Vec<u8>>,
 }
 
+/// It repeats the fields of [`Summary`], because nesting one would make it a third larger.
 #[derive(Clone, Copy)]
 struct Slot {
     id: i64,
-    /// It is repeated here so that expiry decodes only the producers that it removes.
     last_offset: i64,
+    owner: OwnerNumber,
+    is_finished: bool,
     /// Where the producer begins in the bytes of its chunk.
-    start: usize,
+    start: u32,
 }
 
 /// Lets [`Bytes`] refer to a chunk.
@@ -65,10 +81,12 @@ impl ProducerTable {
             .map(|(slot, encoded)| (slot.id, decode(encoded)))
     }
 
-    /// Returns the id of each producer, and the last offset that it wrote.
-    pub(super) fn last_offsets(&self) -> impl Iterator<Item = (i64, i64)> {
-        self.encodings()
-            .map(|(slot, _)| (slot.id, slot.last_offset))
+    pub(super) fn summaries(&self) -> impl Iterator<Item = Summary> {
+        self.encodings().map(|(slot, _)| slot.summary())
+    }
+
+    pub(super) fn count_of(&self, owner: OwnerNumber) -> usize {
+        self.owned.get(usize::from(owner.0)).copied().unwrap_or(0)
     }
 
     /// Returns all encoded producers without copying them.
@@ -81,7 +99,16 @@ impl ProducerTable {
 
     /// Adds or replaces a producer.
     pub(super) fn insert(&mut self, id: i64, producer: &Producer) {
-        self.insert_encoded(id, producer.last_offset(), producer.encode(id).as_bytes());
+        let last_offset = producer.last_offset();
+        let summary = Summary {
+            id,
+            last_offset,
+            owner: producer.owner,
+            is_finished: producer
+                .marker
+                .is_some_and(|marker| marker.offset == last_offset),
+        };
+        self.insert_encoded(summary, producer.encode(id).as_bytes());
     }
 
     pub(super) fn remove(&mut self, id: i64) {
@@ -91,60 +118,59 @@ impl ProducerTable {
 
         let chunk = &mut self.chunks[number];
         chunk.set_encoding(position, &[]);
-        chunk.slots.remove(position);
+        let removed = chunk.slots.remove(position);
         if chunk.slots.is_empty() {
             self.chunks.remove(number);
         }
         self.len -= 1;
+        self.owned[usize::from(removed.owner.0)] -= 1;
     }
 
-    /// Removes and returns the producers whose id and last offset satisfy a condition.
+    /// Removes and returns the producers that satisfy a condition.
     pub(super) fn remove_if(
         &mut self,
-        is_removed: impl Fn(i64, i64) -> bool,
+        is_removed: impl Fn(Summary) -> bool,
     ) -> Vec<(i64, Producer)> {
         let mut removed = Vec::new();
-        if !self
-            .last_offsets()
-            .any(|(id, last_offset)| is_removed(id, last_offset))
-        {
+        if !self.summaries().any(&is_removed) {
             return removed;
         }
 
         // The table is rebuilt, so that no nearly empty chunks remain.
         let before = std::mem::take(self);
         for (slot, encoded) in before.encodings() {
-            if is_removed(slot.id, slot.last_offset) {
+            if is_removed(slot.summary()) {
                 removed.push((slot.id, decode(encoded)));
             } else {
-                self.insert_encoded(slot.id, slot.last_offset, encoded);
+                self.insert_encoded(slot.summary(), encoded);
             }
         }
         removed
     }
 
-    fn insert_encoded(&mut self, id: i64, last_offset: i64, encoded: &[u8]) {
-        let number = self.chunk_for(id);
+    fn insert_encoded(&mut self, summary: Summary, encoded: &[u8]) {
+        let owner = usize::from(summary.owner.0);
+        if self.owned.len() <= owner {
+            self.owned.resize(owner + 1, 0);
+        }
+        self.owned[owner] += 1;
+
+        let number = self.chunk_for(summary.id);
         if self.chunks.is_empty() {
             self.chunks = vec![Chunk::default()];
         }
 
         let chunk = &mut self.chunks[number];
-        let position = match chunk.search(id) {
+        let position = match chunk.search(summary.id) {
             Ok(position) => {
-                chunk.slots[position].last_offset = last_offset;
+                let replaced = chunk.slots[position];
+                self.owned[usize::from(replaced.owner.0)] -= 1;
+                chunk.slots[position] = Slot::new(summary, replaced.start);
                 position
             }
             Err(position) => {
-                let start = chunk.start_of(position);
-                chunk.slots.insert(
-                    position,
-                    Slot {
-                        id,
-                        last_offset,
-                        start,
-                    },
-                );
+                let start = chunk.start_of(position) as u32;
+                chunk.slots.insert(position, Slot::new(summary, start));
                 self.len += 1;
                 position
             }
@@ -178,6 +204,27 @@ impl ProducerTable {
     }
 }
 
+impl Slot {
+    fn new(summary: Summary, start: u32) -> Slot {
+        Slot {
+            id: summary.id,
+            last_offset: summary.last_offset,
+            owner: summary.owner,
+            is_finished: summary.is_finished,
+            start,
+        }
+    }
+
+    fn summary(self) -> Summary {
+        Summary {
+            id: self.id,
+            last_offset: self.last_offset,
+            owner: self.owner,
+            is_finished: self.is_finished,
+        }
+    }
+}
+
 impl Chunk {
     fn search(&self, id: i64) -> Result<usize, usize> {
         self.slots.binary_search_by_key(&id, |slot| slot.id)
@@ -186,7 +233,7 @@ impl Chunk {
     fn start_of(&self, position: usize) -> usize {
         self.slots
             .get(position)
-            .map_or(self.bytes.len(), |slot| slot.start)
+            .map_or(self.bytes.len(), |slot| slot.start as usize)
     }
 
     fn range_of(&self, position: usize) -> Range<usize> {
@@ -206,7 +253,7 @@ impl Chunk {
         }
 
         for slot in &mut self.slots[position + 1..] {
-            slot.start = slot.start + encoded.len() - old.len();
+            slot.start = slot.start + encoded.len() as u32 - old.len() as u32;
         }
         let growth = encoded.len().saturating_sub(old.len());
         if bytes.len() + growth > bytes.capacity() {
@@ -218,9 +265,9 @@ impl Chunk {
     fn split_off_upper_half(&mut self) -> Chunk {
         let mut slots = self.slots.split_off(self.slots.len() / 2);
         self.slots.shrink_to_fit();
-        let middle = slots[0].start;
+        let middle = slots[0].start as usize;
         for slot in &mut slots {
-            slot.start -= middle;
+            slot.start -= middle as u32;
         }
 
         let bytes = Arc::new(self.bytes[middle..].to_vec());
@@ -286,6 +333,7 @@ mod tests {
             epoch: 0,
             batches,
             marker: None,
+            owner: OwnerNumber(batch_count as u16 % 2),
         }
     }
 
@@ -326,21 +374,25 @@ mod tests {
                 }
             }
             prop_assert_eq!(table.len(), model.len());
+            for owner in [OwnerNumber::NONE, OwnerNumber(1)] {
+                let owned = model.values().filter(|producer| producer.owner == owner);
+                prop_assert_eq!(table.count_of(owner), owned.count());
+            }
 
             let limit = steady_producer(3).last_offset();
             let expired: Vec<_> = model.extract_if(.., |_, producer| producer.last_offset() < limit).collect();
-            prop_assert_eq!(table.remove_if(|_, last_offset| last_offset < limit), expired);
+            prop_assert_eq!(table.remove_if(|summary| summary.last_offset < limit), expired);
             prop_assert!(table.iter().eq(model));
         }
 
         #[test]
-        fn any_numbers_are_read_back(id: i64, epoch: i16, numbers in vec(any::<(i32, i32, i64, i64, i64)>(), 0..7)) {
+        fn any_numbers_are_read_back(id: i64, epoch: i16, owner: u16, numbers in vec(any::<(i32, i32, i64, i64, i64)>(), 0..7)) {
             let mut batches = RecentBatches::default();
             for (first_sequence, last_sequence, base_offset, last_offset, max_timestamp) in numbers {
                 batches.push(BatchMetadata { first_sequence, last_sequence, base_offset, last_offset, max_timestamp });
             }
             let marker = LastMarker { serial: Serial(id), offset: i64::MAX, timestamp_ms: i64::MIN, coordinator_epoch: -1 };
-            let producer = Producer { epoch, batches, marker: Some(marker) };
+            let producer = Producer { epoch, batches, marker: Some(marker), owner: OwnerNumber(owner) };
 
             let encoded = producer.encode(id);
             prop_assert_eq!(Producer::decode(&mut Reader::new(encoded.as_bytes())), Ok((id, producer)));

@@ -1,10 +1,10 @@
 //! A leader's decisions about transactions: which batches may enter the log, and which requests get a marker.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use chronik_fault::injected;
 use chronik_records::{BatchHeader, Marker, batch};
 
-use super::{Acks, Action, Cycle, Outcome, Payload, Queued, Replica, epoch};
+use super::{Action, Cycle, Outcome, Payload, Queued, Replica, epoch};
 use crate::partition::TransactionView;
 use crate::partition::control::{Control, Open};
 use crate::partition::enlistments::{Overdue, Question};
@@ -47,23 +47,6 @@ enum Step {
 }
 
 impl<T> Replica<T> {
-    /// Like [`Replica::produce`], for a transactional batch.
-    pub fn produce_transactional(
-        &mut self,
-        ticket: T,
-        (header, bytes): (BatchHeader, BytesMut),
-        acks: Acks,
-        expected_epoch: Option<i32>,
-        admission: Admission,
-    ) {
-        let payload = Payload::Batch(header, bytes, acks, Some(Box::new(admission)));
-        self.queued.push_back(Queued {
-            ticket,
-            payload,
-            expected_epoch,
-        });
-    }
-
     /// Takes the answer to an [`Action::Enlist`]. One that is repeated, or from another term, has no effect.
     pub fn enlisted(
         &mut self,
@@ -116,6 +99,7 @@ impl<T> Replica<T> {
             ticket,
             payload: Payload::End(end, now_ms),
             expected_epoch,
+            user: None,
         });
     }
 

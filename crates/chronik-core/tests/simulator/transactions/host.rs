@@ -6,7 +6,9 @@ use bytes::{Bytes, BytesMut};
 use chronik_core::compaction::{
     CleanProgress, OffsetMap, Pass, Retained, index_keys, without_records,
 };
-use chronik_core::partition::{AbortScan, Acks, Action, Admission, Control, Replica, Restore};
+use chronik_core::partition::{
+    AbortScan, Acks, Action, Admission, Control, ProducedBatch, Replica, Restore,
+};
 use chronik_core::raft::eraftpb::{Entry, MessageType};
 use chronik_core::raft::{
     Lag, Persist, RaftAction, Settings, Trim, changes_members, count_omitted,
@@ -95,12 +97,15 @@ impl Host {
     ) {
         let bytes = BytesMut::from(&builder.build()[..]);
         let header = BatchHeader::read(&bytes).expect("a whole batch");
-        let replica = &mut self.replica;
-        let acks = Acks::All { min_replicas: 1 };
-        match admission {
-            Some(it) => replica.produce_transactional(caller, (header, bytes), acks, epoch, it),
-            None => replica.produce(caller, header, bytes, acks, epoch),
-        }
+        let batch = ProducedBatch {
+            header,
+            bytes,
+            acks: Acks::All { min_replicas: 1 },
+            expected_epoch: epoch,
+            admission: admission.map(Box::new),
+            user: None,
+        };
+        self.replica.submit(caller, batch);
     }
 
     /// Executes the replica's actions that concern the disk, and returns the others.

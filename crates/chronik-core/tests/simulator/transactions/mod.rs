@@ -99,6 +99,7 @@ fn all_seeds_keep_the_invariants() {
         "abort",
         "commit",
         "erased run",
+        "eviction",
         "fence",
         "inquiry",
         "install",

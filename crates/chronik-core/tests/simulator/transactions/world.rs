@@ -10,7 +10,7 @@ use chronik_core::consumer_group::message::{
     CommitRequest, CommittedPartition, CommittedTopic, Enlistment, MemberRef,
 };
 use chronik_core::consumer_group::{self, Reply as GroupReply, Request as GroupRequest};
-use chronik_core::partition::control::Expiry;
+use chronik_core::partition::control::{Eviction, Expiry};
 use chronik_core::partition::{
     self, Action, Admission, Control, Outcome, Overdue, Rejected, Restore,
 };
@@ -69,6 +69,8 @@ pub(super) struct World {
     events: BTreeMap<u64, Vec<Event>>,
     clients: Vec<Client>,
     producer_ids: i64,
+    /// The high watermarks that leaders of [`RETAINED`] have had, by time.
+    high_watermarks: BTreeMap<i64, i64>,
     history: History,
     seen: BTreeSet<&'static str>,
 }
@@ -110,6 +112,7 @@ impl World {
                 Client::new("e", Dialect::New),
             ],
             producer_ids: 0,
+            high_watermarks: BTreeMap::new(),
             history: History::default(),
             seen: BTreeSet::new(),
         }
@@ -548,6 +551,7 @@ impl World {
             2..=4 => return self.stall(at),
             5..=12 => return self.transfer(at),
             13..=22 if group != TRANSACTIONS => return self.write_plain(at),
+            23..=32 if group == RETAINED => self.plan_eviction(at),
             23..=32 => Control::ExpireProducers(Expiry {
                 high_watermark,
                 now_ms,
@@ -561,6 +565,31 @@ impl World {
         self.host(at)
             .replica
             .propose_control(Caller::Operator, control, None);
+    }
+
+    /// Evicts the producers whose last transaction has ended long ago. No leader lasts that long here, so the idle times
+    /// are measured across leaders.
+    fn plan_eviction(&mut self, at: Address) -> Control {
+        let now_ms = self.now_ms as i64;
+        let log = self.hosts[&at].replica.log();
+        self.high_watermarks.insert(now_ms, log.high_watermark());
+        let old = self
+            .high_watermarks
+            .range(..=now_ms - PRODUCER_EXPIRATION_MS);
+        let finished_below = old.map(|(_, offset)| *offset).max().unwrap_or(0);
+
+        let mut markers = log
+            .producers()
+            .iter()
+            .filter_map(|(_, producer)| producer.marker);
+        if markers.any(|marker| marker.offset < finished_below) {
+            self.seen.insert("eviction");
+        }
+        Control::EvictProducers(Eviction {
+            owners: BTreeSet::from([Tenant::default()]),
+            idle_below: 0,
+            finished_below,
+        })
     }
 
     fn crash(&mut self, node: u64) {
