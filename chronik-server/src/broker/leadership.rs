@@ -1,6 +1,7 @@
 //! Requests leadership transfers, waits for elections, and queries the metadata quorum.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::Partition;
@@ -9,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::MetadataWatch;
+use super::peer_probes::{FAILURE_DETECTION_WAIT, PeerProbes};
 use crate::peer::Peers;
 use crate::rpc::{Quorum, Reply, Request};
 use crate::shard::ShardRouter;
@@ -28,6 +30,7 @@ pub struct Leadership {
     node: NodeId,
     shard: ShardRouter,
     peers: Peers,
+    probes: Arc<PeerProbes>,
     metadata: MetadataWatch,
 }
 
@@ -41,6 +44,7 @@ impl Leadership {
         Leadership {
             node,
             shard,
+            probes: Arc::new(PeerProbes::new(node, peers.clone(), metadata.clone())),
             peers,
             metadata,
         }
@@ -73,13 +77,28 @@ impl Leadership {
         }
     }
 
-    /// Waits briefly until a node is suspected of failure. Returns at once in a single-node cluster.
-    pub async fn await_failover(&self, max_wait: Duration) {
-        if self.metadata.view().catalog.nodes.len() > 1 {
-            let mut views = self.metadata.view_changes();
-            let failover = views.wait_for(|view| view.failover_deadline().is_some());
-            let _ = timeout(max_wait, failover).await;
+    /// Waits until this node knows of any node that had failed by `since`: either all others have responded since then,
+    /// or one is suspected. Returns false if neither happens within [`FAILURE_DETECTION_WAIT`].
+    pub async fn await_failure_detection(&self, since: Instant) -> bool {
+        if self.metadata.view().catalog.nodes.len() <= 1 {
+            return true;
         }
+
+        let mut views = self.metadata.view_changes();
+        let failover = async {
+            // An error means that the node stops.
+            _ = views
+                .wait_for(|view| view.failover_deadline().is_some())
+                .await;
+        };
+        let detection = async {
+            tokio::select! {
+                biased;
+                () = failover => {}
+                true = self.probes.have_all_responded(since) => {}
+            }
+        };
+        timeout(FAILURE_DETECTION_WAIT, detection).await.is_ok()
     }
 
     /// Waits until these partitions have new leaders, if their leaders just failed or transferred leadership. Most

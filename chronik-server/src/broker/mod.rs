@@ -10,6 +10,7 @@ mod leadership;
 mod metadata_watch;
 mod offsets;
 mod ownership;
+mod peer_probes;
 mod positions;
 mod proposals;
 mod reassignments;

@@ -67,6 +67,8 @@ metrics_table! {
         closed: Family<Closing, Counter> = "chronik_kafka_connections_closed_total";
         /// SASL sessions that were renewed on their connection (KIP-368).
         reauthentications: Counter = "chronik_kafka_reauthentications_total";
+        /// Metadata requests that waited 20 ms for a failure to be detected, because another node did not respond in that time.
+        delayed_metadata: Counter = "chronik_kafka_delayed_metadata_requests_total";
         /// Requests completed, by API.
         requests: Family<ApiKey, Counter> = "chronik_kafka_requests_total";
         /// Time from the last byte of a request to its response, by API; includes the intentional wait of long polls.
@@ -369,6 +371,10 @@ metrics_table! {
         rpc_errors: Family<PeerNode, Counter> = "chronik_raft_rpc_errors_total";
         /// Time from a proposal to its commit.
         commit_latency: Milliseconds = "chronik_raft_commit_latency_ms";
+        /// ReadIndex rounds that reads have waited for, counted once for each partition. Reads that arrive together share a round.
+        read_rounds: Counter = "chronik_raft_read_rounds_total";
+        /// Reads that wait for a majority to confirm a leader, such as queries for end offsets.
+        waiting_reads: Gauge = "chronik_raft_waiting_reads";
         /// Messages of other nodes that were dropped because batches in them were damaged.
         damaged_messages: Counter = "chronik_raft_damaged_messages_total";
         /// Raft messages that were dropped because their replica is not a member or their content is implausible.

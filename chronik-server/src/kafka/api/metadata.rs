@@ -39,7 +39,6 @@ const NULL_NAME_FROM: i16 = 12;
 /// A client that requests metadata on a connection this old has often just lost another one. That node may be dead,
 /// which this node detects at the same time or a few milliseconds later.
 const REFRESH_MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
-const FAILURE_DETECTION_WAIT: Duration = Duration::from_millis(20);
 const NO_NODE: BrokerId = BrokerId(-1);
 /// These topics are never created automatically by a metadata request.
 const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC];
@@ -160,11 +159,13 @@ async fn await_failover(context: &RequestContext, requested: Option<&[MetadataRe
     }
 
     if may_be_refreshing(context) {
-        context
-            .broker()
-            .leadership()
-            .await_failover(FAILURE_DETECTION_WAIT)
-            .await;
+        let leadership = context.broker().leadership();
+        if !leadership
+            .await_failure_detection(context.arrived_at())
+            .await
+        {
+            context.kafka().metrics().kafka.delayed_metadata.increment();
+        }
     }
 
     let access = Access::of(context);
