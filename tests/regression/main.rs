@@ -57,6 +57,7 @@ mod proxy;
 mod quoted_patterns;
 mod random_kills;
 mod read_committed;
+mod read_rounds;
 mod reassignment;
 mod recreated_topics;
 mod request_order;

@@ -1,7 +1,7 @@
 //! The order in which the requests of one connection are executed.
 //!
-//! As in Kafka, a request starts when those before it have completed, so it sees what they did. The only exception is a
-//! run of requests of one API in [`PIPELINED`].
+//! As in Kafka, a request starts when those before it have completed, so it sees what they did. There are two exceptions:
+//! a run of requests of one API in [`PIPELINED`], and a run of requests that only read.
 
 use kafka_protocol::messages::ApiKey;
 use tokio::sync::oneshot;
@@ -36,7 +36,36 @@ pub(super) struct FetchPermit {
 
 /// Whether a request may start while an earlier one of its connection is running.
 pub(super) fn may_overlap(running: ApiKey, next: ApiKey) -> bool {
-    running == next && PIPELINED.contains(&next)
+    (running == next && PIPELINED.contains(&next)) || (only_reads(running) && only_reads(next))
+}
+
+/// Reads cannot affect each other, and when they overlap, they share their round trips to a majority.
+///
+/// Metadata and FindCoordinator may create a topic. Fetch is left out because a request would hold its working memory for
+/// as long as the poll before it lasts.
+fn only_reads(api: ApiKey) -> bool {
+    matches!(
+        api,
+        ApiKey::ListOffsets
+            | ApiKey::OffsetFetch
+            | ApiKey::OffsetForLeaderEpoch
+            | ApiKey::DescribeGroups
+            | ApiKey::ConsumerGroupDescribe
+            | ApiKey::DescribeTransactions
+            | ApiKey::DescribeProducers
+            | ApiKey::ListGroups
+            | ApiKey::ListTransactions
+            | ApiKey::DescribeConfigs
+            | ApiKey::DescribeCluster
+            | ApiKey::DescribeTopicPartitions
+            | ApiKey::DescribeLogDirs
+            | ApiKey::DescribeQuorum
+            | ApiKey::DescribeAcls
+            | ApiKey::DescribeClientQuotas
+            | ApiKey::DescribeUserScramCredentials
+            | ApiKey::ListConfigResources
+            | ApiKey::ListPartitionReassignments
+    )
 }
 
 impl RequestOrder {
@@ -108,6 +137,31 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn reads_overlap_with_each_other_and_never_with_a_write() {
+        let cases = [
+            (ApiKey::ListOffsets, ApiKey::ListOffsets, true),
+            (ApiKey::ListOffsets, ApiKey::OffsetFetch, true),
+            (ApiKey::Produce, ApiKey::Produce, true),
+            (ApiKey::Produce, ApiKey::ListOffsets, false),
+            (ApiKey::OffsetCommit, ApiKey::OffsetFetch, false),
+            (ApiKey::Metadata, ApiKey::ListOffsets, false),
+            (ApiKey::Fetch, ApiKey::ListOffsets, false),
+        ];
+        for (first, second, expected) in cases {
+            assert_eq!(
+                may_overlap(first, second),
+                expected,
+                "{first:?}, {second:?}"
+            );
+            assert_eq!(
+                may_overlap(second, first),
+                expected,
+                "{second:?}, {first:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_fetch_waits_until_the_previous_response_is_written() {

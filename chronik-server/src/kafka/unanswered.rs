@@ -42,7 +42,7 @@ impl Unanswered {
         self.bytes -= self.requests.pop_front().map_or(0, |request| request.bytes);
     }
 
-    /// The API of the oldest request. The others are of the same API, except for one that waits for its turn.
+    /// The API of the oldest request. The others may overlap with it, except for one that waits for its turn.
     pub(super) fn running_api(&self) -> Option<ApiKey> {
         self.requests.front().map(|request| request.api)
     }

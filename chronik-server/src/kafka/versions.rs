@@ -85,7 +85,8 @@ pub(super) static APIS: &[SupportedApi] = &[
     row(ApiKey::InitProducerId, 0..=5, NO_ARRAYS,
         Rule::each(&[(Write, TransactionalId), (IdempotentWrite, Cluster), (Write, Topic)])
         .note("the first with a transactional id, otherwise the second, or the third on any topic")),
-    row(ApiKey::OffsetForLeaderEpoch, 2..=4, LOOKUP, Rule::each(&[(Describe, Topic)]).or_cluster(ClusterAction)),
+    row(ApiKey::OffsetForLeaderEpoch, 2..=4, LOOKUP.reading(State::Logs),
+        Rule::each(&[(Describe, Topic)]).or_cluster(ClusterAction)),
     row(ApiKey::AddPartitionsToTxn, 0..=3, CHANGE, Rule::each(&[(Write, TransactionalId), (Write, Topic)])),
     row(ApiKey::AddOffsetsToTxn, 0..=4, NO_ARRAYS, Rule::each(&[(Write, TransactionalId), (Read, Group)])),
     row(ApiKey::EndTxn, 0..=5, NO_ARRAYS, Rule::each(&[(Write, TransactionalId)])),

@@ -13,6 +13,7 @@
 //! Every read on a leader whose event loop has stalled, until one round has confirmed that it still leads.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::GroupUid;
@@ -23,8 +24,9 @@ use tokio::sync::oneshot;
 use super::event::{Find, OffsetQuery, Query, Read, ReadError, ReadReply, Source};
 use super::replica::{Replica, ReplicaTable};
 use super::request::TrimError;
+use crate::telemetry::metrics::Metrics;
 
-/// Reads that wait to be confirmed. Each connection has one at most.
+/// Reads that wait to be confirmed. The working memory of their requests bounds their number.
 pub(crate) struct ReadIndexQueue {
     /// A leader that is silent for this long has lost leadership: the reader should look for the new one.
     timeout: Duration,
@@ -32,6 +34,7 @@ pub(crate) struct ReadIndexQueue {
     waiting: BTreeMap<u64, Waiting>,
     /// For each partition, the rounds that reads are waiting for, oldest first.
     rounds: FxHashMap<GroupUid, VecDeque<AwaitedRound>>,
+    metrics: Arc<Metrics>,
 }
 
 /// A request that reads the state of replicas, and may therefore have to wait for a round.
@@ -61,12 +64,13 @@ struct Waiting {
 }
 
 impl ReadIndexQueue {
-    pub(crate) fn new(timeout: Duration) -> ReadIndexQueue {
+    pub(crate) fn new(timeout: Duration, metrics: Arc<Metrics>) -> ReadIndexQueue {
         ReadIndexQueue {
             timeout,
             next_id: 0,
             waiting: BTreeMap::new(),
             rounds: FxHashMap::default(),
+            metrics,
         }
     }
 
@@ -94,10 +98,11 @@ impl ReadIndexQueue {
             if let Some(replica) = replicas.touch(*group) {
                 let round = replica.group_mut().read_index();
                 if replica.partition().is_some() {
-                    self.rounds
-                        .entry(*group)
-                        .or_default()
-                        .push_back(AwaitedRound { round, read_id: id });
+                    let rounds = self.rounds.entry(*group).or_default();
+                    if rounds.back().is_none_or(|newest| newest.round != round) {
+                        self.metrics.raft.read_rounds.increment();
+                    }
+                    rounds.push_back(AwaitedRound { round, read_id: id });
                 }
             }
         }
@@ -108,6 +113,7 @@ impl ReadIndexQueue {
             deadline: Instant::now() + self.timeout,
         };
         self.waiting.insert(id, waiting);
+        self.metrics.raft.waiting_reads.add(1);
         None
     }
 
@@ -190,6 +196,7 @@ impl ReadIndexQueue {
 
             waiting.unconfirmed -= 1;
             if waiting.unconfirmed == 0 {
+                self.metrics.raft.waiting_reads.add(-1);
                 return self
                     .waiting
                     .remove(&awaited.read_id)
@@ -205,9 +212,11 @@ impl ReadIndexQueue {
     /// A fetch is served as if it had asked for the leader, so a follower redirects the client. An offset query on a
     /// leader that no majority has confirmed gets an error here, which the client retries.
     pub(crate) fn expire(&mut self, now: Instant, replicas: &ReplicaTable) -> Vec<ReadRequest> {
+        let waiting_reads = &self.metrics.raft.waiting_reads;
         let expired = self
             .waiting
-            .extract_if(.., |_, waiting| waiting.deadline <= now);
+            .extract_if(.., |_, waiting| waiting.deadline <= now)
+            .inspect(|_| waiting_reads.add(-1));
         let to_serve = expired.filter_map(|(_, waiting)| match waiting.request {
             ReadRequest::Records(mut read, reply) => {
                 read.source = Source::Leader;

@@ -164,13 +164,15 @@ const AREAS: &[Area] = &[
             "crates/chronik-core/src/fetch_session"],
         tests: &["clients::", "produce_fetch::", "pipelining::", "protocol_edge_cases::", "request_order::",
             "retriable_errors::", "fetch_sessions::", "follower_fetch::", "connection_limits::", "hostile_clients::",
-            "validation::", "topic_configs::", "tenants::", "security::matrix::", "security::quotas::"],
+            "validation::", "topic_configs::", "tenants::", "security::matrix::", "security::quotas::",
+            "read_rounds::"],
     },
     Area {
         sources: &["chronik-server/src/coordinator", "crates/chronik-core/src/coordinator",
             "crates/chronik-core/src/consumer_group", "crates/chronik-core/src/transaction"],
         tests: &["clients::", "consumer_", "transaction", "read_committed::", "recreated_topics::",
-            "retriable_errors::", "tenants::groups::", "tenants::pools::", "ctl::group_lag::", "ctl::transactions::"],
+            "retriable_errors::", "tenants::groups::", "tenants::pools::", "ctl::group_lag::", "ctl::transactions::",
+            "read_rounds::"],
     },
     Area {
         sources: &["chronik-server/src/cluster", "chronik-server/src/metadata", "chronik-server/src/peer",

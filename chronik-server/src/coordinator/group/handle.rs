@@ -49,6 +49,15 @@ impl CoordinatorHandle {
         handle
     }
 
+    /// Returns a handle for one request that reads these groups. It needs one round trip to a majority for all of them.
+    pub(crate) fn for_reading<'a>(
+        mut self,
+        groups: impl Iterator<Item = &'a str>,
+    ) -> CoordinatorHandle {
+        self.runtime.share_rounds(groups);
+        self
+    }
+
     /// The Raft group that stores a consumer group; `None` until the offsets topic exists.
     pub fn place(&self, group: &str) -> Option<GroupUid> {
         self.runtime.raft_group(group)

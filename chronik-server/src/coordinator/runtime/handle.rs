@@ -1,13 +1,15 @@
 //! The client side of a runtime: finds the coordinator of a key, and sends requests to the local one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chronik_core::catalog::Node;
 use chronik_core::coordinator::StateMachine;
 use chronik_core::ids::GroupUid;
 use chronik_core::pool::Tenant;
+use futures_util::future::join_all;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OnceCell, mpsc, oneshot};
 
 use super::MemoryGuard;
 use super::partition::PendingRequest;
@@ -48,14 +50,32 @@ pub(super) struct Message<M: StateMachine> {
     pub(super) request: PendingRequest<M>,
 }
 
+/// One confirmation for all keys that a client's request reads. It begins after the request has arrived, so it shows for
+/// each of them that no other node had acknowledged a newer write by then.
+struct SharedRound {
+    /// This node's leaderships of the keys' partitions.
+    leaderships: Vec<Leadership>,
+    /// In the same order. They are all confirmed at once when the first is needed.
+    confirmed: OnceCell<Vec<Result<Leadership, RuntimeError>>>,
+}
+
 pub(crate) struct RuntimeHandle<M: StateMachine> {
     /// Whose turn the requests wait for. The nodes' own requests and the admin API share the default.
     tenant: Tenant,
     memory: Option<MemoryGuard>,
+    shared_round: Option<Arc<SharedRound>>,
     /// Shared, because a handle is copied for every request.
     broker: Arc<Broker>,
     topic: InternalTopic,
     inbox: mpsc::Sender<Message<M>>,
+}
+
+impl SharedRound {
+    fn position_of(&self, wanted: Leadership) -> Option<usize> {
+        self.leaderships.iter().position(|leadership| {
+            leadership.group == wanted.group && leadership.epoch == wanted.epoch
+        })
+    }
 }
 
 impl<M: StateMachine> Clone for RuntimeHandle<M> {
@@ -73,6 +93,7 @@ impl<M: StateMachine> RuntimeHandle<M> {
         RuntimeHandle {
             tenant: Tenant::default(),
             memory: None,
+            shared_round: None,
             broker: Arc::new(broker),
             topic,
             inbox,
@@ -83,10 +104,24 @@ impl<M: StateMachine> RuntimeHandle<M> {
         RuntimeHandle {
             tenant,
             memory,
+            shared_round: self.shared_round.clone(),
             broker: self.broker.clone(),
             topic: self.topic,
             inbox: self.inbox.clone(),
         }
+    }
+
+    /// Lets the reads of these keys share their ReadIndex rounds. The handle must then serve only the one request that
+    /// names the keys.
+    pub(crate) fn share_rounds<'a>(&mut self, keys: impl Iterator<Item = &'a str>) {
+        let by_group: BTreeMap<GroupUid, Leadership> = keys
+            .filter_map(|key| self.leadership(key).ok())
+            .map(|leadership| (leadership.group, leadership))
+            .collect();
+        self.shared_round = Some(Arc::new(SharedRound {
+            leaderships: by_group.into_values().collect(),
+            confirmed: OnceCell::new(),
+        }));
     }
 
     /// Returns the node that coordinates a key, if there is one now. Creates the topic on first use.
@@ -173,6 +208,29 @@ impl<M: StateMachine> RuntimeHandle<M> {
     /// A refusal needs this, because it writes nothing. A coordinator that does not know yet that it was deposed would
     /// otherwise refuse a member or an epoch that its successor has given out, and the client would not retry.
     pub(crate) async fn confirm(&self, leadership: Leadership) -> Result<Leadership, RuntimeError> {
+        if let Some(shared) = &self.shared_round
+            && let Some(position) = shared.position_of(leadership)
+        {
+            let confirmed = shared
+                .confirmed
+                .get_or_init(|| self.confirm_all(&shared.leaderships));
+            return confirmed.await[position];
+        }
+        self.confirm_alone(leadership).await
+    }
+
+    async fn confirm_all(
+        &self,
+        leaderships: &[Leadership],
+    ) -> Vec<Result<Leadership, RuntimeError>> {
+        let mut rounds = Vec::with_capacity(leaderships.len());
+        for leadership in leaderships {
+            rounds.push(self.confirm_alone(*leadership));
+        }
+        join_all(rounds).await
+    }
+
+    async fn confirm_alone(&self, leadership: Leadership) -> Result<Leadership, RuntimeError> {
         let offsets = self.broker.offsets();
         match offsets
             .log_end(leadership.group, Some(leadership.epoch))

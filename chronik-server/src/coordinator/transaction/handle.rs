@@ -58,6 +58,15 @@ impl TransactionHandle {
         handle
     }
 
+    /// Returns a handle for one request that reads these ids. It needs one round trip to a majority for all of them.
+    pub(crate) fn for_reading<'a>(
+        mut self,
+        ids: impl Iterator<Item = &'a str>,
+    ) -> TransactionHandle {
+        self.runtime.share_rounds(ids);
+        self
+    }
+
     /// The Raft group that stores an id; `None` until the state topic exists.
     pub fn place(&self, id: &str) -> Option<GroupUid> {
         self.runtime.raft_group(id)

@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
 };
 
 use super::convert::{deduplicate, error_text, text, topic_name, uuid};
+use crate::coordinator::CoordinatorHandle;
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::{ErrorCode, Rejection};
 use crate::kafka::request_context::RequestContext;
@@ -19,9 +20,12 @@ pub(in crate::kafka) async fn handle(
 ) -> ConsumerGroupDescribeResponse {
     let access = Access::of(context);
     let requested = deduplicate(request.group_ids, Clone::clone);
+    let coordinator = context
+        .coordinator()
+        .for_reading(requested.iter().map(|id| id.as_str()));
     let mut groups = Vec::with_capacity(requested.len());
     for GroupId(id) in requested {
-        let found = describe(context, &access, &id).await;
+        let found = describe(&coordinator, &access, &id).await;
         let with_operations = request.include_authorized_operations && found.is_ok();
         let operations = access.operations_if(with_operations, authorization::group(&id));
         let described = found.unwrap_or_else(|(error, message)| {
@@ -37,12 +41,12 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn describe(
-    context: &RequestContext,
+    coordinator: &CoordinatorHandle,
     access: &Access<'_>,
     id: &str,
 ) -> Result<DescribedGroup, Rejection> {
     access.check(authorization::group(id))?;
-    let found = context.coordinator().describe(id.to_owned()).await;
+    let found = coordinator.describe(id.to_owned()).await;
     let found = found.map_err(|error| (ErrorCode::from(error), error.to_string()))?;
     // For a classic group too: admin clients then try DescribeGroups.
     let Some((epochs, group)) = found.and_then(|group| Some((group.epochs?, group))) else {

@@ -20,12 +20,14 @@ pub(in crate::kafka) async fn handle(
 ) -> DescribeGroupsResponse {
     let access = Access::of(context);
     let requested = deduplicate(request.groups, Clone::clone);
+    let coordinator = context
+        .coordinator()
+        .for_reading(requested.iter().map(|id| id.as_str()));
     let mut groups = Vec::with_capacity(requested.len());
     for GroupId(id) in requested {
         let resource = authorization::group(&id);
         let found = match access.check(resource) {
-            Ok(()) => context
-                .coordinator()
+            Ok(()) => coordinator
                 .describe(id.to_string())
                 .await
                 .map_err(ErrorCode::from),

@@ -16,11 +16,14 @@ pub(in crate::kafka) async fn handle(
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
     let access = Access::of(context);
+    let requested = deduplicate(request.transactional_ids, Clone::clone);
+    let coordinator = context
+        .transactions()
+        .for_reading(requested.iter().map(|id| id.as_str()));
     let mut states = Vec::new();
-    for id in deduplicate(request.transactional_ids, Clone::clone) {
+    for id in requested {
         let described = match access.check(authorization::transactional_id(&id)) {
-            Ok(()) => context
-                .transactions()
+            Ok(()) => coordinator
                 .describe(id.to_string())
                 .await
                 .map_err(|error| ErrorCode::of_transaction(error, true)),

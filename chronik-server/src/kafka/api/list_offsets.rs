@@ -75,39 +75,45 @@ pub(in crate::kafka) async fn handle(
     let deadline = limit.map(|limit| context.arrived_at() + limit);
     let mentions = count_mentions(&request);
     let mut topics = Vec::with_capacity(request.topics.len());
-    for requested in request.topics {
-        let topic = access.find_topic(&requested.name);
-        let mentions = &mentions[&requested.name];
-        let partitions = stream::iter(requested.partitions)
-            .map(|partition| {
-                // As in Kafka. A search may decompress a large batch, which a few bytes must not repeat.
-                let topic = match topic {
-                    Ok(_) if mentions[&partition.partition_index] > 1 => {
-                        Err(ErrorCode::InvalidRequest)
-                    }
-                    topic => topic,
-                };
-                with_deadline(
-                    context,
-                    deadline,
-                    partition.partition_index,
-                    find(context, offsets, topic, partition, read_committed),
-                )
-            })
-            .buffered(CONCURRENT_PARTITIONS);
-        let partitions: Vec<ListOffsetsPartitionResponse> = partitions.collect().await;
-        for partition in &partitions {
-            context.meter().count_error(partition.error_code);
+    let mut mentions_by_position = Vec::with_capacity(request.topics.len());
+    let mut lookups = Vec::new();
+    for (position, requested) in request.topics.iter().enumerate() {
+        topics.push(access.find_topic(&requested.name));
+        mentions_by_position.push(&mentions[&requested.name]);
+        for partition in &requested.partitions {
+            lookups.push((position, partition.clone()));
         }
-
-        topics.push(
-            ListOffsetsTopicResponse::default()
-                .with_name(requested.name)
-                .with_partitions(partitions),
-        );
     }
 
-    ListOffsetsResponse::default().with_topics(topics)
+    // The partitions of all topics are looked up together, so that their ReadIndex rounds take one round trip.
+    let rows = stream::iter(lookups)
+        .map(|(position, partition)| {
+            let mentions = mentions_by_position[position];
+            // As in Kafka. A search may decompress a large batch, which a few bytes must not repeat.
+            let topic = match topics[position] {
+                Ok(_) if mentions[&partition.partition_index] > 1 => Err(ErrorCode::InvalidRequest),
+                topic => topic,
+            };
+            with_deadline(
+                context,
+                deadline,
+                partition.partition_index,
+                find(context, offsets, topic, partition, read_committed),
+            )
+        })
+        .buffered(CONCURRENT_PARTITIONS);
+    let rows: Vec<ListOffsetsPartitionResponse> = rows.collect().await;
+    for row in &rows {
+        context.meter().count_error(row.error_code);
+    }
+
+    let mut rows = rows.into_iter();
+    let responses = request.topics.iter().map(|requested| {
+        ListOffsetsTopicResponse::default()
+            .with_name(requested.name.clone())
+            .with_partitions(rows.by_ref().take(requested.partitions.len()).collect())
+    });
+    ListOffsetsResponse::default().with_topics(responses.collect())
 }
 
 /// How often the request names each partition of each topic.

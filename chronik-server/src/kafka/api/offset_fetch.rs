@@ -15,6 +15,7 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse};
 
 use super::convert::{deduplicate, text, topic_name};
+use crate::coordinator::CoordinatorHandle;
 use crate::kafka::authorization::{self, Access};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -45,9 +46,12 @@ pub(in crate::kafka) async fn handle(
     }
 
     let requested = deduplicate(request.groups, |group| group.group_id.clone());
+    let coordinator = context
+        .coordinator()
+        .for_reading(requested.iter().map(|group| group.group_id.as_str()));
     let mut groups = Vec::with_capacity(requested.len());
     for group in requested {
-        let response = one_of_many(context, &access, group, stability).await;
+        let response = one_of_many(&coordinator, &access, group, stability).await;
         context.meter().count_error(response.error_code);
         groups.push(response);
     }
@@ -75,7 +79,7 @@ async fn single(
     };
 
     let response = OffsetFetchResponse::default();
-    match fetch_allowed(context, access, fetch).await {
+    match fetch_allowed(&context.coordinator(), access, fetch).await {
         Ok(topics) => response.with_topics(topics.into_iter().map(single_topic).collect()),
         Err(error) if context.version() < GROUP_ERROR_FROM => response.with_topics(
             requested
@@ -88,7 +92,7 @@ async fn single(
 }
 
 async fn one_of_many(
-    context: &RequestContext,
+    coordinator: &CoordinatorHandle,
     access: &Access<'_>,
     group: OffsetFetchRequestGroup,
     stability: Stability,
@@ -113,14 +117,14 @@ async fn one_of_many(
     };
 
     let response = OffsetFetchResponseGroup::default().with_group_id(GroupId(group_id));
-    match fetch_allowed(context, access, fetch).await {
+    match fetch_allowed(coordinator, access, fetch).await {
         Ok(topics) => response.with_topics(topics.into_iter().map(topic_of_many).collect()),
         Err(error) => response.with_error_code(error.number()),
     }
 }
 
 async fn fetch_allowed(
-    context: &RequestContext,
+    coordinator: &CoordinatorHandle,
     access: &Access<'_>,
     mut fetch: FetchRequest,
 ) -> Result<Vec<Fetched>, ErrorCode> {
@@ -135,7 +139,7 @@ async fn fetch_allowed(
             .extend(topics.map(|topic| error_response(topic, ErrorCode::TopicAuthorizationFailed)));
     }
 
-    let mut topics = context.coordinator().fetch_offsets(fetch).await?;
+    let mut topics = coordinator.fetch_offsets(fetch).await?;
     topics.retain(|fetched| access.allows(authorization::topic(&fetched.topic)));
     let allowed = topics.into_iter().map(|topic| (topic, ErrorCode::None));
     Ok(allowed.chain(denied).collect())

@@ -1,6 +1,7 @@
 //! OffsetForLeaderEpoch: the end offset of an epoch, so that a client can detect log truncation.
 
 use chronik_core::catalog::Topic;
+use futures_util::stream::{self, StreamExt};
 use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
@@ -12,6 +13,7 @@ use crate::broker::EpochEnd;
 use crate::kafka::authorization::Access;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
+use crate::limits::CONCURRENT_PARTITIONS;
 
 pub(in crate::kafka) async fn handle(
     context: &RequestContext,
@@ -19,21 +21,36 @@ pub(in crate::kafka) async fn handle(
 ) -> OffsetForLeaderEpochResponse {
     let access = Access::of(context);
     let mut topics = Vec::with_capacity(request.topics.len());
-    for requested in request.topics {
-        let topic = access.find_topic(&requested.topic);
-        let mut partitions = Vec::with_capacity(requested.partitions.len());
-        for partition in requested.partitions {
-            let end = end_of(context, topic, &partition).await;
-            partitions.push(row(partition.partition, end));
+    let mut lookups = Vec::new();
+    for (position, requested) in request.topics.iter().enumerate() {
+        topics.push(access.find_topic(&requested.topic));
+        for partition in &requested.partitions {
+            lookups.push((position, partition.clone()));
         }
-        topics.push(
-            OffsetForLeaderTopicResult::default()
-                .with_topic(requested.topic)
-                .with_partitions(partitions),
-        );
     }
 
-    OffsetForLeaderEpochResponse::default().with_topics(topics)
+    // A leader that has stalled answers only after a ReadIndex round, so the partitions must not wait for each other.
+    let rows = stream::iter(lookups)
+        .map(|(position, partition)| look_up(context, topics[position], partition))
+        .buffered(CONCURRENT_PARTITIONS);
+    let rows: Vec<EpochEndOffset> = rows.collect().await;
+
+    let mut rows = rows.into_iter();
+    let responses = request.topics.iter().map(|requested| {
+        OffsetForLeaderTopicResult::default()
+            .with_topic(requested.topic.clone())
+            .with_partitions(rows.by_ref().take(requested.partitions.len()).collect())
+    });
+    OffsetForLeaderEpochResponse::default().with_topics(responses.collect())
+}
+
+async fn look_up(
+    context: &RequestContext,
+    topic: Result<&Topic, ErrorCode>,
+    requested: OffsetForLeaderPartition,
+) -> EpochEndOffset {
+    let end = end_of(context, topic, &requested).await;
+    row(requested.partition, end)
 }
 
 async fn end_of(

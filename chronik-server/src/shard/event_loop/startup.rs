@@ -289,7 +289,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             ),
             peers: PeerIo::new(start.peers.clone(), metrics.clone()),
             cache: TailCache::new(start.cache_bytes / count),
-            read_index: ReadIndexQueue::new(settings.stall_timeout),
+            read_index: ReadIndexQueue::new(settings.stall_timeout, metrics.clone()),
             commit_notifier: CommitNotifier::default(),
             catch_up: CatchUpThrottle::new(Arc::clone(&throttle), metrics.clone()),
             elections: Elections::new(
