@@ -69,6 +69,8 @@ metrics_table! {
         closed: Family<Closing, Counter> = "chronik_kafka_connections_closed_total";
         /// SASL sessions that were renewed on their connection (KIP-368).
         reauthentications: Counter = "chronik_kafka_reauthentications_total";
+        /// Metadata requests that waited 20 ms for a failure to be detected, because another node did not respond in that time.
+        delayed_metadata: Counter = "chronik_kafka_delayed_metadata_requests_total";
         /// Requests completed, by API.
         requests: Family<ApiKey, Counter> = "chronik_kafka_requests_total";
         /// Time from the last byte of a request to its response, by API; includes the intentional wait of long polls.
@@ -251,7 +253,7 @@ metrics_table! {
         usage: Family<Pool, PoolGauge> = "chronik_pool_usage_ratio";
         /// New entries that were refused because their tenant has used up its share of the pool.
         refusals: Family<Pool, Counter> = "chronik_pool_refusals_total";
-        /// Fetch sessions and finished transactional ids that were evicted to make room.
+        /// Fetch sessions, finished transactional ids and idle producers that were evicted to make room.
         evictions: Family<Pool, Counter> = "chronik_pool_evictions_total";
         /// Consumer groups that get no assignment for new partitions, because their tenant has used up its share of `group.max_members_bytes`.
         stalled_groups: Gauge = "chronik_pool_stalled_groups";
@@ -373,6 +375,10 @@ metrics_table! {
         rpc_errors: Family<PeerNode, Counter> = "chronik_raft_rpc_errors_total";
         /// Time from a proposal to its commit.
         commit_latency: Milliseconds = "chronik_raft_commit_latency_ms";
+        /// ReadIndex rounds that reads have waited for, counted once for each partition. Reads that arrive together share a round.
+        read_rounds: Counter = "chronik_raft_read_rounds_total";
+        /// Reads that wait for a majority to confirm a leader, such as queries for end offsets.
+        waiting_reads: Gauge = "chronik_raft_waiting_reads";
         /// Messages of other nodes that were dropped because batches in them were damaged.
         damaged_messages: Counter = "chronik_raft_damaged_messages_total";
         /// Raft messages that were dropped because their replica is not a member or their content is implausible.
