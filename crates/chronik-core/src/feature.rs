@@ -146,6 +146,7 @@ macro_rules! features {
 // What each level adds. The rows of a released level never change.
 features! {
     DirectoryChecks V2 "the checks that recognize an older copy of a data directory",
+    DiskLatency V2 "the comparison of slow disks",
     TestCommand TEST "a metadata command that exists only to test upgrades",
 }
 

@@ -239,14 +239,15 @@ impl<T: Time> Campaigns<T> {
         Some(group)
     }
 
-    /// Whether the votes that this node requested may still arrive. Campaigning again would start another term.
-    pub(super) fn awaits_votes(&self, now: T, group: GroupUid) -> bool {
+    /// Whether the votes that this node requested may still arrive. Campaigning again would start another term. Slow disks
+    /// add `disk_time` to the timeout.
+    pub(super) fn awaits_votes(&self, now: T, group: GroupUid, disk_time: Duration) -> bool {
         self.groups.get(&group).is_some_and(|election| {
             let timeout = self.back_off(self.settings.vote_timeout, election.timeouts);
             let timeout = self.add_jitter(timeout, group, election.timeouts);
             election
                 .campaigned
-                .is_some_and(|campaigned| now < campaigned.last_at + timeout)
+                .is_some_and(|campaigned| now < campaigned.last_at + timeout + disk_time)
         })
     }
 

@@ -7,6 +7,7 @@
 //! An event does a bounded amount of work, however many groups it concerns: [`Event::Timer`] continues it.
 
 mod campaigns;
+mod disks;
 mod liveness;
 mod priority;
 mod queue;
@@ -22,6 +23,7 @@ mod tests;
 
 use std::time::Duration;
 
+pub use disks::{RecentWrites, is_better_disk, is_fast_disk};
 pub use liveness::Liveness;
 pub use priority::election_priority;
 pub use quorum_contact::QuorumContact;
@@ -85,14 +87,17 @@ pub enum Event {
     BalanceLeaders,
     /// This node is shutting down. Repeating the event retries the transfers that did not succeed.
     ShuttingDown,
-    /// This node's disk is full, or its log is stalled by the disk or by a frozen thread.
+    /// This node's disk is full, or one of its threads is frozen.
     StorageUnwritable,
+    /// This node's disk is late with an fsync, or cannot keep up with its producers. The event is repeated while that lasts.
+    DiskBehind,
     /// This node cannot follow the metadata log although other nodes can. The event is repeated while that lasts.
     CutOff,
 
     /// A node responds; `boot` differs from the last one if its process has restarted.
     NodeAlive { node: NodeId, boot: u64 },
-    /// The failure detector suspects a node. A stalled node still responds, but its log accepts no writes.
+    /// The failure detector suspects a node. A stalled node still responds, but is late with an fsync, and this node
+    /// has a better disk.
     NodeSuspected { node: NodeId, is_stalled: bool },
     /// Messages to a node were lost. It may still be alive.
     ConnectionLost(NodeId),
@@ -159,6 +164,7 @@ pub enum Command {
     /// The group need not be drained: the confirmation begins when it is next used.
     RequireConfirmation,
     TransferLeadership(u64),
+    ExtendTransfer,
     PeerDead(u64),
     PeerUnreachable(u64),
     PeerRestarted(u64),
@@ -175,7 +181,7 @@ pub enum Cause {
     Stopping,
     /// The leader's replica is being removed from the group.
     Reassigned,
-    /// The log of this node stalls, its disk is full, or its replica is damaged.
+    /// The disk of this node is slow or full, or its replica is damaged.
     Storage,
     /// This node cannot follow the metadata log.
     CutOff,
@@ -197,6 +203,7 @@ impl Command {
             Command::StepDown => raft.step_down_without_quorum(),
             // A rejected transfer is retried when the periodic event that caused it repeats.
             Command::TransferLeadership(to) => _ = raft.transfer_leadership(to),
+            Command::ExtendTransfer => raft.extend_transfer(),
             Command::PeerDead(peer) => raft.on_peer_dead(peer),
             Command::PeerUnreachable(peer) => raft.report_unreachable(peer),
             Command::PeerRestarted(peer) => raft.on_peer_restart(peer),

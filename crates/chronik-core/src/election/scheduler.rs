@@ -7,18 +7,21 @@ use std::time::Duration;
 use chronik_fault::injected;
 
 use super::campaigns::Campaigns;
+use super::disks::Disks;
 use super::priority::position_in;
 use super::slots::Slots;
 use super::sweep::{Sweep, Sweeps};
 use super::transfer_target::TransferTargets;
 use super::{Action, Cause, Command, Event, GroupEvent, Host, Liveness, LocalReplica, Settings};
 use crate::ids::{GroupUid, NodeId, ReplicaId};
+use crate::raft::TransferRejected;
 use crate::time::Time;
 
 /// The election policy of one node, for all its Raft groups.
 pub struct Scheduler<T> {
     settings: Settings,
     liveness: Liveness<T>,
+    disks: Disks<T>,
     campaigns: Campaigns<T>,
     sweeps: Sweeps,
     /// The groups that this node leads.
@@ -32,6 +35,7 @@ pub struct Scheduler<T> {
     /// Nodes to which messages may have been lost since they last reported that they accept them.
     interrupted: BTreeSet<NodeId>,
     unwritable_until: Option<T>,
+    disk_behind_until: Option<T>,
     cut_off_until: Option<T>,
     /// Groups whose leader an operator chose, and until when leadership is not returned to the preferred leader.
     pinned: BTreeMap<GroupUid, T>,
@@ -46,6 +50,7 @@ impl<T: Time> Scheduler<T> {
     pub fn new(settings: Settings) -> Self {
         Scheduler {
             campaigns: Campaigns::new(settings.clone()),
+            disks: Disks::new(settings.disk_timeout, settings.stable_after),
             settings,
             liveness: Liveness::new(),
             sweeps: Sweeps::default(),
@@ -55,6 +60,7 @@ impl<T: Time> Scheduler<T> {
             transfers: Slots::new(),
             interrupted: BTreeSet::new(),
             unwritable_until: None,
+            disk_behind_until: None,
             cut_off_until: None,
             pinned: BTreeMap::new(),
             maintenance: Vec::new(),
@@ -65,6 +71,25 @@ impl<T: Time> Scheduler<T> {
 
     pub fn liveness(&self) -> &Liveness<T> {
         &self.liveness
+    }
+
+    /// Takes the current write latencies of the disks, this node's own included. The caller repeats this periodically.
+    pub fn update_disks(
+        &mut self,
+        now: T,
+        latencies: impl IntoIterator<Item = (NodeId, Duration)>,
+    ) {
+        self.disks.update(now, latencies);
+    }
+
+    /// Returns the highest recent write latency of this node's disk, if it has been slow.
+    pub fn slow_disk_latency(&self) -> Option<Duration> {
+        let node = self.settings.node;
+        if self.disks.was_recently_slow(node) {
+            Some(self.disks.peak_latency(node))
+        } else {
+            None
+        }
     }
 
     /// When the next [`Event::Timer`] is needed: `now`, if queued work can go on.
@@ -147,6 +172,10 @@ impl<T: Time> Scheduler<T> {
             Event::StorageUnwritable => {
                 self.unwritable_until = Some(now + self.settings.unwritable_for);
                 self.resume_sweep(now, Sweep::HandOff(Cause::Storage), host);
+            }
+            Event::DiskBehind => {
+                self.disk_behind_until = Some(now + self.settings.unwritable_for);
+                self.resume_sweep(now, Sweep::LeaveSlowDisk, host);
             }
             Event::CutOff => {
                 self.cut_off_until = Some(now + self.settings.unwritable_for);
@@ -263,7 +292,7 @@ impl<T: Time> Scheduler<T> {
             GroupEvent::StaleCandidate => {
                 // The highest-priority node cannot win, so the second need not wait any longer.
                 if let Some(rank) = self.rank(replica) {
-                    let delay = self.settings.rank_delay * rank.saturating_sub(1);
+                    let delay = self.rank_delay(replica) * rank.saturating_sub(1);
                     self.campaigns.schedule(group, now + delay);
                     if rank <= 1 {
                         self.campaigns.promote(group);
@@ -307,6 +336,7 @@ impl<T: Time> Scheduler<T> {
             Sweep::HandOff(Cause::Storage) => {
                 self.unwritable_until.is_none_or(|until| until <= now)
             }
+            Sweep::LeaveSlowDisk => self.disk_behind_until.is_none_or(|until| until <= now),
             Sweep::HandOff(Cause::CutOff) => self.cut_off_until.is_none_or(|until| until <= now),
             Sweep::HandOff(Cause::Maintenance) => {
                 self.is_shutting_down || !self.maintenance.contains(&self.settings.node)
@@ -341,9 +371,10 @@ impl<T: Time> Scheduler<T> {
             Sweep::Startup | Sweep::Suspected(_) | Sweep::Restarted(_) | Sweep::Leaderless => {
                 host.groups().collect()
             }
-            Sweep::Unreachable(_) | Sweep::Reachable(_) | Sweep::HandOff(_) => {
-                self.led_groups().collect()
-            }
+            Sweep::Unreachable(_)
+            | Sweep::Reachable(_)
+            | Sweep::HandOff(_)
+            | Sweep::LeaveSlowDisk => self.led_groups().collect(),
             Sweep::Requested => self.requested.keys().copied().collect(),
             Sweep::Balance => {
                 let groups = self.misplaced.keys().copied();
@@ -371,10 +402,13 @@ impl<T: Time> Scheduler<T> {
             }
             Sweep::Leaderless => {
                 // A group that never had an entry has no leader to wait for.
-                let earliest = match raft.last_index() {
+                let mut earliest = match raft.last_index() {
                     1 => now,
                     _ => now + self.settings.startup_delay,
                 };
+                if raft.is_candidate() {
+                    earliest = earliest + self.time_to_store_votes(replica);
+                }
                 self.schedule_by_rank(replica, earliest);
             }
             Sweep::Suspected(node) | Sweep::Restarted(node) => {
@@ -400,6 +434,10 @@ impl<T: Time> Scheduler<T> {
             Sweep::HandOff(cause) => {
                 let to = self.targets(host).best_available(replica);
                 self.transfer(now, replica, to, cause);
+            }
+            Sweep::LeaveSlowDisk => {
+                let to = self.targets(host).best_with_better_disk(replica);
+                self.transfer(now, replica, to, Cause::Storage);
             }
             Sweep::Requested => {
                 if let Some(node) = self.requested.remove(&group) {
@@ -448,7 +486,7 @@ impl<T: Time> Scheduler<T> {
         } else {
             self.campaigns.other_election_timeout(group)
         };
-        self.schedule_by_rank(replica, now + timeout);
+        self.schedule_by_rank(replica, now + timeout + self.time_to_store_votes(replica));
     }
 
     fn on_not_leading(&mut self, group: GroupUid) {
@@ -475,6 +513,10 @@ impl<T: Time> Scheduler<T> {
         if !is_stable || self.pinned.contains_key(&group) || self.maintenance.contains(&preferred) {
             return None;
         }
+        // Also if this node's disk is as slow: the election would block writes for several fsyncs, and gain nothing.
+        if self.disks.was_recently_slow(preferred) {
+            return None;
+        }
 
         Some(preferred)
     }
@@ -493,11 +535,7 @@ impl<T: Time> Scheduler<T> {
     /// Steps down in a group with too few live nodes to commit anything. Otherwise clients would wait until Raft's own
     /// quorum check expires, and another node may already be leader.
     fn step_down_without_quorum(&mut self, replica: LocalReplica<'_>) {
-        let counts = |voter| {
-            let node = ReplicaId(voter).node();
-            // A node that is only stalled on its disk recovers by itself, and no other node could lead without it.
-            self.is_available(node) || self.liveness.is_stalled(node)
-        };
+        let counts = |voter| self.can_vote(ReplicaId(voter).node());
         if replica.raft.is_leader() && !replica.raft.members().is_majority(counts) {
             self.emit(replica, Command::StepDown, None);
         }
@@ -575,7 +613,8 @@ impl<T: Time> Scheduler<T> {
         let group = replica.raft.uid();
         let is_candidate = replica.raft.is_candidate();
         self.campaigns.cancel(group);
-        if !(is_candidate && self.campaigns.awaits_votes(now, group)) {
+        let disk_time = self.time_to_store_votes(replica);
+        if !(is_candidate && self.campaigns.awaits_votes(now, group, disk_time)) {
             self.emit(replica, Command::Campaign, Some(Cause::Leaderless));
             self.campaigns.record_campaign(now, group, is_candidate);
         }
@@ -587,16 +626,39 @@ impl<T: Time> Scheduler<T> {
     /// Schedules a campaign at `earliest` if this node has the highest priority, and later otherwise.
     fn schedule_by_rank(&mut self, replica: LocalReplica<'_>, earliest: T) {
         if let Some(rank) = self.rank(replica) {
-            let at = earliest + self.settings.rank_delay * rank;
+            let at = earliest + self.rank_delay(replica) * rank;
             self.campaigns.schedule(replica.raft.uid(), at);
         }
+    }
+
+    /// A candidate requests votes only once its own is durable. The next node must not campaign before that.
+    fn rank_delay(&self, replica: LocalReplica<'_>) -> Duration {
+        self.settings.rank_delay + self.time_to_store_vote(replica)
+    }
+
+    /// Returns what slow disks add to an election: first the candidate stores its vote, and then the voters.
+    fn time_to_store_votes(&self, replica: LocalReplica<'_>) -> Duration {
+        2 * self.time_to_store_vote(replica)
+    }
+
+    fn time_to_store_vote(&self, replica: LocalReplica<'_>) -> Duration {
+        let latency = self
+            .disks
+            .election_latency(replica.raft, |node| self.can_vote(node));
+        self.time_to_write(latency)
+    }
+
+    /// Allows for twice the latency, because a write may have to wait for an fsync that has just begun. A fast disk has a
+    /// latency of zero.
+    fn time_to_write(&self, latency: Duration) -> Duration {
+        (2 * latency).min(self.settings.max_vote_timeout)
     }
 
     /// Returns the number of a group's live voters with higher priority than this node; `None` if this node is not a
     /// voter or the live voters are not a quorum.
     fn rank(&self, replica: LocalReplica<'_>) -> Option<u32> {
         let members = replica.raft.members();
-        let can_win = members.is_majority(|voter| self.is_available(ReplicaId(voter).node()))
+        let can_win = members.is_majority(|voter| self.can_vote(ReplicaId(voter).node()))
             && members.voters.contains(&replica.raft.replica());
         if !can_win {
             return None;
@@ -611,6 +673,7 @@ impl<T: Time> Scheduler<T> {
         let position = |node: NodeId| {
             (
                 self.maintenance.contains(&node),
+                self.disks.is_slow(node),
                 position_in(&order, node),
                 node,
             )
@@ -624,6 +687,11 @@ impl<T: Time> Scheduler<T> {
 
     fn is_available(&self, node: NodeId) -> bool {
         node == self.settings.node || self.liveness.is_alive(node)
+    }
+
+    /// A node that is only stalled on its disk counts towards a majority: it responds late, but it does respond.
+    fn can_vote(&self, node: NodeId) -> bool {
+        self.is_available(node) || self.liveness.is_stalled(node)
     }
 
     fn transfer_as_requested(
@@ -641,9 +709,21 @@ impl<T: Time> Scheduler<T> {
         let Some(to) = to else {
             return;
         };
-        if replica.raft.check_transfer(to).is_ok() {
-            let until = now + self.settings.transfer_timeout;
-            self.transfers.occupy(replica.raft.uid(), until);
+
+        // Raft gives up after an election timeout, in which a target with a slow disk cannot store the last entries.
+        let group = replica.raft.uid();
+        let disk_time = self.time_to_write(self.disks.latency(ReplicaId(to).node()));
+        match replica.raft.check_transfer(to) {
+            Ok(()) => {
+                let until = now + self.settings.transfer_timeout + disk_time;
+                self.transfers.occupy(group, until);
+            }
+            Err(TransferRejected::InProgress(_))
+                if !disk_time.is_zero() && self.transfers.contains(group) =>
+            {
+                return self.emit(replica, Command::ExtendTransfer, None);
+            }
+            Err(_) => {}
         }
         self.emit(replica, Command::TransferLeadership(to), Some(cause));
     }
@@ -652,6 +732,7 @@ impl<T: Time> Scheduler<T> {
         TransferTargets {
             host,
             liveness: &self.liveness,
+            disks: &self.disks,
             maintenance: &self.maintenance,
             max_lag: self.settings.max_transfer_lag,
         }

@@ -10,6 +10,8 @@ pub struct Settings {
     pub node: NodeId,
     /// A process that stalled for this long may have been deposed as leader.
     pub max_stall: Duration,
+    /// A disk with this write latency is slow.
+    pub disk_timeout: Duration,
     /// Delay between the campaigns of two surviving nodes, so that the first has time to win.
     pub rank_delay: Duration,
     /// Delay before a failed campaign is retried: survivors do not detect a failure in the same millisecond, and those
@@ -45,7 +47,7 @@ pub struct Settings {
     /// The same while it is unclear whether a node has failed: by then a broken connection has been re-established, or
     /// the node is suspected.
     pub reconnect_wait: Duration,
-    /// A report of unwritable storage is repeated while it is true. Without a repetition the hand-off ends after this
+    /// A report of unwritable or slow storage is repeated while it is true. Without a repetition the hand-off ends after this
     /// long, so that one slow fsync does not move every leader.
     pub unwritable_for: Duration,
     /// Maximum leadership transfers in flight, beyond which only those of single groups are started.
@@ -60,6 +62,7 @@ impl Settings {
         Settings {
             node,
             max_stall,
+            disk_timeout: max_stall,
             rank_delay: Duration::from_millis(400),
             retry_delay: Duration::from_millis(50),
             vote_timeout: Duration::from_millis(500),

@@ -22,6 +22,8 @@ pub(super) enum Sweep {
     Reachable(NodeId),
     /// Transfers leadership to any other node.
     HandOff(Cause),
+    /// Transfers leadership to a node with a better disk.
+    LeaveSlowDisk,
     /// Transfers leadership to the node that an operator chose.
     Requested,
     /// Transfers leadership to the preferred leader.
@@ -31,7 +33,10 @@ pub(super) enum Sweep {
 impl Sweep {
     /// Whether it has to wait while too many transfers are in flight.
     pub(super) fn starts_transfers(self) -> bool {
-        matches!(self, Sweep::HandOff(_) | Sweep::Requested | Sweep::Balance)
+        matches!(
+            self,
+            Sweep::HandOff(_) | Sweep::LeaveSlowDisk | Sweep::Requested | Sweep::Balance
+        )
     }
 }
 

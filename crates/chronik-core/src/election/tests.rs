@@ -72,8 +72,8 @@ fn repeated_elections_wait_for_two_slow_fsyncs_but_not_forever() {
         voter.on_voted_for_other(NOW, GROUP);
     }
 
-    assert!(candidate.awaits_votes(NOW + two_fsyncs, GROUP));
-    assert!(!candidate.awaits_votes(NOW + minute, GROUP));
+    assert!(candidate.awaits_votes(NOW + two_fsyncs, GROUP, Duration::ZERO));
+    assert!(!candidate.awaits_votes(NOW + minute, GROUP, Duration::ZERO));
     assert!((two_fsyncs..minute).contains(&voter.other_election_timeout(GROUP)));
 }
 

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use super::disks::Disks;
 use super::priority::position_in;
 use super::{Host, Liveness, LocalReplica};
 use crate::ids::{GroupUid, NodeId, ReplicaId};
@@ -12,6 +13,7 @@ use crate::time::Time;
 pub(super) struct TransferTargets<'a, T, H> {
     pub(super) host: &'a H,
     pub(super) liveness: &'a Liveness<T>,
+    pub(super) disks: &'a Disks<T>,
     pub(super) maintenance: &'a [NodeId],
     pub(super) max_lag: u64,
 }
@@ -66,9 +68,25 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
             .find(has_entry)
     }
 
-    /// Returns the live voter with the longest log. One that cannot write, is damaged, is being removed or is in
-    /// maintenance is chosen only if there is no other.
+    /// Returns the live voter with the longest log. One that cannot write, is damaged, is being removed, is in
+    /// maintenance or has a slow disk is chosen only if there is no other.
     pub(super) fn best_available(&self, replica: LocalReplica<'_>) -> Option<u64> {
+        self.best_among(replica, |_| true)
+    }
+
+    /// Like [`TransferTargets::best_available`], but only a voter whose disk is clearly better than the leader's.
+    pub(super) fn best_with_better_disk(&self, replica: LocalReplica<'_>) -> Option<u64> {
+        let leader = ReplicaId(replica.raft.replica()).node();
+        self.best_among(replica, |node| {
+            self.liveness.is_eligible(node) && self.disks.is_better(node, leader)
+        })
+    }
+
+    fn best_among(
+        &self,
+        replica: LocalReplica<'_>,
+        is_acceptable: impl Fn(NodeId) -> bool,
+    ) -> Option<u64> {
         let raft = replica.raft;
         let order = replica.priority();
         let voters = raft.members().voters;
@@ -78,7 +96,7 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
         raft.peers()
             .into_iter()
             .filter(|peer| peer.replica != raft.replica() && voters.contains(&peer.replica))
-            .filter(|peer| self.liveness.is_alive(node(peer)))
+            .filter(|peer| self.liveness.is_alive(node(peer)) && is_acceptable(node(peer)))
             .filter(|peer| self.host.is_current_incarnation(ReplicaId(peer.replica)))
             // Nothing is gained by transferring from one full disk to another.
             .filter(|peer| can_write(peer) || !self.host.is_disk_full())
@@ -88,7 +106,8 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
                 let is_assigned = position != usize::MAX;
                 let is_in_service = !self.maintenance.contains(&node(peer));
                 let health = (can_write(peer), is_intact, is_assigned, is_in_service);
-                (health, peer.matched, Reverse(position))
+                let is_disk_ok = !self.disks.is_slow(node(peer));
+                (health, is_disk_ok, peer.matched, Reverse(position))
             })
             .map(|peer| peer.replica)
     }

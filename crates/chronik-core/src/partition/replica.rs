@@ -86,6 +86,7 @@ pub struct Replica<T> {
     actions: Vec<RaftAction>,
     cycle_entries: Vec<Bytes>,
     is_tiered: bool,
+    waits_for_own_disk: bool,
 }
 
 struct Queued<T> {
@@ -139,6 +140,7 @@ impl<T> Replica<T> {
             actions: Vec::new(),
             cycle_entries: Vec::new(),
             is_tiered: false,
+            waits_for_own_disk: false,
         }
     }
 
@@ -158,6 +160,12 @@ impl<T> Replica<T> {
     /// While this is set, a peer that needs a snapshot copies only the entries after the manifest's end.
     pub fn set_tiered(&mut self, is_tiered: bool) {
         self.is_tiered = is_tiered;
+    }
+
+    /// While this is set, a committed proposal is acknowledged only once it is durable on this replica too. Otherwise fast
+    /// followers would let producers fill the memory of a leader whose disk cannot keep up.
+    pub fn set_waits_for_own_disk(&mut self, waits: bool) {
+        self.waits_for_own_disk = waits;
     }
 
     /// Returns the number of batches that wait for leadership to be transferred, lost or confirmed.
@@ -358,8 +366,8 @@ impl<T> Replica<T> {
 
         match self.group.check_can_propose() {
             Ok(()) => {}
-            // This lasts at most one election timeout: then it has completed, or the transfer or the leadership is
-            // given up.
+            // This lasts one election timeout, or a few fsyncs of a slow disk: then it has completed, or the transfer or the
+            // leadership is given up.
             Err(ProposeRejected::Transferring | ProposeRejected::NotReady) => return,
             Err(ProposeRejected::NotLeader) => {
                 let rejected = Outcome::NotLeader(self.group.leadership());
@@ -587,7 +595,11 @@ impl<T> Replica<T> {
 
     /// Acknowledges proposals that are committed and held by the number of replicas that their request requires.
     fn complete_proposed(&mut self, out: &mut Vec<Action<T>>) {
-        let committed = self.group.committed();
+        let mut committed = self.group.committed();
+        if self.waits_for_own_disk {
+            committed = committed.min(self.group.persisted_index());
+        }
+
         for (min_replicas, waiting) in &mut self.proposed {
             let first = waiting.front();
             if first.is_none_or(|first| first.index > committed) {

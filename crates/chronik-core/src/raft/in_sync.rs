@@ -1,6 +1,6 @@
 //! The leader's view of the in-sync replicas (ISR).
 //!
-//! A peer is in sync while it responds and has the entries that the leader had some time ago: the last index moves
+//! A peer is in sync while it responds and has the entries that the leader had stored some time ago: the last index moves
 //! constantly, so no peer ever equals it. A peer that left the ISR rejoins only after keeping up for a while.
 //!
 //! The ISR decides about writes and alerts, which an election must not disturb. It is no evidence that a replica can

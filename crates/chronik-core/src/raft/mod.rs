@@ -5,6 +5,7 @@
 //! sent. [`RaftGroup`] has its queries and events in this file, and turns readies into actions in `ready`.
 
 mod backlog;
+mod backpressure;
 mod catch_up;
 mod erased_runs;
 mod hibernation;
@@ -173,6 +174,8 @@ pub struct RaftGroup {
     defers_campaigns: bool,
     in_sync: InSync,
     catch_up: CatchUp,
+    /// This follower has asked its leader to send no entries.
+    are_appends_paused: bool,
     abdication: Option<Abdication>,
     /// It is ticked by the slow clock.
     is_hibernating: bool,
@@ -251,6 +254,7 @@ impl RaftGroup {
             defers_campaigns: false,
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
+            are_appends_paused: false,
             abdication: None,
             is_hibernating: false,
             is_cold,
@@ -596,6 +600,11 @@ impl RaftGroup {
             return Ok(());
         }
 
+        if backpressure::has_signal(&self.node.raft, &message) {
+            backpressure::step_heartbeat_response(&mut self.node.raft, message);
+            return Ok(());
+        }
+
         let cannot_take_over =
             message.get_msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign();
         if cannot_take_over || self.is_stale_rejection(&message) {
@@ -842,6 +851,13 @@ impl RaftGroup {
         Ok(())
     }
 
+    /// Gives the target of the transfer in progress another election timeout to catch up.
+    pub fn extend_transfer(&mut self) {
+        if self.node.raft.lead_transferee.is_some() {
+            self.node.raft.election_elapsed = 0;
+        }
+    }
+
     /// Hands the leadership to a voter that cannot catch up. The uncommitted entries that it lacks are lost if it wins.
     pub fn abdicate(&mut self, successor: u64) {
         if self.is_leader() {
@@ -925,6 +941,27 @@ impl RaftGroup {
         self.report_unreachable(peer);
     }
 
+    /// Asks the leader to send no entries until [`RaftGroup::resume_appends`], which the owner must call in the end.
+    /// Returns false if they are paused already.
+    pub fn pause_appends(&mut self) -> bool {
+        if std::mem::replace(&mut self.are_appends_paused, true) {
+            return false;
+        }
+
+        backpressure::notify_leader(&mut self.node.raft);
+        true
+    }
+
+    pub fn are_appends_paused(&self) -> bool {
+        self.are_appends_paused
+    }
+
+    /// Asks the leader for one append, and for more once that one is durable. Returns whether there was a leader to ask.
+    pub fn resume_appends(&mut self) -> bool {
+        std::mem::take(&mut self.are_appends_paused)
+            && backpressure::notify_leader(&mut self.node.raft)
+    }
+
     /// Throttles these peers while they are learners: their catch-up messages wait for
     /// [`RaftGroup::release_throttled`].
     pub fn throttle_learners(&mut self, peers: &[u64]) {
@@ -977,6 +1014,12 @@ impl RaftGroup {
 
     /// Reports the outcome of sending a snapshot; nothing else is sent to that peer until then.
     pub fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {
+        // The peer has responded before this report, and has paused its appends since.
+        let progress = self.node.raft.prs().get(peer);
+        if progress.is_some_and(backpressure::is_paused) {
+            return;
+        }
+
         let status = if has_arrived {
             SnapshotStatus::Finish
         } else {
@@ -1174,7 +1217,9 @@ impl RaftGroup {
             }
         });
 
-        self.in_sync.tick(raft.term, last_index, voters);
+        // If all disks are slow, a follower must not count as lagging for entries that the leader has not stored either.
+        let stored_index = raft.raft_log.persisted.max(raft.raft_log.committed);
+        self.in_sync.tick(raft.term, stored_index, voters);
     }
 
     /// The injected faults that commit an entry because a learner has it.

@@ -2,8 +2,9 @@
 
 use chronik_fault::injected;
 use raft::StateRole;
-use raft::eraftpb::{self, Entry, Message};
+use raft::eraftpb::{self, Entry, Message, MessageType};
 
+use super::backpressure::Signal;
 use super::reads::ConfirmedRound;
 use super::{
     HardState, Install, Leadership, Members, Persist, RaftAction, RaftGroup, Unpersisted,
@@ -168,13 +169,19 @@ impl RaftGroup {
             // A single voter with learners wins inside `campaign`: its appends wait until its term is durable.
             after_persist.splice(0..0, immediate.drain(..));
         }
+
+        let must_write = ready.must_sync();
+        let waits_for_disk = must_write || !self.unpersisted.is_empty();
+        self.signal_for_leader(waits_for_disk)
+            .write_to(&mut after_persist);
+        if waits_for_disk {
+            immediate.extend(after_persist.extract_if(.., |message| may_overtake_writes(message)));
+        }
         if injected!(AckBeforeSync) {
             immediate.append(&mut after_persist);
         }
         self.send(immediate, out);
 
-        let must_write = ready.must_sync();
-        let waits_for_disk = must_write || !self.unpersisted.is_empty();
         if must_write {
             debug_assert!(
                 self.unpersisted
@@ -220,6 +227,17 @@ impl RaftGroup {
             self.node.on_persist_ready(number);
         }
         self.apply_committed(committed, out);
+    }
+
+    fn signal_for_leader(&self, waits_for_disk: bool) -> Signal {
+        if self.are_appends_paused {
+            Signal::Paused
+        } else if waits_for_disk && !self.applies_entries {
+            // A state group gets repeated appends instead. They are small, and tell it the commit index sooner.
+            Signal::Writing
+        } else {
+            Signal::Ready
+        }
     }
 
     fn accept_snapshot(&mut self, ready: &raft::Ready) -> Option<Install> {
@@ -345,4 +363,14 @@ impl RaftGroup {
             out.push(RaftAction::Committed { index: committed });
         }
     }
+}
+
+/// raft-rs holds back every message of a follower until its earlier writes are durable. These two promise nothing about
+/// the disk: a heartbeat response says only that the sender has not voted in a later term, which a crash cannot make untrue.
+/// If they waited, slow fsyncs would stop all reads, and make the leader fail its quorum check.
+fn may_overtake_writes(message: &Message) -> bool {
+    matches!(
+        message.get_msg_type(),
+        MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex
+    )
 }

@@ -376,7 +376,8 @@ fn a_follower_is_idle_while_its_leader_is_alive() {
     });
     group.step(first).unwrap();
 
-    let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
+    // Only the response to the append waits for the disk.
+    let answers = [MessageType::MsgReadIndex, MessageType::MsgAppendResponse];
     assert_eq!(sent(&mut group), answers);
     assert!(!group.is_idle(|_| Alive), "a read may need a retry");
 }

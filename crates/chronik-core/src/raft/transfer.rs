@@ -1,4 +1,5 @@
-//! Leadership transfer. Proposals wait meanwhile, for at most one election timeout; then raft-rs aborts the transfer.
+//! Leadership transfer. Proposals wait meanwhile, for one election timeout unless that is extended; then raft-rs
+//! aborts the transfer.
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};

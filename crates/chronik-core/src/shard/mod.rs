@@ -1,12 +1,14 @@
-//! Which shard of a node owns a Raft group, and the order in which shards may write to their common WAL.
+//! Which shard of a node owns a Raft group, and in which order and how much the shards may write to their common WAL.
 
 mod barrier;
 mod feed;
 #[cfg(test)]
 mod tests;
+mod write_queue;
 
 pub use barrier::{CheckpointBarrier, Round};
 pub use feed::CatalogFeed;
+pub use write_queue::{PausedFollowers, WriteQueue};
 
 use crate::ids::GroupUid;
 

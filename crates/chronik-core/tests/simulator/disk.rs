@@ -106,6 +106,8 @@ pub(crate) struct Disk {
     pub(crate) stalled_until: u64,
     /// No write begins before this time.
     pub(crate) full_until: u64,
+    /// Every fsync takes this much longer.
+    pub(crate) slow_us: u64,
 }
 
 /// How a process crashes.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_core::election::{
-    self, Cause, Command, GroupEvent, Host, LocalReplica, Scheduler, Settings,
+    self, Cause, Command, GroupEvent, Host, LocalReplica, Scheduler, Settings, is_better_disk,
 };
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 
@@ -23,6 +23,8 @@ const RETRY_TRANSFERS_TICKS: u64 = 5;
 const BALANCE_TICKS: u64 = 20;
 /// An event loop that is this late makes its leaders confirm their leadership.
 pub(crate) const MAX_STALL: Duration = Duration::from_secs(1);
+/// The write latency that a stalled disk reports.
+const STALLED_LATENCY: Duration = Duration::from_secs(60);
 
 /// The election state of one process.
 pub(crate) struct Elections {
@@ -156,14 +158,25 @@ pub(crate) fn on_election_timer(world: &mut World, node: usize) {
 
 /// Raises the events that the server's maintenance timer raises.
 pub(crate) fn tick_elections(world: &mut World, node: usize) {
+    let latencies: Vec<(NodeId, Duration)> = (0..world.nodes.len())
+        .map(|other| (node_id(other), disk_latency(world, other)))
+        .collect();
+    let now = Duration::from_micros(world.now * TIME_SCALE);
+    world.nodes[node]
+        .elections
+        .scheduler
+        .update_disks(now, latencies);
+
     detect_failures(world, node);
     let state = &mut world.nodes[node];
     state.elections.ticks += 1;
     let ticks = state.elections.ticks;
     let shutdown_deadline = state.elections.shutdown_deadline;
     if ticks.is_multiple_of(RETRY_TRANSFERS_TICKS) {
-        if state.disk.full_until.max(state.disk.stalled_until) > world.now {
+        if state.disk.full_until > world.now {
             step_scheduler(world, node, election::Event::StorageUnwritable);
+        } else if is_late_with_fsync(world, node) {
+            step_scheduler(world, node, election::Event::DiskBehind);
         }
         if shutdown_deadline.is_some() {
             step_scheduler(world, node, election::Event::ShuttingDown);
@@ -238,15 +251,35 @@ pub(crate) fn detect_failures(world: &mut World, node: usize) {
 /// Returns the result of a node heartbeat, which needs both directions of the link.
 fn observe_status(world: &World, node: usize, other: usize) -> Status {
     let remote = &world.nodes[other];
+    let has_better_disk = is_better_disk(
+        disk_latency(world, node),
+        disk_latency(world, other),
+        MAX_STALL,
+    );
     if world.network.is_cut(node, other) || world.network.is_cut(other, node) {
         Status::Silent
     } else if !remote.is_up && world.now >= remote.crashed_at + REFUSED_AFTER_US {
         Status::Refused
-    } else if remote.disk.stalled_until > world.now {
+    } else if is_late_with_fsync(world, other) && has_better_disk {
         Status::Stalled
     } else {
         Status::Alive { boot: remote.boot }
     }
+}
+
+/// Returns the write latency that a node reports, by the scheduler's clock.
+fn disk_latency(world: &World, node: usize) -> Duration {
+    let disk = &world.nodes[node].disk;
+    if disk.stalled_until > world.now {
+        STALLED_LATENCY
+    } else {
+        Duration::from_micros(disk.slow_us * TIME_SCALE)
+    }
+}
+
+fn is_late_with_fsync(world: &World, node: usize) -> bool {
+    let disk = &world.nodes[node].disk;
+    disk.stalled_until > world.now || (disk.slow_us > 0 && !disk.is_idle())
 }
 
 fn has_handed_off(world: &World, node: usize) -> bool {
@@ -301,6 +334,7 @@ fn record_action(world: &mut World, node: usize, action: election::Action) {
         }
         (
             Command::RequireConfirmation
+            | Command::ExtendTransfer
             | Command::PeerDead(_)
             | Command::PeerUnreachable(_)
             | Command::PeerRestarted(_),

@@ -104,6 +104,8 @@ scripts![
     the_scheduler_transfers_before_shutdown,
     the_scheduler_transfers_from_a_stalled_disk,
     the_scheduler_keeps_a_pinned_leader,
+    the_scheduler_keeps_its_leader_if_all_disks_are_slow,
+    the_scheduler_leaves_a_slow_disk_only_for_a_better_one,
 ];
 
 /// Seeds that once found a bug.

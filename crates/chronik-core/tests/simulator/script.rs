@@ -15,6 +15,9 @@ use crate::nemesis::Plan;
 use crate::trace::Trace;
 use crate::world::{Event, World, group_uid};
 
+/// The ticks between two batches of the command `load`.
+const LOAD_INTERVAL_TICKS: u64 = 5;
+
 pub(crate) fn check(script: &str) {
     let mut world = None;
     let mut actual = String::new();
@@ -59,6 +62,11 @@ pub(crate) fn run_command(world: &mut World, verb: &str, args: &[&str]) {
         "power-cut" => world.crash(node(first), Crash::PowerCut),
         "restart" => world.restart(node(first)),
         "stall" => world.nodes[node(first)].disk.stalled_until = u64::MAX,
+        "slow" => {
+            let sync_ms = number(args.get(1).copied()) as u64;
+            world.nodes[node(first)].disk.slow_us = sync_ms * 1000;
+        }
+        "load" => run_load(world, number(first) as u64),
         "resume" => resume_disk(world, node(first)),
         "produce" => {
             let sequence = number(args.get(1).copied()) as i32;
@@ -109,6 +117,38 @@ fn cut(world: &mut World, what: &str) {
             world.network.cut(isolated, other);
             world.network.cut(other, isolated);
         }
+    }
+}
+
+/// Keeps producing to the leader for some ticks. Of all output it shows only the new leaders, and whether the last batch
+/// of the first half of that time was acknowledged.
+fn run_load(world: &mut World, ticks: u64) {
+    let rounds = ticks / LOAD_INTERVAL_TICKS;
+    let mut halfway_offset = None;
+    for round in 0..rounds {
+        if let Some(leader) = world.leader(0) {
+            let log = world.nodes[leader].hosted[&0].replica.log();
+            // Every batch has one record of the same producer, so its sequence number is its offset.
+            let offset = log.expect("a partition has a log").end_offset();
+            let sent = world.clients.manual_batch(leader, offset as i32);
+            world.after(0, Event::Produce(Box::new(sent)));
+            if round <= rounds / 2 {
+                halfway_offset = Some(offset);
+            }
+        }
+        world.run_until(world.now + LOAD_INTERVAL_TICKS * world.plan.tick_us);
+    }
+
+    let output = world.trace.take_output();
+    for line in output.lines().map(str::trim_start) {
+        let is_election = line.contains(" leads in term ") && !line.contains(" responds to ");
+        if is_election {
+            world.trace.output(|| line.to_owned());
+        }
+    }
+
+    if halfway_offset.is_some_and(|offset| output.contains(&format!("at offset {offset}\n"))) {
+        world.trace.output(|| "writes are acknowledged".to_owned());
     }
 }
 

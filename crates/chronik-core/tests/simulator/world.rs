@@ -426,7 +426,7 @@ impl World {
         let Node { disk, boot, .. } = &mut self.nodes[node];
         let begins = self.now.max(disk.full_until);
         if disk.start() {
-            let ends = (begins + latency).max(disk.stalled_until);
+            let ends = (begins + latency + disk.slow_us).max(disk.stalled_until);
             let boot = *boot;
             self.at(ends, Event::Synced { node, boot });
         }

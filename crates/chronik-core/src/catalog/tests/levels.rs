@@ -34,7 +34,7 @@ fn a_feature_is_refused_below_its_level_with_the_command_that_enables_it() {
 #[test]
 fn only_the_features_above_the_current_level_and_up_to_the_target_are_added() {
     let added = Feature::added_between(FeatureLevel::V1, FeatureLevel::V2);
-    assert_eq!(added, [Feature::DirectoryChecks]);
+    assert_eq!(added, [Feature::DirectoryChecks, Feature::DiskLatency]);
     assert!(Feature::added_between(FeatureLevel::V2, FeatureLevel::V2).is_empty());
 }
 
