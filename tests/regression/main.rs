@@ -70,6 +70,7 @@ mod security;
 mod setup_mistakes;
 mod shard_costs;
 mod shards;
+mod slow_disks;
 mod soak;
 mod stale_catalog;
 mod state_limits;

@@ -119,6 +119,7 @@ const SHARD_LAYERS: Layers = Layers {
         &["event"],
         &[
             "acks",
+            "backpressure",
             "catalog_publisher",
             "commit_notifier",
             "producer_accounts",

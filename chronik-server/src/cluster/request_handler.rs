@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::deletion::PeerReport;
+use chronik_core::feature::Feature;
 use chronik_core::ids::NodeId;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -18,7 +19,7 @@ use crate::rpc::{
     self, BootstrapState, NodeDescription, Reply, Request, TransactionReply, TransactionRequest,
 };
 use crate::shard::event::ControlEvent;
-use crate::shard::{NodeUpdate, ShardRouter, TierEvent};
+use crate::shard::{NodeUpdate, ShardRouter, SyncWatch, TierEvent};
 use crate::telemetry::metrics::{Metrics, PeerRefusal};
 use crate::telemetry::traces::VariantName;
 
@@ -37,6 +38,7 @@ pub(crate) struct PeerRequestHandler {
     description: watch::Receiver<NodeDescription>,
     /// Fingerprint of this node's configured peer list; `None` if it never forms a cluster from that list.
     peers_hash: Option<u64>,
+    sync_watch: Arc<SyncWatch>,
     services: OnceLock<Services>,
     /// Handles the admin requests of a node that never starts its services, because it cannot use its log.
     admin_without_log: OnceLock<AdminHandler>,
@@ -58,12 +60,14 @@ impl PeerRequestHandler {
         bootstrap_state: watch::Receiver<BootstrapState>,
         description: watch::Receiver<NodeDescription>,
         peers_hash: Option<u64>,
+        sync_watch: Arc<SyncWatch>,
         metrics: Arc<Metrics>,
     ) -> PeerRequestHandler {
         PeerRequestHandler {
             bootstrap_state,
             description,
             peers_hash,
+            sync_watch,
             services: OnceLock::new(),
             admin_without_log: OnceLock::new(),
             undelivered: Mutex::default(),
@@ -351,6 +355,17 @@ impl Inbox for PeerRequestHandler {
             let guard = services.broker.deletion_guard();
             guard.on_peer_report(from, report, sent_at);
         }
+    }
+
+    fn disk_latency(&self) -> Duration {
+        self.sync_watch.write_latency()
+    }
+
+    fn may_report_disk_latency(&self) -> bool {
+        self.services.get().is_some_and(|services| {
+            let view = services.broker.view();
+            view.catalog.require(Feature::DiskLatency).is_ok()
+        })
     }
 
     fn liveness(&self, change: Liveness) {

@@ -909,6 +909,7 @@ impl PeerContext {
             bootstrap_state.subscribe(),
             description.subscribe(),
             hash,
+            sync_watch.clone(),
             metrics.clone(),
         );
 

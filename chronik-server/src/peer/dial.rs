@@ -587,7 +587,7 @@ fn handle_pong(
         link.signal(LivenessSignal::Responded);
         link.signal(LivenessSignal::NodeHeartbeat {
             boot: heartbeat.identity.boot,
-            condition: heartbeat.condition,
+            condition: shared.assess_heartbeat(link, heartbeat),
         });
     }
 

@@ -73,6 +73,8 @@ pub struct NodeHeartbeat {
     /// Chosen by the sender of the ping.
     pub echo: u64,
     pub condition: Condition,
+    /// The write latency of the sender's disk, unless the disk is fast. Feature level 2.
+    pub disk_latency: Option<Duration>,
     /// The sender's wall clock and the state of its catalog; `None` while it is starting.
     pub report: Option<PeerReport>,
     pub identity: NodeIdentity,
@@ -116,7 +118,8 @@ impl PeerFrame {
                     .sum::<usize>()
             }
             Self::Ping(heartbeat) | Self::Pong(heartbeat) => {
-                8 + 1 + REPORT_BYTES + heartbeat.identity.encoded_len()
+                let latency_bytes = heartbeat.disk_latency.map_or(0, |_| 4);
+                8 + 1 + latency_bytes + REPORT_BYTES + heartbeat.identity.encoded_len()
             }
             Self::Padding => PADDING_BYTES,
             Self::Request { payload, .. } => 8 + 1 + payload.body().len(),
@@ -366,7 +369,13 @@ impl NodeHeartbeat {
     fn encode(&self, kind: u8, out: &mut impl BufMut) {
         out.put_u8(kind);
         out.put_u64_le(self.echo);
-        out.put_u8(self.condition as u8);
+        match self.disk_latency {
+            Some(latency) => {
+                out.put_u8(self.condition as u8 | HAS_DISK_LATENCY);
+                out.put_u32_le(u32::try_from(latency.as_millis()).unwrap_or(u32::MAX));
+            }
+            None => out.put_u8(self.condition as u8),
+        }
         encode_report(self.report, out);
         self.identity.encode(out);
     }
@@ -390,6 +399,9 @@ const PONG: u8 = 4;
 const REQUEST: u8 = 5;
 const RESPONSE: u8 = 6;
 const PADDING: u8 = 7;
+
+/// A flag in the condition of a heartbeat: the latency of the disk follows, in milliseconds.
+const HAS_DISK_LATENCY: u8 = 0x80;
 
 fn hello(reader: &mut Reader) -> Result<Hello, WireError> {
     let magic = reader.cut(MAGIC.len())?;
@@ -428,9 +440,24 @@ fn messages(reader: &mut Reader) -> Result<Vec<GroupMessage>, WireError> {
 }
 
 fn heartbeat(reader: &mut Reader) -> Result<NodeHeartbeat, WireError> {
+    let echo = reader.u64()?;
+    let flagged_condition = reader.u8()?;
+    let condition = match flagged_condition & !HAS_DISK_LATENCY {
+        0 => Condition::WalStalled,
+        1 => Condition::Healthy,
+        2 => Condition::ThreadFrozen,
+        other => return Err(reader.invalid("the condition of a node", u64::from(other))),
+    };
+    let disk_latency = if flagged_condition & HAS_DISK_LATENCY == 0 {
+        None
+    } else {
+        Some(Duration::from_millis(reader.u32()?.into()))
+    };
+
     Ok(NodeHeartbeat {
-        echo: reader.u64()?,
-        condition: condition(reader)?,
+        echo,
+        condition,
+        disk_latency,
         report: report(reader)?,
         identity: identity(reader)?,
     })
@@ -470,15 +497,6 @@ fn report(reader: &mut Reader) -> Result<Option<PeerReport>, WireError> {
         Ok(None)
     } else {
         Err(reader.invalid("the clock of an absent report", wall_ms.cast_unsigned()))
-    }
-}
-
-fn condition(reader: &mut Reader) -> Result<Condition, WireError> {
-    match reader.u8()? {
-        0 => Ok(Condition::WalStalled),
-        1 => Ok(Condition::Healthy),
-        2 => Ok(Condition::ThreadFrozen),
-        other => Err(reader.invalid("the condition of a node", u64::from(other))),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use chronik_admin::LogCode;
 use chronik_core::ids::NodeId;
@@ -39,6 +39,8 @@ pub(super) struct Link {
     connect_failure: watch::Sender<Option<ConnectFailure>>,
     /// Why the failure detector suspects the peer, if it does.
     suspicion: watch::Sender<Option<SuspectReason>>,
+    /// The write latency in the peer's last heartbeat; zero for a fast disk.
+    disk_latency: watch::Sender<Duration>,
 }
 
 /// Why there is no connection to a peer, where an operator needs to know more than that it does not respond.
@@ -76,6 +78,7 @@ impl Link {
             dialed_boot: watch::Sender::new(None),
             connect_failure: watch::Sender::new(None),
             suspicion: watch::Sender::new(None),
+            disk_latency: watch::Sender::new(Duration::ZERO),
         });
         (link, received_signals)
     }
@@ -111,6 +114,14 @@ impl Link {
 
     pub(super) fn suspicion(&self) -> Option<SuspectReason> {
         *self.suspicion.borrow()
+    }
+
+    pub(super) fn disk_latency(&self) -> Duration {
+        *self.disk_latency.borrow()
+    }
+
+    pub(super) fn set_disk_latency(&self, latency: Duration) {
+        self.disk_latency.send_replace(latency);
     }
 
     /// Completes when the peer next contacts this node.

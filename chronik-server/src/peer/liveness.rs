@@ -25,7 +25,7 @@ pub enum SuspectReason {
     Silent,
     /// Connections to it broke and new ones fail, so everything that was connected to it has noticed.
     Refused,
-    /// It responds, but its WAL accepts no writes.
+    /// It responds, but is late with an fsync, and this node has a better disk.
     Stalled,
     /// It responds, but one of its threads makes no progress. It serves no clients meanwhile.
     Frozen,

@@ -164,6 +164,16 @@ pub trait Inbox: Send + Sync + 'static {
     /// Takes the same from a member's response to the heartbeat that was sent at `sent_at`.
     fn peer_report(&self, _from: NodeId, _report: PeerReport, _sent_at: Instant) {}
 
+    /// Returns the write latency of this node's disk.
+    fn disk_latency(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Whether the cluster's feature level allows heartbeats to carry that latency.
+    fn may_report_disk_latency(&self) -> bool {
+        false
+    }
+
     /// A node became alive or suspected, or messages to it were lost.
     fn liveness(&self, change: Liveness);
 }

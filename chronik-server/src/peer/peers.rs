@@ -198,6 +198,15 @@ impl Peers {
         self.links.borrow().get(&node)?.suspicion()
     }
 
+    /// The write latency of each member's disk, as of its last heartbeat; zero for a fast disk.
+    pub fn disk_latencies(&self) -> Vec<(NodeId, Duration)> {
+        let links = self.links.borrow();
+        links
+            .iter()
+            .map(|(node, link)| (*node, link.disk_latency()))
+            .collect()
+    }
+
     /// Asks the node at an address to describe itself, on a connection of its own. The caller checks the id in the
     /// description against the certificate.
     pub(crate) async fn describe(

@@ -500,14 +500,17 @@ impl StreamReader {
         }
 
         // The id stays that of the hello, which was checked against the certificate.
-        self.peer.cluster = heartbeat.identity.cluster;
+        self.peer.cluster.clone_from(&heartbeat.identity.cluster);
         self.peer.incarnation = heartbeat.identity.incarnation;
-        self.peer.bootstrap_directories = heartbeat.identity.bootstrap_directories;
+        self.peer
+            .bootstrap_directories
+            .clone_from(&heartbeat.identity.bootstrap_directories);
         if self.lane == LaneId::CONTROL
             && heartbeat.condition != Condition::Healthy
             && let Some(link) = self.shared.member_link(&self.peer)
         {
-            link.signal(LivenessSignal::Reported(heartbeat.condition));
+            let condition = self.shared.assess_heartbeat(&link, &heartbeat);
+            link.signal(LivenessSignal::Reported(condition));
         }
 
         self.reply(PeerFrame::Pong(self.shared.heartbeat(heartbeat.echo)))

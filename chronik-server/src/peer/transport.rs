@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chronik_core::election::{is_better_disk, is_fast_disk};
 use chronik_core::ids::NodeId;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -11,7 +12,7 @@ use tokio::task::{AbortHandle, Id, JoinSet};
 use tracing::error;
 
 use super::foreign::ForeignPeers;
-use super::frame::{Hello, NodeHeartbeat, NodeIdentity};
+use super::frame::{Condition, Hello, NodeHeartbeat, NodeIdentity};
 use super::link::{self, Link};
 use super::peers::Peers;
 use super::resolver::Resolver;
@@ -152,11 +153,42 @@ impl Shared {
     }
 
     pub(super) fn heartbeat(&self, echo: u64) -> NodeHeartbeat {
+        let condition = (self.options.condition)();
+        let latency = self.inbox.disk_latency();
+        let is_fast = is_fast_disk(latency, self.options.failure_timeout);
+        let disk_latency = if is_fast || !self.inbox.may_report_disk_latency() {
+            None
+        } else {
+            Some(latency)
+        };
+
         NodeHeartbeat {
             echo,
-            condition: (self.options.condition)(),
+            condition,
+            disk_latency,
             report: self.inbox.own_report(),
             identity: self.identity(),
+        }
+    }
+
+    /// Records what a member's heartbeat says about its disk, and returns the condition for the failure detector.
+    ///
+    /// A late fsync counts as a failure only if this node's disk is better. So nodes whose disks are all slow do not suspect
+    /// each other.
+    pub(super) fn assess_heartbeat(&self, link: &Link, heartbeat: &NodeHeartbeat) -> Condition {
+        let timeout = self.options.failure_timeout;
+        let is_late = heartbeat.condition == Condition::WalStalled;
+        let mut latency = heartbeat.disk_latency.unwrap_or_default();
+        if is_late {
+            // Below feature level 2, this is all that a heartbeat tells.
+            latency = latency.max(timeout);
+        }
+        link.set_disk_latency(latency);
+
+        if is_late && !is_better_disk(self.inbox.disk_latency(), latency, timeout) {
+            Condition::Healthy
+        } else {
+            heartbeat.condition
         }
     }
 

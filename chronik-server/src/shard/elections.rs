@@ -101,6 +101,14 @@ impl Elections {
         self.scheduler.liveness()
     }
 
+    pub(crate) fn update_disks(&mut self, now: Instant, latencies: Vec<(NodeId, Duration)>) {
+        self.scheduler.update_disks(now, latencies);
+    }
+
+    pub(crate) fn slow_disk_latency(&self) -> Option<Duration> {
+        self.scheduler.slow_disk_latency()
+    }
+
     /// Returns the liveness of every node that this node has ever seen.
     pub(crate) fn describe_liveness(&self) -> Vec<NodeLiveness> {
         self.liveness()

@@ -34,6 +34,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use super::acks::PendingAck;
+use super::backpressure::Backpressure;
 use super::catalog_publisher::CatalogPublisher;
 use super::catch_up::CatchUpThrottle;
 use super::commit_notifier::CommitNotifier;
@@ -83,6 +84,7 @@ struct Shard {
     discards: Discards,
     repairs: RepairQueue,
     log: LogIo,
+    backpressure: Backpressure,
     peers: PeerIo,
     cache: TailCache,
     read_index: ReadIndexQueue,
@@ -151,6 +153,10 @@ impl Shard {
             self.complete_handoff_if_done();
             self.commit_notifier
                 .send_due(Instant::now(), &mut self.replicas);
+            if self.backpressure.has_paused_followers() {
+                self.backpressure
+                    .resume_followers(&mut self.replicas, self.log.write_queue());
+            }
             self.flush();
         };
 
@@ -540,7 +546,7 @@ impl Shard {
                     groups,
                     liveness,
                     wal: self.log.writer().stats(),
-                    is_disk_stalled: !self.log.is_disk_full() && !self.log.sync_watch().is_ok(),
+                    is_disk_stalled: !self.log.is_disk_full() && self.log.sync_watch().is_stalled(),
                     compaction_backlog: self.metrics.compaction.waiting.get().unsigned_abs(),
                     tier: self.tiering.status(),
                     deletion_pause: replicas.deletion_guard().status().pause,
@@ -636,7 +642,11 @@ impl Shard {
             replica.watch_fsync(times);
         }
         match replica.and_then(Replica::partition_mut) {
-            Some(partition) => partition.append(append),
+            Some(partition) => {
+                let is_overloaded = self.log.write_queue().is_overloaded();
+                partition.core_mut().set_waits_for_own_disk(is_overloaded);
+                partition.append(append);
+            }
             None => _ = append.reply.send(Err(AppendError::UnknownGroup)),
         }
     }
@@ -705,9 +715,10 @@ impl Shard {
 
         // A fetch session does not read its idle partitions, so a follower has to mark the sessions when new entries
         // arrive. Their next read then asks the leader for the commit index. Entries that a full disk rejects count
-        // too: that read times out, which sends the client to the leader.
+        // too: that read times out, which sends the client to the leader. A paused follower gets no entries, so any
+        // message counts there.
         let has_entries = kind == MessageType::MsgAppend && !message.entries.is_empty();
-        if (has_entries || kind == MessageType::MsgSnapshot)
+        if (has_entries || kind == MessageType::MsgSnapshot || replica.group().are_appends_paused())
             && let Some(partition) = replica.partition_mut()
         {
             partition.mark_sessions();
@@ -716,6 +727,9 @@ impl Shard {
         // This compares the sender's log with the local one, so it must be decided before the message changes any
         // state.
         let is_stale_candidate = replica.group().is_stale_candidate(&message);
+        let queue = self.log.write_queue();
+        self.backpressure
+            .limit_append(replica, &mut message, queue, &self.metrics);
         self.log
             .record_budget()
             .admit_append(replica.group(), &mut message);
@@ -792,6 +806,9 @@ impl Shard {
         self.settle_return();
         self.publish_health();
         self.poll_disk();
+        self.compare_disks(now);
+        self.backpressure
+            .tick(self.log.write_queue(), &self.metrics);
         let stats = self.log.writer().stats();
         self.durable_lsn
             .fetch_max(stats.durable_lsn, Ordering::Relaxed);
@@ -938,6 +955,18 @@ impl Shard {
         self.announce_eligibility();
     }
 
+    /// Tells the election policy how slow the disks of all nodes are. The first shard also reports on this node's.
+    fn compare_disks(&mut self, now: Instant) {
+        let mut latencies = self.peers.disk_latencies();
+        latencies.push((self.settings.node, self.log.sync_watch().write_latency()));
+
+        let before = self.elections.slow_disk_latency();
+        self.elections.update_disks(now, latencies);
+        if self.replicas.shard().is_first() {
+            health::report_slow_disk(before, self.elections.slow_disk_latency(), &self.metrics);
+        }
+    }
+
     /// Reviews the next replicas of the current round: recomputes their ISR and gauges, and whether their members have
     /// to change. See [`Review`] for which replicas a round covers.
     fn review_replicas(&mut self) {
@@ -1003,12 +1032,15 @@ impl Shard {
     ///
     /// A node that cannot write gives up every group that another node could lead. Otherwise its clients would be
     /// rejected for as long as the condition lasts, and its heartbeats would keep the other nodes from suspecting it. A
-    /// frozen thread counts as well: the WAL and checkpoints soon wait for it. A node also gives up the groups whose log
-    /// it cannot read, and retries the transfers of a shutdown.
+    /// frozen thread counts as well: the WAL and checkpoints soon wait for it. A node with a slow disk gives up only the
+    /// groups that have a voter with a better one. A node also gives up the groups whose log it cannot read, and retries the
+    /// transfers of a shutdown.
     fn shed_leadership(&mut self) {
         let is_frozen = self.threads.frozen_thread().is_some();
-        if is_frozen || self.log.is_disk_full() || !self.log.sync_watch().is_ok() {
+        if is_frozen || self.log.is_disk_full() {
             self.step_elections(election::Event::StorageUnwritable);
+        } else if !self.log.sync_watch().is_ok() || self.log.write_queue().is_overloaded() {
+            self.step_elections(election::Event::DiskBehind);
         }
         if self.replicas.is_cut_off() {
             self.step_elections(election::Event::CutOff);

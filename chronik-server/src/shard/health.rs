@@ -270,6 +270,26 @@ pub(crate) fn report_deletion_status(before: Status, status: Status, metrics: &M
     }
 }
 
+/// Publishes the write latency of a slow disk, and logs when the disk becomes slow and when it has recovered.
+pub(crate) fn report_slow_disk(
+    before: Option<Duration>,
+    latency: Option<Duration>,
+    metrics: &Metrics,
+) {
+    let latency_ms = latency.unwrap_or_default().as_millis() as u64;
+    metrics.wal.slow_write.set_unsigned(latency_ms);
+
+    if latency.is_some() && before.is_none() {
+        warn!(
+            code = LogCode::DiskSlow.name(),
+            latency_ms,
+            "writes wait long for the disk; this node keeps a leadership only where no other replica has a better disk"
+        );
+    } else if before.is_some() && latency.is_none() {
+        info!("the disk is no longer slow");
+    }
+}
+
 /// Lists the cluster members that are not known to be alive, as the end of a sentence.
 fn describe_unreachable(replicas: &ReplicaTable, is_alive: impl Fn(NodeId) -> bool) -> String {
     let mut nodes = BTreeSet::new();

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Fetch, HardState, Install, Members, Persist, Trim};
-use chronik_core::shard::{Round, ShardId};
+use chronik_core::shard::{Round, ShardId, WriteQueue};
 use chronik_fault::injected;
 use chronik_inbox::Inbox;
 use chronik_wal::{
@@ -54,6 +54,10 @@ pub(crate) struct LogIo {
     /// nothing, so that the checkpoint reflects exactly the records before it.
     held_by: Option<Round>,
     is_disk_full: bool,
+    /// `wal.frame_max`.
+    frame_bytes: u64,
+    /// The limit of the write queue, as of the last [`LogIo::poll_disk`].
+    max_queued_bytes: u64,
     record_budget: RecordBudget,
     catch_up_reader: CatchUpReader,
     metrics: Arc<Metrics>,
@@ -75,6 +79,7 @@ impl LogIo {
         writer: Arc<Writer<Token>>,
         shared: Arc<SharedLog>,
         index: Index,
+        frame_bytes: u64,
         catch_up_reader: CatchUpReader,
         metrics: Arc<Metrics>,
     ) -> LogIo {
@@ -87,6 +92,8 @@ impl LogIo {
             tasks: Vec::new(),
             held_by: None,
             is_disk_full: false,
+            frame_bytes,
+            max_queued_bytes: WriteQueue::max_bytes_for(frame_bytes, Duration::ZERO),
             catch_up_reader,
             metrics,
         }
@@ -132,8 +139,21 @@ impl LogIo {
         self.is_disk_full
     }
 
-    /// Renews the record budget. Returns whether the disk became full, or stopped being full.
+    /// Returns what all shards have accepted and the disk has yet to make durable.
+    pub(crate) fn write_queue(&self) -> WriteQueue {
+        WriteQueue {
+            // In this order, bytes that another shard submits in between count twice rather than not at all.
+            bytes: self.record_budget.unsettled_total() + self.writer.queued_bytes(),
+            max_bytes: self.max_queued_bytes,
+        }
+    }
+
+    /// Renews the record budget and the limit of the write queue. Returns whether the disk became full, or stopped being
+    /// full.
     pub(crate) fn poll_disk(&mut self) -> bool {
+        let frame_time = self.sync_watch().frame_time();
+        self.max_queued_bytes = WriteQueue::max_bytes_for(self.frame_bytes, frame_time);
+
         self.record_budget.renew(|| self.writer.writable_bytes());
         let is_full = self.writer.is_disk_full();
         let has_changed = is_full != self.is_disk_full;

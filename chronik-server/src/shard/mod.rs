@@ -27,6 +27,7 @@ pub(crate) mod scrubber;
 pub(crate) mod waiter;
 
 mod acks;
+mod backpressure;
 mod catalog_publisher;
 mod catch_up;
 mod commit_notifier;

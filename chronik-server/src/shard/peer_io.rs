@@ -131,6 +131,10 @@ impl PeerIo {
         self.peers.flush();
     }
 
+    pub(crate) fn disk_latencies(&self) -> Vec<(NodeId, Duration)> {
+        self.peers.disk_latencies()
+    }
+
     /// Drops the messages that claim to come from a replica on another node than the one that sent them.
     pub(crate) fn drop_foreign(
         &mut self,

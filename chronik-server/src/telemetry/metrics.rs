@@ -377,6 +377,10 @@ metrics_table! {
         catch_up_bytes: Counter = "chronik_raft_catch_up_bytes_total";
         /// Bytes read under `replica.catch_up_throttle` for replicas that are outside the ISR.
         throttled_read_bytes: Counter = "chronik_raft_throttled_read_bytes_total";
+        /// Followers on this node whose leaders send them no records at the moment, because this node's disk cannot keep up.
+        paused_followers: ShardSum = "chronik_raft_paused_followers";
+        /// Times that a follower on this node has asked its leader to pause, because the queue for the disk was full.
+        follower_pauses: Counter = "chronik_raft_follower_pauses_total";
         /// Raft snapshots taken to replace log entries.
         snapshot_count: Counter = "chronik_raft_snapshot_count";
         /// Size of the newest Raft snapshot.
@@ -499,6 +503,10 @@ metrics_table! {
         syncs: Counter = "chronik_wal_syncs_total";
         /// Time of a write including its fsync.
         sync_latency: SecondsSummary = "chronik_wal_sync_latency_seconds";
+        /// Bytes that this node has accepted and not made durable yet.
+        queued: Gauge = "chronik_wal_queued_bytes";
+        /// The longest that a write has waited for the disk in about the last ten seconds, or 0 if that is less than `peer.failure_timeout`.
+        slow_write: Gauge = "chronik_wal_slow_write_ms";
         /// Segment files, by state.
         segments: Family<SegmentState, Gauge> = "chronik_wal_segments";
         /// Segment files recycled.

@@ -65,6 +65,7 @@ log_codes! {
     LargePacketsLost = "LARGE_PACKETS_LOST", Transient;
     DiskFull = "DISK_FULL", Transient;
     DiskFreed = "DISK_FREED", Transient;
+    DiskSlow = "DISK_SLOW", Transient;
     TlsFilesRefused = "TLS_FILES_REFUSED", Transient;
     SnapshotUploadFailed = "SNAPSHOT_UPLOAD_FAILED", Transient;
     InternalTopicDelayed = "INTERNAL_TOPIC_DELAYED", Transient;

@@ -238,8 +238,12 @@ impl Counters {
         self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        self.queued_bytes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn unclaimed_space(&self) -> u64 {
-        let queued = self.queued_bytes.load(Ordering::Relaxed);
+        let queued = self.queued_bytes();
         self.free_space_bytes
             .load(Ordering::Relaxed)
             .saturating_sub(queued)

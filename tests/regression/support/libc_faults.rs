@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use chronik_local::foreign::run;
 use chronik_local::{Cluster, Node};
@@ -28,8 +29,17 @@ pub(crate) fn preload(cluster: &mut Cluster, dir: &TestDir) {
 
 impl LibcFault {
     pub(crate) fn inject(node: &Node, name: &str) -> LibcFault {
+        LibcFault::inject_with(node, name, "")
+    }
+
+    /// Makes every fsync of the WAL take this much longer.
+    pub(crate) fn slow_disk(node: &Node, delay: Duration) -> LibcFault {
+        LibcFault::inject_with(node, "slow-disk", &delay.as_millis().to_string())
+    }
+
+    fn inject_with(node: &Node, name: &str, argument: &str) -> LibcFault {
         let file = node.data_dir().with_file_name(name);
-        fs::write(&file, "").unwrap();
+        fs::write(&file, argument).unwrap();
         LibcFault(file)
     }
 }

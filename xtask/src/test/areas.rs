@@ -178,7 +178,7 @@ const AREAS: &[Area] = &[
             "crates/chronik-core/src/catalog", "crates/chronik-core/src/plan", "crates/chronik-core/src/discovery",
             "crates/chronik-core/src/membership"],
         tests: &["cluster::", "discovery::", "half_failed::", "reassignment::", "stale_catalog::", "steady_state::",
-            "many_partitions::", "security::peer::", "chaos::", "ctl::raft::", "ctl::growth::", "ctl::histories::",
+            "many_partitions::", "slow_disks::", "security::peer::", "chaos::", "ctl::raft::", "ctl::growth::", "ctl::histories::",
             "ctl::lifecycle::", "ctl::majorities::", "ctl::reassignments::", "ctl::recovery::",
             "ctl::membership::", "ctl::second_cluster::"],
     },

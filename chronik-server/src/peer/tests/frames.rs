@@ -109,11 +109,16 @@ fn every_frame_has_its_golden_bytes() {
     let heartbeat = NodeHeartbeat {
         echo: 5,
         condition: Condition::Healthy,
+        disk_latency: None,
         report: Some(PeerReport {
             wall_ms: 6,
             confirmed_ago: Some(std::time::Duration::from_millis(7)),
         }),
         identity: sample_identity(1),
+    };
+    let slow_heartbeat = NodeHeartbeat {
+        disk_latency: Some(std::time::Duration::from_millis(1200)),
+        ..heartbeat.clone()
     };
     let body = Bytes::from_static(b"body");
     let frames = [
@@ -121,6 +126,7 @@ fn every_frame_has_its_golden_bytes() {
         ("messages", PeerFrame::Messages(vec![sample_message()])),
         ("ping", PeerFrame::Ping(heartbeat.clone())),
         ("pong", PeerFrame::Pong(heartbeat)),
+        ("ping with a disk latency", PeerFrame::Ping(slow_heartbeat)),
         (
             "identity request",
             PeerFrame::Request {
@@ -300,15 +306,19 @@ fn any_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
     let parts = (
         any::<u64>(),
         condition,
+        any::<Option<u32>>(),
         prop::option::of(report),
         any_identity(),
     );
-    parts.prop_map(|(echo, condition, report, identity)| NodeHeartbeat {
-        echo,
-        condition,
-        report,
-        identity,
-    })
+    parts.prop_map(
+        |(echo, condition, latency_ms, report, identity)| NodeHeartbeat {
+            echo,
+            condition,
+            disk_latency: latency_ms.map(|ms| std::time::Duration::from_millis(ms.into())),
+            report,
+            identity,
+        },
+    )
 }
 
 fn any_identity() -> impl Strategy<Value = NodeIdentity> {

@@ -280,16 +280,21 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
                 writer.clone(),
                 shared_log.clone(),
                 index.split_off(|group| id.owns(GroupUid(group))),
+                start.log.frame_max as u64,
                 catch_up_reader,
                 metrics.clone(),
             ),
+            backpressure: Default::default(),
             peers: PeerIo::new(start.peers.clone(), metrics.clone()),
             cache: TailCache::new(start.cache_bytes / count),
             read_index: ReadIndexQueue::new(settings.stall_timeout),
             commit_notifier: CommitNotifier::default(),
             catch_up: CatchUpThrottle::new(Arc::clone(&throttle), metrics.clone()),
             elections: Elections::new(
-                election::Settings::new(start.node, settings.stall_timeout),
+                election::Settings {
+                    disk_timeout: start.failure_timeout,
+                    ..election::Settings::new(start.node, settings.stall_timeout)
+                },
                 start.holds_sole_voters,
                 metrics.clone(),
             ),

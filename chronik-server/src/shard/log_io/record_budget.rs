@@ -70,6 +70,13 @@ impl RecordBudget {
         }
     }
 
+    /// Returns the bytes that all shards have admitted and not submitted yet.
+    pub(super) fn unsettled_total(&self) -> u64 {
+        let settled = self.claims.settled.load(Ordering::Acquire);
+        let admitted = self.claims.admitted.load(Ordering::Relaxed);
+        admitted.saturating_sub(settled)
+    }
+
     /// Charges a batch to the budget. Returns false, and charges nothing, if it does not fit.
     pub(crate) fn admit_batch(&mut self, bytes: usize) -> bool {
         let bytes = bytes as u64;

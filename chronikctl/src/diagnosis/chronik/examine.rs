@@ -623,11 +623,17 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Finding> {
     let slow_s = own.metric("chronik_wal_sync_latency_seconds{quantile=\"0.99\"}");
     let writes = own.metric("chronik_wal_sync_latency_seconds_count");
     let total_s = own.metric("chronik_wal_sync_latency_seconds_sum");
+    let recent_ms = own.metric("chronik_wal_slow_write_ms");
     if slow_s >= WRITES_SLOW_S && (writes >= WRITES_MIN || total_s >= WRITES_TOTAL_MIN_S) {
         let slow = duration_ms((slow_s * 1e3) as u64);
         let message = format!("node {node} has a p99 fsync latency of {slow} since it started");
         let cause = Finding::new(FindingCode::DiskSlow, message);
         causes.push(cause.next("chronikctl status"));
+    } else if recent_ms > 0.0 {
+        let slow = duration_ms(recent_ms as u64);
+        let message = format!("node {node} has just taken {slow} to write to its disk");
+        let cause = Finding::new(FindingCode::DiskSlow, message);
+        causes.push(cause.next("chronikctl explain latency"));
     }
 
     let timeouts = count_disk_timeouts(own);

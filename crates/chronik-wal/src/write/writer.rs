@@ -115,6 +115,11 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
         }
     }
 
+    /// The bytes that have been submitted and are not durable yet.
+    pub fn queued_bytes(&self) -> u64 {
+        self.counters.queued_bytes()
+    }
+
     /// Whether a checkpoint may free space, or the mover needs newer commit indexes, although no group has changed since the last one.
     pub fn wants_checkpoint(&self) -> bool {
         self.counters.wants_checkpoint()

@@ -2,7 +2,7 @@
 //
 //   slow-resolver   "localhost" takes two seconds to resolve
 //   dead-resolver   it does not resolve
-//   slow-disk       fdatasync takes 300 ms longer
+//   slow-disk       fdatasync takes longer by the milliseconds in the file, or by 300
 //   hung-disk       fdatasync does not return
 //   frozen-THREAD   the thread with this name does not wake up from a timed wait, in which it holds no lock
 
@@ -12,6 +12,7 @@
 #include <linux/futex.h>
 #include <netdb.h>
 #include <stdarg.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
@@ -25,6 +26,16 @@ static void wait_while_exists(const char *file) {
     errno = saved;
 }
 
+static void sleep_if_exists(const char *name) {
+    FILE *file = fopen(name, "re");
+    if (!file) return;
+
+    unsigned milliseconds;
+    if (fscanf(file, "%u", &milliseconds) != 1) milliseconds = 300;
+    fclose(file);
+    usleep(milliseconds * 1000);
+}
+
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
     __typeof__(getaddrinfo) *real = dlsym(RTLD_NEXT, "getaddrinfo");
     if (!name || strcmp(name, "localhost") != 0) return real(name, service, hints, found);
@@ -36,7 +47,7 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
 
 int fdatasync(int file) {
     __typeof__(fdatasync) *real = dlsym(RTLD_NEXT, "fdatasync");
-    if (exists("slow-disk")) usleep(300000);
+    sleep_if_exists("slow-disk");
     wait_while_exists("hung-disk");
     return real(file);
 }

@@ -303,6 +303,20 @@ fn a_disk_too_slow_for_many_writes_is_slow_but_one_slow_write_is_not() {
 }
 
 #[test]
+fn a_disk_that_has_just_become_slow_is_named_despite_a_long_fast_past() {
+    let own = NodeEvidence {
+        metrics: "chronik_wal_sync_latency_seconds{quantile=\"0.99\"} 0.002\n\
+                  chronik_wal_sync_latency_seconds_count 9000000\n\
+                  chronik_wal_slow_write_ms 1200\n"
+            .to_owned(),
+        ..NodeEvidence::default()
+    };
+    let causes = check_process(3, &own);
+    assert_eq!(causes.len(), 1, "{causes:?}");
+    assert!(causes[0].message.contains("node 3 has just taken 1.2s"));
+}
+
+#[test]
 fn a_dead_node_is_one_finding_and_hides_no_other_cause() {
     let mut evidence = degraded();
     let mut stalled = operation("node 3 is unreachable");

@@ -1,0 +1,247 @@
+//! Disks that complete their writes, but slowly: memory stays bounded, and a leadership moves only to a better disk.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_client::{LATEST, requests};
+use chronik_local::{ChronikOptions, wait};
+use kafka_protocol::messages::BrokerId;
+use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
+use serde_json::Value;
+
+use crate::support::batches::batch;
+use crate::support::ctl::{ALL, CHANGE_BOUND, Three, create_on};
+use crate::support::libc_faults::{self, LibcFault};
+use crate::support::partitions::try_produce;
+use crate::support::wire::Wire;
+use crate::support::{TestDir, counter, server, test_dir, tolerant_options};
+
+/// The topics of one partition that the nodes 1, 2 and 3 lead.
+const LED_BY: [&str; 3] = ["led-by-1", "led-by-2", "led-by-3"];
+/// Longer than the default `peer.failure_timeout`.
+const SLOW_FSYNC: Duration = Duration::from_millis(1200);
+/// Also longer than Raft's default election timeout.
+const VERY_SLOW_FSYNC: Duration = Duration::from_millis(2500);
+/// No fsync is late, but with frames of 4 MiB the disk writes only 5 MB/s.
+const NARROW_FSYNC: Duration = Duration::from_millis(800);
+
+const WIDE_TOPIC: &str = "wide";
+const PARTITIONS: i32 = 64;
+const BATCH_BYTES: usize = 64 << 10;
+/// With one batch for each partition, these are 96 MiB.
+const REQUESTS: i64 = 24;
+const QUEUED_BYTES: &str = "chronik_wal_queued_bytes";
+
+#[test]
+fn a_slow_follower_queues_few_bytes_and_holds_up_neither_producers_nor_metadata() {
+    let three = start(tolerant_options);
+    create_wide_topic(&three, [1, 2, 3]);
+    let follower = three.cluster.node(3);
+    let mut producer = connect(&three, 1);
+
+    // The limit follows the speed of the disk, which the node learns from one fsync.
+    let slow = LibcFault::slow_disk(follower, SLOW_FSYNC);
+    let syncs = counter(follower, "chronik_wal_syncs_total");
+    assert!(produce_to_all(&mut producer));
+    wait::until("a slow fsync", CHANGE_BOUND, || {
+        (counter(follower, "chronik_wal_syncs_total") > syncs).then_some(())
+    })
+    .unwrap();
+
+    for _ in 1..REQUESTS {
+        assert!(produce_to_all(&mut producer));
+        let queued_bytes = counter(follower, QUEUED_BYTES);
+        assert!(queued_bytes < 32 << 20, "{queued_bytes} bytes are queued");
+    }
+
+    create_on(&three, "later", &[1, 2]);
+    let known = three
+        .cluster
+        .await_metadata(3, "the new topic", |metadata| {
+            !metadata.partitions("later").is_empty()
+        });
+    known.unwrap();
+    assert!(counter(follower, "chronik_raft_follower_pauses_total") > 0);
+    let produced_bytes = REQUESTS as u64 * PARTITIONS as u64 * BATCH_BYTES as u64;
+    assert!(
+        counter(follower, "chronik_wal_bytes_total") < produced_bytes,
+        "the new topic has waited behind all records"
+    );
+
+    drop(slow);
+    let mut consumer = connect(&three, 3);
+    for partition in 0..PARTITIONS {
+        let request = requests::fetch(WIDE_TOPIC, [(partition, REQUESTS - 1)], 1 << 20);
+        let fetched = wait::until("the last batch on the follower", CHANGE_BOUND, || {
+            let records = consumer.fetch(11, &request).records?;
+            (!records.is_empty()).then_some(())
+        });
+        fetched.unwrap();
+    }
+    three.finish();
+}
+
+#[test]
+#[ignore = "full: waits for many slow fsyncs"]
+fn a_leader_whose_disk_cannot_keep_up_queues_few_bytes_and_hands_off() {
+    let three = start(default_options);
+    create_wide_topic(&three, [3, 1, 2]);
+    let leader = three.cluster.node(3);
+    let mut producer = connect(&three, 3);
+
+    let _slow = LibcFault::slow_disk(leader, NARROW_FSYNC);
+    let refused = wait::until("a change of leader", CHANGE_BOUND, || {
+        let is_accepted = produce_to_all(&mut producer);
+        let queued_bytes = counter(leader, QUEUED_BYTES);
+        assert!(queued_bytes < 96 << 20, "{queued_bytes} bytes are queued");
+        (!is_accepted).then_some(())
+    });
+    refused.unwrap();
+    three
+        .cluster
+        .await_leader(1, WIDE_TOPIC, 0, &[1, 2])
+        .unwrap();
+}
+
+#[test]
+fn a_single_slow_disk_loses_its_leaderships() {
+    let three = start_with_three_leaders();
+    let _slow = LibcFault::slow_disk(three.cluster.node(3), SLOW_FSYNC);
+
+    let mut producer = connect(&three, 3);
+    let refused = wait::until("a change of leader", CHANGE_BOUND, || {
+        (try_produce(&mut producer, LED_BY[2], 0, "record") != 0).then_some(())
+    });
+    refused.unwrap();
+    assert_write_succeeds_without_node_3(&three);
+}
+
+#[test]
+fn if_all_disks_are_slow_leaders_stay_reads_go_on_and_doctor_names_the_disks() {
+    let three = start_with_three_leaders();
+    let epochs = leader_epochs(&three);
+
+    let _slow = ALL.map(|id| LibcFault::slow_disk(three.cluster.node(id), SLOW_FSYNC));
+    for _ in 0..3 {
+        write_and_read_on_all_leaders(&three);
+    }
+
+    let mut last = String::new();
+    let named = wait::until("a finding for each disk", CHANGE_BOUND, || {
+        write_and_read_on_all_leaders(&three);
+        let doctor = three.run(&["doctor", "-o", "json"]).json();
+        let mut findings = doctor["data"]["findings"].as_array()?.clone();
+        findings.retain(|finding| finding["code"] == "DISK_SLOW");
+        last = Value::from(findings).to_string();
+        let is_named = |id: &usize| last.contains(&format!("node {id}"));
+        ALL.iter().all(is_named).then_some(())
+    });
+    assert!(named.is_ok(), "{last}");
+    assert_eq!(leader_epochs(&three), epochs);
+}
+
+#[test]
+#[ignore = "full: waits for many slow fsyncs"]
+fn if_all_disks_are_very_slow_nodes_stay_ready_and_a_dead_leader_is_replaced() {
+    let mut three = start_with_three_leaders();
+    let epochs = leader_epochs(&three);
+
+    let _slow = ALL.map(|id| LibcFault::slow_disk(three.cluster.node(id), VERY_SLOW_FSYNC));
+    create_on(&three, "later", &[1, 2, 3]);
+    for _ in 0..5 {
+        write_and_read_on_all_leaders(&three);
+        for id in ALL {
+            let (is_ready, reason) = three.cluster.node(id).readiness().unwrap();
+            assert!(is_ready, "node {id}: {reason}");
+        }
+    }
+    assert_eq!(leader_epochs(&three), epochs);
+
+    three.cluster.node_mut(3).kill().unwrap();
+    assert_write_succeeds_without_node_3(&three);
+    assert_eq!(leader_epochs(&three)[..2], epochs[..2]);
+}
+
+fn default_options(dir: &TestDir) -> ChronikOptions {
+    ChronikOptions::new(server(), dir.path())
+}
+
+fn start(options: fn(&TestDir) -> ChronikOptions) -> Three {
+    let dir = test_dir();
+    let mut cluster = options(&dir).cluster(3).unwrap();
+    libc_faults::preload(&mut cluster, &dir);
+    Three::of(cluster, dir)
+}
+
+fn start_with_three_leaders() -> Three {
+    let three = start(default_options);
+    for (topic, nodes) in LED_BY.into_iter().zip([[1, 2, 3], [2, 3, 1], [3, 1, 2]]) {
+        create_on(&three, topic, &nodes);
+        three.cluster.await_preferred_leaders(&ALL, topic).unwrap();
+    }
+    three
+}
+
+/// Creates a topic whose partitions all have these replicas, and so the same leader.
+fn create_wide_topic(three: &Three, nodes: [i32; 3]) {
+    let assignments = (0..PARTITIONS).map(|partition| {
+        CreatableReplicaAssignment::default()
+            .with_partition_index(partition)
+            .with_broker_ids(nodes.map(BrokerId).to_vec())
+    });
+    let topic =
+        requests::new_topic(WIDE_TOPIC, -1, -1, &[]).with_assignments(assignments.collect());
+    connect(three, 1).create_topic(topic, Duration::from_secs(30));
+    three
+        .cluster
+        .await_preferred_leaders(&ALL, WIDE_TOPIC)
+        .unwrap();
+}
+
+fn connect(three: &Three, id: usize) -> Wire {
+    Wire::connect_to(three.cluster.node(id).kafka_address())
+}
+
+/// Writes a batch to each partition of the wide topic, and returns whether all were acknowledged.
+fn produce_to_all(producer: &mut Wire) -> bool {
+    let records = Bytes::from(batch(&vec![0; BATCH_BYTES]));
+    let batches = (0..PARTITIONS).map(|partition| (partition, records.clone()));
+    let response = producer.call(9, &requests::produce(WIDE_TOPIC, batches, CHANGE_BOUND));
+    let partitions = &response.responses[0].partition_responses;
+    partitions.iter().all(|partition| partition.error_code == 0)
+}
+
+/// Asks each leader for its end offset, which takes a ReadIndex round, while a write waits for the disks.
+fn write_and_read_on_all_leaders(three: &Three) {
+    let mut writes = Vec::new();
+    for (id, topic) in ALL.into_iter().zip(LED_BY) {
+        let mut producer = connect(three, id);
+        let request = requests::produce(topic, [(0, batch(b"record").into())], CHANGE_BOUND);
+        let in_flight = producer.send(9, &request);
+        writes.push((producer, in_flight));
+    }
+
+    for (id, topic) in ALL.into_iter().zip(LED_BY) {
+        let response = connect(three, id).call(4, &requests::list_offsets(topic, [0], LATEST));
+        assert_eq!(response.topics[0].partitions[0].error_code, 0, "{topic}");
+    }
+
+    for (mut producer, in_flight) in writes {
+        let response = producer.receive(in_flight);
+        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    }
+}
+
+/// Waits until another node leads the topic of node 3 and commits a record.
+fn assert_write_succeeds_without_node_3(three: &Three) {
+    let written = wait::until("a write to another leader", CHANGE_BOUND, || {
+        let leader = three.cluster.await_leader(1, LED_BY[2], 0, &[1, 2]).ok()?;
+        (try_produce(&mut connect(three, leader), LED_BY[2], 0, "record") == 0).then_some(())
+    });
+    written.unwrap();
+}
+
+fn leader_epochs(three: &Three) -> [i32; 3] {
+    let metadata = three.cluster.metadata(1, None).unwrap();
+    LED_BY.map(|topic| metadata.partitions(topic)[0].leader_epoch)
+}
