@@ -144,6 +144,9 @@ pub(crate) struct Injection {
     pub(crate) acked_before: u64,
     #[serde(default)]
     pub(crate) acked_at_heal: Option<u64>,
+    /// The highest resident memory that the process of any target had reached by then, if the tool started it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) peak_memory_mib: Option<u64>,
 }
 
 impl Injection {

@@ -208,6 +208,7 @@ mod tests {
             may_miss: false,
             acked_before: 0,
             acked_at_heal: None,
+            peak_memory_mib: None,
         };
         let closer =
             closer_together(&[fault(20_000, 4_000), fault(21_000, 1_000), fault(60_000, 0)]);

@@ -14,6 +14,8 @@ use crate::scenario::Filler;
 
 const BALLAST: &str = ".ballast";
 const PROBE: &str = ".probe";
+const PROBE_BYTES: usize = 64 << 10;
+const TIMED_WRITES: u64 = 4;
 /// Low enough that commits have to queue.
 pub(super) const OPERATIONS_PER_SECOND: u64 = 20;
 /// What the ballast leaves for a topic to fill: a few segments.
@@ -39,7 +41,7 @@ pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             "write or remove the ballast file",
             *number,
         ))?;
-        match write_probe(&dir) {
+        match write_probe(&dir, PROBE_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 proofs.push(format!(
                     "n{number}: {} MiB of ballast, a write gets ENOSPC",
@@ -85,7 +87,7 @@ pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
         let disk = disk_of(world, active, *number)?;
         disk.fail_writes()
             .map_err(Active::node_error("shut down the file system", *number))?;
-        match write_probe(disk.mount_point()) {
+        match write_probe(disk.mount_point(), PROBE_BYTES) {
             Err(error) => proofs.push(format!("n{number}: a write fails: {error}")),
             Ok(()) => {
                 active.proof = Some(Err(format!(
@@ -123,10 +125,17 @@ pub(super) fn revive(world: &mut World, active: &Active) -> Result<Option<Proof>
 }
 
 pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
+    let bandwidth = active.with.bytes_per_second;
     let operations = active
         .with
         .operations_per_second
         .unwrap_or(OPERATIONS_PER_SECOND);
+    // A limit on bytes shows only in large writes. These take a second together.
+    let probe_bytes = match bandwidth {
+        Some(bytes_per_second) => (bytes_per_second / TIMED_WRITES) as usize,
+        None => PROBE_BYTES,
+    };
+
     let mut cgroups = Vec::new();
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
@@ -138,24 +147,23 @@ pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), Nemesis
         let disk = disk_of(world, active, number)?;
         let device = disk.device();
         let dir = disk.mount_point().to_owned();
-        let before = timed_sync(&dir, None).map_err(Active::node_error("time a write", number))?;
+        let before = timed_sync(&dir, probe_bytes, None)
+            .map_err(Active::node_error("time a write", number))?;
         let limited = || -> io::Result<()> {
             world
                 .undo
                 .register(UndoAction::RemoveCgroup(cgroup.path().to_owned()))?;
             cgroup.create()?;
-            cgroup.limit_writes(device.ok_or(io::ErrorKind::NotFound)?, operations)
+            let device = device.ok_or(io::ErrorKind::NotFound)?;
+            match bandwidth {
+                Some(bytes_per_second) => cgroup.limit_bandwidth(device, bytes_per_second),
+                None => cgroup.limit_writes(device, operations),
+            }
         };
         limited().map_err(Active::node_error("limit disk writes", number))?;
 
-        let after =
-            timed_sync(&dir, Some(&cgroup)).map_err(Active::node_error("time a write", number))?;
-        if let Some(pid) = world.target.node(number).pid() {
-            cgroup
-                .add_process(pid)
-                .map_err(Active::node_error("limit disk writes", number))?;
-        }
-
+        let after = timed_sync(&dir, probe_bytes, Some(&cgroup))
+            .map_err(Active::node_error("time a write", number))?;
         cgroups.push((number, cgroup));
         if after < before * 2 {
             proofs.push(Err(format!(
@@ -165,6 +173,15 @@ pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             proofs.push(Ok(format!(
                 "n{number}: a flushed write takes {after:?}, before {before:?}"
             )));
+        }
+    }
+
+    // Each proof takes seconds. The nodes are limited only now, so that their disks become slow at the same moment.
+    for (number, cgroup) in &cgroups {
+        if let Some(pid) = world.target.node(*number).pid() {
+            cgroup
+                .add_process(pid)
+                .map_err(Active::node_error("limit disk writes", *number))?;
         }
     }
 
@@ -222,21 +239,21 @@ fn fill_leaving(dir: &Path, free_bytes: u64) -> io::Result<()> {
     )?)
 }
 
-fn write_probe(dir: &Path) -> io::Result<()> {
+fn write_probe(dir: &Path, bytes: usize) -> io::Result<()> {
     let mut probe = File::create(dir.join(PROBE))?;
-    probe.write_all(&[0; 65_536])?;
+    probe.write_all(&vec![0; bytes])?;
     probe.sync_all()
 }
 
-/// Times a few small fsynced writes, made from a dedicated thread in the control group.
-fn timed_sync(dir: &Path, cgroup: Option<&Cgroup>) -> io::Result<Duration> {
+/// Times a few fsynced writes, made from a dedicated thread in the control group.
+fn timed_sync(dir: &Path, bytes: usize, cgroup: Option<&Cgroup>) -> io::Result<Duration> {
     let timed = || -> io::Result<Duration> {
         if let Some(cgroup) = cgroup {
             cgroup.add_this_thread()?;
         }
         let start = Instant::now();
-        for _ in 0..4 {
-            write_probe(dir)?;
+        for _ in 0..TIMED_WRITES {
+            write_probe(dir, bytes)?;
         }
         let taken = start.elapsed();
         fs::remove_file(dir.join(PROBE))?;

@@ -145,6 +145,9 @@ impl RemoteNode {
         if !self.has_agent() {
             return Some(NO_TRANSPORT.into());
         }
+        if fault == Fault::SlowDisk && with.bytes_per_second.is_some() {
+            return Some("the agent limits only `operations_per_second` of a disk".into());
+        }
         // A cgroup takes zero as no limit.
         if with.operations_per_second == Some(0) {
             return Some("`operations_per_second` must be at least 1".into());

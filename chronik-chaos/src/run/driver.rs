@@ -6,6 +6,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::history::Action;
+use chronik_local::Sample;
 
 use super::until::Until;
 use super::{Plan, RunError, Stage, TICK, file};
@@ -355,6 +356,7 @@ impl<'a> Driver<'a> {
             may_miss: planned.may_miss && self.guard.is_none(),
             acked_before,
             acked_at_heal: None,
+            peak_memory_mib: None,
         };
 
         let text = format!(
@@ -488,6 +490,7 @@ impl<'a> Driver<'a> {
         }
 
         let acked = self.progress.acked();
+        injection.peak_memory_mib = measure_peak_memory_mib(&self.stage.world, &injection.nodes);
         match self.change_world(|world| world.heal(active))? {
             Ok(proof) => injection.proof = Some(proof),
             Err(no_effect) => injection.no_effect = Some(no_effect),
@@ -651,4 +654,14 @@ impl<'a> Driver<'a> {
 /// Whether a fault lasts and has a target, so that the operator has to reckon with it.
 fn is_outage(active: &Active) -> bool {
     !active.fault.is_instant() && !active.victims.is_empty()
+}
+
+/// Returns the highest resident memory that the process of any of these nodes has reached.
+fn measure_peak_memory_mib(world: &World, numbers: &[u32]) -> Option<u64> {
+    let nodes = world.target.nodes.iter();
+    nodes
+        .filter(|node| numbers.contains(&node.number))
+        .filter_map(|node| Sample::of(node.pid()?).ok())
+        .map(|sample| sample.resident_peak_bytes >> 20)
+        .max()
 }

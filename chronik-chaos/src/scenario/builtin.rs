@@ -66,6 +66,8 @@ builtin! {
     "cascade",
     "slow-disk-leader",
     "slow-disks",
+    "slow-disks-keep-leaders",
+    "slow-follower",
     "dead-disk",
     "power-and-kill",
     "isolate-coordinator",

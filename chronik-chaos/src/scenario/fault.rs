@@ -55,7 +55,7 @@ faults! {
     Storm "storm" "opens many idle connections and resets them",
     PowerLoss "power_loss" "loses all writes that were not fsynced; restarts the node when healed",
     DiskFull "disk_full" "fills the node's file system with a file or a topic",
-    SlowDisk "slow_disk" "limits write IOPS",
+    SlowDisk "slow_disk" "limits write IOPS, or bandwidth with `bytes_per_second`",
     DeadDisk "dead_disk" "every write fails with an I/O error",
     HungDisk "hung_disk" "writes neither complete nor fail",
     CorruptAtRest "corrupt_at_rest" "damages a data file of a stopped node; waits for the repair when healed",
@@ -94,7 +94,7 @@ pub(crate) struct Parameters {
     /// Percentage of packets, or of one CPU.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) percent: Option<f64>,
-    /// Bandwidth of a link, or the throttle of a drain.
+    /// Bandwidth of a link or a disk, or the throttle of a drain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bytes_per_second: Option<u64>,
     /// Disk writes per second.

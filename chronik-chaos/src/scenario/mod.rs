@@ -250,6 +250,9 @@ pub(crate) struct Expect {
     pub(crate) progress_during: BTreeMap<String, u64>,
     /// Maximum number of batches acknowledged while a fault is active: a minority must not acknowledge anything.
     pub(crate) acked_max_during: BTreeMap<String, u64>,
+    /// Maximum resident memory, in MiB, that a target of a fault has reached when the fault heals.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) memory_mib_max_during: BTreeMap<String, u64>,
     /// The run goes on after its duration until every step has been injected and has expired.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) all_steps: bool,
@@ -266,6 +269,7 @@ impl Default for Expect {
             final_max: Span::from_ms(200_000),
             progress_during: BTreeMap::new(),
             acked_max_during: BTreeMap::new(),
+            memory_mib_max_during: BTreeMap::new(),
             all_steps: false,
         }
     }

@@ -96,6 +96,7 @@ pub(super) enum Limit {
     LeaderChanges,
     Progress,
     NoProgress,
+    Memory,
     FaultTimeout,
 }
 
@@ -450,6 +451,10 @@ pub(super) fn liveness_checks(
             )
         });
 
+    let has_memory_sample = expect
+        .memory_mib_max_during
+        .keys()
+        .any(|id| super::peak_memory_mib_during(facts, id).is_some());
     let has_group = coverage
         .basis(&[Input::Transactions])
         .or(coverage.basis(&[Input::Assignments]));
@@ -471,6 +476,7 @@ pub(super) fn liveness_checks(
         (Limit::LeaderChanges, "leader_changes_max", "leaders do not change without a reason", leaders.and(leader_changes)),
         (Limit::Progress, "progress_during", "writes continue during a fault", during(&expect.progress_during)),
         (Limit::NoProgress, "acked_max_during", "writes stop during a fault that must stop them", during(&expect.acked_max_during)),
+        (Limit::Memory, "memory_mib_max_during", "a node's memory stays bounded during a fault", when(has_memory_sample, "the scenario sets no limit for a fault whose targets were measured")),
         (Limit::FaultTimeout, "fault-timeouts", "nodes start and respond within the timeout of a fault that waits for them", when(has_timeout, "no cold_start, probe, wipe, rollback, duplicate_id, upgrade, rotate_certs or expired_cert was injected")),
     ];
 

@@ -472,6 +472,17 @@ fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec
         }
     }
 
+    for (id, at_most) in &expect.memory_mib_max_during {
+        if let Some(peak_mib) = peak_memory_mib_during(facts, id)
+            && peak_mib > *at_most
+        {
+            missed.push((
+                Limit::Memory,
+                format!("a node used {peak_mib} MiB during {id}, at most {at_most} are allowed"),
+            ));
+        }
+    }
+
     missed
 }
 
@@ -534,16 +545,25 @@ fn unavailable_nodes(injection: &Injection) -> Vec<u32> {
     }
 }
 
-/// Injections of a step, its repetitions included, with the batches that were acknowledged meanwhile.
-fn acked_during<'a>(facts: &'a Facts, id: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
-    let is_of_step = move |injection: &&Injection| {
+/// Returns the injections of a step, its repetitions included.
+fn injections_of<'a>(facts: &'a Facts, id: &'a str) -> impl Iterator<Item = &'a Injection> {
+    facts.injections.iter().filter(move |injection| {
         injection
             .id
             .strip_prefix(id)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-    };
-    let found = facts.injections.iter().filter(is_of_step);
-    found.map(|injection| {
+    })
+}
+
+fn peak_memory_mib_during(facts: &Facts, id: &str) -> Option<u64> {
+    injections_of(facts, id)
+        .filter_map(|injection| injection.peak_memory_mib)
+        .max()
+}
+
+/// Returns the injections of a step with the batches that were acknowledged meanwhile.
+fn acked_during<'a>(facts: &'a Facts, id: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
+    injections_of(facts, id).map(|injection| {
         let at_heal = injection.acked_at_heal.unwrap_or(injection.acked_before);
         (injection.id.as_str(), at_heal - injection.acked_before)
     })
@@ -581,6 +601,12 @@ fn inconclusive_reasons(
     let awaited = awaited.chain(expect.acked_max_during.keys());
     let never_injected = awaited.filter(|id| acked_during(facts, id).next().is_none());
     inconclusive_reasons.extend(never_injected.map(|id| format!("{id} was never injected")));
+
+    for id in expect.memory_mib_max_during.keys() {
+        if peak_memory_mib_during(facts, id).is_none() {
+            inconclusive_reasons.push(format!("no memory was measured during {id}"));
+        }
+    }
 
     if timeline.acked_batches() < expect.acked_min {
         inconclusive_reasons.push(format!(
