@@ -147,6 +147,7 @@ macro_rules! features {
 features! {
     DirectoryChecks V2 "the checks that recognize an older copy of a data directory",
     ProducerEviction V2 "the eviction of idle producers, which are charged to their own user",
+    DiskLatency V2 "the comparison of slow disks",
     TestCommand TEST "a metadata command that exists only to test upgrades",
 }
 
