@@ -170,6 +170,7 @@ impl LocalNode {
             tiering: tiering_to_proto(&inspection.tier),
             deletion_pause: inspection.deletion_pause.map(super::health::pause_to_proto),
             full_pools: super::health::list_full_pools(&self.metrics),
+            disk_full: inspection.is_disk_full,
             disk_stalled: inspection.is_disk_stalled,
             kafka_bound_addresses: info.kafka_bound.iter().map(ToString::to_string).collect(),
         }

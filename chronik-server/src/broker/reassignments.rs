@@ -181,7 +181,8 @@ impl Reassignments {
         node: NodeId,
     ) -> Result<Vec<NodeId>, CatalogError> {
         let inspection = self.shard.inspect().await;
-        let is_own_disk_working = inspection.is_some_and(|inspection| !inspection.is_disk_stalled);
+        let is_own_disk_working =
+            inspection.is_some_and(|own| !own.is_disk_stalled && !own.is_disk_full);
 
         // A node with a stalled disk is reachable, but acknowledges no entry.
         let is_live = |other: NodeId| {

@@ -26,7 +26,7 @@ use crate::cluster::discovery::{Discovery, Probed};
 use crate::cluster::fencing::query_member_status;
 use crate::cluster::version::request_admission;
 use crate::config::{Bootstrap, Config};
-use crate::peer::{ConnectFailure, DescribeError, Limits, Peers, REDIAL_AFTER_REFUSAL};
+use crate::peer::{self, ConnectFailure, DescribeError, Peers, REDIAL_AFTER_REFUSAL};
 use crate::rpc::{BootstrapState, NodeDescription, Reply, Request};
 use crate::storage::data_dir::DirectoryIdentity;
 
@@ -254,8 +254,7 @@ impl<'a> Bootstrapper<'a> {
             return REDIAL_AFTER_REFUSAL + LOCAL_DIAL_TIME;
         }
 
-        // An attempt from before this start has to time out, and the next one follows after the backoff.
-        2 * self.config.peer.connect_timeout + Limits::default().backoff_max
+        peer::redial_time(self.config.peer.connect_timeout)
     }
 
     /// The members among `states`, and the callers whose hello names a cluster that this node may join. Such a caller

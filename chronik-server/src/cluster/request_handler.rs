@@ -165,7 +165,8 @@ impl Inbox for PeerRequestHandler {
                     .refusals
                     .warn(PeerRefusal::Messages, origin.address, &event);
             }
-            if services.witness.accepts_messages_from(origin.node) {
+            services.witness.filter_messages(origin.node, &mut messages);
+            if !messages.is_empty() {
                 services.shard.deliver_messages(origin.node, &mut messages);
             }
         }

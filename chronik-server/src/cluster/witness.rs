@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::membership::fencing::LostEntries;
 use chronik_core::membership::witness::{
     Committed, Evidence, Exchange, Position, Positions, Witness,
 };
@@ -18,7 +19,7 @@ use tokio::time::MissedTickBehavior;
 use tracing::warn;
 
 use crate::broker::Broker;
-use crate::peer::{Origin, Peers};
+use crate::peer::{GroupMessage, Origin, Peers};
 use crate::rpc::{Reply, Request};
 use crate::shard::{Health, ShardRouter};
 use crate::storage::data_dir::DataDir;
@@ -30,7 +31,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The response of a node that has no cluster yet, or does not know the sender.
 const NOTHING_KNOWN: Exchange = Exchange {
     own: None,
-    yours: None,
+    yours: Vec::new(),
+    has_gone_on: false,
 };
 
 /// The node's one [`Witness`], shared by the task that asks the peers and the handler of their requests.
@@ -97,9 +99,16 @@ impl SharedWitness {
             .get_or_insert_with(|| Witness::new(start, stored, wait, Instant::now()));
     }
 
-    pub(crate) fn accepts_messages_from(&self, peer: NodeId) -> bool {
-        self.with(|witness| witness.accepts_messages_from(peer))
-            .unwrap_or(true)
+    /// Drops the Raft messages of a peer that the local replicas must not take.
+    pub(crate) fn filter_messages(&self, peer: NodeId, messages: &mut Vec<GroupMessage>) {
+        if self.with(|witness| witness.accepts_messages_from(peer)) == Some(false) {
+            messages.clear();
+        }
+
+        let lost = self.health.borrow().lost_entries;
+        if lost.is_some_and(LostEntries::makes_group_ids_ambiguous) {
+            messages.retain(|message| GroupUid(message.group) == GroupUid::META);
+        }
     }
 
     /// The latest positions of the peers, if the node belongs to a cluster.
@@ -129,7 +138,7 @@ impl SharedWitness {
         self.changed.notify_one();
         if !origin.is_member {
             let catalog = &self.broker.view().catalog;
-            self.with(|witness| witness.receive_from_unknown(peer, exchange, catalog));
+            self.with(|witness| witness.receive_from_unknown(peer, &exchange, catalog));
             return NOTHING_KNOWN;
         }
 
@@ -137,7 +146,7 @@ impl SharedWitness {
         if self.lock().boots.get(&peer) != Some(&boot) {
             exchange.own = None;
         }
-        self.receive(peer, exchange);
+        self.receive(peer, &exchange);
         self.compose(peer)
     }
 
@@ -186,7 +195,11 @@ impl SharedWitness {
                 }
                 !is_idle
             });
-            let catalog = &self.broker.view().catalog;
+            let view = self.broker.view();
+            let catalog = &view.catalog;
+            if view.is_caught_up {
+                self.with(|witness| witness.check_strangers(catalog));
+            }
             if is_enabled || catalog.require(Feature::DirectoryChecks).is_ok() {
                 for peer in due {
                     if in_contact.insert(peer) {
@@ -254,17 +267,20 @@ impl SharedWitness {
         }
     }
 
-    /// Returns what the peer was told.
+    /// Returns what the peer was told, or `None` if it has not responded.
     async fn exchange(&self, peer: NodeId) -> Option<Exchange> {
         let exchange = self.compose(peer);
         let boot = self.broker.settings().boot;
-        let request = Request::Positions { boot, exchange };
+        let request = Request::Positions {
+            boot,
+            exchange: exchange.clone(),
+        };
         let Reply::Positions(response) = request.send(&self.peers, peer, CALL_TIMEOUT).await?
         else {
             return None;
         };
 
-        self.receive(peer, response);
+        self.receive(peer, &response);
         Some(exchange)
     }
 
@@ -316,7 +332,7 @@ impl SharedWitness {
             .unwrap_or(NOTHING_KNOWN)
     }
 
-    fn receive(&self, peer: NodeId, exchange: Exchange) {
+    fn receive(&self, peer: NodeId, exchange: &Exchange) {
         let health = self.health.borrow().clone();
         let has_recovered = health.not_ready.is_none()
             && !health.has_leaderless_replica

@@ -176,6 +176,9 @@ pub fn run(config: &Config, request: &RecoverRequest) -> Result<String, RecoverE
             let mut survivor = log.survivor().clone();
             drop(log);
             mark_damaged_replicas(&options(), &mut survivor)?;
+            if data_dir.is_outdated() {
+                survivor.mark_outdated();
+            }
             add_to_plan(file, survivor, promoted_zone.clone())?
         }
         RecoverRequest::Apply {

@@ -137,9 +137,7 @@ const CLIENT_REDIRECT_GRACE: Duration = Duration::from_millis(500);
 /// Timeout for draining client requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the only voter of a Raft group waits after a start for peers that may know better.
-const PEER_WAIT: Duration = Duration::from_secs(2);
-/// The same for a single node that only processes of its own machine can reach. If it has peers, they dial it this soon.
+/// How long a single node waits for peers if only processes of its own machine can reach it. If it has any, they dial it this soon.
 const LOCAL_PEER_WAIT: Duration = peer::REDIAL_AFTER_REFUSAL.saturating_mul(2);
 
 /// What runs from the moment that the listeners are bound until the process exits.
@@ -671,13 +669,13 @@ async fn start_services(
     })
 }
 
-/// Returns how long the node waits for its peers after a start.
+/// Returns how long the only voter of a Raft group waits after a start for peers that may know better.
 fn peer_wait(config: &Config, listening: &Addresses, stored: &View) -> Duration {
     let is_alone = config.cluster.is_single_node() && stored.catalog.nodes.len() <= 1;
     if is_alone && listening.peer.ip().is_loopback() {
         LOCAL_PEER_WAIT
     } else {
-        PEER_WAIT
+        peer::redial_time(config.peer.connect_timeout)
     }
 }
 
@@ -726,7 +724,7 @@ async fn shut_down(
 
     close_peers.send_replace(true);
     if let Some(positions) = services.witness.heard()
-        && !positions.is_empty()
+        && positions.iter().next().is_some()
     {
         witness::store_positions(services.data_dir, positions).await;
     }

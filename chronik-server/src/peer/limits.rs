@@ -111,6 +111,12 @@ pub(super) const FAILED_DIALS: u32 = 2;
 /// and a node that starts without knowing its peers has to wait for it.
 pub(crate) const REDIAL_AFTER_REFUSAL: Duration = Duration::from_millis(200);
 
+/// How long after a node's start its peers may take to dial it, if its machine was off. An attempt from before the start has
+/// to time out, and the next one follows after the backoff.
+pub(crate) fn redial_time(connect_timeout: Duration) -> Duration {
+    2 * connect_timeout + Limits::default().backoff_max
+}
+
 // A frame's messages and its header fit within the receive limit.
 const _: () = assert!(FRAME_BYTES * 2 < CALL_BYTES);
 // A whole frame may be in flight while the next one is built.

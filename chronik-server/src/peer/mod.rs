@@ -43,7 +43,9 @@ pub use call::CallError;
 pub(crate) use dial::DescribeError;
 pub use frame::{Condition, NodeIdentity};
 pub use limits::Limits;
-pub(crate) use limits::{ADDRESS_BYTES, CALL_BYTES, RECEIVED_FRAME_BYTES, REDIAL_AFTER_REFUSAL};
+pub(crate) use limits::{
+    ADDRESS_BYTES, CALL_BYTES, RECEIVED_FRAME_BYTES, REDIAL_AFTER_REFUSAL, redial_time,
+};
 pub use link::ConnectFailure;
 pub use liveness::{Liveness, SuspectReason};
 pub use message::GroupMessage;

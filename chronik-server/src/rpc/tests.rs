@@ -17,13 +17,18 @@ use super::*;
 
 const GROUP: GroupUid = GroupUid(1030);
 const PRODUCER: ProducerEpoch = ProducerEpoch { id: 7, epoch: 2 };
-const EXCHANGE: Exchange = Exchange {
-    own: None,
-    yours: Some(Position {
+
+fn exchange() -> Exchange {
+    let position = Position {
         incarnation: 2,
         lsn: 4711,
-    }),
-};
+    };
+    Exchange {
+        own: None,
+        yours: vec![position],
+        has_gone_on: true,
+    }
+}
 
 fn transaction_requests() -> Vec<TransactionRequest> {
     let inquiry = Inquiry {
@@ -154,7 +159,7 @@ fn requests() -> Vec<Request> {
         Request::Starting,
         Request::Positions {
             boot: 9,
-            exchange: EXCHANGE,
+            exchange: exchange(),
         },
         Request::Commits(vec![GROUP]),
         Request::Damaged(vec![GroupUid(1030)]),
@@ -200,7 +205,7 @@ fn replies() -> Vec<Reply> {
         Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
         Reply::Rollback(RollbackVerdict::Rejoin),
         Reply::HeldIndex(7),
-        Reply::Positions(EXCHANGE),
+        Reply::Positions(exchange()),
         Reply::Commits(vec![Committed {
             group: GROUP,
             replica: ReplicaId::new(NodeId(2), 3),

@@ -68,6 +68,7 @@ use super::transactions::OpenTransactions;
 use super::{reads, snapshot_source};
 use crate::peer::{Liveness, SuspectReason};
 use crate::progress::{Progress, ProgressMonitor};
+use crate::storage::snapshot::Restored;
 use crate::telemetry::metrics::{Metrics, Queue, ShardNumber};
 
 /// The inbox, the replicas, and the parts that each own one concern. A part has no reference to the shard or to another
@@ -78,6 +79,8 @@ struct Shard {
     replicas: ReplicaTable,
     /// On a restored node, the initial state of the replicas that have not been created yet.
     restored: RestoredState,
+    /// The snapshot file of that state, until the WAL has all of it. While it exists, an emptied WAL would count as new.
+    restored_from: Option<Restored>,
     creations: CreationQueue,
     damaged: DamagedReplicas,
     discards: Discards,
@@ -540,6 +543,7 @@ impl Shard {
                     groups,
                     liveness,
                     wal: self.log.writer().stats(),
+                    is_disk_full: self.log.is_disk_full(),
                     is_disk_stalled: !self.log.is_disk_full() && !self.log.sync_watch().is_ok(),
                     compaction_backlog: self.metrics.compaction.waiting.get().unsigned_abs(),
                     tier: self.tiering.status(),

@@ -143,12 +143,16 @@ impl LogIo {
 
     /// Queues a replica's creation record, which precedes all its other records in the log. A replica that is restored
     /// from a snapshot has `following` records, which install that state.
+    ///
+    /// A record of the metadata commit index goes first, as in [`LogIo::write_destruction`]. Otherwise a majority that starts
+    /// from older volume snapshots could overwrite the topic's creation unnoticed, and give this replica to its next topic.
     pub(crate) fn write_creation(
         &mut self,
         group: GroupUid,
         creation: &ReplicaCreation,
         start: chronik_wal::Trim,
         following: Vec<Record>,
+        replicas: &ReplicaTable,
     ) {
         let created_at = if following.is_empty() {
             start
@@ -162,8 +166,13 @@ impl LogIo {
             term: created_at.term,
             ..Record::new(Kind::GroupCreate, group.0, creation.encode())
         };
+        let commit = metadata_commit_record(replicas);
         self.queue_task(
-            std::iter::once(created).chain(following).collect(),
+            commit
+                .into_iter()
+                .chain([created])
+                .chain(following)
+                .collect(),
             Token::Unawaited(group),
         );
         self.index.reset(group.0, start);

@@ -310,11 +310,15 @@ impl DataDir {
     pub(crate) fn check_amnesia(&self, identity: &DirectoryIdentity) -> Option<Amnesia> {
         if fencing::has_lost_its_log(identity.incarnation, self.has_segment(), self.is_new()) {
             Some(Amnesia::LogMissing)
-        } else if self.path.join(OUTDATED_MARK).exists() {
+        } else if self.is_outdated() {
             Some(Amnesia::OlderCopy)
         } else {
             None
         }
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.path.join(OUTDATED_MARK).exists()
     }
 
     /// A log always has a segment. One that cannot be listed is left to the replay, which reports the error.

@@ -1,6 +1,7 @@
 //! Nodes that are late or forgetful: a deposed leader, an emptied log, and volume snapshots that are put back.
 
 use std::fs;
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
@@ -191,6 +192,54 @@ fn a_cold_copy_of_all_nodes_starts_as_it_is() {
 }
 
 #[test]
+#[ignore = "full: a variant of the test above"]
+fn a_new_topic_does_not_adopt_a_replica_that_only_the_latest_volume_snapshot_has() {
+    let mut three = Three::with_topic(TOPIC);
+    for id in [1, 2] {
+        three.cluster.node(id).pause().unwrap();
+        copy_directory(&three, id);
+        three.cluster.node(id).resume().unwrap();
+    }
+    create_on(&three, "forgotten", &ALL);
+    write_records(&three, "forgotten", "secret");
+    three.await_caught_up();
+    for id in [3, 2, 1] {
+        three.cluster.node_mut(id).kill().unwrap();
+    }
+    assert_node_3_rejoins_the_older_majority(&mut three);
+}
+
+#[test]
+#[ignore = "full: a variant of the test above"]
+fn a_node_rejoins_a_majority_that_went_back_and_has_used_the_same_terms_again() {
+    let mut three = Three::with_topic(TOPIC);
+    three.cluster.stop().unwrap();
+    for id in [1, 2] {
+        copy_directory(&three, id);
+    }
+    three.cluster.start().unwrap();
+    create_on(&three, "forgotten", &ALL);
+    write_records(&three, "forgotten", "secret");
+    three.cluster.stop().unwrap();
+    assert_node_3_rejoins_the_older_majority(&mut three);
+}
+
+/// Nodes 1 and 2 go back to their snapshots, and create a topic before node 3 starts.
+fn assert_node_3_rejoins_the_older_majority(three: &mut Three) {
+    for id in [1, 2] {
+        put_back_snapshot(three, id);
+    }
+    three.cluster.spawn(&[1, 2]).unwrap();
+    three.cluster.await_ready(&[1, 2]).unwrap();
+    create_on(three, "fresh", &ALL);
+    let held = write_records(three, "fresh", "new");
+
+    three.cluster.spawn(&[3]).unwrap();
+    await_rejoin(three, 3);
+    assert_continues(three, "fresh", 0, &held);
+}
+
+#[test]
 fn a_node_that_wakes_up_acknowledges_no_record_of_a_deleted_topic() {
     let dir = test_dir();
     let options = tolerant_options(&dir)
@@ -293,6 +342,8 @@ fn await_voters(five: &Three, voters: &[u64]) {
 fn await_diagnosis(three: &Three, queried: usize, text: &str) {
     let mut last = None;
     let found = wait::until("the diagnosis", CHANGE_BOUND, || {
+        // Without an admin listener `doctor` would use the Kafka protocol, on which a starting node lets it wait.
+        TcpStream::connect(three.admin(queried)).ok()?;
         let doctor = last.insert(three.run_on(&[queried], &["doctor"]));
         let is_named = doctor.stdout.contains(text) || doctor.stderr.contains(text);
         (doctor.code != 0 && is_named).then_some(())

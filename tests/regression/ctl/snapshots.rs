@@ -251,17 +251,11 @@ fn restore_lost_cluster(three: &mut Three, copy: &str) {
     assert_eq!(new["cluster_id"], restored["cluster_id"]);
     assert_ne!(new["cluster_id"], old["cluster_id"]);
 
-    // From here on its log has everything.
+    // From here on its log has everything. With the file, a node whose log is emptied would start from the snapshot again.
+    let snapshot = three.cluster.node(1).data_dir().join("restored.snap");
+    assert!(!snapshot.exists());
     three.cluster.node_mut(1).kill().unwrap();
     begin(three);
-    assert!(
-        !three
-            .cluster
-            .node(1)
-            .data_dir()
-            .join("restored.snap")
-            .exists()
-    );
 
     three.cluster.spawn(&[2, 3]).unwrap();
     three.cluster.await_ready(&ALL).unwrap();

@@ -105,6 +105,7 @@ fn log_from_proto(end: &LogEnd, is_damaged: bool) -> ReplicaLog {
             .map(|change| change.voters.clone())
             .collect(),
         is_damaged,
+        is_outdated: false,
     }
 }
 

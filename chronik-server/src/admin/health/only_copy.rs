@@ -97,7 +97,7 @@ fn find_only_copy(
 
     let state = match other {
         Some((_, new)) => format!("formed the new cluster {new} without it"),
-        None => "started with an empty data directory".to_owned(),
+        None => "started with an empty data directory, or with an older copy".to_owned(),
     };
     Some(Reason {
         code: FindingCode::OnlyCopy.name().to_owned(),

@@ -19,6 +19,8 @@ pub(crate) struct Inspection {
     pub(crate) groups: Vec<GroupView>,
     pub(crate) liveness: Vec<NodeLiveness>,
     pub(crate) wal: chronik_wal::Stats,
+    /// The WAL rejects writes for lack of space.
+    pub(crate) is_disk_full: bool,
     /// A write has waited too long for its fsync, although the disk has space.
     pub(crate) is_disk_stalled: bool,
     /// Partitions that are due for compaction and wait for a thread.

@@ -189,6 +189,11 @@ impl Shard {
         match event {
             WalEvent::Durable(tasks) => {
                 for task in tasks {
+                    if task.token.group() == GroupUid::META
+                        && let Some(snapshot) = self.restored_from.take()
+                    {
+                        snapshot.remove();
+                    }
                     let Some(ready) = self.log.on_durable(task, &mut self.replicas) else {
                         continue;
                     };
@@ -267,8 +272,7 @@ impl Shard {
         self.metadata.set_membership(membership.clone());
 
         if !self.replicas.contains(GroupUid::META) {
-            // A restart that finds the metadata group in the WAL deletes the snapshot. All partitions must therefore be
-            // in the WAL before the metadata group is.
+            // The snapshot is deleted once the metadata group is in the WAL, so all partitions must be there before it.
             if let Some(catalog) = self.restored.catalog() {
                 info!(
                     version = catalog.version,
@@ -818,8 +822,13 @@ impl Shard {
                 Some(log) => creation.state_after_backup(log, &settings),
                 None => creation.initial_state(&settings),
             });
-        self.log
-            .write_creation(group, creation, initial.start, initial.records);
+        self.log.write_creation(
+            group,
+            creation,
+            initial.start,
+            initial.records,
+            &self.replicas,
+        );
 
         let mut replica = Replica::new(initial.state, nodes, self.metadata.register_group(group));
         self.health.readiness().add_replica(&mut replica);

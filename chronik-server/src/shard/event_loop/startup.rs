@@ -272,6 +272,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             inbox,
             replicas: ReplicaTable::default(),
             restored: restored.split_off(id),
+            restored_from: start.restored.clone(),
             damaged: DamagedReplicas::default(),
             discards: Discards::new(start.log.dir.clone(), reader.clone(), sender.clone()),
             repairs: RepairQueue::new(repair_jobs.clone(), repair_permit.clone()),

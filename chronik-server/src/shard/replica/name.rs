@@ -36,7 +36,7 @@ impl fmt::Display for GroupName {
         match self {
             GroupName::Metadata => formatter.write_str("the metadata log"),
             GroupName::Partition(topic, number) => write!(formatter, "{topic}/{number}"),
-            GroupName::Unknown(group) => write!(formatter, "the partition of Raft group {group}"),
+            GroupName::Unknown(group) => write!(formatter, "Raft group {group}"),
         }
     }
 }

@@ -35,7 +35,7 @@ fn parse(text: &str) -> Option<Positions> {
         return None;
     }
 
-    let mut positions = Positions::new();
+    let mut positions = Positions::default();
     for line in lines.lines() {
         let mut numbers = line.split(' ').map(|number| number.parse::<u64>().ok());
         let node = NodeId(numbers.next()??);
@@ -63,7 +63,10 @@ mod tests {
             incarnation: 2,
             lsn: 4711,
         };
-        Positions::from([(NodeId(0), position), (NodeId(12), position)])
+        let mut positions = Positions::default();
+        positions.insert(NodeId(0), position);
+        positions.insert(NodeId(12), position);
+        positions
     }
 
     #[test]

@@ -403,7 +403,9 @@ fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Find
 /// Finds a leader that still counts a stale incarnation of a node as a member.
 fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -> Option<Finding> {
     let incarnations = of.view.nodes.iter().filter_map(|row| row.status.as_ref());
+    // A node that has not opened its log has no incarnation, and is reported as not ready.
     let incarnations: BTreeMap<u64, u64> = incarnations
+        .filter(|status| status.incarnation > 0)
         .map(|status| (status.node_id, status.incarnation))
         .collect();
     let is_stale = |node: u64, incarnation: u64| {

@@ -22,7 +22,7 @@ pub(super) fn read_absences(cluster: &Cluster, view: &ClusterView) -> Absences {
             continue;
         };
 
-        if status.disk_stalled {
+        if status.disk_stalled || status.disk_full {
             down.insert(row.node_id);
         }
         for peer in &status.peers {

@@ -125,6 +125,12 @@ impl LostEntries {
             has_diverged,
         })
     }
+
+    /// Whether the other nodes have lost metadata entries that this one has applied. They may then have given the id of a
+    /// local Raft group to another partition, so only the metadata group may take their messages.
+    pub fn makes_group_ids_ambiguous(self) -> bool {
+        self.group == GroupUid::META && self.has_diverged
+    }
 }
 
 /// Whether a node has an identity that has outlived its log. With an empty log it would vote as its old self.

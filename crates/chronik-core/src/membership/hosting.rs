@@ -18,13 +18,15 @@ pub struct NewReplica {
 /// Returns the replica of a partition that `me`, this incarnation of the node, should have, if any.
 ///
 /// A restored cluster starts with one node, which has all partitions until the other nodes have joined, whether they are
-/// assigned to it or not.
+/// assigned to it or not. An initial voter that is being reassigned away may have been down since the topic was created,
+/// and the partition may need it for its first leader.
 pub fn plan_replica(me: ReplicaId, partition: &Partition, is_restored: bool) -> Option<NewReplica> {
     let id = me.with_removal_count(partition.removal_count(me.node()));
     let is_initial_voter = partition.initial_voters.contains(&id);
+    let is_leaving = partition.all_replicas().contains(&me.node());
     let is_hosted = partition.replicas.contains(&me.node())
         || partition.observers.contains(&me.node())
-        || (is_initial_voter && is_restored);
+        || (is_initial_voter && (is_restored || is_leaving));
     if !is_hosted {
         return None;
     }

@@ -21,13 +21,13 @@ fn at(lsn: u64) -> Position {
 }
 
 fn restarted_at(lsn: u64) -> Witness<Duration> {
-    Witness::new(at(lsn), Positions::new(), Some(WAIT), Duration::ZERO)
+    Witness::new(at(lsn), Positions::default(), Some(WAIT), Duration::ZERO)
 }
 
 fn heard(position: Position) -> Exchange {
     Exchange {
-        own: None,
-        yours: Some(position),
+        yours: vec![position],
+        ..Exchange::default()
     }
 }
 
@@ -45,9 +45,11 @@ fn only_a_later_position_of_the_same_incarnation_is_evidence() {
         (earlier_directory, false, false),
     ] {
         let mut witness = restarted_at(100);
-        witness.receive(PEER, heard(told), has_recovered);
+        witness.receive(PEER, &heard(told), has_recovered);
         assert_eq!(witness.evidence().is_some(), is_evidence, "{told:?}");
-        assert_eq!(witness.compose(PEER, 100).own.is_none(), is_evidence);
+        let response = witness.compose(PEER, 100);
+        assert_eq!(response.has_gone_on, has_recovered);
+        assert_eq!(response.own.is_none(), is_evidence || has_recovered);
     }
 }
 
@@ -55,18 +57,49 @@ fn only_a_later_position_of_the_same_incarnation_is_evidence() {
 fn a_peer_that_repeats_what_this_process_has_told_it_is_no_witness() {
     let mut witness = restarted_at(100);
     assert_eq!(witness.compose(PEER, 150).own, None);
-    witness.receive(PEER, heard(at(100)), false);
+    witness.receive(PEER, &heard(at(100)), false);
     assert_eq!(witness.compose(PEER, 150).own, Some(at(150)));
 
-    witness.receive(PEER, heard(at(150)), false);
-    witness.receive_from_unknown(PEER, heard(at(150)), &Catalog::default());
+    witness.receive(PEER, &heard(at(150)), false);
+    witness.receive_from_unknown(PEER, &heard(at(150)), &Catalog::default());
     assert_eq!(witness.evidence(), None);
+}
+
+#[test]
+fn a_start_with_an_empty_disk_does_not_erase_the_position_of_the_replaced_incarnation() {
+    let mut peer = restarted_at(0);
+    let successor = Position {
+        incarnation: 2,
+        lsn: 3,
+    };
+    for own in [Some(at(500)), Some(successor)] {
+        let exchange = Exchange {
+            own,
+            ..Exchange::default()
+        };
+        peer.receive(OTHER, &exchange, false);
+    }
+
+    let mut older_copy = restarted_at(100);
+    older_copy.receive(PEER, &peer.compose(OTHER, 0), false);
+    assert!(older_copy.evidence().is_some());
+}
+
+#[test]
+fn an_older_copy_whose_log_has_grown_is_recognized_by_a_peer_that_it_does_not_know() {
+    let mut witness = restarted_at(900);
+    witness.receive_from_unknown(PEER, &heard(at(500)), &Catalog::default());
+    // The peer's registration may still be in the part of the metadata log that is not applied.
+    assert_eq!(witness.evidence(), None);
+
+    witness.check_strangers(&Catalog::default());
+    assert!(witness.evidence().is_some());
 }
 
 #[test]
 fn a_peer_that_is_down_delays_only_the_sole_voters_and_only_for_a_while() {
     let mut witness = restarted_at(100);
-    witness.receive(PEER, heard(at(100)), false);
+    witness.receive(PEER, &heard(at(100)), false);
     witness.compare(PEER, &[], &Catalog::default(), |_| None);
     witness.update(&[PEER, OTHER], Duration::ZERO);
     assert!(!witness.accepts_messages_from(PEER));
@@ -86,11 +119,11 @@ fn stored_positions_lag_by_minutes_except_for_the_first() {
     for minute in 0..=15 {
         let exchange = Exchange {
             own: Some(at(minute)),
-            yours: None,
+            ..Exchange::default()
         };
-        witness.receive(PEER, exchange, false);
+        witness.receive(PEER, &exchange, false);
         if let Some(positions) = witness.take_due_positions(Duration::from_mins(minute)) {
-            stored.push((minute, positions[&PEER].lsn));
+            stored.push((minute, positions.lsn(PEER, 1).unwrap()));
         }
     }
     assert_eq!(stored, [(0, 0), (10, 5), (15, 10)]);

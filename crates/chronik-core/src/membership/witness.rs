@@ -32,15 +32,22 @@ pub struct Position {
     pub lsn: u64,
 }
 
-pub type Positions = BTreeMap<NodeId, Position>;
+/// How many incarnations of one peer are remembered. One that was replaced may come back, if its successor began by mistake.
+const KEPT_INCARNATIONS: usize = 8;
+
+/// The last position of each incarnation of each peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Positions(BTreeMap<NodeId, BTreeMap<u64, u64>>);
 
 /// What two nodes tell each other, in a request and in its response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
     /// The sender's position. It is left out until the receiver has said what it heard last, and that has been checked.
     pub own: Option<Position>,
-    /// The last position that the sender has heard from the receiver.
-    pub yours: Option<Position>,
+    /// The last position that the sender has heard from each incarnation of the receiver's node.
+    pub yours: Vec<Position>,
+    /// The sender runs from an older copy, and had recovered with a majority before the receiver could tell it.
+    pub has_gone_on: bool,
 }
 
 /// A replica's commit index, as its node reports it to the only voter of the group.
@@ -51,7 +58,7 @@ pub struct Committed {
     pub index: u64,
 }
 
-/// Why the data directory is known to be an older copy.
+/// Why the data directory is known to be from another moment than those of the peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Evidence {
     #[error(
@@ -66,6 +73,10 @@ pub enum Evidence {
         "it counts as the only voter of Raft group {group}, but node {witness} has later entries of that group"
     )]
     SoleVoter { witness: NodeId, group: GroupUid },
+    #[error("it has been in contact with node {witness}, which its metadata log does not list")]
+    ForgottenPeer { witness: NodeId },
+    #[error("node {witness} went back to an older copy, and a majority has gone on from there")]
+    LeftBehind { witness: NodeId },
 }
 
 /// What one process knows of its peers' logs, and what they have said about its own.
@@ -81,6 +92,10 @@ pub struct Witness<T> {
     /// The peers that have also reported their commit indexes.
     compared: BTreeSet<NodeId>,
     unreachable: BTreeSet<NodeId>,
+    /// The nodes that have heard from this incarnation, and were not known here when they said so.
+    strangers: BTreeSet<NodeId>,
+    /// The peers that remember more than this node, but came too late to stop it.
+    left_behind: BTreeSet<NodeId>,
     may_vote: bool,
     may_lead_alone: bool,
     evidence: Option<Evidence>,
@@ -101,6 +116,8 @@ impl<T: Time> Witness<T> {
             answered: BTreeSet::new(),
             compared: BTreeSet::new(),
             unreachable: BTreeSet::new(),
+            strangers: BTreeSet::new(),
+            left_behind: BTreeSet::new(),
             may_vote: wait.is_none(),
             may_lead_alone: wait.is_none(),
             evidence: None,
@@ -134,7 +151,8 @@ impl<T: Time> Witness<T> {
     /// Returns what to tell a peer while the log is durable up to `lsn`.
     pub fn compose(&self, peer: NodeId, lsn: u64) -> Exchange {
         // A position of an older copy would replace the peer's proof.
-        let own = if self.evidence.is_none() && self.answered.contains(&peer) {
+        let has_gone_on = self.left_behind.contains(&peer);
+        let own = if self.evidence.is_none() && self.answered.contains(&peer) && !has_gone_on {
             Some(Position { lsn, ..self.start })
         } else {
             None
@@ -142,18 +160,31 @@ impl<T: Time> Witness<T> {
 
         Exchange {
             own,
-            yours: self.heard.get(&peer).copied(),
+            yours: self.heard.of_node(peer).collect(),
+            has_gone_on,
         }
     }
 
     /// Takes what a member of the cluster tells.
     ///
     /// `has_recovered` says that every local replica has caught up with a leader that other nodes have elected too. What the
-    /// node may have forgotten no longer matters then. If the peer has entries that this majority lacks, it is the peer that
-    /// has to rejoin.
-    pub fn receive(&mut self, peer: NodeId, exchange: Exchange, has_recovered: bool) {
+    /// node may have forgotten no longer matters then, and it is the peer that has to rejoin. Raft alone might not show that:
+    /// the majority may have used the terms of the forgotten entries again.
+    pub fn receive(&mut self, peer: NodeId, exchange: &Exchange, has_recovered: bool) {
+        // A new incarnation of the peer has heard nothing, and is not left behind.
+        if self.find_own_position(exchange).is_none() {
+            self.left_behind.remove(&peer);
+        }
         if !has_recovered {
             self.check_position(peer, exchange);
+        } else if self.find_later_position(peer, exchange).is_some() {
+            self.left_behind.insert(peer);
+        }
+
+        let has_heard_of_peer = self.heard.of_node(peer).next().is_some();
+        if exchange.has_gone_on && has_heard_of_peer {
+            self.evidence
+                .get_or_insert(Evidence::LeftBehind { witness: peer });
         }
         self.answered.insert(peer);
 
@@ -164,18 +195,44 @@ impl<T: Time> Witness<T> {
 
     /// Takes what a node tells that has this cluster's history, but is not known here. Only the only voter of the metadata
     /// group believes it: any other node learns of its new peers when it looks for a leader.
-    pub fn receive_from_unknown(&mut self, peer: NodeId, exchange: Exchange, catalog: &Catalog) {
-        if catalog.meta_voters.len() <= 1 {
-            self.check_position(peer, exchange);
+    pub fn receive_from_unknown(&mut self, peer: NodeId, exchange: &Exchange, catalog: &Catalog) {
+        if catalog.meta_voters.len() > 1 {
+            return;
+        }
+
+        self.check_position(peer, exchange);
+        if self.find_own_position(exchange).is_some() && !self.answered.contains(&peer) {
+            self.strangers.insert(peer);
         }
     }
 
-    fn check_position(&mut self, witness: NodeId, exchange: Exchange) {
-        if let Some(told) = exchange.yours
-            && !self.answered.contains(&witness)
-            && told.incarnation == self.start.incarnation
-            && told.lsn > self.start.lsn
-        {
+    /// Takes a catalog that has all committed entries. A node tells its position only to members, so it must know every node
+    /// that has heard one. This holds even if an older copy has run for so long that its log has passed that position.
+    pub fn check_strangers(&mut self, catalog: &Catalog) {
+        for witness in std::mem::take(&mut self.strangers) {
+            let has_left = catalog
+                .ending(witness, catalog.incarnation(witness))
+                .is_some();
+            if !catalog.nodes.contains_key(&witness) && !has_left {
+                self.evidence
+                    .get_or_insert(Evidence::ForgottenPeer { witness });
+            }
+        }
+    }
+
+    fn find_own_position(&self, exchange: &Exchange) -> Option<Position> {
+        let mut told = exchange.yours.iter().copied();
+        told.find(|told| told.incarnation == self.start.incarnation)
+    }
+
+    /// Returns a position that the peer has heard from an earlier process, if this one's log ended before it.
+    fn find_later_position(&self, peer: NodeId, exchange: &Exchange) -> Option<Position> {
+        let told = self.find_own_position(exchange)?;
+        (!self.answered.contains(&peer) && told.lsn > self.start.lsn).then_some(told)
+    }
+
+    fn check_position(&mut self, witness: NodeId, exchange: &Exchange) {
+        if let Some(told) = self.find_later_position(witness, exchange) {
             self.evidence.get_or_insert(Evidence::Position {
                 witness,
                 told: told.lsn,
@@ -232,10 +289,11 @@ impl<T: Time> Witness<T> {
         }
 
         // The first position of a new peer is stored at once. It shows that the peer's directory has known this node.
-        for (peer, position) in &self.heard {
+        for (peer, position) in self.heard.iter() {
             for older in [&mut self.stored, &mut self.aging] {
-                if older.get(peer).is_none_or(|old| !old.precedes(*position)) {
-                    older.insert(*peer, *position);
+                let old_lsn = older.lsn(peer, position.incarnation);
+                if old_lsn.is_none_or(|lsn| lsn > position.lsn) {
+                    older.insert(peer, position);
                 }
             }
         }
@@ -252,9 +310,27 @@ impl<T: Time> Witness<T> {
     }
 }
 
-impl Position {
-    fn precedes(self, later: Position) -> bool {
-        self.incarnation == later.incarnation && self.lsn <= later.lsn
+impl Positions {
+    pub fn insert(&mut self, node: NodeId, position: Position) {
+        let incarnations = self.0.entry(node).or_default();
+        incarnations.insert(position.incarnation, position.lsn);
+        if incarnations.len() > KEPT_INCARNATIONS {
+            incarnations.pop_first();
+        }
+    }
+
+    pub fn lsn(&self, node: NodeId, incarnation: u64) -> Option<u64> {
+        self.0.get(&node)?.get(&incarnation).copied()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (NodeId, Position)> {
+        let nodes = self.0.keys();
+        nodes.flat_map(|node| self.of_node(*node).map(|position| (*node, position)))
+    }
+
+    fn of_node(&self, node: NodeId) -> impl Iterator<Item = Position> {
+        let incarnations = self.0.get(&node).into_iter().flatten();
+        incarnations.map(|(&incarnation, &lsn)| Position { incarnation, lsn })
     }
 }
 

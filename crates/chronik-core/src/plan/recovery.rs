@@ -29,6 +29,8 @@ pub struct ReplicaLog {
     pub pending_voters: Vec<Vec<u64>>,
     /// Some of its entries are known to be unreadable.
     pub is_damaged: bool,
+    /// Its data directory is an older copy. A recovery may keep its log, but it does not vote without one.
+    pub is_outdated: bool,
 }
 
 /// The recovery of a partition, as an operator sees it.
@@ -115,10 +117,16 @@ const MAX_SKIPPED_METADATA_ENTRIES: u64 = 1_000_000;
 const SURVEY_VERSION: u8 = 1;
 /// The promoted zone follows the survivors.
 const SURVEY_WITH_PROMOTION: u8 = 2;
+/// The flags of an encoded [`ReplicaLog`].
+const DAMAGED: u8 = 1;
+const OUTDATED: u8 = 2;
 
 /// Whether these replicas of one Raft group can elect a leader, and keep one through the membership changes in its log.
 pub fn has_majority(logs: &[ReplicaLog]) -> bool {
-    let is_present = |voter: u64| logs.iter().any(|log| log.replica.0 == voter);
+    let is_present = |voter: u64| {
+        logs.iter()
+            .any(|log| log.replica.0 == voter && !log.is_outdated)
+    };
     let is_majority =
         |voters: &Vec<u64>| Members::of_voters(voters.clone()).is_majority(is_present);
     most_up_to_date(logs).is_some_and(|best| {
@@ -226,6 +234,7 @@ impl ReplicaLog {
             members: group.members(),
             pending_voters: group.pending_voters(),
             is_damaged: false,
+            is_outdated: false,
         }
     }
 
@@ -243,14 +252,14 @@ impl ReplicaLog {
             out.count(voters.len());
             voters.iter().for_each(|voter| _ = out.u64(*voter));
         }
-        out.u8(self.is_damaged.into());
+        out.u8((u8::from(self.is_damaged) * DAMAGED) | (u8::from(self.is_outdated) * OUTDATED));
     }
 
     fn decode(input: &mut Reader<'_>) -> Result<ReplicaLog, WireError> {
         let voters = |input: &mut Reader<'_>| -> Result<Vec<u64>, WireError> {
             (0..input.count(8)?).map(|_| input.u64()).collect()
         };
-        let log = ReplicaLog {
+        let mut log = ReplicaLog {
             replica: ReplicaId(input.u64()?),
             term: input.u64()?,
             last_term: input.u64()?,
@@ -260,8 +269,12 @@ impl ReplicaLog {
             pending_voters: (0..input.count(4)?)
                 .map(|_| voters(input))
                 .collect::<Result<_, _>>()?,
-            is_damaged: input.u8()? != 0,
+            is_damaged: false,
+            is_outdated: false,
         };
+        let flags = input.u8()?;
+        log.is_damaged = flags & DAMAGED != 0;
+        log.is_outdated = flags & OUTDATED != 0;
 
         if log.last_index < MAX_POSITION {
             Ok(log)
@@ -274,6 +287,13 @@ impl ReplicaLog {
 impl Survivor {
     pub fn node(&self) -> NodeId {
         self.metadata.replica.node()
+    }
+
+    /// Notes that the data directory is known to be an older copy.
+    pub fn mark_outdated(&mut self) {
+        for log in self.partitions.values_mut().chain([&mut self.metadata]) {
+            log.is_outdated = true;
+        }
     }
 
     /// Whether both are the same data directory with the same logs. A start changes the logs of sole voters.

@@ -55,6 +55,7 @@ fn log(node: u64, voters: &[u64], (last_term, last_index): (u64, u64)) -> Replic
         members: Members::of_voters(voters.iter().map(|voter| replica(voter).0).collect()),
         pending_voters: Vec::new(),
         is_damaged: false,
+        is_outdated: false,
     }
 }
 
@@ -172,6 +173,17 @@ fn an_intact_replica_wins_a_tie_and_a_longer_damaged_one_is_reported() {
         (partition.recovery.replica.node().0, partition.is_damaged)
     };
     assert_eq!([kept(9), kept(10)], [(1, false), (2, true)]);
+}
+
+#[test]
+fn an_older_copy_is_a_survivor_but_makes_no_majority() {
+    let mut survey = two_of_five();
+    survey.survivors.push(survivor(3, (2, 10)));
+    assert_eq!(survey.plan().unwrap_err(), PlanError::HasMajority);
+
+    survey.survivors[2].mark_outdated();
+    let plan = Survey::decode(&survey.encode()).unwrap().plan().unwrap();
+    assert_eq!(plan.lost_nodes(), [NodeId(4), NodeId(5)]);
 }
 
 #[test]

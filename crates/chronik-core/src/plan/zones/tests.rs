@@ -308,6 +308,7 @@ fn a_promoted_zone_continues_from_its_observers_without_the_lost_nodes() {
             members: Members::of_voters(Vec::from([1, 2, 3].map(|id| replica(id).0))),
             pending_voters: Vec::new(),
             is_damaged: false,
+            is_outdated: false,
         };
 
         let observed = before

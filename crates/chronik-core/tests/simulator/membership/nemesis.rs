@@ -140,6 +140,10 @@ pub(super) fn is_degraded(world: &World) -> bool {
     })
 }
 
+fn has_three_voters(members: &Members) -> bool {
+    members.voters.len() >= 3 && (!members.is_joint() || members.voters_outgoing.len() >= 3)
+}
+
 fn may_lose_disk(world: &World, operator: &mut Operator, node: NodeId) -> bool {
     let history = &world.history;
     if is_degraded(world) || world.running(node).is_none() {
@@ -167,10 +171,21 @@ fn may_lose_disk(world: &World, operator: &mut Operator, node: NodeId) -> bool {
         .map(|partition| partition.group);
 
     groups.chain([GroupUid::META]).all(|group| {
-        let has_three_voters = history.members(group).is_some_and(|members| {
-            members.voters.len() >= 3 && (!members.is_joint() || members.voters_outgoing.len() >= 3)
-        });
-        has_three_voters && !operator.shrinking.contains(&group)
+        let Some(members) = history.members(group) else {
+            return false;
+        };
+        // A voter that has not learned of the last membership change needs a majority of the members before it.
+        let others = world
+            .nodes_in_use()
+            .into_iter()
+            .filter(|other| *other != node);
+        let logs = others.filter_map(|other| world.machine(other).directory.log.as_ref());
+        let mut voters = logs
+            .filter_map(|log| log.replicas.get(&group))
+            .filter(|replica| members.is_voter(replica.id.0));
+        has_three_voters(members)
+            && voters.all(|replica| has_three_voters(&replica.stored.members))
+            && !operator.shrinking.contains(&group)
     })
 }
 
@@ -185,10 +200,8 @@ fn can_recognize(world: &World, peer: NodeId, node: NodeId, snapshot: &Directory
     }
 
     let sole_logs = sole_voter_logs(snapshot);
-    let heard = process.witness.heard().get(&node);
-    let has_heard_more = heard.is_some_and(|heard| {
-        heard.incarnation == snapshot.incarnation && heard.lsn > snapshot.lsn()
-    });
+    let heard = process.witness.heard().lsn(node, snapshot.incarnation);
+    let has_heard_more = heard.is_some_and(|lsn| lsn > snapshot.lsn());
     // A cluster of one node asks no peer.
     let has_committed_more = !sole_logs.contains_key(&GroupUid::META)
         && sole_logs.iter().any(|(group, last_index)| {

@@ -190,7 +190,7 @@ impl Process {
             if let Message::PositionsRequest(exchange) = message {
                 let exchange = censor(exchange, io.bug);
                 self.witness
-                    .receive_from_unknown(from, exchange, &self.catalog);
+                    .receive_from_unknown(from, &exchange, &self.catalog);
             }
             return;
         }
@@ -242,7 +242,7 @@ impl Process {
                 replica.raft.is_caught_up() && replica.raft.leadership().leader != 0
             });
         self.witness
-            .receive(from, censor(exchange, io.bug), has_recovered);
+            .receive(from, &censor(exchange, io.bug), has_recovered);
     }
 
     fn sole_last_index(&self, group: GroupUid) -> Option<u64> {
@@ -382,6 +382,10 @@ impl Process {
             }
         }
         self.witness.update(&peers, io.now);
+        let metadata = self.replicas.get(&GroupUid::META);
+        if metadata.is_some_and(|replica| replica.raft.is_caught_up()) {
+            self.witness.check_strangers(&self.catalog);
+        }
     }
 
     /// The failure detector reports that a peer has a new process.
@@ -719,7 +723,7 @@ impl Process {
 fn censor(exchange: Exchange, bug: Option<Bug>) -> Exchange {
     match bug {
         Some(Bug::OlderCopyVotes | Bug::EmptyLogVotes) => Exchange {
-            yours: None,
+            yours: Vec::new(),
             ..exchange
         },
         _ => exchange,
