@@ -398,6 +398,9 @@ fn check_other_nodes_are_down(
 fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
     let list = |nodes: &[NodeId]| {
         let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        if nodes.is_empty() {
+            return "none".to_owned();
+        }
         nodes.join(", ")
     };
     let survivors: Vec<NodeId> = survey.survivors.iter().map(Survivor::node).collect();
