@@ -213,7 +213,8 @@ impl<T: Time> Witness<T> {
             let has_left = catalog
                 .ending(witness, catalog.incarnation(witness))
                 .is_some();
-            if !catalog.nodes.contains_key(&witness) && !has_left {
+            let mut admitted = catalog.members().chain(catalog.meta_learners());
+            if !admitted.any(|node| node == witness) && !has_left {
                 self.evidence
                     .get_or_insert(Evidence::ForgottenPeer { witness });
             }

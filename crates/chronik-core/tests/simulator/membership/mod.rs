@@ -138,21 +138,22 @@ fn planted_bugs_are_detected() {
 #[ignore = "minutes without optimization"]
 fn every_planted_fault_is_detected() {
     for (bug, _) in BUGS {
-        find_detecting_seed(bug, 1..1 + setting("CHRONIK_SIM_SEEDS", 2000));
+        let seed = find_detecting_seed(bug, 1..1 + setting("CHRONIK_SIM_SEEDS", 2000));
+        println!("{bug:?}: seed {seed}");
     }
 }
 
-fn find_detecting_seed(bug: Bug, seeds: Range<u64>) {
+fn find_detecting_seed(bug: Bug, seeds: Range<u64>) -> u64 {
     let outcome = run_all(seeds.clone(), Some(bug));
     let failure = outcome.failures.first();
     let failure = failure.unwrap_or_else(|| panic!("{bug:?} survives the seeds {seeds:?}"));
-    println!("{bug:?}: seed {} finds: {}", failure.seed, failure.reason);
 
     let control = run(failure.seed, None).err();
     assert!(
         control.is_none(),
         "the seed also fails without {bug:?}: {control:?}"
     );
+    failure.seed
 }
 
 /// Runs seeds on two threads. With a bug, it stops at the first failure.
