@@ -176,6 +176,9 @@ pub fn run(config: &Config, request: &RecoverRequest) -> Result<String, RecoverE
             let mut survivor = log.survivor().clone();
             drop(log);
             mark_damaged_replicas(&options(), &mut survivor)?;
+            if data_dir.is_outdated() {
+                survivor.mark_outdated();
+            }
             add_to_plan(file, survivor, promoted_zone.clone())?
         }
         RecoverRequest::Apply {
@@ -395,6 +398,9 @@ fn check_other_nodes_are_down(
 fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
     let list = |nodes: &[NodeId]| {
         let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        if nodes.is_empty() {
+            return "none".to_owned();
+        }
         nodes.join(", ")
     };
     let survivors: Vec<NodeId> = survey.survivors.iter().map(Survivor::node).collect();
