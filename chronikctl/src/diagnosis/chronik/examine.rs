@@ -442,8 +442,10 @@ fn check_elections(of: &Evidence) -> Vec<Finding> {
         _ => change.at_ms >= last_start,
     };
     let mut by_group: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    // The Raft group of a deleted topic is named by its id. Its elections no longer matter.
     let recent = changes
         .iter()
+        .filter(|change| change.group != change.group_id.to_string())
         .filter(|change| change.at_ms >= since && change.leader.is_some());
 
     for change in recent.filter(is_unexplained) {

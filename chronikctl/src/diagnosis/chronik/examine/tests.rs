@@ -372,6 +372,12 @@ fn what_a_finished_restart_explains_is_only_a_note() {
 
     evidence.history.changes = vec![change("suspected"); MANY_ELECTIONS];
     assert_eq!(codes(&evidence), ["ELECTION_STORM", "PAST_EVENTS"]);
+
+    let mut deleted = evidence.clone();
+    for change in &mut deleted.history.changes {
+        change.group = change.group_id.to_string();
+    }
+    assert!(!codes(&deleted).contains(&"ELECTION_STORM".to_owned()));
     evidence.view.nodes[1].status.as_mut().unwrap().now_ms += ELECTIONS_WITHIN_MS;
     assert_eq!(codes(&evidence), ["PAST_EVENTS"]);
 }
