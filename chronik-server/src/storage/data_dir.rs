@@ -37,7 +37,9 @@ pub struct DataDir {
 pub(crate) enum Amnesia {
     #[error("the log in `wal/` is gone")]
     LogMissing,
-    #[error("the data directory is an older copy")]
+    #[error(
+        "the data directory is an older copy, or does not fit the others after volume snapshots of different moments"
+    )]
     OlderCopy,
 }
 
