@@ -220,6 +220,9 @@ fn a_node_rejoins_a_majority_that_went_back_and_has_used_the_same_terms_again() 
     three.cluster.start().unwrap();
     create_on(&three, "forgotten", &ALL);
     write_records(&three, "forgotten", "secret");
+    // A start tells the peers the position at once.
+    three.cluster.stop().unwrap();
+    three.cluster.start().unwrap();
     three.cluster.stop().unwrap();
     assert_node_3_rejoins_the_older_majority(&mut three);
 }
