@@ -150,7 +150,7 @@ mod tests {
             let settings = Settings {
                 uid: GroupUid(9),
                 replica,
-                boot: 1,
+                boot: replica,
                 election_ticks: ELECTION_TICKS,
                 heartbeat_ticks: 2,
                 applies_entries: false,
