@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::membership::fencing::LostEntries;
-use chronik_core::membership::witness::{
-    Committed, Evidence, Exchange, Position, Positions, Witness,
-};
+use chronik_core::membership::witness::{Committed, Evidence, Exchange, Memory, Position, Witness};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
@@ -31,6 +29,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The response of a node that has no cluster yet, or does not know the sender.
 const NOTHING_KNOWN: Exchange = Exchange {
     own: None,
+    start_lsn: 0,
     yours: Vec::new(),
     has_gone_on: false,
 };
@@ -89,7 +88,7 @@ impl SharedWitness {
 
     /// Begins to take part, unless it does already. With a `wait`, the node takes no Raft messages until its peers have
     /// answered.
-    pub(crate) fn begin(&self, incarnation: u64, stored: Positions, wait: Option<Duration>) {
+    pub(crate) fn begin(&self, incarnation: u64, stored: Memory, wait: Option<Duration>) {
         let start = Position {
             incarnation,
             lsn: self.start_lsn,
@@ -111,9 +110,9 @@ impl SharedWitness {
         }
     }
 
-    /// The latest positions of the peers, if the node belongs to a cluster.
-    pub(crate) fn heard(&self) -> Option<Positions> {
-        self.with(|witness| witness.heard().clone())
+    /// What a stopping node leaves for its next process, if it belongs to a cluster.
+    pub(crate) fn final_memory(&self) -> Option<Memory> {
+        self.with(|witness| witness.final_memory())
     }
 
     /// Takes the failure detector's report that this process of a peer responds.
@@ -209,7 +208,8 @@ impl SharedWitness {
             }
 
             let peers = self.list_peers();
-            self.with(|witness| witness.update(&peers, Instant::now()));
+            let has_recovered = self.has_recovered();
+            self.with(|witness| witness.update(&peers, has_recovered, Instant::now()));
             if let Some(evidence) = self.with(|witness| witness.evidence()).flatten() {
                 return evidence;
             }
@@ -217,9 +217,11 @@ impl SharedWitness {
                 has_released = self.shard.release_sole_voters().await;
             }
 
-            let positions = self.with(|witness| witness.take_due_positions(Instant::now()));
-            if let Some(positions) = positions.flatten() {
-                store_positions(data_dir.clone(), positions).await;
+            let due = self.with(|witness| witness.take_due_memory(Instant::now()));
+            if let Some(memory) = due.flatten()
+                && store_memory(data_dir.clone(), memory).await
+            {
+                self.with(Witness::on_stored);
             }
         }
     }
@@ -333,11 +335,15 @@ impl SharedWitness {
     }
 
     fn receive(&self, peer: NodeId, exchange: &Exchange) {
-        let health = self.health.borrow().clone();
-        let has_recovered = health.not_ready.is_none()
-            && !health.has_leaderless_replica
-            && self.broker.view().catalog.meta_voters.len() > 1;
+        let has_recovered = self.has_recovered();
         self.with(|witness| witness.receive(peer, exchange, has_recovered));
+    }
+
+    fn has_recovered(&self) -> bool {
+        let health = self.health.borrow().clone();
+        health.not_ready.is_none()
+            && !health.has_leaderless_replica
+            && self.broker.view().catalog.meta_voters.len() > 1
     }
 
     fn with<T>(&self, access: impl FnOnce(&mut Witness<Instant>) -> T) -> Option<T> {
@@ -349,10 +355,12 @@ impl SharedWitness {
     }
 }
 
-/// A failure leaves older positions in the file, which accuse no peer wrongly.
-pub(crate) async fn store_positions(data_dir: Arc<DataDir>, positions: Positions) {
-    let written = tokio::task::spawn_blocking(move || data_dir.write_peer_positions(&positions));
-    if let Err(error) = written.await.expect("writing does not panic") {
+/// Returns whether the memory is durable. A failure leaves older positions in the file, which accuse no peer wrongly.
+pub(crate) async fn store_memory(data_dir: Arc<DataDir>, memory: Memory) -> bool {
+    let written = tokio::task::spawn_blocking(move || data_dir.write_peer_positions(&memory));
+    let result = written.await.expect("writing does not panic");
+    if let Err(error) = &result {
         warn!(%error, "cannot store the log positions of the other nodes");
     }
+    result.is_ok()
 }

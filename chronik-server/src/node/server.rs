@@ -723,10 +723,10 @@ async fn shut_down(
     _ = tokio::task::spawn_blocking(move || shard_thread.join()).await;
 
     close_peers.send_replace(true);
-    if let Some(positions) = services.witness.heard()
-        && positions.iter().next().is_some()
+    if let Some(memory) = services.witness.final_memory()
+        && memory != Default::default()
     {
-        witness::store_positions(services.data_dir, positions).await;
+        witness::store_memory(services.data_dir, memory).await;
     }
     if let Some(traces) = traces {
         traces.stop().await;

@@ -24,6 +24,7 @@ fn exchange() -> Exchange {
         lsn: 4711,
     };
     Exchange {
+        start_lsn: 7,
         own: None,
         yours: vec![position],
         has_gone_on: true,

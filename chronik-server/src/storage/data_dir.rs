@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use chronik_core::discovery::RetiredAddresses;
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::membership::fencing;
-use chronik_core::membership::witness::Positions;
+use chronik_core::membership::witness::Memory;
 
 use crate::config::Config;
 
@@ -300,12 +300,12 @@ impl DataDir {
     }
 
     /// The log positions that this node has heard from its peers.
-    pub(crate) fn read_peer_positions(&self) -> Positions {
+    pub(crate) fn read_peer_positions(&self) -> Memory {
         peer_positions::read(&self.path)
     }
 
-    pub(crate) fn write_peer_positions(&self, positions: &Positions) -> Result<(), DataDirError> {
-        peer_positions::write(&self.path, positions)
+    pub(crate) fn write_peer_positions(&self, memory: &Memory) -> Result<(), DataDirError> {
+        peer_positions::write(&self.path, memory)
     }
 
     /// Returns why the node must not vote or lead with this directory, as far as the directory itself shows that.

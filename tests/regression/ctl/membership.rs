@@ -227,6 +227,24 @@ fn a_node_rejoins_a_majority_that_went_back_and_has_used_the_same_terms_again() 
     assert_node_3_rejoins_the_older_majority(&mut three);
 }
 
+#[test]
+#[ignore = "full: a variant of the test above"]
+fn a_node_that_has_crashed_still_knows_that_its_peers_had_started_again() {
+    let mut three = Three::with_topic(TOPIC);
+    three.cluster.stop().unwrap();
+    for id in [1, 2] {
+        copy_directory(&three, id);
+    }
+    three.cluster.start().unwrap();
+    create_on(&three, "forgotten", &ALL);
+    write_records(&three, "forgotten", "secret");
+    three.await_caught_up();
+    for id in [3, 2, 1] {
+        three.cluster.node_mut(id).kill().unwrap();
+    }
+    assert_node_3_rejoins_the_older_majority(&mut three);
+}
+
 /// Nodes 1 and 2 go back to their snapshots, and create a topic before node 3 starts.
 fn assert_node_3_rejoins_the_older_majority(three: &mut Three) {
     for id in [1, 2] {

@@ -4,39 +4,56 @@ use std::fs;
 use std::path::Path;
 
 use chronik_core::ids::NodeId;
-use chronik_core::membership::witness::{Position, Positions};
+use chronik_core::membership::witness::{Memory, Position};
 
 use super::{DataDirError, replace_file};
 
 pub(super) const FILE: &str = "peer-positions";
 
+const UNANSWERED: &str = "unanswered ";
+const RECOVERED: &str = "recovered";
+
 /// A file that is missing or damaged counts as empty: a wrong position would stop a healthy peer.
-pub(super) fn read(directory: &Path) -> Positions {
+pub(super) fn read(directory: &Path) -> Memory {
     let text = fs::read_to_string(directory.join(FILE)).unwrap_or_default();
     parse(&text).unwrap_or_default()
 }
 
-pub(super) fn write(directory: &Path, positions: &Positions) -> Result<(), DataDirError> {
-    replace_file(directory, FILE, &format(positions))
+pub(super) fn write(directory: &Path, memory: &Memory) -> Result<(), DataDirError> {
+    replace_file(directory, FILE, &format(memory))
 }
 
-/// The first line is the checksum of the others, each of which has a node id, an incarnation and an LSN.
-fn format(positions: &Positions) -> String {
-    let lines: String = positions
-        .iter()
-        .map(|(node, position)| format!("{node} {} {}\n", position.incarnation, position.lsn))
-        .collect();
+/// The first line is the checksum of the others. A position is a node id, an incarnation and an LSN.
+fn format(memory: &Memory) -> String {
+    let mut lines = String::new();
+    for (prefix, positions) in [("", &memory.heard), (UNANSWERED, &memory.unanswered)] {
+        for (node, Position { incarnation, lsn }) in positions.iter() {
+            lines += &format!("{prefix}{node} {incarnation} {lsn}\n");
+        }
+    }
+    if memory.has_recovered {
+        lines += &format!("{RECOVERED}\n");
+    }
     format!("{}\n{lines}", checksum(&lines))
 }
 
-fn parse(text: &str) -> Option<Positions> {
+fn parse(text: &str) -> Option<Memory> {
     let (found, lines) = text.split_once('\n')?;
     if found != checksum(lines) {
         return None;
     }
 
-    let mut positions = Positions::default();
+    let mut memory = Memory::default();
     for line in lines.lines() {
+        if line == RECOVERED {
+            memory.has_recovered = true;
+            continue;
+        }
+
+        let (positions, line) = match line.strip_prefix(UNANSWERED) {
+            Some(rest) => (&mut memory.unanswered, rest),
+            None => (&mut memory.heard, line),
+        };
         let mut numbers = line.split(' ').map(|number| number.parse::<u64>().ok());
         let node = NodeId(numbers.next()??);
         let position = Position {
@@ -45,7 +62,7 @@ fn parse(text: &str) -> Option<Positions> {
         };
         positions.insert(node, position);
     }
-    Some(positions)
+    Some(memory)
 }
 
 fn checksum(lines: &str) -> String {
@@ -58,15 +75,17 @@ mod tests {
 
     use super::*;
 
-    fn positions() -> Positions {
+    fn positions() -> Memory {
         let position = Position {
             incarnation: 2,
             lsn: 4711,
         };
-        let mut positions = Positions::default();
-        positions.insert(NodeId(0), position);
-        positions.insert(NodeId(12), position);
-        positions
+        let mut memory = Memory::default();
+        memory.heard.insert(NodeId(0), position);
+        memory.heard.insert(NodeId(12), position);
+        memory.unanswered.insert(NodeId(12), position);
+        memory.has_recovered = true;
+        memory
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::fencing::{
     Decision, Fenced, LostEntries, MemberStatus, Obstacle, RollbackVerdict, decide,
 };
-use super::witness::{Exchange, Position, Positions, Witness};
+use super::witness::{Exchange, Memory, Position, Witness};
 use crate::catalog::Catalog;
 use crate::ids::{GroupUid, NodeId};
 
@@ -21,7 +21,18 @@ fn at(lsn: u64) -> Position {
 }
 
 fn restarted_at(lsn: u64) -> Witness<Duration> {
-    Witness::new(at(lsn), Positions::default(), Some(WAIT), Duration::ZERO)
+    restarted_with(lsn, Memory::default())
+}
+
+fn restarted_with(lsn: u64, memory: Memory) -> Witness<Duration> {
+    Witness::new(at(lsn), memory, Some(WAIT), Duration::ZERO)
+}
+
+/// Returns what a process stores that has started at LSN 100 and has never reached its peer.
+fn memory_without_peer(has_recovered: bool) -> Memory {
+    let mut witness = restarted_at(100);
+    witness.update(&[PEER], has_recovered, WAIT);
+    witness.take_due_memory(WAIT).unwrap()
 }
 
 fn heard(position: Position) -> Exchange {
@@ -101,32 +112,60 @@ fn a_peer_that_is_down_delays_only_the_sole_voters_and_only_for_a_while() {
     let mut witness = restarted_at(100);
     witness.receive(PEER, &heard(at(100)), false);
     witness.compare(PEER, &[], &Catalog::default(), |_| None);
-    witness.update(&[PEER, OTHER], Duration::ZERO);
+    witness.update(&[PEER, OTHER], false, Duration::ZERO);
     assert!(!witness.accepts_messages_from(PEER));
 
     witness.on_unreachable(OTHER);
-    witness.update(&[PEER, OTHER], Duration::ZERO);
+    witness.update(&[PEER, OTHER], false, Duration::ZERO);
     assert!(witness.accepts_messages_from(PEER) && !witness.may_lead_alone());
 
-    witness.update(&[PEER, OTHER], WAIT);
+    witness.update(&[PEER, OTHER], false, WAIT);
     assert!(witness.may_lead_alone() && !witness.accepts_messages_from(OTHER));
 }
 
 #[test]
-fn stored_positions_lag_by_minutes_except_for_the_first() {
+fn an_older_copy_that_has_grown_and_restarted_is_recognized_by_the_peer_that_was_away() {
+    for (told, had_recovered, is_evidence, has_gone_on) in [
+        (100, false, false, false),
+        (500, false, true, false),
+        (500, true, false, true),
+        // The directory has gone back a second time.
+        (901, true, true, false),
+    ] {
+        let mut witness = restarted_with(900, memory_without_peer(had_recovered));
+        witness.receive(PEER, &heard(at(told)), false);
+        assert_eq!(witness.evidence().is_some(), is_evidence, "{told}");
+        assert_eq!(witness.compose(PEER, 900).has_gone_on, has_gone_on);
+    }
+}
+
+#[test]
+fn a_peer_that_was_away_hears_a_position_only_once_its_answer_is_durable() {
+    let mut witness = restarted_with(900, memory_without_peer(true));
+    witness.receive(PEER, &heard(at(100)), false);
+    assert_eq!(witness.take_due_memory(WAIT), Some(Memory::default()));
+    assert_eq!(witness.compose(PEER, 950).own, None);
+
+    witness.on_stored();
+    assert_eq!(witness.compose(PEER, 950).own, Some(at(950)));
+}
+
+#[test]
+fn stored_positions_lag_by_minutes_but_show_each_start_at_once() {
     let mut witness = restarted_at(100);
     let mut stored = Vec::new();
-    for minute in 0..=15 {
+    for minute in 0..=18 {
         let exchange = Exchange {
-            own: Some(at(minute)),
+            own: Some(at(10 * minute)),
+            start_lsn: if minute < 17 { 0 } else { 165 },
             ..Exchange::default()
         };
         witness.receive(PEER, &exchange, false);
-        if let Some(positions) = witness.take_due_positions(Duration::from_mins(minute)) {
-            stored.push((minute, positions.lsn(PEER, 1).unwrap()));
+        if let Some(memory) = witness.take_due_memory(Duration::from_mins(minute)) {
+            stored.push((minute, memory.heard.lsn(PEER, 1).unwrap()));
         }
     }
-    assert_eq!(stored, [(0, 0), (10, 5), (15, 10)]);
+    assert_eq!(stored, [(0, 0), (1, 1), (10, 50), (15, 100), (17, 166)]);
 }
 
 #[test]

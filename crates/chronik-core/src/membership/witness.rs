@@ -35,15 +35,29 @@ pub struct Position {
 /// How many incarnations of one peer are remembered. One that was replaced may come back, if its successor began by mistake.
 const KEPT_INCARNATIONS: usize = 8;
 
-/// The last position of each incarnation of each peer.
+/// One position for each incarnation, by peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Positions(BTreeMap<NodeId, BTreeMap<u64, u64>>);
+
+/// What a node keeps in its data directory for its next process.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Memory {
+    /// The positions of the peers.
+    pub heard: Positions,
+    /// For each peer that has not answered, this node's own position at the first start since. An older copy may write past
+    /// the position that such a peer has heard, so a later start is no measure for it.
+    pub unanswered: Positions,
+    /// Whether the node had recovered with a majority while those peers were away.
+    pub has_recovered: bool,
+}
 
 /// What two nodes tell each other, in a request and in its response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
     /// The sender's position. It is left out until the receiver has said what it heard last, and that has been checked.
     pub own: Option<Position>,
+    /// Where the sender's log ended when its process started.
+    pub start_lsn: u64,
     /// The last position that the sender has heard from each incarnation of the receiver's node.
     pub yours: Vec<Position>,
     /// The sender runs from an older copy, and had recovered with a majority before the receiver could tell it.
@@ -99,17 +113,26 @@ pub struct Witness<T> {
     may_vote: bool,
     may_lead_alone: bool,
     evidence: Option<Evidence>,
+    /// What the previous process has left.
+    earlier: Memory,
+    /// See [`Memory::unanswered`].
+    unanswered: Positions,
+    /// The peers that the stored memory may list as unanswered. A new position would make them accuse the next process.
+    withheld: BTreeSet<NodeId>,
+    /// Whether this process has recovered with a majority; `None` until it may vote.
+    has_recovered: Option<bool>,
     heard: Positions,
-    stored: Positions,
+    /// For each peer, a position that only a copy from before its present process falls short of.
+    started: Positions,
+    stored: Memory,
     /// What is stored at `next_store`.
     aging: Positions,
     next_store: T,
 }
 
 impl<T: Time> Witness<T> {
-    /// `stored` has the positions that earlier processes have heard. A node with a new directory has promised nothing, and
-    /// needs no `wait`.
-    pub fn new(start: Position, stored: Positions, wait: Option<Duration>, now: T) -> Self {
+    /// A node with a new directory has promised nothing, and needs no `wait`.
+    pub fn new(start: Position, stored: Memory, wait: Option<Duration>, now: T) -> Self {
         Witness {
             start,
             deadline: wait.map(|wait| now + wait),
@@ -121,8 +144,13 @@ impl<T: Time> Witness<T> {
             may_vote: wait.is_none(),
             may_lead_alone: wait.is_none(),
             evidence: None,
-            heard: stored.clone(),
-            aging: stored.clone(),
+            earlier: stored.clone(),
+            unanswered: stored.unanswered.clone(),
+            withheld: stored.unanswered.nodes().collect(),
+            has_recovered: None,
+            heard: stored.heard.clone(),
+            started: Positions::default(),
+            aging: stored.heard.clone(),
             stored,
             next_store: now + STORE_PERIOD,
         }
@@ -152,7 +180,8 @@ impl<T: Time> Witness<T> {
     pub fn compose(&self, peer: NodeId, lsn: u64) -> Exchange {
         // A position of an older copy would replace the peer's proof.
         let has_gone_on = self.left_behind.contains(&peer);
-        let own = if self.evidence.is_none() && self.answered.contains(&peer) && !has_gone_on {
+        let is_checked = self.answered.contains(&peer) && !self.withheld.contains(&peer);
+        let own = if self.evidence.is_none() && is_checked && !has_gone_on {
             Some(Position { lsn, ..self.start })
         } else {
             None
@@ -160,6 +189,7 @@ impl<T: Time> Witness<T> {
 
         Exchange {
             own,
+            start_lsn: self.start.lsn,
             yours: self.heard.of_node(peer).collect(),
             has_gone_on,
         }
@@ -175,10 +205,10 @@ impl<T: Time> Witness<T> {
         if self.find_own_position(exchange).is_none() {
             self.left_behind.remove(&peer);
         }
-        if !has_recovered {
-            self.check_position(peer, exchange);
-        } else if self.find_later_position(peer, exchange).is_some() {
+        if has_recovered && self.find_forgotten_position(peer, exchange).is_some() {
             self.left_behind.insert(peer);
+        } else {
+            self.check_position(peer, exchange);
         }
 
         let has_heard_of_peer = self.heard.of_node(peer).next().is_some();
@@ -187,9 +217,14 @@ impl<T: Time> Witness<T> {
                 .get_or_insert(Evidence::LeftBehind { witness: peer });
         }
         self.answered.insert(peer);
+        if self.evidence.is_none() && !self.left_behind.contains(&peer) {
+            self.unanswered.remove(peer);
+        }
 
         if let Some(position) = exchange.own {
             self.heard.insert(peer, position);
+            let lsn = position.lsn.min(exchange.start_lsn.saturating_add(1));
+            self.started.insert(peer, Position { lsn, ..position });
         }
     }
 
@@ -226,18 +261,28 @@ impl<T: Time> Witness<T> {
         told.find(|told| told.incarnation == self.start.incarnation)
     }
 
-    /// Returns a position that the peer has heard from an earlier process, if this one's log ended before it.
-    fn find_later_position(&self, peer: NodeId, exchange: &Exchange) -> Option<Position> {
-        let told = self.find_own_position(exchange)?;
-        (!self.answered.contains(&peer) && told.lsn > self.start.lsn).then_some(told)
+    /// Returns the LSN that the peer has heard from an earlier process and the one at which the log ended after that, if
+    /// the log fell short.
+    fn find_forgotten_position(&self, peer: NodeId, exchange: &Exchange) -> Option<(u64, u64)> {
+        let told = self.find_own_position(exchange)?.lsn;
+        let first_start = self.earlier.unanswered.lsn(peer, self.start.incarnation);
+        let found = first_start.map_or(self.start.lsn, |lsn| lsn.min(self.start.lsn));
+        (!self.answered.contains(&peer) && told > found).then_some((told, found))
     }
 
     fn check_position(&mut self, witness: NodeId, exchange: &Exchange) {
-        if let Some(told) = self.find_later_position(witness, exchange) {
+        let Some((told, found)) = self.find_forgotten_position(witness, exchange) else {
+            return;
+        };
+
+        // A recovery before this start counts only if the directory has not gone back again since.
+        if self.earlier.has_recovered && told <= self.start.lsn {
+            self.left_behind.insert(witness);
+        } else {
             self.evidence.get_or_insert(Evidence::Position {
                 witness,
-                told: told.lsn,
-                found: self.start.lsn,
+                told,
+                found,
             });
         }
     }
@@ -268,8 +313,8 @@ impl<T: Time> Witness<T> {
         self.unreachable.insert(peer);
     }
 
-    /// Ends the wait as far as the answers of the `peers` and the time allow.
-    pub fn update(&mut self, peers: &[NodeId], now: T) {
+    /// Ends the wait as far as the answers of the `peers` and the time allow. [`Witness::receive`] explains `has_recovered`.
+    pub fn update(&mut self, peers: &[NodeId], has_recovered: bool, now: T) {
         let is_late = self.deadline.is_none_or(|deadline| now >= deadline);
         let mut missing = peers.iter().filter(|peer| !self.compared.contains(peer));
         // A node that knows no peer may have got some after its copy was made, and those need time to dial it.
@@ -279,35 +324,66 @@ impl<T: Time> Witness<T> {
         // waits for peers that are just starting.
         self.may_vote |= is_late || missing.all(|peer| self.unreachable.contains(peer));
         self.may_lead_alone |= is_late || have_all_answered;
+
+        // From here on the log grows, although some peers may have heard more of it than it has.
+        if self.may_vote && self.deadline.is_some() {
+            *self.has_recovered.get_or_insert(false) |= has_recovered;
+            for &peer in peers {
+                let is_listed = self.unanswered.lsn(peer, self.start.incarnation).is_some();
+                let is_open = !self.answered.contains(&peer) || self.left_behind.contains(&peer);
+                if is_open && !is_listed {
+                    self.unanswered.insert(peer, self.start);
+                }
+            }
+        }
     }
 
-    /// Returns the positions to store now, if that is due.
-    pub fn take_due_positions(&mut self, now: T) -> Option<Positions> {
-        let before = self.stored.clone();
+    /// Returns what to store now, if that is due. [`Witness::on_stored`] must follow once it is durable.
+    pub fn take_due_memory(&mut self, now: T) -> Option<Memory> {
+        let mut heard = self.stored.heard.clone();
         if now >= self.next_store {
             self.next_store = now + STORE_PERIOD;
-            self.stored = std::mem::replace(&mut self.aging, self.heard.clone());
+            heard = std::mem::replace(&mut self.aging, self.heard.clone());
         }
 
-        // The first position of a new peer is stored at once. It shows that the peer's directory has known this node.
-        for (peer, position) in self.heard.iter() {
-            for older in [&mut self.stored, &mut self.aging] {
-                let old_lsn = older.lsn(peer, position.incarnation);
-                if old_lsn.is_none_or(|lsn| lsn > position.lsn) {
-                    older.insert(peer, position);
+        // That a peer has started and written is stored at once. It shows that the peer's directory has known this node,
+        // and a majority that forgot such a start would use the terms of its first election again.
+        for (peer, started) in self.started.iter() {
+            let latest = self.heard.lsn(peer, started.incarnation);
+            for older in [&mut heard, &mut self.aging] {
+                let old_lsn = older.lsn(peer, started.incarnation);
+                if old_lsn < Some(started.lsn) || old_lsn > latest {
+                    older.insert(peer, started);
                 }
             }
         }
 
-        if self.stored == before {
+        let memory = self.memory_with(heard);
+        if memory == self.stored {
             return None;
         }
-        Some(self.stored.clone())
+        self.withheld.extend(memory.unanswered.nodes());
+        self.stored = memory.clone();
+        Some(memory)
     }
 
-    /// The latest positions, which a node stores when it stops.
-    pub fn heard(&self) -> &Positions {
-        &self.heard
+    /// The last result of [`Witness::take_due_memory`] is durable.
+    pub fn on_stored(&mut self) {
+        self.withheld = self.stored.unanswered.nodes().collect();
+    }
+
+    /// What a node stores when it stops. It has the latest positions.
+    pub fn final_memory(&self) -> Memory {
+        self.memory_with(self.heard.clone())
+    }
+
+    fn memory_with(&self, heard: Positions) -> Memory {
+        let recovered = self.has_recovered.unwrap_or(self.earlier.has_recovered);
+        Memory {
+            heard,
+            unanswered: self.unanswered.clone(),
+            has_recovered: recovered && self.unanswered.nodes().next().is_some(),
+        }
     }
 }
 
@@ -325,8 +401,16 @@ impl Positions {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, Position)> {
-        let nodes = self.0.keys();
-        nodes.flat_map(|node| self.of_node(*node).map(|position| (*node, position)))
+        self.nodes()
+            .flat_map(|node| self.of_node(node).map(move |position| (node, position)))
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.0.keys().copied()
+    }
+
+    fn remove(&mut self, node: NodeId) {
+        self.0.remove(&node);
     }
 
     fn of_node(&self, node: NodeId) -> impl Iterator<Item = Position> {

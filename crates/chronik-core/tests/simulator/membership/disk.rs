@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::membership::hosting::NewReplica;
-use chronik_core::membership::witness::Positions;
+use chronik_core::membership::witness::Memory;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{HardState, Install, Members, Stored};
 
@@ -22,7 +22,7 @@ pub(super) struct Directory {
     pub(super) is_new: bool,
     /// The node has found out that this is an older copy.
     pub(super) is_outdated: bool,
-    pub(super) heard: Positions,
+    pub(super) memory: Memory,
 }
 
 #[derive(Clone, Default)]

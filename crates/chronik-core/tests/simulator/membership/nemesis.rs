@@ -200,7 +200,11 @@ fn can_recognize(world: &World, peer: NodeId, node: NodeId, snapshot: &Directory
     }
 
     let sole_logs = sole_voter_logs(snapshot);
-    let heard = process.witness.heard().lsn(node, snapshot.incarnation);
+    let heard = process
+        .witness
+        .final_memory()
+        .heard
+        .lsn(node, snapshot.incarnation);
     let has_heard_more = heard.is_some_and(|lsn| lsn > snapshot.lsn());
     // A cluster of one node asks no peer.
     let has_committed_more = !sole_logs.contains_key(&GroupUid::META)

@@ -94,7 +94,7 @@ impl Process {
             catalog: Catalog::default(),
             applied: 0,
             confirmation: Confirmation::default(),
-            witness: Witness::new(start, directory.heard.clone(), wait, io.now),
+            witness: Witness::new(start, directory.memory.clone(), wait, io.now),
             told: BTreeMap::new(),
             seen_at: BTreeMap::new(),
             known_terms: BTreeMap::new(),
@@ -236,13 +236,15 @@ impl Process {
     }
 
     fn receive_positions(&mut self, from: NodeId, exchange: Exchange, io: &Io<'_>) {
-        let mut replicas = self.replicas.values();
-        let has_recovered = self.catalog.meta_voters.len() > 1
-            && replicas.all(|replica| {
-                replica.raft.is_caught_up() && replica.raft.leadership().leader != 0
-            });
         self.witness
-            .receive(from, &censor(exchange, io.bug), has_recovered);
+            .receive(from, &censor(exchange, io.bug), self.has_recovered());
+    }
+
+    fn has_recovered(&self) -> bool {
+        let mut replicas = self.replicas.values();
+        self.catalog.meta_voters.len() > 1
+            && replicas
+                .all(|replica| replica.raft.is_caught_up() && replica.raft.leadership().leader != 0)
     }
 
     fn sole_last_index(&self, group: GroupUid) -> Option<u64> {
@@ -381,7 +383,7 @@ impl Process {
                 self.send(peer, Message::PositionsRequest(request), io);
             }
         }
-        self.witness.update(&peers, io.now);
+        self.witness.update(&peers, self.has_recovered(), io.now);
         let metadata = self.replicas.get(&GroupUid::META);
         if metadata.is_some_and(|replica| replica.raft.is_caught_up()) {
             self.witness.check_strangers(&self.catalog);

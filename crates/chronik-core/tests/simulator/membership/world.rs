@@ -198,9 +198,10 @@ impl World {
         let now = self.now;
         let machine = self.machine_mut(node);
         if let Some(process) = &mut machine.process
-            && let Some(positions) = process.witness.take_due_positions(now)
+            && let Some(memory) = process.witness.take_due_memory(now)
         {
-            machine.directory.heard = positions;
+            machine.directory.memory = memory;
+            process.witness.on_stored();
         }
     }
 
