@@ -18,9 +18,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(180);
 const ROW_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code for an invalid measurement.
 const INVALID: i32 = 6;
-/// Audit failures that a busy machine can cause in the generator and its measurements. No others may invalidate a run
-/// here.
-const TOLERATED_AUDITS: [&str; 3] = [
+/// Audit failures that a busy machine, or one that adjusts its clock, can cause in the generator and its measurements. No
+/// others may invalidate a run here.
+const TOLERATED_AUDITS: [&str; 4] = [
+    "audit: clock drift",
     "audit: send lateness",
     "audit: target rate",
     "audit: little's law",

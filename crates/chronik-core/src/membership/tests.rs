@@ -129,6 +129,7 @@ fn an_older_copy_that_has_grown_and_restarted_is_recognized_by_the_peer_that_was
         (100, false, false, false),
         (500, false, true, false),
         (500, true, false, true),
+        (900, true, false, false),
         // The directory has gone back a second time.
         (901, true, true, false),
     ] {
@@ -165,7 +166,7 @@ fn stored_positions_lag_by_minutes_but_show_each_start_at_once() {
             stored.push((minute, memory.heard.lsn(PEER, 1).unwrap()));
         }
     }
-    assert_eq!(stored, [(0, 0), (1, 1), (10, 50), (15, 100), (17, 166)]);
+    assert_eq!(stored, [(0, 0), (1, 10), (10, 50), (15, 100), (17, 170)]);
 }
 
 #[test]

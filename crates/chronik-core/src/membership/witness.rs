@@ -122,7 +122,7 @@ pub struct Witness<T> {
     /// Whether this process has recovered with a majority; `None` until it may vote.
     has_recovered: Option<bool>,
     heard: Positions,
-    /// For each peer, a position that only a copy from before its present process falls short of.
+    /// For each peer, the first position that was beyond the start of its present process.
     started: Positions,
     stored: Memory,
     /// What is stored at `next_store`.
@@ -223,8 +223,10 @@ impl<T: Time> Witness<T> {
 
         if let Some(position) = exchange.own {
             self.heard.insert(peer, position);
-            let lsn = position.lsn.min(exchange.start_lsn.saturating_add(1));
-            self.started.insert(peer, Position { lsn, ..position });
+            let started = self.started.lsn(peer, position.incarnation);
+            if started.is_none_or(|lsn| lsn <= exchange.start_lsn || lsn > position.lsn) {
+                self.started.insert(peer, position);
+            }
         }
     }
 
@@ -266,7 +268,11 @@ impl<T: Time> Witness<T> {
     fn find_forgotten_position(&self, peer: NodeId, exchange: &Exchange) -> Option<(u64, u64)> {
         let told = self.find_own_position(exchange)?.lsn;
         let first_start = self.earlier.unanswered.lsn(peer, self.start.incarnation);
-        let found = first_start.map_or(self.start.lsn, |lsn| lsn.min(self.start.lsn));
+        // A copy that was made before the peer's answer still lists the peer, but lacks nothing if the log has not grown since.
+        let found = match first_start {
+            Some(lsn) if told < self.start.lsn => lsn,
+            _ => self.start.lsn,
+        };
         (!self.answered.contains(&peer) && told > found).then_some((told, found))
     }
 
@@ -276,7 +282,7 @@ impl<T: Time> Witness<T> {
         };
 
         // A recovery before this start counts only if the directory has not gone back again since.
-        if self.earlier.has_recovered && told <= self.start.lsn {
+        if self.earlier.has_recovered && told < self.start.lsn {
             self.left_behind.insert(witness);
         } else {
             self.evidence.get_or_insert(Evidence::Position {

@@ -172,8 +172,12 @@ impl RaftGroup {
 
         let must_write = ready.must_sync();
         let waits_for_disk = must_write || !self.unpersisted.is_empty();
-        self.signal_for_leader(waits_for_disk)
-            .write_to(&mut after_persist);
+        let waiting = if waits_for_disk {
+            &after_persist[..]
+        } else {
+            &[]
+        };
+        self.signal_for_leader(waiting).write_to(&mut after_persist);
         if waits_for_disk {
             immediate.extend(after_persist.extract_if(.., |message| may_overtake_writes(message)));
         }
@@ -229,10 +233,16 @@ impl RaftGroup {
         self.apply_committed(committed, out);
     }
 
-    fn signal_for_leader(&self, waits_for_disk: bool) -> Signal {
+    /// `waiting` has the messages of the present ready that wait for an fsync.
+    fn signal_for_leader(&self, waiting: &[Message]) -> Signal {
+        let earlier = self.unpersisted.iter().flat_map(|ready| &ready.messages);
+        let mut waiting = waiting.iter().chain(earlier);
+        let is_response =
+            |message: &Message| message.get_msg_type() == MessageType::MsgAppendResponse;
+
         if self.are_appends_paused {
             Signal::Paused
-        } else if waits_for_disk && !self.applies_entries {
+        } else if !self.applies_entries && waiting.any(is_response) {
             // A state group gets repeated appends instead. They are small, and tell it the commit index sooner.
             Signal::Writing
         } else {

@@ -53,8 +53,8 @@ enum Bug {
 /// Each bug with the first seed that detects it.
 const BUGS: [(Bug, u64); 4] = [
     (Bug::ReportWithoutProof, 301),
-    (Bug::EmptyLogVotes, 29),
-    (Bug::OlderCopyVotes, 29),
+    (Bug::EmptyLogVotes, 33),
+    (Bug::OlderCopyVotes, 18),
     (Bug::SoleVoterUnquestioned, 427),
 ];
 

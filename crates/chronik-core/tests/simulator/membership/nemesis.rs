@@ -84,11 +84,15 @@ impl Nemesis {
             return;
         }
 
-        // Peers that restart too remember only what they have stored.
+        // Peers that restart too remember only what they have stored, and the file with that may be damaged.
         if world.rng.per_mille(400) {
-            world.note("all nodes restart".to_owned());
+            let loses_memory = world.rng.per_mille(500);
+            world.note(format!("all nodes restart; positions lost: {loses_memory}"));
             for other in world.nodes_in_use() {
                 world.kill(other, Duration::ZERO);
+                if loses_memory {
+                    world.machine_mut(other).directory.memory = Default::default();
+                }
                 world.try_start(other);
             }
         }
