@@ -59,11 +59,10 @@ impl ProducerAccounts {
         is_admitted
     }
 
-    /// Charges a replica for the producers that it has now. A leader also evicts producers of the crowded accounts.
+    /// Charges a replica for the producers that it has now. A leader also evicts producers of the crowded users.
     pub(crate) fn review(&self, group: GroupUid, replicas: &mut ReplicaTable, is_disk_full: bool) {
-        let now_ms = self.now_ms();
         let Some(replica) = replicas.get(group) else {
-            self.lock().set_holdings(group, Vec::new(), now_ms);
+            self.lock().set_holdings(group, Vec::new());
             return;
         };
         let Some(partition) = replica.partition() else {
@@ -72,18 +71,18 @@ impl ProducerAccounts {
 
         let producers = partition.log().producers();
         if producers.is_empty() {
-            self.lock().set_holdings(group, Vec::new(), now_ms);
+            self.lock().set_holdings(group, Vec::new());
             return;
         }
         let Some(unowned) = account_without_owner(replica, replicas) else {
             return;
         };
         let holdings = producers.count_by_owner(&unowned);
-        self.lock().set_holdings(group, holdings, now_ms);
+        self.lock().set_holdings(group, holdings);
 
         // An eviction frees no disk space, so it must not use the reserve of a full disk.
         if replica.group().is_leader() && !is_disk_full && is_eviction_enabled(replicas) {
-            self.evict(group, &unowned, replicas);
+            self.evict(group, replicas);
         }
     }
 
@@ -92,12 +91,8 @@ impl ProducerAccounts {
         self.metrics.pool.usage.at(Pool::Producers).set(usage);
     }
 
-    /// `unowned` is the account of the partition's producers without an owner.
-    fn evict(&self, group: GroupUid, unowned: &Tenant, replicas: &mut ReplicaTable) {
-        let mut owners = self.lock().find_crowded(group);
-        if owners.remove(unowned) {
-            owners.insert(Tenant::default());
-        }
+    fn evict(&self, group: GroupUid, replicas: &mut ReplicaTable) {
+        let owners = self.lock().find_crowded(group);
         let Some(partition) = replicas.partition_mut(group) else {
             return;
         };
@@ -142,7 +137,9 @@ fn find_new_producer(append: &Append, replicas: &ReplicaTable) -> Option<NewProd
 
     let replica = replicas.get(append.group)?;
     let producers = replica.partition()?.log().producers();
-    if !replica.group().is_leader() || producers.contains(header.producer_id) {
+    if !replica.group().is_leader()
+        || !producers.needs_admission(header.producer_id, append.user.as_ref())
+    {
         return None;
     }
 
@@ -150,6 +147,7 @@ fn find_new_producer(append: &Append, replicas: &ReplicaTable) -> Option<NewProd
     Some(NewProducer {
         group: append.group,
         account: append.user.clone().unwrap_or(unowned),
+        producer_id: header.producer_id,
         base_sequence: header.base_sequence,
     })
 }

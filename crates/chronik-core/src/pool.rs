@@ -15,6 +15,8 @@ const RESERVE_DIVISOR: usize = 8;
 const WARNING_PERCENT: u128 = 80;
 /// Only this many characters of a client id tell tenants apart.
 const CLIENT_ID_CHARS: usize = 64;
+/// No principal begins like this.
+const TOPIC_PREFIX: &str = "Topic:";
 
 /// The account that an entry of a pool is charged to. The default stands for entries without a known owner.
 #[derive(
@@ -77,6 +79,15 @@ impl Tenant {
             .filter(|character| !character.is_control())
             .collect();
         Tenant(format!("Client:{client_id}@{address}").into())
+    }
+
+    /// The account for the producers of a topic that belong to no user.
+    pub(crate) fn of_topic(topic: &str) -> Tenant {
+        Tenant(format!("{TOPIC_PREFIX}{topic}").into())
+    }
+
+    pub(crate) fn is_topic(&self) -> bool {
+        self.0.starts_with(TOPIC_PREFIX)
     }
 
     pub fn is_known(&self) -> bool {

@@ -208,6 +208,30 @@ fn a_user_with_too_many_producers_does_not_lock_out_the_owner_of_the_topic() {
 }
 
 #[test]
+fn empty_transactions_take_no_room_from_other_users_and_give_none_to_their_own() {
+    let mut node = SharedNode::start_with(&[("limits.producers", "64")]);
+    let mut ids = Vec::new();
+    for number in 0..56 {
+        let producer = Producer::init(&mut node.greedy, &format!("greedy-{number}")).unwrap();
+        assert_eq!(producer.begin(&mut node.greedy), 0);
+        assert_eq!(producer.commit(&mut node.greedy), 0);
+        ids.push(u64::try_from(producer.id.0).unwrap());
+    }
+    await_warning(&node.broker, "producers", "Topic:orders");
+
+    for producer in 1_000_000..1_000_032 {
+        assert!(produce_as(&mut node.modest, TOPIC, producer).is_ok());
+    }
+
+    // The first batch of such a producer needs room in its user's share, which is seven eighths of the other half.
+    let refused = ids
+        .iter()
+        .position(|id| produce_as(&mut node.greedy, TOPIC, *id).is_err());
+    assert_eq!(refused, Some(28));
+    node.broker.finish();
+}
+
+#[test]
 fn a_user_that_keeps_starting_producers_loses_only_its_own_idle_ones() {
     // The short expiration makes producers evictable, but no check lets them expire.
     let mut node = SharedNode::start_with(&[

@@ -88,7 +88,7 @@ impl TopicOwners {
             Owner::User(user) if !log_names_users && *user != Principal::anonymous() => {
                 Tenant::named(user.as_str())
             }
-            _ => Tenant::named(&format!("Topic:{topic}")),
+            _ => Tenant::of_topic(topic),
         }
     }
 

@@ -1,47 +1,48 @@
 //! Limits the idempotent producers that the partitions of one node remember together.
 //!
-//! An account that grows close to the end of its share is *crowded*, and the leaders of its partitions then evict those
+//! A user that grows close to the end of its share is *crowded*, and the leaders of its partitions then evict those
 //! of its producers that no longer retry. Forgetting any other producer could append its retry twice. So if the share is
 //! used up nevertheless, the leader refuses the first batch of a new producer before proposing it. Either way, the state
 //! of every replica follows from its log alone.
+//!
+//! A producer without a user is charged to the account of its topic. For eviction, all these accounts together count as
+//! one user, for which the default tenant stands. They do not reduce the share of any other user, because a transaction
+//! marker adds such a producer and cannot be refused.
+
+mod refusals;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::GroupUid;
 use crate::pool::{Holding, Ledger, PoolUsage, Tenant, fair_share};
+use refusals::Refusals;
 
 /// A few accounts together can fill the pool. Therefore one part in this many of the capacity is divided by the number of
 /// topics, or of accounts if there are more, and every account may hold that much even in a full pool.
 const GUARANTEE_DIVISOR: usize = 4;
-/// An account is crowded while less than one part in this many of its share is free. New producers use that part until
+/// A user is crowded while less than one part in this many of its share is free. New producers use that part until
 /// the leaders have evicted older ones, and a pool that makes room in time stays below the usage that causes a warning.
 const HEADROOM_DIVISOR: usize = 4;
-/// How long the batches that were pipelined behind a refused one may take to arrive.
-const PIPELINE_MS: u64 = 30_000;
 
 #[derive(Debug)]
 pub struct ProducerPool {
     capacity: usize,
     ledger: Ledger,
-    partitions: BTreeMap<GroupUid, Charge>,
-    /// An account gets here only by its own growth. Its share also shrinks when others grow, which must evict nothing.
+    /// The part of the ledger's total that the accounts of topics hold.
+    held_by_topics: usize,
+    partitions: BTreeMap<GroupUid, Vec<Holding>>,
+    /// A user gets here only by its own growth. Its share also shrinks when others grow, which must evict nothing.
     crowded: BTreeSet<Tenant>,
+    refusals: Refusals,
 }
 
-/// A batch from a producer that its partition does not know.
+/// A batch that adds a producer to an account.
 #[derive(Debug)]
 pub struct NewProducer {
     pub group: GroupUid,
     pub account: Tenant,
+    pub producer_id: i64,
     pub base_sequence: i32,
-}
-
-#[derive(Debug, Default)]
-struct Charge {
-    holdings: Vec<Holding>,
-    /// Until then, a new producer of the account must begin with sequence 0. A partition accepts any sequence from an
-    /// unknown producer, so a later batch could otherwise overtake a refused one.
-    needs_first_batch_until_ms: BTreeMap<Tenant, u64>,
 }
 
 impl ProducerPool {
@@ -49,8 +50,10 @@ impl ProducerPool {
         ProducerPool {
             capacity,
             ledger: Ledger::default(),
+            held_by_topics: 0,
             partitions: BTreeMap::new(),
             crowded: BTreeSet::new(),
+            refusals: Refusals::default(),
         }
     }
 
@@ -60,126 +63,170 @@ impl ProducerPool {
 
     /// Charges a new producer, unless its account has no room. `topics` is the number of topics in the cluster.
     pub fn admit(&mut self, new: NewProducer, topics: usize, now_ms: u64) -> bool {
-        let parts = topics.max(self.ledger.tenant_count()).max(1);
-        let guaranteed = self.capacity.div_ceil(GUARANTEE_DIVISOR * parts);
-        let has_room = self.ledger.held_by(&new.account) < guaranteed
-            || self.ledger.room_for(&new.account, self.capacity) > 0;
-
-        let charge = self.partitions.entry(new.group).or_default();
-        let deadlines = &mut charge.needs_first_batch_until_ms;
-        if !has_room {
-            deadlines.insert(new.account.clone(), now_ms + PIPELINE_MS);
-            self.crowded.insert(new.account);
+        if !self.has_room(&new.account, topics) {
+            self.refusals.record(&new, now_ms);
+            self.crowded.insert(user_of(&new.account));
             return false;
         }
-        let needs_first_batch = deadlines
-            .get(&new.account)
-            .is_some_and(|until_ms| now_ms < *until_ms);
-        if needs_first_batch && new.base_sequence != 0 {
+        if self.refusals.is_overtaken_by(&new, now_ms) {
             return false;
         }
+        self.refusals.remove(&new);
 
-        let position = charge
-            .holdings
+        let holdings = self.partitions.entry(new.group).or_default();
+        let position = holdings
             .iter()
             .position(|holding| holding.tenant == new.account);
         match position {
-            Some(position) => charge.holdings[position].amount += 1,
-            None => charge.holdings.push(Holding {
+            Some(position) => holdings[position].amount += 1,
+            None => holdings.push(Holding {
                 tenant: new.account.clone(),
                 amount: 1,
             }),
         }
-        self.ledger.charge(&new.account, 1);
-        self.update_crowded(new.account, true);
+        self.charge(&new.account, 1);
+        self.update_crowded(user_of(&new.account), true);
         true
     }
 
     /// Records how many producers a replica has of each account. It checks no limit, because a follower cannot refuse its
     /// leader's log. It is cheapest if the accounts keep their positions from one call to the next.
-    pub fn set_holdings(&mut self, group: GroupUid, holdings: Vec<Holding>, now_ms: u64) {
-        let mut charge = self.partitions.remove(&group).unwrap_or_default();
+    pub fn set_holdings(&mut self, group: GroupUid, holdings: Vec<Holding>) {
+        let previous = self.partitions.remove(&group).unwrap_or_default();
         let mut held_before = BTreeMap::new();
-        for position in 0..holdings.len().max(charge.holdings.len()) {
-            let old = charge.holdings.get(position);
+        for position in 0..holdings.len().max(previous.len()) {
+            let old = previous.get(position);
             let new = holdings.get(position);
             if old == new {
                 continue;
             }
 
             for holding in old.into_iter().chain(new) {
-                let held = self.ledger.held_by(&holding.tenant);
-                held_before.entry(holding.tenant.clone()).or_insert(held);
+                let user = user_of(&holding.tenant);
+                let held = self.held_by_user(&user);
+                held_before.entry(user).or_insert(held);
             }
             if let Some(old) = old {
-                self.ledger.release(&old.tenant, old.amount);
+                self.release(&old.tenant, old.amount);
             }
             if let Some(new) = new {
-                self.ledger.charge(&new.tenant, new.amount);
+                self.charge(&new.tenant, new.amount);
             }
         }
 
-        for (account, before) in held_before {
-            let has_grown = self.ledger.held_by(&account) > before;
-            self.update_crowded(account, has_grown);
+        for (user, before) in held_before {
+            let has_grown = self.held_by_user(&user) > before;
+            self.update_crowded(user, has_grown);
         }
 
-        charge.holdings = holdings;
-        charge
-            .needs_first_batch_until_ms
-            .retain(|_, until_ms| now_ms < *until_ms);
-        if !charge.holdings.is_empty() || !charge.needs_first_batch_until_ms.is_empty() {
-            self.partitions.insert(group, charge);
+        if !holdings.is_empty() {
+            self.partitions.insert(group, holdings);
         }
     }
 
-    /// Returns the crowded accounts that have producers in a partition.
+    /// Returns the crowded users that have producers in a partition. The default tenant stands for the producers without
+    /// a user.
     pub fn find_crowded(&mut self, group: GroupUid) -> BTreeSet<Tenant> {
         let mut found = BTreeSet::new();
-        let Some(charge) = self.partitions.get(&group) else {
+        let Some(holdings) = self.partitions.get(&group) else {
             return found;
         };
 
-        for holding in &charge.holdings {
-            if holding.amount == 0 || !self.crowded.contains(&holding.tenant) {
+        for holding in holdings {
+            let user = user_of(&holding.tenant);
+            if holding.amount == 0 || !self.crowded.contains(&user) {
                 continue;
             }
-            if self.lacks_headroom(&holding.tenant) {
-                found.insert(holding.tenant.clone());
+            if self.lacks_headroom(&user) {
+                found.insert(user);
             } else {
-                // Other accounts have shrunk.
-                self.crowded.remove(&holding.tenant);
+                // Other users have shrunk.
+                self.crowded.remove(&user);
             }
         }
         found
     }
 
-    fn update_crowded(&mut self, account: Tenant, has_grown: bool) {
-        if !self.lacks_headroom(&account) {
-            self.crowded.remove(&account);
-        } else if has_grown {
-            self.crowded.insert(account);
+    fn has_room(&self, account: &Tenant, topics: usize) -> bool {
+        let parts = topics.max(self.ledger.tenant_count()).max(1);
+        let guaranteed = self.capacity.div_ceil(GUARANTEE_DIVISOR * parts);
+        let held = self.ledger.held_by(account);
+        if held < guaranteed {
+            return true;
+        }
+
+        if account.is_topic() {
+            self.ledger.room_for(account, self.capacity) > 0
+        } else {
+            held < self.share_of_user(account)
         }
     }
 
-    fn lacks_headroom(&self, account: &Tenant) -> bool {
-        let held = self.ledger.held_by(account);
-        let share = fair_share(self.capacity, self.ledger.total() - held);
-        held > share - share / HEADROOM_DIVISOR
+    fn charge(&mut self, account: &Tenant, amount: usize) {
+        self.ledger.charge(account, amount);
+        if account.is_topic() {
+            self.held_by_topics += amount;
+        }
+    }
+
+    fn release(&mut self, account: &Tenant, amount: usize) {
+        self.ledger.release(account, amount);
+        if account.is_topic() {
+            self.held_by_topics -= amount;
+        }
+    }
+
+    fn update_crowded(&mut self, user: Tenant, has_grown: bool) {
+        if !self.lacks_headroom(&user) {
+            self.crowded.remove(&user);
+        } else if has_grown {
+            self.crowded.insert(user);
+        }
+    }
+
+    fn lacks_headroom(&self, user: &Tenant) -> bool {
+        let share = self.share_of_user(user);
+        self.held_by_user(user) > share - share / HEADROOM_DIVISOR
+    }
+
+    fn held_by_user(&self, user: &Tenant) -> usize {
+        if user.is_known() {
+            self.ledger.held_by(user)
+        } else {
+            self.held_by_topics
+        }
+    }
+
+    fn share_of_user(&self, user: &Tenant) -> usize {
+        let mut held_by_others = self.ledger.total() - self.held_by_topics;
+        if user.is_known() {
+            held_by_others -= self.ledger.held_by(user);
+        }
+        fair_share(self.capacity, held_by_others)
+    }
+}
+
+fn user_of(account: &Tenant) -> Tenant {
+    if account.is_topic() {
+        Tenant::default()
+    } else {
+        account.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::refusals::{MAX_REFUSED, PIPELINE_MS};
     use super::*;
 
     const TOPICS: usize = 10;
     const PARTITION: GroupUid = GroupUid(1);
 
-    fn new_producer(account: &str, base_sequence: i32) -> NewProducer {
+    fn new_producer(account: &str, producer_id: i64, base_sequence: i32) -> NewProducer {
         NewProducer {
             group: PARTITION,
             account: Tenant::named(account),
+            producer_id,
             base_sequence,
         }
     }
@@ -187,7 +234,7 @@ mod tests {
     /// Returns how many producers were admitted.
     fn fill(pool: &mut ProducerPool, account: &str) -> usize {
         let mut admitted = 0;
-        while pool.admit(new_producer(account, 0), TOPICS, 0) {
+        while pool.admit(new_producer(account, 0, 0), TOPICS, 0) {
             admitted += 1;
         }
         admitted
@@ -198,7 +245,7 @@ mod tests {
             tenant: Tenant::named(account),
             amount: *amount,
         });
-        pool.set_holdings(PARTITION, holdings.collect(), 0);
+        pool.set_holdings(PARTITION, holdings.collect());
     }
 
     #[test]
@@ -212,16 +259,93 @@ mod tests {
     }
 
     #[test]
-    fn a_pipelined_batch_does_not_overtake_a_refused_one() {
+    fn the_producers_of_markers_do_not_reduce_the_share_of_a_user() {
+        let mut pool = ProducerPool::new(6_400);
+        set_holdings(&mut pool, &[("Topic:x", 6_000), ("Topic:y", 6_000)]);
+
+        assert!(pool.admit(new_producer("a", 0, 0), TOPICS, 0));
+        assert_eq!(
+            pool.find_crowded(PARTITION),
+            BTreeSet::from([Tenant::default()])
+        );
+        assert_eq!(fill(&mut pool, "a"), 5_599);
+        assert_eq!(fill(&mut pool, "b"), 700);
+    }
+
+    #[test]
+    fn the_accounts_of_all_topics_make_room_together() {
+        const EARLIER: GroupUid = GroupUid(2);
+        let mut pool = ProducerPool::new(6_400);
+        let finished = Holding {
+            tenant: Tenant::of_topic("earlier"),
+            amount: 4_000,
+        };
+        pool.set_holdings(EARLIER, vec![finished]);
+
+        // What a later topic and a user hold after each step, and whether the earlier topic then loses producers.
+        let steps = [
+            (200, 0, false),
+            (201, 0, true),
+            (100, 0, false),
+            (100, 1_000, false),
+            (101, 1_000, true),
+        ];
+        for (later, user, expected) in steps {
+            set_holdings(&mut pool, &[("Topic:later", later), ("a", user)]);
+            let is_crowded = pool.find_crowded(EARLIER).contains(&Tenant::default());
+            assert_eq!(is_crowded, expected, "with {later} and {user} producers");
+        }
+    }
+
+    #[test]
+    fn only_the_later_batches_of_a_refused_producer_wait_for_its_retry() {
+        // The account, producer, sequence and time of a batch, and whether it is admitted.
+        let cases = [
+            ("a", 1, 0, 1, true),
+            ("a", 1, 5, 1, false),
+            ("a", 1, 5, PIPELINE_MS, true),
+            ("b", 1, 5, 1, true),
+            ("a", 2, 40, 1, true),
+            ("a", 2, 41, 1, false),
+            // An evicted producer returns with any sequence.
+            ("a", 3, 40, 1, true),
+        ];
+        for (account, producer, sequence, now_ms, expected) in cases {
+            let mut pool = ProducerPool::new(64);
+            fill(&mut pool, "a");
+            assert!(!pool.admit(new_producer("a", 1, 0), TOPICS, 0));
+            assert!(!pool.admit(new_producer("a", 2, 40), TOPICS, 0));
+            assert!(!pool.admit(new_producer("a", 2, 41), TOPICS, 0));
+            set_holdings(&mut pool, &[]);
+
+            let is_admitted = pool.admit(new_producer(account, producer, sequence), TOPICS, now_ms);
+            assert_eq!(
+                is_admitted, expected,
+                "producer {producer} of {account} with sequence {sequence} at {now_ms} ms"
+            );
+        }
+    }
+
+    #[test]
+    fn an_account_with_too_many_refused_producers_must_begin_with_sequence_zero() {
         let mut pool = ProducerPool::new(64);
-        fill(&mut pool, "a");
+        set_holdings(&mut pool, &[("a", 64), ("b", 64)]);
+        let last = MAX_REFUSED as i64;
+        for producer in 0..=last {
+            assert!(!pool.admit(new_producer("a", producer, 0), TOPICS, 0));
+        }
+        assert!(!pool.admit(new_producer("b", 1, 0), TOPICS, 0));
         set_holdings(&mut pool, &[]);
 
-        assert!(!pool.admit(new_producer("a", 5), TOPICS, 1));
-        assert!(pool.admit(new_producer("a", 0), TOPICS, 1));
-        // A producer that was forgotten continues with any sequence.
-        assert!(pool.admit(new_producer("b", 5), TOPICS, 1));
-        assert!(pool.admit(new_producer("a", 5), TOPICS, PIPELINE_MS));
+        assert!(!pool.admit(new_producer("a", last, 5), TOPICS, 1));
+        assert!(pool.admit(new_producer("a", last, 0), TOPICS, 1));
+        assert!(pool.admit(new_producer("b", 2, 5), TOPICS, 1));
+
+        // Expired refusals make room for new ones.
+        set_holdings(&mut pool, &[("a", 64)]);
+        assert!(!pool.admit(new_producer("a", last + 1, 0), TOPICS, PIPELINE_MS));
+        set_holdings(&mut pool, &[]);
+        assert!(pool.admit(new_producer("a", last + 2, 5), TOPICS, PIPELINE_MS));
     }
 
     #[test]

@@ -149,19 +149,23 @@ impl Producers {
         };
 
         let before = match self.get(batch.producer_id) {
-            Some(mut producer) if producer.epoch == batch.producer_epoch => {
+            Some(mut producer)
+                if producer.epoch == batch.producer_epoch && !producer.is_unclaimed() =>
+            {
                 let oldest = producer.batches.push(seen);
                 self.by_id.insert(batch.producer_id, &producer);
                 Before::Same { oldest }
             }
             older => {
+                let owner = match &older {
+                    Some(known) if !known.is_unclaimed() => known.owner,
+                    _ => self.owners.current(),
+                };
                 let mut producer = Producer {
                     epoch: batch.producer_epoch,
                     batches: RecentBatches::default(),
                     marker: older.as_ref().and_then(|older| older.marker),
-                    owner: older
-                        .as_ref()
-                        .map_or(self.owners.current(), |older| older.owner),
+                    owner,
                 };
                 producer.batches.push(seen);
                 self.by_id.insert(batch.producer_id, &producer);
@@ -195,7 +199,8 @@ impl Producers {
             epoch,
             batches,
             marker: Some(marker),
-            // A marker comes from the coordinator, so the current owner has nothing to do with it.
+            // A marker comes from the coordinator, so the current owner has nothing to do with it. The next batch
+            // gives the producer an owner.
             owner: before
                 .as_ref()
                 .map_or(OwnerNumber::NONE, |known| known.owner),
@@ -333,6 +338,22 @@ impl Producers {
     /// The owner that the next new producer gets.
     pub(super) fn current_owner(&self) -> Option<&Tenant> {
         self.owners.name_of(self.owners.current())
+    }
+
+    /// Whether the next batch of this producer makes the current owner its owner.
+    pub(super) fn takes_current_owner(&self, producer_id: i64) -> bool {
+        self.get(producer_id)
+            .is_none_or(|producer| producer.is_unclaimed())
+    }
+
+    /// Whether a batch adds its producer to an account, and so needs room in the pool. A known producer without an owner
+    /// is charged to its topic already, so only the batch of a user moves it to another account.
+    pub fn needs_admission(&self, producer_id: i64, user: Option<&Tenant>) -> bool {
+        if user.is_some() {
+            self.takes_current_owner(producer_id)
+        } else {
+            !self.contains(producer_id)
+        }
     }
 
     /// Applies an entry that names the owner of the new producers after it.
@@ -564,6 +585,11 @@ impl Producer {
                 last: newest,
             })
         }
+    }
+
+    /// Whether the producer has no owner, and its epoch is known from a marker alone.
+    fn is_unclaimed(&self) -> bool {
+        self.owner == OwnerNumber::NONE && self.batches.is_empty()
     }
 
     fn last_offset(&self) -> i64 {

@@ -526,7 +526,7 @@ impl<T> Replica<T> {
         let producers = self.log.producers();
         if batch.is_idempotent()
             && producers.current_owner() != user.as_ref()
-            && !producers.contains(batch.producer_id)
+            && producers.takes_current_owner(batch.producer_id)
         {
             let control = Control::ProducerOwner(user.unwrap_or_default());
             self.append_entry(control.encode(), cycle);

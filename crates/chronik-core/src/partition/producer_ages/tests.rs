@@ -128,6 +128,36 @@ fn an_owner_loses_its_own_oldest_producers_which_may_return_with_any_sequence() 
 }
 
 #[test]
+fn the_producer_of_an_empty_transaction_belongs_to_the_user_of_its_first_batch() {
+    const PRODUCER: i64 = 2;
+    // The user of the batch, whether the pool must admit the producer, and what the topic and each user then hold.
+    let cases: [(&str, bool, &[usize]); 3] = [
+        (NO_OWNER, false, &[1, 1]),
+        ("User:modest", true, &[0, 2]),
+        ("User:greedy", true, &[0, 1, 1]),
+    ];
+    for (user, needs_admission, expected) in cases {
+        let mut leader = Leader::new();
+        produce(&mut leader, "User:modest", 1, 0);
+        leader.end(PRODUCER, 0, 1, transaction::Outcome::Commit);
+
+        let tenant = Some(Tenant::named(user)).filter(Tenant::is_known);
+        let producers = leader.log().producers();
+        assert_eq!(
+            producers.needs_admission(PRODUCER, tenant.as_ref()),
+            needs_admission
+        );
+
+        produce(&mut leader, user, PRODUCER, 0);
+        let producers = leader.log().producers();
+        let holdings = producers.count_by_owner(&Tenant::of_topic("t"));
+        let amounts: Vec<usize> = holdings.iter().map(|holding| holding.amount).collect();
+        assert_eq!(amounts, expected, "after a batch of {user:?}");
+        assert!(!producers.needs_admission(PRODUCER, tenant.as_ref()));
+    }
+}
+
+#[test]
 fn the_time_before_an_election_or_a_refusal_is_not_idle_time() {
     let interruptions: [fn(&mut Leader); 2] = [Leader::force_leadership, |leader| {
         let bytes = BytesMut::from(&build_batch(1, 0)[..]);
