@@ -6,7 +6,7 @@ use super::disks::Disks;
 use super::priority::position_in;
 use super::{Host, Liveness, LocalReplica};
 use crate::ids::{GroupUid, NodeId, ReplicaId};
-use crate::raft::Peer;
+use crate::raft::{Peer, RaftGroup};
 use crate::time::Time;
 
 /// The state on which the choice depends.
@@ -74,18 +74,29 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
         self.best_among(replica, |_| true)
     }
 
-    /// Like [`TransferTargets::best_available`], but only a voter whose disk is clearly better than the leader's.
+    /// Like [`TransferTargets::best_available`], but only a voter that has a clearly better disk than the leader, and has
+    /// caught up. A slow leader still commits, whereas a transfer blocks writes until its target has every entry.
     pub(super) fn best_with_better_disk(&self, replica: LocalReplica<'_>) -> Option<u64> {
         let leader = ReplicaId(replica.raft.replica()).node();
-        self.best_among(replica, |node| {
-            self.liveness.is_eligible(node) && self.disks.is_better(node, leader)
+        self.best_among(replica, |peer| {
+            let node = ReplicaId(peer.replica).node();
+            self.liveness.is_eligible(node)
+                && self.disks.is_better(node, leader)
+                && self.has_caught_up(replica.raft, peer)
         })
+    }
+
+    /// The lag is measured from the commit index, because under load even the best follower lacks many of the entries in
+    /// flight. A follower outside the ISR may lack no committed entry, because its catch-up may be throttled.
+    fn has_caught_up(&self, raft: &RaftGroup, peer: &Peer) -> bool {
+        let lag = raft.committed().saturating_sub(peer.matched);
+        lag == 0 || (lag <= self.max_lag && raft.is_in_sync(peer.replica))
     }
 
     fn best_among(
         &self,
         replica: LocalReplica<'_>,
-        is_acceptable: impl Fn(NodeId) -> bool,
+        is_acceptable: impl Fn(&Peer) -> bool,
     ) -> Option<u64> {
         let raft = replica.raft;
         let order = replica.priority();
@@ -96,7 +107,7 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
         raft.peers()
             .into_iter()
             .filter(|peer| peer.replica != raft.replica() && voters.contains(&peer.replica))
-            .filter(|peer| self.liveness.is_alive(node(peer)) && is_acceptable(node(peer)))
+            .filter(|peer| self.liveness.is_alive(node(peer)) && is_acceptable(peer))
             .filter(|peer| self.host.is_current_incarnation(ReplicaId(peer.replica)))
             // Nothing is gained by transferring from one full disk to another.
             .filter(|peer| can_write(peer) || !self.host.is_disk_full())
