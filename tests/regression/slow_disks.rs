@@ -117,6 +117,37 @@ fn a_single_slow_disk_loses_its_leaderships() {
 }
 
 #[test]
+#[ignore = "full: waits for several probes of an idle disk"]
+fn an_idle_slow_disk_gets_its_leaderships_back_only_once_it_has_recovered() {
+    let three = start_with_three_leaders();
+    let node = three.cluster.node(3);
+    let slow = LibcFault::slow_disk(node, SLOW_FSYNC);
+
+    let mut producer = connect(&three, 3);
+    let refused = wait::until("a change of leader", CHANGE_BOUND, || {
+        (try_produce(&mut producer, LED_BY[2], 0, "record") != 0).then_some(())
+    });
+    refused.unwrap();
+    assert_write_succeeds_without_node_3(&three);
+
+    // No client writes from here on, so all but the first few fsyncs are probes.
+    let syncs = counter(node, "chronik_wal_syncs_total");
+    let probed = wait::until("several probes", CHANGE_BOUND * 2, || {
+        let metadata = three.cluster.metadata(1, None)?;
+        assert_ne!(metadata.partitions(LED_BY[2])[0].leader, Some(3));
+        (counter(node, "chronik_wal_syncs_total") >= syncs + 8).then_some(())
+    });
+    probed.unwrap();
+
+    drop(slow);
+    let returned = wait::until("the preferred leader", CHANGE_BOUND, || {
+        let metadata = three.cluster.metadata(1, None)?;
+        (metadata.partitions(LED_BY[2])[0].leader == Some(3)).then_some(())
+    });
+    returned.unwrap();
+}
+
+#[test]
 fn if_all_disks_are_slow_leaders_stay_reads_go_on_and_doctor_names_the_disks() {
     let three = start_with_three_leaders();
     let epochs = leader_epochs(&three);

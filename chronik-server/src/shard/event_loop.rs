@@ -961,7 +961,7 @@ impl Shard {
         self.announce_eligibility();
     }
 
-    /// Tells the election policy how slow the disks of all nodes are. The first shard also reports on this node's.
+    /// Tells the election policy how slow the disks of all nodes are. The first shard also probes and reports on this node's.
     fn compare_disks(&mut self, now: Instant) {
         let mut latencies = self.peers.disk_latencies();
         latencies.push((self.settings.node, self.log.sync_watch().write_latency()));
@@ -969,6 +969,7 @@ impl Shard {
         let before = self.elections.slow_disk_latency();
         self.elections.update_disks(now, latencies);
         if self.replicas.shard().is_first() {
+            self.log.probe_disk_if_due(&self.replicas);
             health::report_slow_disk(before, self.elections.slow_disk_latency(), &self.metrics);
         }
     }

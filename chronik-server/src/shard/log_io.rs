@@ -225,6 +225,14 @@ impl LogIo {
         }
     }
 
+    /// Has a slow disk that is idle write a record, so that its recovery is noticed. The metadata commit index serves as
+    /// that record, because repeating it is harmless.
+    pub(crate) fn probe_disk_if_due(&mut self, replicas: &ReplicaTable) {
+        if !self.is_disk_full && !self.has_unsubmitted() && self.sync_watch().is_probe_due() {
+            self.write_catalog_commit(replicas);
+        }
+    }
+
     /// Queues the records of a replica that has made itself the only voter, as one atomic task. They follow a record of
     /// the metadata commit that caused this: after a recovery with an older catalog, the new leader would add the
     /// discarded replicas again. `install` is set if the replica continues from the bucket instead of its own log.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use chronik_core::election::{RecentWrites, is_better_disk};
+use chronik_core::election::RecentWrites;
 
 use crate::telemetry::metrics::{Metrics, Operation};
 
@@ -59,8 +59,16 @@ impl SyncWatch {
 
     /// Whether the disk seems to hang: the current fsync is late, and the recent ones do not show that this is usual.
     pub(crate) fn is_stalled(&self) -> bool {
-        let usual = self.lock_writes().completed.max_latency(Instant::now());
-        is_better_disk(usual, self.waited(), self.timeout)
+        let writes = self.lock_writes();
+        writes
+            .completed
+            .is_stalled(Instant::now(), self.waited(), self.timeout)
+    }
+
+    /// Whether the disk is idle, and has to write something to show whether it is still slow.
+    pub(super) fn is_probe_due(&self) -> bool {
+        let writes = self.lock_writes();
+        writes.unsynced.is_empty() && writes.completed.is_probe_due(Instant::now(), self.timeout)
     }
 
     /// Returns how long the WAL has been at its current frame.
@@ -71,13 +79,11 @@ impl SyncWatch {
         }
     }
 
-    /// Returns the longest time that a recent or an unfinished write has taken, including its wait in the queue.
+    /// Returns the longest time that a recent, the last or an unfinished write has taken, including its wait in the queue.
     pub(crate) fn write_latency(&self) -> Duration {
         let writes = self.lock_writes();
         let now = Instant::now();
-        writes
-            .oldest_age(now)
-            .max(writes.completed.max_latency(now))
+        writes.oldest_age(now).max(writes.completed.latency(now))
     }
 
     /// Estimates how long the next frame will take.

@@ -20,7 +20,8 @@ const BETTER_FACTOR: u32 = 8;
 /// A fast disk completes this many writes in a moment, and so outlives a hiccup at once. A throttled one has a slow write
 /// among them.
 const RECENT_WRITES: usize = 8;
-/// A write says nothing about the disk after this long.
+/// A write says nothing about the disk after this long, unless it is the last one. A disk whose last write was not fast is
+/// then probed with another.
 const WRITE_EXPIRES_AFTER: Duration = Duration::from_secs(5);
 
 /// The latest writes that a node's own disk has completed.
@@ -77,8 +78,33 @@ impl<T: Time> RecentWrites<T> {
         });
     }
 
-    /// Returns zero for a disk that has been idle.
-    pub fn max_latency(&self, now: T) -> Duration {
+    /// Returns the latency by which the disk is compared. The last write counts however old it is. Otherwise a slow disk
+    /// would get its leaderships back whenever it is idle, and lose them with the next write.
+    pub fn latency(&self, now: T) -> Duration {
+        self.max_unexpired_latency(now).max(self.last_latency())
+    }
+
+    /// Whether an idle disk has to write something, because only that can show that it has recovered.
+    pub fn is_probe_due(&self, now: T, timeout: Duration) -> bool {
+        self.0.back().is_some_and(|last| {
+            !is_fast_disk(last.latency, timeout) && now >= last.ended_at + WRITE_EXPIRES_AFTER
+        })
+    }
+
+    /// Whether the disk seems to hang: an fsync is late after `waited`, and the earlier writes do not show that this is usual.
+    pub fn is_stalled(&self, now: T, waited: Duration, timeout: Duration) -> bool {
+        // An expired write counts so that the probe of a slow disk is no stall. It is capped so that one hang does not hide
+        // the next.
+        let last = self.last_latency().min(timeout);
+        let usual = self.max_unexpired_latency(now).max(last);
+        is_better_disk(usual, waited, timeout)
+    }
+
+    fn last_latency(&self) -> Duration {
+        self.0.back().map_or(Duration::ZERO, |last| last.latency)
+    }
+
+    fn max_unexpired_latency(&self, now: T) -> Duration {
         self.0
             .iter()
             .filter(|write| now < write.ended_at + WRITE_EXPIRES_AFTER)
@@ -227,11 +253,44 @@ mod tests {
         for _ in 1..RECENT_WRITES {
             writes.record(ms(1000), ms(2));
         }
-        assert_eq!(writes.max_latency(ms(1000)), ms(3000));
-        assert_eq!(writes.max_latency(WRITE_EXPIRES_AFTER), ms(2));
+        assert_eq!(writes.latency(ms(1000)), ms(3000));
+        assert_eq!(writes.latency(WRITE_EXPIRES_AFTER), ms(2));
 
         writes.record(ms(1000), ms(2));
-        assert_eq!(writes.max_latency(ms(1000)), ms(2));
+        assert_eq!(writes.latency(ms(1000)), ms(2));
+    }
+
+    #[test]
+    fn an_idle_disk_stays_slow_until_a_probe_is_fast() {
+        let hour = ms(3_600_000);
+        let mut writes = RecentWrites::default();
+        assert!(!writes.is_probe_due(hour, TIMEOUT));
+
+        writes.record(ms(0), ms(1500));
+        assert!(!writes.is_probe_due(ms(4999), TIMEOUT));
+        assert!(writes.is_probe_due(ms(5000), TIMEOUT));
+        assert_eq!(writes.latency(hour), ms(1500));
+
+        writes.record(hour, ms(2));
+        assert_eq!(writes.latency(hour), ms(2));
+        assert!(!writes.is_probe_due(hour * 2, TIMEOUT));
+    }
+
+    #[test]
+    fn a_late_fsync_is_a_stall_unless_that_is_usual() {
+        let rows = [
+            (2, 999, false, "it is not late"),
+            (2, 1000, true, "a fast disk hangs"),
+            (2500, 2500, false, "the probe of a slow disk"),
+            (60_000, 8000, true, "a disk hangs again"),
+        ];
+        for (last, waited, is_stalled, case) in rows {
+            let mut writes = RecentWrites::default();
+            writes.record(ms(0), ms(last));
+            let now = WRITE_EXPIRES_AFTER + ms(waited);
+            let verdict = writes.is_stalled(now, ms(waited), TIMEOUT);
+            assert_eq!(verdict, is_stalled, "{case}");
+        }
     }
 
     #[test]
