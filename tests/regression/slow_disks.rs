@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_client::{LATEST, requests};
 use chronik_local::{ChronikOptions, wait};
-use kafka_protocol::messages::BrokerId;
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
+use kafka_protocol::messages::{BrokerId, ProduceRequest};
 use serde_json::Value;
 
 use crate::support::batches::batch;
@@ -35,7 +35,7 @@ const QUEUED_BYTES: &str = "chronik_wal_queued_bytes";
 #[test]
 fn a_slow_follower_queues_few_bytes_and_holds_up_neither_producers_nor_metadata() {
     let three = start(tolerant_options);
-    create_wide_topic(&three, [1, 2, 3]);
+    create_wide_topic(&three, &[1, 2, 3]);
     let follower = three.cluster.node(3);
     let mut producer = connect(&three, 1);
 
@@ -82,10 +82,46 @@ fn a_slow_follower_queues_few_bytes_and_holds_up_neither_producers_nor_metadata(
 }
 
 #[test]
+fn the_producers_of_a_node_do_not_pause_its_followers() {
+    let three = start(tolerant_options);
+    create_wide_topic(&three, &[3]);
+    create_on(&three, LED_BY[0], &ALL);
+    three
+        .cluster
+        .await_preferred_leaders(&ALL, LED_BY[0])
+        .unwrap();
+    let node = three.cluster.node(3);
+
+    // After one such fsync, followers may queue 8 MiB.
+    let slow = LibcFault::slow_disk(node, SLOW_FSYNC);
+    let syncs = counter(node, "chronik_wal_syncs_total");
+    let mut flooder = connect(&three, 3);
+    let flood = request_for_all();
+    let in_flight: Vec<_> = (0..REQUESTS).map(|_| flooder.send(9, &flood)).collect();
+    let filled = wait::until("a long queue", CHANGE_BOUND, || {
+        let has_synced = counter(node, "chronik_wal_syncs_total") > syncs;
+        (has_synced && counter(node, QUEUED_BYTES) > 16 << 20).then_some(())
+    });
+    filled.unwrap();
+
+    let value = "x".repeat(BATCH_BYTES);
+    assert_eq!(
+        try_produce(&mut connect(&three, 1), LED_BY[0], 0, &value),
+        0
+    );
+
+    drop(slow);
+    for request in in_flight {
+        flooder.receive(request);
+    }
+    assert_eq!(counter(node, "chronik_raft_follower_pauses_total"), 0);
+}
+
+#[test]
 #[ignore = "full: waits for many slow fsyncs"]
 fn a_leader_whose_disk_cannot_keep_up_queues_few_bytes_and_hands_off() {
     let three = start(default_options);
-    create_wide_topic(&three, [3, 1, 2]);
+    create_wide_topic(&three, &[3, 1, 2]);
     let leader = three.cluster.node(3);
     let mut producer = connect(&three, 3);
 
@@ -214,11 +250,11 @@ fn start_with_three_leaders() -> Three {
 }
 
 /// Creates a topic whose partitions all have these replicas, and so the same leader.
-fn create_wide_topic(three: &Three, nodes: [i32; 3]) {
+fn create_wide_topic(three: &Three, nodes: &[i32]) {
     let assignments = (0..PARTITIONS).map(|partition| {
         CreatableReplicaAssignment::default()
             .with_partition_index(partition)
-            .with_broker_ids(nodes.map(BrokerId).to_vec())
+            .with_broker_ids(nodes.iter().copied().map(BrokerId).collect())
     });
     let topic =
         requests::new_topic(WIDE_TOPIC, -1, -1, &[]).with_assignments(assignments.collect());
@@ -233,11 +269,16 @@ fn connect(three: &Three, id: usize) -> Wire {
     Wire::connect_to(three.cluster.node(id).kafka_address())
 }
 
-/// Writes a batch to each partition of the wide topic, and returns whether all were acknowledged.
-fn produce_to_all(producer: &mut Wire) -> bool {
+/// Returns a request with a batch for each partition of the wide topic.
+fn request_for_all() -> ProduceRequest {
     let records = Bytes::from(batch(&vec![0; BATCH_BYTES]));
     let batches = (0..PARTITIONS).map(|partition| (partition, records.clone()));
-    let response = producer.call(9, &requests::produce(WIDE_TOPIC, batches, CHANGE_BOUND));
+    requests::produce(WIDE_TOPIC, batches, CHANGE_BOUND)
+}
+
+/// Writes a batch to each partition of the wide topic, and returns whether all were acknowledged.
+fn produce_to_all(producer: &mut Wire) -> bool {
+    let response = producer.call(9, &request_for_all());
     let partitions = &response.responses[0].partition_responses;
     partitions.iter().all(|partition| partition.error_code == 0)
 }

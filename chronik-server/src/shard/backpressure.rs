@@ -5,6 +5,7 @@
 
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::eraftpb::{Message, MessageType};
+use chronik_core::raft::payload_bytes;
 use chronik_core::shard::{PausedFollowers, WriteQueue};
 
 use super::replica::{Replica, ReplicaTable, batches_of};
@@ -28,7 +29,7 @@ impl Backpressure {
         let group = replica.uid();
         let is_partition_append =
             group != GroupUid::META && message.get_msg_type() == MessageType::MsgAppend;
-        if !is_partition_append || self.followers.admit(group, queue) {
+        if !is_partition_append || self.followers.admit(group, payload_bytes(message), queue) {
             return;
         }
 

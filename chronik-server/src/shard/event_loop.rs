@@ -27,7 +27,7 @@ use chronik_core::membership::PlannedStep;
 use chronik_core::partition::Action;
 use chronik_core::plan::membership::Step;
 use chronik_core::raft::eraftpb::{Message, MessageType};
-use chronik_core::raft::is_vote_request;
+use chronik_core::raft::{is_vote_request, payload_bytes};
 use chronik_fault::injected;
 use chronik_inbox::Inbox;
 use tokio::sync::oneshot;
@@ -739,6 +739,7 @@ impl Shard {
         self.log
             .record_budget()
             .admit_append(replica.group(), &mut message);
+        self.log.reserve_follower_bytes(payload_bytes(&message));
 
         match replica.step(message) {
             Err(reason) => self

@@ -14,6 +14,7 @@ mod shared_log;
 mod sync_watch;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -58,6 +59,8 @@ pub(crate) struct LogIo {
     frame_bytes: u64,
     /// The limit of the write queue, as of the last [`LogIo::poll_disk`].
     max_queued_bytes: u64,
+    /// The appends of this cycle. They count as `SharedLog::follower_bytes` until their tasks do.
+    reserved_follower_bytes: u64,
     record_budget: RecordBudget,
     catch_up_reader: CatchUpReader,
     metrics: Arc<Metrics>,
@@ -94,6 +97,7 @@ impl LogIo {
             is_disk_full: false,
             frame_bytes,
             max_queued_bytes: WriteQueue::max_bytes_for(frame_bytes, Duration::ZERO),
+            reserved_follower_bytes: 0,
             catch_up_reader,
             metrics,
         }
@@ -141,10 +145,37 @@ impl LogIo {
 
     /// Returns what all shards have accepted and the disk has yet to make durable.
     pub(crate) fn write_queue(&self) -> WriteQueue {
+        // In this order, bytes that another shard submits in between count twice rather than not at all.
+        let bytes = self.record_budget.unsettled_total() + self.writer.queued_bytes();
+        // This count is too high while a busy shard has yet to learn that its tasks are durable.
+        let follower_bytes = self.shared.follower_bytes.load(Ordering::Relaxed);
         WriteQueue {
-            // In this order, bytes that another shard submits in between count twice rather than not at all.
-            bytes: self.record_budget.unsettled_total() + self.writer.queued_bytes(),
+            bytes,
+            follower_bytes: follower_bytes.min(bytes),
             max_bytes: self.max_queued_bytes,
+        }
+    }
+
+    /// Counts an append towards the followers' part of the write queue, although its task is queued only at the end of the
+    /// cycle.
+    pub(crate) fn reserve_follower_bytes(&mut self, bytes: u64) {
+        self.reserved_follower_bytes += bytes;
+        self.add_follower_bytes(bytes);
+    }
+
+    fn add_follower_bytes(&self, bytes: u64) {
+        if bytes > 0 {
+            self.shared
+                .follower_bytes
+                .fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    fn release_follower_bytes(&self, bytes: u64) {
+        if bytes > 0 {
+            self.shared
+                .follower_bytes
+                .fetch_sub(bytes, Ordering::Relaxed);
         }
     }
 
@@ -321,10 +352,21 @@ impl LogIo {
             .at(ShardNumber(self.shard.number()))
             .add(batches as u64);
 
+        let follower_bytes: u64 = if replica.group().is_leader() {
+            0
+        } else {
+            records
+                .iter()
+                .map(|record| record.stored_len() as u64)
+                .sum()
+        };
+        self.add_follower_bytes(follower_bytes);
+
         let token = Token::Ready {
             replica: replica.key(),
             number: persist.number,
             installed,
+            follower_bytes,
         };
         self.queue_task(records, token);
     }
@@ -374,6 +416,9 @@ impl LogIo {
     /// Submits the tasks of a cycle at once. While the writer's queue is full or a checkpoint waits for other shards, they
     /// stay here, in order.
     pub(crate) fn submit(&mut self) {
+        let reserved = std::mem::take(&mut self.reserved_follower_bytes);
+        self.release_follower_bytes(reserved);
+
         self.submit_tasks();
         if self.tasks.is_empty() {
             self.record_budget.settle();
@@ -435,6 +480,10 @@ impl LogIo {
         task: Durable<Token>,
         replicas: &mut ReplicaTable,
     ) -> Option<DurableReady> {
+        if let Token::Ready { follower_bytes, .. } = task.token {
+            self.release_follower_bytes(follower_bytes);
+        }
+
         // The replica may have been destroyed, or even created again, while the task was being written.
         if let Token::Ready { replica, .. } | Token::Trimmed { replica, .. } = task.token
             && !replicas.contains_key(replica)

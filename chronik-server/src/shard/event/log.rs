@@ -19,6 +19,8 @@ pub(crate) enum Token {
         replica: ReplicaKey,
         number: u64,
         installed: Option<Installed>,
+        /// What the write adds to the followers' part of the write queue; 0 on a leader.
+        follower_bytes: u64,
     },
     /// The write moves the start of the replica's log forward.
     Trimmed {

@@ -5,7 +5,7 @@
 //! has submitted all its records. From then on that shard submits nothing. The last shard to contribute queues the
 //! checkpoint, which releases them all. If a shard takes too long, the round is abandoned and tried again later.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -23,6 +23,8 @@ pub(crate) struct SharedLog {
     pub(super) sync_watch: Arc<SyncWatch>,
     pub(super) state_log: Arc<StateLog>,
     pub(super) claims: Arc<Claims>,
+    /// What the followers of all shards have accepted, and do not know to be durable yet.
+    pub(super) follower_bytes: AtomicU64,
     checkpoint: Mutex<NextCheckpoint>,
     /// A shard other than the first has replicas that changed since the last checkpoint.
     has_changes: AtomicBool,
@@ -51,6 +53,7 @@ impl SharedLog {
             sync_watch,
             state_log,
             claims: Arc::default(),
+            follower_bytes: AtomicU64::new(0),
             checkpoint: Mutex::new(NextCheckpoint {
                 barrier: CheckpointBarrier::new(shards),
                 states: FxHashMap::default(),

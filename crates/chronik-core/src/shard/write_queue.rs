@@ -3,6 +3,9 @@
 //! Raft limits the entries in flight only per partition. So a follower drops an append that finds the node's write queue
 //! full, and asks its leader to pause. The paused followers resume in turn, and only as many at once as there is room for.
 //! The entries that they lack stay on the disks of their leaders meanwhile.
+//!
+//! Only the bytes of followers count towards this limit. The node's own producers are bounded by the memory for requests,
+//! which is far larger, so they could otherwise keep every follower paused.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,11 +19,17 @@ const MAX_QUEUE_TIME: Duration = Duration::from_secs(2);
 const MAX_QUEUE_BYTES: u64 = 128 << 20;
 /// The usual size of the append with which a leader resumes.
 const APPEND_BYTES: u64 = 1 << 20;
+/// Appends up to this size may exceed the limit by half, so that offset commits and quiet partitions need not wait for
+/// their turn behind busy ones.
+const SMALL_APPEND_BYTES: u64 = 16 << 10;
 
 /// How much waits for a node's disk, and how much may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteQueue {
     pub bytes: u64,
+    /// The part of `bytes` that followers write.
+    pub follower_bytes: u64,
+    /// The limit for `follower_bytes`.
     pub max_bytes: u64,
 }
 
@@ -44,9 +53,16 @@ impl WriteQueue {
         bytes.min(MAX_QUEUE_BYTES).max(2 * frame_bytes)
     }
 
-    /// Whether followers have to pause.
-    pub fn is_full(self) -> bool {
-        self.bytes >= self.max_bytes
+    fn is_full(self) -> bool {
+        self.follower_bytes >= self.max_bytes
+    }
+
+    fn has_room_for(self, append_bytes: u64) -> bool {
+        if append_bytes <= SMALL_APPEND_BYTES {
+            self.follower_bytes < self.max_bytes + self.max_bytes / 2
+        } else {
+            !self.is_full()
+        }
     }
 
     /// Whether this node's producers have to wait for its disk. Followers alone do not fill the queue that far.
@@ -65,14 +81,14 @@ impl PausedFollowers {
     }
 
     /// Takes note of an append for a follower, and returns whether the follower may store its records.
-    pub fn admit(&mut self, group: GroupUid, queue: WriteQueue) -> bool {
-        self.expected.remove(&group) || !queue.is_full()
+    pub fn admit(&mut self, group: GroupUid, append_bytes: u64, queue: WriteQueue) -> bool {
+        self.expected.remove(&group) || queue.has_room_for(append_bytes)
     }
 
     /// Returns the next follower that may resume now. The caller reports with [`PausedFollowers::expect_append`] if it does.
     ///
-    /// Even without room, one follower resumes as soon as the previous one has finished writing. Otherwise other shards or
-    /// this node's own producers could keep the queue full for ever.
+    /// Even without room, one follower resumes as soon as the previous one has finished writing. Otherwise other shards
+    /// could keep the queue full for ever.
     pub fn pop_due(
         &mut self,
         shard: ShardId,
@@ -83,7 +99,7 @@ impl PausedFollowers {
             return None;
         }
 
-        let appends = queue.max_bytes.saturating_sub(queue.bytes) / APPEND_BYTES;
+        let appends = queue.max_bytes.saturating_sub(queue.follower_bytes) / APPEND_BYTES;
         if self.expected.len() >= shard.share(appends as usize) {
             return None;
         }
@@ -110,6 +126,7 @@ mod tests {
     fn queue(mib: u64) -> WriteQueue {
         WriteQueue {
             bytes: mib * MIB,
+            follower_bytes: mib * MIB,
             max_bytes: 8 * MIB,
         }
     }
@@ -158,18 +175,45 @@ mod tests {
         assert!(resume(&mut followers, queue(5), true).is_empty());
 
         // The first append was small, and the other leaders do not respond.
-        assert!(followers.admit(GroupUid(0), queue(5)));
+        assert!(followers.admit(GroupUid(0), MIB, queue(5)));
         assert_eq!(resume(&mut followers, queue(5), true), [3]);
         followers.expire_reservations();
         assert_eq!(resume(&mut followers, queue(6), true), [4, 5]);
     }
 
     #[test]
+    fn only_followers_fill_the_queue_and_small_appends_have_a_reserve() {
+        let rows = [
+            (200, 7, MIB, true, "own producers do not count"),
+            (0, 8, MIB, false, "followers have filled the queue"),
+            (200, 11, 100, true, "an offset commit"),
+            (0, 12, 100, false, "small appends are bounded too"),
+        ];
+        for (own_mib, follower_mib, append_bytes, is_admitted, case) in rows {
+            let queue = WriteQueue {
+                bytes: (own_mib + follower_mib) * MIB,
+                ..queue(follower_mib)
+            };
+            let verdict = paused(0).admit(GroupUid(0), append_bytes, queue);
+            assert_eq!(verdict, is_admitted, "{case}");
+        }
+    }
+
+    #[test]
+    fn own_producers_do_not_keep_followers_paused() {
+        let flooded = WriteQueue {
+            bytes: 200 * MIB,
+            ..queue(5)
+        };
+        assert_eq!(resume(&mut paused(10), flooded, true), [0, 1, 2]);
+    }
+
+    #[test]
     fn a_queue_that_stays_full_admits_one_append_at_a_time() {
         let mut followers = paused(3);
         assert_eq!(resume(&mut followers, queue(20), false), [0]);
-        assert!(followers.admit(GroupUid(0), queue(20)));
-        assert!(!followers.admit(GroupUid(0), queue(21)));
+        assert!(followers.admit(GroupUid(0), MIB, queue(20)));
+        assert!(!followers.admit(GroupUid(0), MIB, queue(21)));
 
         assert!(resume(&mut followers, queue(21), true).is_empty());
         assert_eq!(resume(&mut followers, queue(21), false), [1]);
