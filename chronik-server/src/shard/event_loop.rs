@@ -27,7 +27,7 @@ use chronik_core::membership::PlannedStep;
 use chronik_core::partition::Action;
 use chronik_core::plan::membership::Step;
 use chronik_core::raft::eraftpb::{Message, MessageType};
-use chronik_core::raft::is_vote_request;
+use chronik_core::raft::{is_vote_request, payload_bytes};
 use chronik_fault::injected;
 use chronik_inbox::Inbox;
 use tokio::sync::oneshot;
@@ -739,6 +739,7 @@ impl Shard {
         self.log
             .record_budget()
             .admit_append(replica.group(), &mut message);
+        self.log.reserve_follower_bytes(payload_bytes(&message));
 
         match replica.step(message) {
             Err(reason) => self
@@ -961,7 +962,7 @@ impl Shard {
         self.announce_eligibility();
     }
 
-    /// Tells the election policy how slow the disks of all nodes are. The first shard also reports on this node's.
+    /// Tells the election policy how slow the disks of all nodes are. The first shard also probes and reports on this node's.
     fn compare_disks(&mut self, now: Instant) {
         let mut latencies = self.peers.disk_latencies();
         latencies.push((self.settings.node, self.log.sync_watch().write_latency()));
@@ -969,6 +970,7 @@ impl Shard {
         let before = self.elections.slow_disk_latency();
         self.elections.update_disks(now, latencies);
         if self.replicas.shard().is_first() {
+            self.log.probe_disk_if_due(&self.replicas);
             health::report_slow_disk(before, self.elections.slow_disk_latency(), &self.metrics);
         }
     }
