@@ -14,7 +14,7 @@ use crate::support::ctl::{ALL, CHANGE_BOUND, Three, create_on};
 use crate::support::libc_faults::{self, LibcFault};
 use crate::support::partitions::try_produce;
 use crate::support::wire::Wire;
-use crate::support::{TestDir, counter, server, test_dir, tolerant_options};
+use crate::support::{TestDir, cluster, counter, server, test_dir, tolerant_options};
 
 /// The topics of one partition that the nodes 1, 2 and 3 lead.
 const LED_BY: [&str; 3] = ["led-by-1", "led-by-2", "led-by-3"];
@@ -101,6 +101,44 @@ fn a_leader_whose_disk_cannot_keep_up_queues_few_bytes_and_hands_off() {
         .cluster
         .await_leader(1, WIDE_TOPIC, 0, &[1, 2])
         .unwrap();
+}
+
+#[test]
+fn requests_that_time_out_at_once_queue_no_more_than_their_budget() {
+    const TOPIC: &str = "t";
+    const BATCHES: i64 = 20;
+    const BATCHES_IN_BUDGET: i64 = 8;
+
+    let dir = test_dir();
+    let options = tolerant_options(&dir)
+        .with("limits.max_request_bytes", "4MiB")
+        .with("limits.queued_request_bytes", "8MiB");
+    let mut nodes = options.cluster(1).unwrap();
+    libc_faults::preload(&mut nodes, &dir);
+    nodes.spawn(&[1]).unwrap();
+    nodes.await_ready(&[1]).unwrap();
+
+    let mut producer = Wire::connect_to(nodes.node(1).kafka_address());
+    producer.create_topic(requests::new_topic(TOPIC, 1, 1, &[]), CHANGE_BOUND);
+    wait::until("a first record", CHANGE_BOUND, || {
+        (try_produce(&mut producer, TOPIC, 0, "record") == 0).then_some(())
+    })
+    .unwrap();
+
+    let slow = LibcFault::slow_disk(nodes.node(1), NARROW_FSYNC);
+    let records = Bytes::from(batch(&vec![0; 1_000_000]));
+    let request = requests::produce(TOPIC, [(0, records)], Duration::ZERO);
+    for _ in 0..BATCHES {
+        producer.call(9, &request);
+    }
+
+    // The node has read the last request, so the earlier ones must have made room for it.
+    let response = producer.call(4, &requests::list_offsets(TOPIC, [0], LATEST));
+    let durable = response.topics[0].partitions[0].offset;
+    assert!(durable >= BATCHES - BATCHES_IN_BUDGET, "{durable} batches");
+
+    drop(slow);
+    cluster::finish(nodes, &[]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use chronik_records::{BatchHeader, batch};
 use tokio::sync::oneshot;
 
 use super::{AppendError, Appended};
-use crate::shard::request::{Append, Payload};
+use crate::shard::request::{Append, FrameGuard, Payload};
 use crate::telemetry::produce_times::ProduceTimes;
 use crate::telemetry::traces::PhaseStart;
 
@@ -28,6 +28,7 @@ pub struct Appends {
     batches: Vec<Append>,
     expected_epoch: Option<i32>,
     user: Option<Tenant>,
+    frame: Option<FrameGuard>,
 }
 
 impl Appends {
@@ -59,6 +60,11 @@ impl Appends {
     /// The new producers of the batches pushed from now on are charged to this user.
     pub fn charge_to(&mut self, user: Tenant) {
         self.user = Some(user);
+    }
+
+    /// The batches pushed from now on keep this memory until they are rejected or durable on this node.
+    pub(crate) fn hold_frame(&mut self, frame: FrameGuard) {
+        self.frame = Some(frame);
     }
 
     /// Adds a batch whose bytes were validated (`BatchHeader::check`). `acks` determines when it is acknowledged;
@@ -104,6 +110,7 @@ impl Appends {
             user: self.user.clone(),
             dequeued: PhaseStart::default(),
             times: None,
+            frame: self.frame.clone(),
             reply: sender,
         });
         PendingAppend { reply }

@@ -53,7 +53,7 @@ pub(super) struct Admitted {
 /// What a request holds while it is served.
 pub(super) struct RequestMemory {
     /// A decoded fetch has none, because it keeps no part of its frame.
-    frame: Option<Reservation>,
+    frame: Option<Arc<Reservation>>,
     pub(super) charge: Arc<Charge>,
 }
 
@@ -188,7 +188,7 @@ impl Account {
         let frame_reservation = if api == ApiKey::Fetch {
             None
         } else {
-            Some(frame.reservation)
+            Some(Arc::new(frame.reservation))
         };
         let charge = Charge {
             account: self,
@@ -276,7 +276,11 @@ impl Account {
 impl RequestMemory {
     /// What the request holds of the budget for requests.
     pub(super) fn frame_bytes(&self) -> usize {
-        self.frame.as_ref().map_or(0, Reservation::bytes)
+        self.frame.as_deref().map_or(0, Reservation::bytes)
+    }
+
+    pub(super) fn frame(&self) -> Option<Arc<Reservation>> {
+        self.frame.clone()
     }
 }
 

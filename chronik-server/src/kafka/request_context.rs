@@ -20,6 +20,7 @@ use crate::traffic::Meter;
 
 use super::KafkaContext;
 use super::admission::{Charge, RequestMemory};
+use super::budget::Reservation;
 use super::codec::header::Header;
 use super::error_code::ErrorCode;
 use super::listener::Listener;
@@ -90,6 +91,11 @@ impl RequestContext {
 
     pub(super) fn charge(&self) -> &Arc<Charge> {
         &self.memory.charge
+    }
+
+    /// What the request holds of the budget for requests.
+    pub(super) fn frame(&self) -> Option<Arc<Reservation>> {
+        self.memory.frame()
     }
 
     pub(super) fn throttle(&self) -> &Arc<Throttle> {

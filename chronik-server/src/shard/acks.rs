@@ -33,7 +33,7 @@ impl PendingAck {
     pub(crate) fn complete(self) {
         let log_start_offset = self.log_start_offset;
         match self.ticket {
-            Ticket::Append(reply) => {
+            Ticket::Append { reply, .. } => {
                 let result = match self.outcome {
                     Outcome::Appended { base_offset } | Outcome::Written { base_offset } => {
                         Ok(Appended {

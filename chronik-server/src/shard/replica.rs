@@ -32,7 +32,7 @@ use chronik_core::raft::{InvalidMessage, Peer, RaftGroup, Trim};
 use chronik_wal::StateParts;
 
 use super::history::Change;
-use super::request::{Hint, Ticket};
+use super::request::{FrameGuard, Hint, Ticket};
 use crate::metadata::{FollowerLag, GroupStatus};
 use crate::telemetry::produce_times::ProduceTimes;
 pub(crate) use cached_batches::CachedBatches;
@@ -71,6 +71,8 @@ pub(crate) struct Replica {
     proposed: VecDeque<Proposed>,
     /// The produce requests that wait for this replica's fsync, oldest first.
     unsynced: VecDeque<Unsynced>,
+    /// The memory of the batches that wait for this replica's fsync, oldest first.
+    held_frames: VecDeque<HeldFrame>,
     /// How often it has appended entries since its last pause; see [`Replica::on_slow_tick`].
     recent_writes: u8,
     has_written_since_turn: bool,
@@ -88,6 +90,12 @@ struct Unsynced {
     /// The end of the log after the batch was proposed; `None` until the next drain.
     last_index: Option<u64>,
     times: Arc<ProduceTimes>,
+}
+
+struct HeldFrame {
+    /// The end of the log after the batch was proposed.
+    last_index: u64,
+    _frame: FrameGuard,
 }
 
 #[derive(Clone, Copy)]
@@ -138,6 +146,7 @@ impl Replica {
             lag_history: LagHistory::default(),
             proposed: VecDeque::new(),
             unsynced: VecDeque::new(),
+            held_frames: VecDeque::new(),
             recent_writes: 0,
             has_written_since_turn: false,
         };
@@ -375,6 +384,7 @@ impl Replica {
 
         shrink_if_sparse(&mut self.proposed);
         shrink_if_sparse(&mut self.unsynced);
+        shrink_if_sparse(&mut self.held_frames);
         if let Some(partition) = self.partition_mut() {
             partition.core_mut().release_buffers();
         }
@@ -429,8 +439,30 @@ impl Replica {
             }
             unsynced.last_index = Some(last_index);
         }
+        self.hold_frames(before);
+
         // A batch that has added nothing to the log, such as a duplicate, has no fsync to wait for.
         self.note_fsyncs();
+    }
+
+    /// Takes the frames from the tickets of the batches that were placed after `index`. A frame must not wait for the
+    /// commit: one partition whose followers hang would then keep all request memory of its producers' user.
+    fn hold_frames(&mut self, index: u64) {
+        let last_index = self.group().last_index();
+        let State::Partition(partition) = &mut self.state else {
+            return;
+        };
+
+        for ticket in partition.core_mut().tickets_placed_after(index) {
+            if let Ticket::Append { frame, .. } = ticket
+                && let Some(frame) = frame.take()
+            {
+                self.held_frames.push_back(HeldFrame {
+                    last_index,
+                    _frame: frame,
+                });
+            }
+        }
     }
 
     /// Notes in `times` when the batches that the next drain proposes have become durable on this node.
@@ -448,6 +480,17 @@ impl Replica {
             .pop_front_if(|oldest| oldest.last_index.is_some_and(|index| index <= persisted))
         {
             synced.times.note_fsync();
+        }
+
+        if self.group().has_pending_writes() {
+            let frames = self.held_frames.iter();
+            let durable = frames
+                .take_while(|held| held.last_index <= persisted)
+                .count();
+            self.held_frames.drain(..durable);
+        } else {
+            // This includes the batches that another leader has replaced with a shorter log.
+            self.held_frames.clear();
         }
     }
 

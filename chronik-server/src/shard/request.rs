@@ -1,5 +1,6 @@
 //! The parts of produce and fetch requests that a replica itself handles, and the errors that it responds with.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -14,6 +15,10 @@ use tokio::sync::oneshot;
 use crate::telemetry::produce_times::ProduceTimes;
 use crate::telemetry::traces::PhaseStart;
 
+/// Keeps a produce request charged to its user. A batch holds it until the batch is rejected or durable on this node,
+/// even if the request has timed out or its connection has closed. So the budget for requests bounds the write queue.
+pub(crate) type FrameGuard = Arc<dyn Debug + Send + Sync>;
+
 /// One batch for one partition.
 #[derive(Debug)]
 pub(crate) struct Append {
@@ -27,6 +32,7 @@ pub(crate) struct Append {
     pub(crate) dequeued: PhaseStart,
     /// Set on the first batch of a produce request.
     pub(crate) times: Option<Arc<ProduceTimes>>,
+    pub(crate) frame: Option<FrameGuard>,
     pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
 }
 
@@ -59,7 +65,11 @@ pub struct Appended {
 /// returns it together with the outcome.
 #[derive(Debug)]
 pub(crate) enum Ticket {
-    Append(oneshot::Sender<Result<Appended, AppendError>>),
+    Append {
+        reply: oneshot::Sender<Result<Appended, AppendError>>,
+        /// The replica takes it once the batch has its place in the log.
+        frame: Option<FrameGuard>,
+    },
     Trim(oneshot::Sender<Result<i64, TrimError>>),
     /// The proposal changes the manifest of a tiered partition. The shard itself takes the outcome.
     Manifest,

@@ -20,7 +20,7 @@ use super::metadata_service::check_upgrade;
 use super::offline::partition_names;
 use super::recovery::{Rebuilt, Replay, Replayed};
 use super::replica::{MetadataReplica, PartitionReplica, Replica, ReplicaCreation, State};
-use super::request::{Append, Payload, Ticket};
+use super::request::{Append, FrameGuard, Payload, Ticket};
 
 const GROUP: GroupUid = GroupUid(2000);
 const ME: ReplicaId = ReplicaId(7 | 1 << 32);
@@ -77,6 +77,16 @@ fn run_to_idle(replica: &mut Replica) {
 }
 
 fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
+    append_with_frame(replica, producer, sequence, count, None);
+}
+
+fn append_with_frame(
+    replica: &mut Replica,
+    producer: i64,
+    sequence: i32,
+    count: i32,
+    frame: Option<FrameGuard>,
+) {
     let mut bytes = BytesMut::zeroed(batch::HEADER_LEN);
     bytes[8..12].copy_from_slice(&(batch::HEADER_LEN as i32 - 12).to_be_bytes());
     bytes[16] = 2;
@@ -103,6 +113,7 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
             user: None,
             dequeued: Default::default(),
             times: None,
+            frame,
             reply,
         });
 }
@@ -196,6 +207,32 @@ fn a_commit_is_announced_separately_only_once_a_follower_is_read() {
     assert_eq!(replicate(&mut replica), 2);
     notifier.on_follower_read(&mut replica);
     assert_eq!(replicate(&mut replica), 0);
+}
+
+#[test]
+fn a_batch_and_its_duplicate_hold_their_frame_until_the_fsync_and_not_until_the_commit() {
+    let core =
+        Restore::new_group(vec![ME.0, ME.0 + 1, ME.0 + 2]).into_replica(&settings(GROUP, ME));
+    let state = State::Partition(Box::new(PartitionReplica::new(core)));
+    let mut replica = Replica::new(state, Vec::new(), Arc::default());
+    replica.group_mut().assume_initial_leadership();
+    replicate(&mut replica);
+
+    let frame: FrameGuard = Arc::new(());
+    append_with_frame(&mut replica, 1, 0, 1, Some(frame.clone()));
+    append_with_frame(&mut replica, 1, 0, 1, Some(frame.clone()));
+    let mut actions = Vec::new();
+    replica.drain(&mut actions);
+    assert_eq!(Arc::strong_count(&frame), 3);
+
+    // The followers do not respond.
+    for action in actions {
+        if let Action::Raft(RaftAction::Persist(persist)) = action {
+            replica.persisted(persist.number, &mut Vec::new());
+        }
+    }
+    assert!(replica.group().committed() < replica.group().last_index());
+    assert_eq!(Arc::strong_count(&frame), 1);
 }
 
 #[test]

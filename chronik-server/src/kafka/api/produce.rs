@@ -275,6 +275,9 @@ fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Submitted {
     if !context.identity().is_anonymous() {
         appends.charge_to(context.tenant());
     }
+    if let Some(frame) = context.frame() {
+        appends.hold_frame(frame);
+    }
 
     let progress = rows.into_iter().map(|row| match row {
         Ok(batch) => push_batch(&mut appends, batch, now_ms),

@@ -100,7 +100,10 @@ impl PartitionReplica {
 
     /// Queues a batch or a transaction marker. It gets its offset, and is proposed, when the replica is drained.
     pub(crate) fn append(&mut self, append: Append) {
-        let ticket = Ticket::Append(append.reply);
+        let ticket = Ticket::Append {
+            reply: append.reply,
+            frame: append.frame,
+        };
         let epoch = append.expected_epoch;
         match append.payload {
             Payload::Batch {

@@ -194,6 +194,20 @@ impl<T> Replica<T> {
         self.queued.len()
     }
 
+    /// Returns the tickets of the unanswered proposals after `index`, and those of all unanswered duplicates.
+    pub fn tickets_placed_after(&mut self, index: u64) -> impl Iterator<Item = &mut T> {
+        let queues = self.proposed.values_mut().chain([&mut self.written]);
+        let proposals = queues.flat_map(move |queue| {
+            let newest_first = queue.iter_mut().rev();
+            newest_first.take_while(move |proposed| proposed.index > index)
+        });
+        let duplicates = self.duplicates.iter_mut();
+
+        proposals
+            .map(|proposed| &mut proposed.ticket)
+            .chain(duplicates.map(|duplicate| &mut duplicate.ticket))
+    }
+
     /// Queues a batch; its offset is assigned when the replica is drained.
     pub fn submit(&mut self, ticket: T, batch: ProducedBatch) {
         self.queued.push_back(Queued {
