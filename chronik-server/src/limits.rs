@@ -22,8 +22,8 @@ pub const LIGHT_REQUEST_BYTES: usize = 2 << 20;
 pub const REQUEST_WORKING_BYTES: usize = 192 << 20;
 /// Partitions that one request looks up or trims at once. A shard handles them in one cycle, and with one fsync.
 pub const CONCURRENT_PARTITIONS: usize = 256;
-/// How long a request may wait for working memory. By default, its client has given up by then.
-pub const WORKING_MEMORY_WAIT: Duration = Duration::from_secs(30);
+/// How long a request may wait for request memory or for working memory. By default, its client has given up by then.
+pub const MEMORY_WAIT: Duration = Duration::from_secs(30);
 /// How long a long poll or an unread response may hold working memory that other requests wait for.
 pub const WORKING_MEMORY_HOLD: Duration = Duration::from_secs(5);
 /// The largest message of a client that has not logged in.
@@ -46,6 +46,8 @@ pub const REQUEST_ARRIVAL: Duration = Duration::from_secs(30);
 pub const SLOWEST_BYTES_PER_S: u64 = 16 << 10;
 /// How far a sender may fall behind that rate while other requests wait for its memory.
 pub const SENDER_PAUSE: Duration = Duration::from_secs(2);
+/// The longest pause that a sender can earn by staying ahead of that rate.
+pub const SENDER_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long requests in progress may take once the node stops.
 pub const CONNECTION_DRAIN: Duration = Duration::from_secs(5);
 

@@ -23,9 +23,7 @@ use super::dispatch::{self, Reply, Request, RequestError, ValidatedRequest};
 use super::memory::UserMemory;
 use super::quota::Throttle;
 use super::request_order::RequestOrder;
-use crate::limits::{
-    LIGHT_REQUEST_BYTES, REQUEST_WORKING_BYTES, WORKING_MEMORY_HOLD, WORKING_MEMORY_WAIT,
-};
+use crate::limits::{LIGHT_REQUEST_BYTES, MEMORY_WAIT, REQUEST_WORKING_BYTES, WORKING_MEMORY_HOLD};
 use crate::telemetry::metrics::{Limit, Operation};
 use crate::traffic::Meter;
 
@@ -239,7 +237,7 @@ impl Account {
         let wait = self
             .meter
             .await_limit(Limit::WorkingMemory, self.user.take_working(bytes));
-        let taken = timeout(WORKING_MEMORY_WAIT, wait).await;
+        let taken = timeout(MEMORY_WAIT, wait).await;
         taken.map_err(|_| {
             metrics.io.timeouts.at(Operation::RequestRead).increment();
             RequestError::NoWorkingMemory

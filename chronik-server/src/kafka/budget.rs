@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chronik_core::budget::{Claim, Scheduler, Ticket, UserId};
+use chronik_core::budget::{Claim, Class, Scheduler, Ticket, UserId};
 use tokio::sync::oneshot;
 
 /// Reservations are rounded up to this.
@@ -35,7 +35,7 @@ struct Shared {
 #[derive(Debug)]
 pub(super) struct Reservation {
     budget: Budget,
-    request_bytes: usize,
+    class: Class,
     bytes: usize,
     /// Set while [`Budget::take_step`] waits, so that a request that is dropped leaves the queue.
     ticket: Option<Ticket>,
@@ -87,7 +87,7 @@ impl Reservation {
 
         self.bytes -= surplus;
         self.budget.change(|scheduler| {
-            scheduler.release(self.budget.user, self.request_bytes, surplus);
+            scheduler.release(self.budget.user, self.class, surplus);
         });
     }
 
@@ -188,7 +188,7 @@ impl Budget {
     fn new_reservation(&self, claim: Claim, ticket: Option<Ticket>) -> Reservation {
         Reservation {
             budget: self.clone(),
-            request_bytes: claim.request_bytes,
+            class: claim.class(),
             bytes: claim.added_bytes(),
             ticket,
         }
@@ -261,6 +261,7 @@ fn round_claim(claim: Claim) -> Claim {
         request_bytes: round_up(claim.request_bytes),
         held_bytes: round_up(claim.held_bytes),
         target_bytes: round_up(claim.target_bytes),
+        is_write: claim.is_write,
     }
 }
 

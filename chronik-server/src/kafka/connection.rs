@@ -87,7 +87,7 @@ impl ConnectionError {
         match self {
             ConnectionError::RequestFrame(FrameError::Io(_) | FrameError::Truncated)
             | ConnectionError::Write(_) => Closing::Network,
-            ConnectionError::RequestFrame(FrameError::Stalled)
+            ConnectionError::RequestFrame(FrameError::Stalled | FrameError::NoMemory)
             | ConnectionError::HoldsRequestMemory
             | ConnectionError::HoldsWorkingMemory => Closing::RequestMemory,
             ConnectionError::RequestFrame(
@@ -126,7 +126,7 @@ impl ConnectionError {
     /// The limit that has ended the connection, if one did.
     fn limit(&self) -> Option<Limit> {
         match self {
-            ConnectionError::RequestFrame(FrameError::Stalled)
+            ConnectionError::RequestFrame(FrameError::Stalled | FrameError::NoMemory)
             | ConnectionError::HoldsRequestMemory => Some(Limit::RequestMemory),
             ConnectionError::HoldsWorkingMemory
             | ConnectionError::Request(RequestError::NoWorkingMemory)

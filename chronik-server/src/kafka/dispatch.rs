@@ -22,7 +22,7 @@ use super::quota::ThrottleTime;
 use super::request_context::RequestContext;
 use super::request_order::RequestOrder;
 use super::versions::{self, Rule, SupportedApi};
-use crate::limits::{REQUEST_WORKING_BYTES, WORKING_MEMORY_WAIT};
+use crate::limits::{MEMORY_WAIT, REQUEST_WORKING_BYTES};
 use crate::telemetry::metrics::Operation;
 
 /// How long a request waits for a starting node to catch up with the metadata log.
@@ -103,7 +103,7 @@ pub enum RequestError {
     )]
     TooCostly { api: ApiKey, bytes: usize },
     #[error(
-        "its request waited {WORKING_MEMORY_WAIT:?} for memory; send fewer at once, or raise `limits.queued_request_bytes`"
+        "its request waited {MEMORY_WAIT:?} for memory; send fewer at once, or raise `limits.queued_request_bytes`"
     )]
     NoWorkingMemory,
 }

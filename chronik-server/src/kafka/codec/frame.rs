@@ -3,7 +3,8 @@
 //! The length is checked before anything is reserved. A frame then takes its memory from the node's request budget in
 //! steps, each of which doubles its buffer. So a client holds little more than it has sent, whatever it announces.
 //! `chronik_core::budget` keeps unfinished frames from deadlocking. If a client sends more slowly than the floor while
-//! another request waits for its memory, its connection is closed.
+//! another request waits for its memory, its connection is closed. So is a connection whose frame waits too long for
+//! memory: the node does not read it meanwhile, and so cannot tell whether the client is still there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +15,11 @@ use chronik_core::budget::{Claim, ORDINARY_BYTES};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::kafka::budget::{Budget, RequestBudget, Reservation, STALL_TIMEOUT};
 use crate::kafka::dispatch;
-use crate::limits::{LOGIN_FRAME_BYTES, SENDER_PAUSE};
+use crate::limits::{LOGIN_FRAME_BYTES, MEMORY_WAIT, SENDER_PAUSE, SENDER_PAUSE_MAX};
 use crate::telemetry::metrics::Limit;
 use crate::traffic::Meter;
 
@@ -85,6 +86,10 @@ pub(in crate::kafka) enum FrameError {
     Truncated,
     #[error("a frame arrives too slowly while other requests wait for its memory")]
     Stalled,
+    #[error(
+        "a frame waited {MEMORY_WAIT:?} for memory; send fewer at once, or raise `limits.queued_request_bytes`"
+    )]
+    NoMemory,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -112,15 +117,18 @@ struct FrameMemory {
 /// A frame whose length is known and whose bytes are still arriving.
 struct Partial {
     len: usize,
+    is_produce: bool,
     bytes: BytesMut,
     /// How much of the frame the reservation and the buffer cover.
     granted_bytes: usize,
     reservation: Option<Reservation>,
     /// The frame's place in the budget's queue, which outlives the future of [`FrameReader::next`].
-    acquire: Option<BoxFuture<'static, Reservation>>,
+    acquire: Option<BoxFuture<'static, Option<Reservation>>>,
     deadline: Option<Instant>,
     /// From this time on, the client is too slow. Each byte postpones it by its transfer time at the slowest rate.
     stalls_at: Instant,
+    /// When the frame began, or when its last wait for memory ended.
+    sending_since: Instant,
 }
 
 impl FrameLimits {
@@ -192,7 +200,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 if partial.free_bytes() == 0 && !partial.is_complete() {
                     partial
                         .grow(self.first_step_bytes, &self.memory, &self.limits)
-                        .await;
+                        .await?;
                 }
                 partial.fill_from(&mut self.read_buffer);
                 if partial.is_complete() {
@@ -365,14 +373,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
 
         self.read_buffer.advance(4);
+        let now = Instant::now();
         Ok(Some(Partial {
             len,
+            is_produce,
             bytes: BytesMut::new(),
             granted_bytes: 0,
             reservation: None,
             acquire: None,
             deadline: None,
-            stalls_at: Instant::now(),
+            stalls_at: now,
+            sending_since: now,
         }))
     }
 
@@ -416,15 +427,21 @@ impl Partial {
     }
 
     /// Reserves the next step of the frame, and enlarges the buffer to it. Cancel safe.
-    async fn grow(&mut self, first_step_bytes: usize, memory: &FrameMemory, limits: &FrameLimits) {
+    async fn grow(
+        &mut self,
+        first_step_bytes: usize,
+        memory: &FrameMemory,
+        limits: &FrameLimits,
+    ) -> Result<(), FrameError> {
         let target_bytes = (self.granted_bytes * GROWTH_FACTOR).max(first_step_bytes);
         let claim = Claim {
             request_bytes: self.len,
             held_bytes: self.granted_bytes,
             target_bytes: target_bytes.min(self.len),
+            is_write: self.is_produce,
         };
 
-        let step = self.take_step(claim, memory).await;
+        let step = self.take_step(claim, memory).await?;
         match &mut self.reservation {
             Some(reservation) => reservation.absorb(step),
             None => self.reservation = Some(step),
@@ -440,27 +457,35 @@ impl Partial {
         let now = Instant::now();
         let allowed = limits.arrival_timeout + limits.transfer_time(claim.added_bytes());
         self.deadline = Some(now + allowed);
-        self.stalls_at = now + SENDER_PAUSE;
+        self.stalls_at = self.stalls_at.max(now + SENDER_PAUSE);
+        Ok(())
     }
 
-    async fn take_step(&mut self, claim: Claim, memory: &FrameMemory) -> Reservation {
+    async fn take_step(
+        &mut self,
+        claim: Claim,
+        memory: &FrameMemory,
+    ) -> Result<Reservation, FrameError> {
         if self.acquire.is_none()
             && let Some(step) = memory.try_take(claim)
         {
-            return step;
+            return Ok(step);
         }
 
         self.deadline = None;
         let step = self.acquire.get_or_insert_with(|| memory.take(claim)).await;
         self.acquire = None;
-        step
+        self.sending_since = Instant::now();
+        step.ok_or(FrameError::NoMemory)
     }
 
-    /// Neither a burst nor a pause in the past counts for more than [`SENDER_PAUSE`].
+    /// A sender that is ahead of the floor may pause for [`SENDER_PAUSE`], and for as long again as it has been sending.
+    /// So a single burst earns little. A pause in the past counts for no more than [`SENDER_PAUSE`].
     fn postpone_stall(&mut self, earned: Duration) {
         let now = Instant::now();
         let stalls_at = self.stalls_at.max(now - SENDER_PAUSE) + earned;
-        self.stalls_at = stalls_at.min(now + SENDER_PAUSE);
+        let longest_pause = SENDER_PAUSE + (now - self.sending_since);
+        self.stalls_at = stalls_at.min(now + longest_pause.min(SENDER_PAUSE_MAX));
     }
 
     /// Reads slightly more than is granted; the excess goes to the empty `read_buffer`. The read that completes a frame thus
@@ -486,23 +511,26 @@ impl Partial {
 
 impl FrameMemory {
     fn try_take(&self, claim: Claim) -> Option<Reservation> {
+        // A frame of this size needs only one step.
         if claim.request_bytes <= READ_BUFFER_BYTES
-            && let Some(reservation) = self.reserve.try_take_step(claim)
+            && let Some(reservation) = self.reserve.try_take(claim.request_bytes)
         {
             return Some(reservation);
         }
         self.shared.budget().try_take_step(claim)
     }
 
-    fn take(&self, claim: Claim) -> BoxFuture<'static, Reservation> {
+    /// Yields `None` after [`MEMORY_WAIT`].
+    fn take(&self, claim: Claim) -> BoxFuture<'static, Option<Reservation>> {
         let budget = self.shared.budget().clone();
         let meter = self.meter.clone();
         Box::pin(async move {
-            let step = budget.take_step(claim);
-            match meter {
+            let step = timeout(MEMORY_WAIT, budget.take_step(claim));
+            let taken = match meter {
                 Some(meter) => meter.await_limit(Limit::RequestMemory, step).await,
                 None => step.await,
-            }
+            };
+            taken.ok()
         })
     }
 }
@@ -516,7 +544,6 @@ mod tests {
 
     use proptest::prelude::*;
     use tokio::io::{AsyncWriteExt, DuplexStream, ReadBuf};
-    use tokio::time::timeout;
 
     use super::*;
 
@@ -710,7 +737,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_waiting_frame_has_no_deadline_until_it_has_its_memory() {
+    async fn the_time_for_a_frame_to_arrive_begins_when_it_has_its_memory() {
         let budget = budget();
         let held = budget.budget().try_take(2 << 20).unwrap();
         let (mut first, _client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
@@ -718,7 +745,7 @@ mod tests {
         assert!(first.next().now_or_never().is_none());
         assert_eq!(first.deadline(), None);
 
-        tokio::time::advance(Duration::from_secs(600)).await;
+        tokio::time::advance(MEMORY_WAIT / 2).await;
         drop(held);
         assert!(first.next().now_or_never().is_none());
         assert!(first.deadline().unwrap() > Instant::now());
@@ -726,6 +753,60 @@ mod tests {
 
         second.leave_memory_queue();
         assert_eq!(budget.budget().held_bytes(), FIRST_GROWTH_BYTES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frame_that_gets_no_memory_fails_and_leaves_the_queue() {
+        let budget = budget();
+        let held = budget.budget().try_take(2 << 20).unwrap();
+        let (mut reader, client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        drop(client);
+        assert!(held.is_awaited());
+
+        let ended = timeout(2 * MEMORY_WAIT, reader.next()).await.unwrap();
+        assert!(matches!(ended, Err(FrameError::NoMemory)));
+        assert!(!held.is_awaited());
+    }
+
+    #[tokio::test]
+    async fn a_fetch_does_not_wait_behind_produce_requests() {
+        const FETCH_KEY: i16 = 1;
+
+        let budget = budget();
+        let _held = budget.budget().try_take(2 << 20).unwrap();
+        let (produce, _client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        assert!(produce.is_waiting_for_memory());
+
+        let fetch = framed(FETCH_KEY, 2 * READ_BUFFER_BYTES);
+        let limits = FrameLimits {
+            other_bytes: 1 << 20,
+            ..limits()
+        };
+        let mut reader = FrameReader::new(&fetch[..], limits, budget.clone());
+        assert!(matches!(reader.next().now_or_never(), Some(Ok(Some(_)))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_steady_sender_earns_a_longer_pause_and_a_burst_does_not() {
+        const SECOND: Duration = Duration::from_secs(1);
+        const TWICE_THE_FLOOR: [u8; 2 * READ_BUFFER_BYTES] = [0; 2 * READ_BUFFER_BYTES];
+
+        let budget = budget();
+        let (mut steady, mut steady_client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        for _ in 0..5 {
+            steady_client.write_all(&TWICE_THE_FLOOR).await.unwrap();
+            timeout(SECOND, steady.next()).await.unwrap_err();
+        }
+        let (mut burst, _client) = partly_sent(&budget, 11 * READ_BUFFER_BYTES).await;
+
+        let _held = budget.budget().try_take(3 << 19).unwrap();
+        let mut waiting = budget.budget().take(1 << 20).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
+
+        timeout(3 * SECOND, steady.next()).await.unwrap_err();
+        assert!(burst.blocks_others());
+        assert!(matches!(burst.next().await, Err(FrameError::Stalled)));
+        assert!(matches!(steady.next().await, Err(FrameError::Stalled)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,11 +11,22 @@ const BOB: UserId = UserId(2);
 
 /// Grants requests of this size until one would have to wait, and returns their number.
 fn fill<W>(scheduler: &mut Scheduler<W>, user: UserId, request_mib: usize) -> usize {
+    fill_with(scheduler, user, Claim::whole(request_mib * MIB))
+}
+
+fn fill_with<W>(scheduler: &mut Scheduler<W>, user: UserId, claim: Claim) -> usize {
     let mut granted = 0;
-    while scheduler.try_grant(user, Claim::whole(request_mib * MIB)) {
+    while scheduler.try_grant(user, claim) {
         granted += 1;
     }
     granted
+}
+
+fn write_claim(request_mib: usize) -> Claim {
+    Claim {
+        is_write: true,
+        ..Claim::whole(request_mib * MIB)
+    }
 }
 
 #[test]
@@ -47,7 +58,7 @@ fn users_that_compete_end_up_with_equal_parts() {
     }
 
     for _ in 0..200 {
-        scheduler.release(ALICE, MIB, MIB);
+        scheduler.release(ALICE, Class::Ordinary, MIB);
         while scheduler.grant_next().is_some() {}
     }
     let difference = scheduler.held_by(ALICE).abs_diff(scheduler.held_by(BOB));
@@ -64,10 +75,51 @@ fn a_stream_of_ordinary_requests_does_not_starve_a_large_one() {
         let mut completed = 0;
         while scheduler.grant_next().is_none() {
             fill(&mut scheduler, ALICE, 1);
-            scheduler.release(ALICE, MIB, MIB);
+            scheduler.release(ALICE, Class::Ordinary, MIB);
             completed += 1;
             assert!(completed < 224, "{user:?} still waits");
         }
+    }
+}
+
+#[test]
+fn smaller_requests_pass_a_huge_one_that_waits_but_do_not_starve_it() {
+    let mut scheduler = Scheduler::new(CAPACITY);
+    assert!(scheduler.try_grant(ALICE, write_claim(99)));
+    scheduler.enqueue(ALICE, write_claim(99), ());
+    assert!(scheduler.grant_next().is_none());
+    assert_eq!(fill_with(&mut scheduler, ALICE, write_claim(3)), 10);
+
+    scheduler.release(ALICE, Class::Huge, 99 * MIB);
+    assert!(scheduler.grant_next().is_some());
+}
+
+#[test]
+fn the_large_requests_of_many_users_leave_room_for_ordinary_ones() {
+    let mut scheduler = Scheduler::<()>::new(CAPACITY);
+    for user in 10..20 {
+        for request_mib in [98, 45, 11, 3] {
+            fill_with(&mut scheduler, UserId(user), write_claim(request_mib));
+        }
+    }
+
+    assert_eq!(fill_with(&mut scheduler, ALICE, write_claim(1)), 13);
+}
+
+#[test]
+fn reads_do_not_wait_behind_the_writes_of_their_user() {
+    // The size of Alice's writes, whether Bob's writes take the rest, and the reads of 1 MiB that Alice still gets.
+    for (write_mib, has_neighbour, expected) in [(1, false, 14), (3, false, 14), (1, true, 4)] {
+        let mut scheduler = Scheduler::new(CAPACITY);
+        fill_with(&mut scheduler, ALICE, write_claim(write_mib));
+        fill_with(&mut scheduler, ALICE, write_claim(1));
+        scheduler.enqueue(ALICE, write_claim(write_mib), ());
+        if has_neighbour {
+            fill_with(&mut scheduler, BOB, write_claim(1));
+            scheduler.enqueue(BOB, write_claim(1), ());
+        }
+
+        assert_eq!(fill(&mut scheduler, ALICE, 1), expected);
     }
 }
 
@@ -77,6 +129,7 @@ fn requests_that_have_only_begun_hold_only_their_first_step() {
         request_bytes: 100 * MIB,
         held_bytes: 0,
         target_bytes: 64 << 10,
+        is_write: true,
     };
     let mut scheduler = Scheduler::<()>::new(CAPACITY);
     for _ in 0..100 {
@@ -106,7 +159,7 @@ proptest! {
     /// Each request doubles its memory until it is complete, and then releases it.
     #[test]
     fn requests_that_grow_in_any_order_all_complete(
-        requests in prop::collection::vec((0..3_u64, prop_oneof![1..3_usize, 3..150_usize]), 1..40),
+        requests in prop::collection::vec((0..3_u64, prop_oneof![1..3_usize, 3..17_usize, 17..150_usize], any::<bool>()), 1..40),
         picks in prop::collection::vec(any::<usize>(), 1..50),
     ) {
         let mut scheduler = Scheduler::new(CAPACITY);
@@ -122,11 +175,12 @@ proptest! {
                 request_bytes,
                 held_bytes: held[number],
                 target_bytes: request_bytes.min(MIB.max(2 * held[number])),
+                is_write: requests[number].2,
             };
             held[number] = claim.target_bytes;
 
             if claim.added_bytes() == 0 {
-                scheduler.release(user, request_bytes, request_bytes);
+                scheduler.release(user, claim.class(), request_bytes);
             } else if scheduler.try_grant(user, claim) {
                 running.push(number);
             } else {
