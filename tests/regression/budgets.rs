@@ -182,6 +182,28 @@ fn top_clients_a_metric_and_one_log_line_name_the_limit_and_its_setting() {
     broker.finish();
 }
 
+#[test]
+fn top_clients_names_the_client_whose_topic_has_too_many_partitions() {
+    const POLICY_VIOLATION: i16 = 44;
+
+    let broker = Broker::start_with(&[("cluster.max_partitions", "100")]);
+    let mut wire = Wire::connect(&broker);
+    let request = requests::create_topics([new_topic(TOPIC, 101, 1, &[])], TIMEOUT);
+
+    // The list of clients covers only the last seconds, so the client goes on until it shows the limit.
+    wait::until("the limit to be listed", TIMEOUT, || {
+        assert_eq!(
+            wire.call(4, &request).topics[0].error_code,
+            POLICY_VIOLATION
+        );
+        let listed = run_json(&broker, &["top", "clients", "--sort", "throttled"]).data();
+        let is_listed = listed["clients"][0]["limits"]["partitions"].is_string();
+        is_listed.then_some(())
+    })
+    .unwrap();
+    broker.finish();
+}
+
 /// Each producer sends half of its request. Then they finish in reverse order, so the last one gets its response while
 /// all other requests are still arriving.
 fn assert_read_at_once(producers: usize, value_bytes: usize) {

@@ -22,6 +22,7 @@ use crate::shard::event::ControlEvent;
 use crate::storage::DirectoryId;
 use crate::telemetry::metrics::{Limit, Metrics, Pool, report_limit};
 use crate::telemetry::traces::{ErrorName, Span, VariantName};
+use crate::traffic::Meter;
 
 /// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +42,8 @@ pub struct Proposals {
     peers: Peers,
     metadata: MetadataWatch,
     metrics: Arc<Metrics>,
+    /// That of the Kafka connection which asks for the changes.
+    meter: Option<Arc<Meter>>,
     next_number: Arc<AtomicU64>,
 }
 
@@ -58,8 +61,20 @@ impl Proposals {
             peers,
             metadata,
             metrics,
+            meter: None,
             // Proposal 0 bootstraps the cluster.
             next_number: Arc::new(AtomicU64::new(1)),
+        }
+    }
+
+    pub(super) fn set_meter(&mut self, meter: Arc<Meter>) {
+        self.meter = Some(meter);
+    }
+
+    /// Shows a limit in the list of clients, if this handle serves a Kafka client.
+    pub(super) fn list_limit(&self, limit: Limit) {
+        if let Some(meter) = &self.meter {
+            meter.list_limit(limit);
         }
     }
 
@@ -89,7 +104,7 @@ impl Proposals {
             .run(applied)
             .await
             .unwrap_or(Err(ProposeError::TimedOut));
-        record_failure(&span, &self.metrics, &result);
+        self.record_failure(&span, &result);
         result
     }
 
@@ -279,30 +294,31 @@ impl Proposals {
             _ => Err(ProposeError::TimedOut),
         }
     }
-}
 
-fn record_failure(span: &Span, metrics: &Metrics, result: &Result<Outcome, ProposeError>) {
-    match result {
-        Err(error) => span.fail(ErrorName(error)),
-        Ok(Outcome::Rejected(error)) => record_rejection(span, metrics, error),
-        Ok(Outcome::Topics(topics)) => {
-            for topic in topics {
-                if let TopicOutcome::Rejected(error) = topic {
-                    record_rejection(span, metrics, error);
+    fn record_failure(&self, span: &Span, result: &Result<Outcome, ProposeError>) {
+        match result {
+            Err(error) => span.fail(ErrorName(error)),
+            Ok(Outcome::Rejected(error)) => self.record_rejection(span, error),
+            Ok(Outcome::Topics(topics)) => {
+                for topic in topics {
+                    if let TopicOutcome::Rejected(error) = topic {
+                        self.record_rejection(span, error);
+                    }
                 }
             }
+            Ok(_) => {}
         }
-        Ok(_) => {}
     }
-}
 
-fn record_rejection(span: &Span, metrics: &Metrics, error: &CatalogError) {
-    span.fail(ErrorName(error));
-    if matches!(
-        error,
-        CatalogError::Full { .. } | CatalogError::ShareExceeded { .. }
-    ) {
-        metrics.pool.refusals.at(Pool::Catalog).increment();
-        report_limit(metrics, Limit::Catalog, error);
+    fn record_rejection(&self, span: &Span, error: &CatalogError) {
+        span.fail(ErrorName(error));
+        if matches!(
+            error,
+            CatalogError::Full { .. } | CatalogError::ShareExceeded { .. }
+        ) {
+            self.metrics.pool.refusals.at(Pool::Catalog).increment();
+            report_limit(&self.metrics, Limit::Catalog, error);
+            self.list_limit(Limit::Catalog);
+        }
     }
 }

@@ -14,6 +14,7 @@ use tracing::{info, warn};
 
 use super::{MetadataWatch, Proposals, ProposeError, Settings, View};
 use crate::telemetry::metrics::{Limit, Metrics, Pool, report_limit};
+use crate::traffic::Meter;
 
 /// A topic as a client asks for it.
 #[derive(Clone, Debug, Default)]
@@ -106,6 +107,13 @@ impl Topics {
             owner,
             ..self.clone()
         }
+    }
+
+    /// Returns a handle that shows the limits which refuse its changes in the list of clients.
+    #[must_use]
+    pub(crate) fn metered_by(mut self, meter: Arc<Meter>) -> Topics {
+        self.proposals.set_meter(meter);
+        self
     }
 
     /// Validates a topic creation and fills in defaults, without executing it.
@@ -458,6 +466,7 @@ impl Topics {
             self.metrics.pool.refusals.at(Pool::Partitions).increment();
             let source = format!("the creator of topic {topic}: {error}");
             report_limit(&self.metrics, Limit::Partitions, source);
+            self.proposals.list_limit(Limit::Partitions);
         })
     }
 

@@ -180,7 +180,8 @@ impl RequestContext {
         } else {
             Owner::User(identity.principal().clone())
         };
-        self.broker().topics().charged_to(owner)
+        let topics = self.broker().topics().charged_to(owner);
+        topics.metered_by(self.meter().clone())
     }
 
     pub(super) fn coordinator(&self) -> CoordinatorHandle {

@@ -188,6 +188,11 @@ impl Meter {
         report_limit(&self.metrics, limit, label);
     }
 
+    /// Shows a limit only in the list of clients. The caller reports it to the metric and the log.
+    pub(crate) fn list_limit(&self, limit: Limit) {
+        self.current_state().history.count_limit(limit);
+    }
+
     /// Awaits something that a limit holds back. A long wait is reported once in each window, so that the list of
     /// clients shows the limit for as long as the wait lasts.
     pub(crate) async fn await_limit<T>(&self, limit: Limit, wait: impl Future<Output = T>) -> T {

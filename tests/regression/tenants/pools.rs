@@ -146,6 +146,8 @@ fn a_user_without_acls_loses_its_fetch_session_to_a_smaller_one() {
     let next = fetch_session::request(taken.session_id, 1, TOPIC, &[]);
     let response = node.stranger.call(fetch_session::VERSION, &next);
     assert_eq!(response.error_code, FETCH_SESSION_ID_NOT_FOUND);
+    let limited = "chronik_kafka_limited_total{limit=\"fetch_sessions\"}";
+    assert_eq!(counter(&node.broker, limited), 1);
     let response = node.stranger.call(fetch_session::VERSION, &full_fetch);
     assert_eq!(response.session_id, 0);
     let smaller = fetch_session::request(0, 0, TOPIC, &positions[1..]);

@@ -23,6 +23,7 @@ use crate::kafka::decompression::Lane;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 use crate::limits::CONCURRENT_PARTITIONS;
+use crate::telemetry::metrics::Limit;
 
 /// Sentinel timestamps that select a position instead of a time.
 const LATEST: i64 = -1;
@@ -249,7 +250,12 @@ async fn at_time(
     timestamp_ms: Option<i64>,
     read_committed: bool,
 ) -> Result<Position, ReadError> {
-    let _turn = context.charge().user().await_search_turn().await;
+    let turn = context.charge().user().await_search_turn();
+    let _turn = context
+        .meter()
+        .await_limit(Limit::TimestampSearches, turn)
+        .await;
+
     let mut from = 0;
     loop {
         let found = offsets

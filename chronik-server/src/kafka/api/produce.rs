@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::{GroupUid, TopicId};
-use chronik_core::partition::Admission;
+use chronik_core::partition::{Admission, TransactionError};
 use chronik_core::transaction::{Enlist, ProducerEpoch};
 use chronik_records::BatchHeader;
 use chronik_records::batch::Compression;
@@ -509,11 +509,12 @@ impl Pending {
     }
 }
 
-/// Returns the limit that has refused a batch. The client only sees REQUEST_TIMED_OUT.
+/// Returns the limit that has refused a batch. The client only sees an error that it retries.
 fn find_limit(error: &AppendError) -> Option<Limit> {
     match error {
         AppendError::TooManyProducers => Some(Limit::Producers),
         AppendError::Overloaded => Some(Limit::ShardQueue),
+        AppendError::Transaction(TransactionError::Busy) => Some(Limit::OpenTransactions),
         _ => None,
     }
 }

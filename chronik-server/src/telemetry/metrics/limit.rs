@@ -48,6 +48,7 @@ limits! {
     RequestSize = "request_size", "send smaller requests; for produce requests, raise `limits.max_request_bytes`";
     RequestCost = "request_cost", "name fewer things in one request; this limit has no setting";
     Decompression = "decompression", "raise `threads.decompression`";
+    TimestampSearches = "timestamp_searches", "look up fewer offsets by timestamp at once; this limit has no setting";
     Connections = "connections", "raise `limits.connections`, and the limit of open files";
     ConnectionsPerAddress = "connections_per_address", "raise `limits.connections_per_address`";
     Logins = "logins", "correct the password, or raise `limits.failed_logins_per_address`";

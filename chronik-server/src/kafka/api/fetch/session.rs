@@ -141,6 +141,11 @@ impl FetchSession {
         request: &mut FetchRequest,
     ) -> Result<(), SessionError> {
         let session = slot.as_mut().ok_or(SessionError::NotFound)?;
+        let is_evicted = lock(&session.state).is_none();
+        if is_evicted {
+            context.meter().report_limit(Limit::FetchSessions);
+        }
+
         let uses_topic_ids = context.version() >= TOPIC_IDS_FROM;
         lock(&session.state)
             .as_mut()
