@@ -23,9 +23,7 @@ use super::dispatch::{self, Reply, Request, RequestError, ValidatedRequest};
 use super::memory::UserMemory;
 use super::quota::Throttle;
 use super::request_order::RequestOrder;
-use crate::limits::{
-    LIGHT_REQUEST_BYTES, REQUEST_WORKING_BYTES, WORKING_MEMORY_HOLD, WORKING_MEMORY_WAIT,
-};
+use crate::limits::{LIGHT_REQUEST_BYTES, MEMORY_WAIT, REQUEST_WORKING_BYTES, WORKING_MEMORY_HOLD};
 use crate::telemetry::metrics::{Limit, Operation};
 use crate::traffic::Meter;
 
@@ -53,7 +51,7 @@ pub(super) struct Admitted {
 /// What a request holds while it is served.
 pub(super) struct RequestMemory {
     /// A decoded fetch has none, because it keeps no part of its frame.
-    frame: Option<Reservation>,
+    frame: Option<Arc<Reservation>>,
     pub(super) charge: Arc<Charge>,
 }
 
@@ -188,7 +186,7 @@ impl Account {
         let frame_reservation = if api == ApiKey::Fetch {
             None
         } else {
-            Some(frame.reservation)
+            Some(Arc::new(frame.reservation))
         };
         let charge = Charge {
             account: self,
@@ -239,7 +237,7 @@ impl Account {
         let wait = self
             .meter
             .await_limit(Limit::WorkingMemory, self.user.take_working(bytes));
-        let taken = timeout(WORKING_MEMORY_WAIT, wait).await;
+        let taken = timeout(MEMORY_WAIT, wait).await;
         taken.map_err(|_| {
             metrics.io.timeouts.at(Operation::RequestRead).increment();
             RequestError::NoWorkingMemory
@@ -276,7 +274,11 @@ impl Account {
 impl RequestMemory {
     /// What the request holds of the budget for requests.
     pub(super) fn frame_bytes(&self) -> usize {
-        self.frame.as_ref().map_or(0, Reservation::bytes)
+        self.frame.as_deref().map_or(0, Reservation::bytes)
+    }
+
+    pub(super) fn frame(&self) -> Option<Arc<Reservation>> {
+        self.frame.clone()
     }
 }
 
