@@ -215,23 +215,25 @@ pub(super) async fn serve(
     let mut state = ConnectionState::new(kafka, client, activity, session_expires_at);
     reader.set_budget(state.admission.user().requests().clone(), meter.clone());
     let throttle = state.gate.throttle().clone();
-    let requests = pin!(serve_requests(
-        &mut state,
-        &mut reader,
-        &mut target,
-        &stopping
-    ));
-
-    let served = tokio::select! {
-        biased;
-        () = user_deleted => Err(ConnectionError::UserDeleted),
-        served = throttle.measure_task(requests) => served,
+    let served = {
+        let requests = pin!(serve_requests(
+            &mut state,
+            &mut reader,
+            &mut target,
+            &stopping
+        ));
+        tokio::select! {
+            biased;
+            () = user_deleted => Err(ConnectionError::UserDeleted),
+            served = throttle.measure_task(requests) => served,
+        }
     };
     if let Err(error) = &served
         && let Some(limit) = error.limit()
     {
         meter.report_limit(limit);
     }
+    state.close();
     served
 }
 
@@ -279,6 +281,7 @@ async fn serve_requests(
                 if reader.deadline().is_some() || reader.is_waiting_for_memory() || state.is_muted() {
                     state.active_at = Instant::now();
                 }
+                state.kafka.update_budget_metric();
                 state.check_timeouts(reader.deadline())?;
             }
             _ = memory_check.tick(), if state.may_block_others() => {
@@ -492,6 +495,20 @@ impl ConnectionState {
             self.admission.submit(frame);
         }
         Ok(())
+    }
+
+    /// Drops the requests in flight, except for commits of offsets. The coordinator writes those anyway, so they keep their
+    /// memory until it has. A client could otherwise queue writes without a bound by resetting its connections.
+    fn close(&mut self) {
+        let mut in_flight = std::mem::replace(&mut self.in_flight, InFlight::new());
+        let api = self.unanswered.running_api();
+        if matches!(api, Some(ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit)) {
+            tokio::spawn(async move {
+                while !in_flight.is_empty() {
+                    in_flight.next().await;
+                }
+            });
+        }
     }
 
     fn sent(&mut self, count_bytes: usize) {

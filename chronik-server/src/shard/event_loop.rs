@@ -608,6 +608,7 @@ impl Shard {
             && (self.replicas.is_cut_off() || self.may_have_missed_deletion(append.group))
         {
             let hint = reads::redirect_from_cut_off(append.group, &self.replicas);
+            self.producer_accounts.note_refusal(&append);
             _ = append.reply.send(Err(AppendError::NotLeader(hint)));
             return;
         }
@@ -635,10 +636,17 @@ impl Shard {
                     log_start_offset: 0,
                 })
             } else {
+                self.producer_accounts.note_refusal(&append);
                 Err(AppendError::DiskFull)
             };
             _ = append.reply.send(result);
             return;
+        }
+
+        // This node may be elected, or get its replica, before the producer's next batch arrives.
+        let replica = self.replicas.get(append.group);
+        if replica.is_none_or(|replica| !replica.group().is_leader()) {
+            self.producer_accounts.note_refusal(&append);
         }
 
         let mut replica = self.replicas.touch(append.group);

@@ -59,6 +59,18 @@ impl ProducerAccounts {
         is_admitted
     }
 
+    /// Keeps the batches that are pipelined behind this one from overtaking its retry, in case its producer is new.
+    pub(crate) fn note_refusal(&self, append: &Append) {
+        if let Payload::Batch { header, .. } = &append.payload
+            && header.is_idempotent()
+            && header.base_sequence >= 0
+        {
+            let (producer, sequence) = (header.producer_id, header.base_sequence);
+            self.lock()
+                .note_refusal(append.group, producer, sequence, self.now_ms());
+        }
+    }
+
     /// Charges a replica for the producers that it has now. A leader also evicts producers of the crowded users.
     pub(crate) fn review(&self, group: GroupUid, replicas: &mut ReplicaTable, is_disk_full: bool) {
         let Some(replica) = replicas.get(group) else {

@@ -19,6 +19,7 @@ use super::event::{
 use super::history::Change;
 use super::inboxes::Inboxes;
 use super::maintenance::ProducerLimit;
+use super::producer_accounts::ProducerAccounts;
 use super::reads::limit_response;
 use super::request::{Append, AppendError, Hint, ReadPartition};
 use crate::peer::{GroupMessage, Liveness};
@@ -31,6 +32,7 @@ use crate::telemetry::metrics::{Metrics, Queue};
 pub(crate) struct ShardRouter {
     inboxes: Inboxes,
     producer_limit: ProducerLimit,
+    producer_accounts: ProducerAccounts,
     metrics: Arc<Metrics>,
 }
 
@@ -38,11 +40,13 @@ impl ShardRouter {
     pub(super) fn new(
         inboxes: Inboxes,
         producer_limit: ProducerLimit,
+        producer_accounts: ProducerAccounts,
         metrics: Arc<Metrics>,
     ) -> ShardRouter {
         ShardRouter {
             inboxes,
             producer_limit,
+            producer_accounts,
             metrics,
         }
     }
@@ -411,7 +415,7 @@ impl ShardRouter {
             Ok(()) => return true,
             Err(TrySendError::Full(event)) => {
                 self.metrics.queue.rejected.at(Queue::Shard).increment();
-                reject(event);
+                reject(event, &self.producer_accounts);
             }
             Err(TrySendError::Disconnected(event)) => drop(event),
         }
@@ -420,10 +424,11 @@ impl ShardRouter {
 }
 
 /// Responds to an event that did not fit into the inbox with an error that the client retries.
-fn reject(event: Event) {
+fn reject(event: Event, producer_accounts: &ProducerAccounts) {
     match event {
         Event::Data(DataEvent::Append(appends)) => {
             for append in appends {
+                producer_accounts.note_refusal(&append);
                 let _ = append.reply.send(Err(AppendError::Overloaded));
             }
         }

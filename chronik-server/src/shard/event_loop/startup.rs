@@ -369,7 +369,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
 
     Ok(Started {
         thread,
-        shard: ShardRouter::new(inboxes, producer_limit, metrics.clone()),
+        shard: ShardRouter::new(inboxes, producer_limit, producer_accounts, metrics.clone()),
         view: view_receiver,
         reader,
         leader_changes: leader_receiver,

@@ -150,7 +150,8 @@ impl<B> Enlistments<B> {
         }
     }
 
-    pub(super) fn on_opened(&mut self, producer_id: i64) {
+    /// Forgets the awaited retry of a producer that has got into the log.
+    pub(super) fn on_admitted(&mut self, producer_id: i64) {
         self.turned_away.remove(&producer_id);
     }
 

@@ -45,6 +45,17 @@ pub struct NewProducer {
     pub base_sequence: i32,
 }
 
+impl NewProducer {
+    fn of_any_account(group: GroupUid, producer_id: i64, base_sequence: i32) -> NewProducer {
+        NewProducer {
+            group,
+            account: Tenant::default(),
+            producer_id,
+            base_sequence,
+        }
+    }
+}
+
 impl ProducerPool {
     pub fn new(capacity: usize) -> ProducerPool {
         ProducerPool {
@@ -68,10 +79,15 @@ impl ProducerPool {
             self.crowded.insert(user_of(&new.account));
             return false;
         }
-        if self.refusals.is_overtaken_by(&new, now_ms) {
+        let of_any_account =
+            NewProducer::of_any_account(new.group, new.producer_id, new.base_sequence);
+        if self.refusals.is_overtaken_by(&new, now_ms)
+            || self.refusals.is_overtaken_by(&of_any_account, now_ms)
+        {
             return false;
         }
         self.refusals.remove(&new);
+        self.refusals.remove(&of_any_account);
 
         let holdings = self.partitions.entry(new.group).or_default();
         let position = holdings
@@ -87,6 +103,18 @@ impl ProducerPool {
         self.charge(&new.account, 1);
         self.update_crowded(user_of(&new.account), true);
         true
+    }
+
+    /// Notes a batch that the node has refused for another reason than room, and that its producer will retry.
+    pub fn note_refusal(
+        &mut self,
+        group: GroupUid,
+        producer_id: i64,
+        base_sequence: i32,
+        now_ms: u64,
+    ) {
+        let refused = NewProducer::of_any_account(group, producer_id, base_sequence);
+        self.refusals.record(&refused, now_ms);
     }
 
     /// Records how many producers a replica has of each account. It checks no limit, because a follower cannot refuse its
@@ -295,6 +323,16 @@ mod tests {
             let is_crowded = pool.find_crowded(EARLIER).contains(&Tenant::default());
             assert_eq!(is_crowded, expected, "with {later} and {user} producers");
         }
+    }
+
+    #[test]
+    fn a_batch_that_was_refused_for_another_reason_is_not_overtaken_either() {
+        let mut pool = ProducerPool::new(64);
+        pool.note_refusal(PARTITION, 1, 0, 0);
+        assert!(!pool.admit(new_producer("a", 1, 5), TOPICS, 1));
+        assert!(pool.admit(new_producer("a", 2, 5), TOPICS, 1));
+        assert!(pool.admit(new_producer("a", 1, 0), TOPICS, 1));
+        assert!(pool.admit(new_producer("a", 1, 5), TOPICS, 1));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use super::control::Control;
 use super::enlistments::{Enlistments, Question};
 use super::log::{Appended, LocalStart, Log, Rejected};
 use super::producer_ages::ProducerAges;
+use super::producers::Verdict;
 use super::validate::validate;
 use crate::buffers::shrink_if_sparse;
 use crate::pool::Tenant;
@@ -66,7 +67,8 @@ pub enum Outcome {
     Rejected(Rejected),
     /// It was not proposed: this replica does not lead, or not in the epoch that the sender expected.
     NotLeader(Leadership),
-    /// It was proposed, but leadership changed: the new leader decides whether it commits.
+    /// It was proposed, but leadership changed, so the new leader decides whether it commits. Or it is a duplicate while the
+    /// ISR is too small.
     Unknown,
 }
 
@@ -473,7 +475,8 @@ impl<T> Replica<T> {
                 && in_sync < min_replicas
             {
                 self.restart_idle_times();
-                self.reject(queued, Outcome::NotEnoughReplicas, out);
+                let outcome = self.outcome_without_replicas(&queued);
+                self.reject(queued, outcome, out);
             } else if let Some(queued) = self.admit(queued, &mut cycle, out) {
                 self.append(queued, &mut cycle, out);
             }
@@ -490,6 +493,19 @@ impl<T> Replica<T> {
             Ok(cycle.first_index),
             "a group that is ready proposes"
         );
+    }
+
+    /// A retry of a batch that is in the log must not be told that it was not stored. The producer could otherwise send
+    /// the records again in a new epoch.
+    fn outcome_without_replicas(&self, queued: &Queued<T>) -> Outcome {
+        let producers = self.log.producers();
+        match queued
+            .header()
+            .map(|header| producers.check_sequence(header))
+        {
+            Some(Ok(Verdict::Duplicate(_))) => Outcome::Unknown,
+            _ => Outcome::NotEnoughReplicas,
+        }
     }
 
     fn append(&mut self, queued: Queued<T>, cycle: &mut Cycle, out: &mut Vec<Action<T>>) {
@@ -575,6 +591,7 @@ impl<T> Replica<T> {
                 header.leader_epoch = epoch(self.group.term());
                 batch::assign_offset(&mut bytes, header.base_offset, header.leader_epoch);
                 self.log.record(&header);
+                self.enlistments.on_admitted(header.producer_id);
 
                 let acks = if injected!(AckBeforeQuorum) {
                     Acks::Leader

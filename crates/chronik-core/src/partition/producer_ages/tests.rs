@@ -160,12 +160,8 @@ fn the_producer_of_an_empty_transaction_belongs_to_the_user_of_its_first_batch()
 #[test]
 fn the_time_before_an_election_or_a_refusal_is_not_idle_time() {
     let interruptions: [fn(&mut Leader); 2] = [Leader::force_leadership, |leader| {
-        let bytes = BytesMut::from(&build_batch(1, 0)[..]);
-        let header = BatchHeader::check(&bytes).unwrap();
-        leader
-            .replica
-            .produce((), header, bytes, Acks::All { min_replicas: 2 }, None);
-        assert_eq!(leader.settle(Vec::new()), [Outcome::NotEnoughReplicas]);
+        let refused = produce_to_too_few_replicas(leader, 1, 1);
+        assert_eq!(refused, [Outcome::NotEnoughReplicas]);
     }];
     for interrupt in interruptions {
         let mut leader = Leader::new();
@@ -176,6 +172,38 @@ fn the_time_before_an_election_or_a_refusal_is_not_idle_time() {
         assert_eq!(evict(&mut leader, NO_OWNER, IDLE_MS), [1]);
         assert!(evict(&mut leader, NO_OWNER, 2 * IDLE_MS).is_empty());
     }
+}
+
+fn produce_to_too_few_replicas(leader: &mut Leader, producer: i64, sequence: i32) -> Vec<Outcome> {
+    let bytes = BytesMut::from(&build_batch(producer, sequence)[..]);
+    let header = BatchHeader::check(&bytes).unwrap();
+    leader
+        .replica
+        .produce((), header, bytes, Acks::All { min_replicas: 2 }, None);
+    leader.settle(Vec::new())
+}
+
+#[test]
+fn the_second_batch_of_a_new_producer_does_not_overtake_a_refused_first_one() {
+    let mut leader = Leader::new();
+    let refused = produce_to_too_few_replicas(&mut leader, 1, 0);
+    assert_eq!(refused, [Outcome::NotEnoughReplicas]);
+    let overtaking = produce(&mut leader, NO_OWNER, 1, 1);
+    assert!(matches!(overtaking[..], [Outcome::Rejected(_)]));
+
+    for sequence in [0, 1] {
+        let base_offset = i64::from(sequence);
+        let retried = produce(&mut leader, NO_OWNER, 1, sequence);
+        assert_eq!(retried, [Outcome::Appended { base_offset }]);
+    }
+}
+
+#[test]
+fn the_retry_of_a_stored_batch_is_never_told_that_it_was_not_stored() {
+    let mut leader = Leader::new();
+    produce(&mut leader, NO_OWNER, 1, 0);
+    let retried = produce_to_too_few_replicas(&mut leader, 1, 0);
+    assert_eq!(retried, [Outcome::Unknown]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Keeps a later batch of a producer from overtaking one that the pool has refused.
+//! Keeps a later batch of a producer from overtaking one that the node has refused.
 //!
 //! A partition accepts any sequence from a producer that it does not know. If room appeared between two pipelined batches,
 //! the second would be appended, and the retry of the first would be out of order for good.

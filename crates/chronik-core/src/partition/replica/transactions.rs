@@ -194,7 +194,7 @@ impl<T> Replica<T> {
             || outcome == Outcome::Rejected(enlist_error(EnlistError::Unavailable));
         if let Some(header) = queued.header()
             && is_retried
-            && header.is_transactional()
+            && header.is_idempotent()
             && header.base_sequence >= 0
             && !self.log.producers().contains(header.producer_id)
         {
@@ -256,6 +256,7 @@ impl<T> Replica<T> {
 
         let open = self.log.transactions().open_of(id);
         if !batch.is_transactional() && open.is_none() {
+            self.check_first_sequence(batch, false)?;
             return Ok(Step::Place);
         }
         if batch.base_sequence < 0 && !matches!(admission, Some(Admission::Granted { .. })) {
@@ -313,12 +314,14 @@ impl<T> Replica<T> {
         batch: &BatchHeader,
         starts_at_zero: bool,
     ) -> Result<(), SequenceError> {
-        if self.log.producers().contains(batch.producer_id) {
+        let awaited = self.enlistments.awaited_retry(batch);
+        let is_restricted = starts_at_zero || awaited.is_some();
+        if !is_restricted || self.log.producers().contains(batch.producer_id) {
             return Ok(());
         }
 
         let got = batch.base_sequence;
-        match self.enlistments.awaited_retry(batch) {
+        match awaited {
             _ if starts_at_zero && got != 0 => Err(SequenceError::EpochNotAtZero { got }),
             Some(awaited) if got > awaited => Err(SequenceError::OutOfOrder {
                 got,
@@ -358,7 +361,7 @@ impl<T> Replica<T> {
             first_offset: self.log.end_offset(),
         };
         self.append_entry(Control::Open(open).encode(), cycle);
-        self.enlistments.on_opened(producer.id);
+        self.enlistments.on_admitted(producer.id);
     }
 
     /// Returns the marker's offset.
