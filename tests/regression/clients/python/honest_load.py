@@ -38,8 +38,8 @@ END_TXN = (26, 1)
 
 GROUP_KEY, TRANSACTION_KEY = 0, 1
 UNKNOWN_MEMBER_ID = 25
-# The errors of a partition or a coordinator that is not ready yet, and CONCURRENT_TRANSACTIONS.
-RETRIABLE = {3, 5, 6, 14, 15, 16, 19, 51, 78}
+# The errors of a partition or a coordinator that is not ready yet, REQUEST_TIMED_OUT and CONCURRENT_TRANSACTIONS.
+RETRIABLE = {3, 5, 6, 7, 14, 15, 16, 19, 51, 78}
 DISCONNECTED = (ConnectionError, asyncio.IncompleteReadError)
 SETUP_SECONDS = 600
 WORKLOAD_SECONDS = 900
