@@ -511,6 +511,12 @@ fn a_node_from_a_volume_older_than_a_topic_does_not_lead_its_first_term_again() 
         three.cluster.node_mut(id).kill().unwrap();
     }
 
+    // Its peers would otherwise recognize the older volume.
+    for id in [2, 3] {
+        let positions = three.cluster.node(id).data_dir().join("peer-positions");
+        _ = fs::remove_file(positions);
+    }
+
     // Alone, node 2 cannot be elected before node 1 has created its replica again.
     mount(&three, 1);
     three.cluster.spawn(&[1, 2]).unwrap();
