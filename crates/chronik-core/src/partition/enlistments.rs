@@ -42,7 +42,7 @@ struct Waiting<B> {
     batches: Vec<B>,
 }
 
-/// The earliest batch that a producer without state was told to retry.
+/// The earliest batch that a producer was told to retry.
 #[derive(Clone, Copy)]
 struct AwaitedRetry {
     epoch: i16,
@@ -140,7 +140,7 @@ impl<B> Enlistments<B> {
         }
     }
 
-    /// The sequence whose retry a producer without state must send before any later batch.
+    /// The sequence whose retry a producer must send before any later batch.
     pub(super) fn awaited_retry(&self, batch: &BatchHeader) -> Option<i32> {
         let retry = self.turned_away.get(&batch.producer_id)?;
         if retry.epoch == batch.producer_epoch {

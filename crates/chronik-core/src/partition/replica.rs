@@ -471,8 +471,8 @@ impl<T> Replica<T> {
                 && !injected!(StaleCoordinatorAppends)
             {
                 self.reject(queued, Outcome::NotLeader(self.group.leadership()), out);
-            } else if let Payload::Batch(_, _, Acks::All { min_replicas }, _) = queued.payload
-                && in_sync < min_replicas
+            } else if let Payload::Batch(header, _, Acks::All { min_replicas }, _) = &queued.payload
+                && (in_sync < *min_replicas || self.follows_refused_batch(header))
             {
                 self.restart_idle_times();
                 let outcome = self.outcome_without_replicas(&queued);

@@ -184,17 +184,20 @@ fn produce_to_too_few_replicas(leader: &mut Leader, producer: i64, sequence: i32
 }
 
 #[test]
-fn the_second_batch_of_a_new_producer_does_not_overtake_a_refused_first_one() {
+fn a_batch_behind_a_refused_one_is_told_to_retry_too() {
     let mut leader = Leader::new();
-    let refused = produce_to_too_few_replicas(&mut leader, 1, 0);
-    assert_eq!(refused, [Outcome::NotEnoughReplicas]);
-    let overtaking = produce(&mut leader, NO_OWNER, 1, 1);
-    assert!(matches!(overtaking[..], [Outcome::Rejected(_)]));
+    // The producer is new in the first round, and known in the second.
+    for first in [0, 2] {
+        let refused = produce_to_too_few_replicas(&mut leader, 1, first);
+        assert_eq!(refused, [Outcome::NotEnoughReplicas]);
+        let overtaking = produce(&mut leader, NO_OWNER, 1, first + 1);
+        assert_eq!(overtaking, [Outcome::NotEnoughReplicas]);
 
-    for sequence in [0, 1] {
-        let base_offset = i64::from(sequence);
-        let retried = produce(&mut leader, NO_OWNER, 1, sequence);
-        assert_eq!(retried, [Outcome::Appended { base_offset }]);
+        for sequence in [first, first + 1] {
+            let base_offset = i64::from(sequence);
+            let retried = produce(&mut leader, NO_OWNER, 1, sequence);
+            assert_eq!(retried, [Outcome::Appended { base_offset }]);
+        }
     }
 }
 

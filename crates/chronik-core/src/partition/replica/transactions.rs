@@ -196,12 +196,26 @@ impl<T> Replica<T> {
             && is_retried
             && header.is_idempotent()
             && header.base_sequence >= 0
-            && !self.log.producers().contains(header.producer_id)
+            && (!header.is_transactional() || !self.log.producers().contains(header.producer_id))
         {
             self.enlistments.turn_away(header);
         }
 
         out.push(Action::Respond(queued.ticket, outcome));
+    }
+
+    /// Whether a batch outside a transaction was pipelined behind one that has yet to be retried. It is then refused in the
+    /// same way. After OUT_OF_ORDER_SEQUENCE_NUMBER, librdkafka would bump its epoch, and send the batches of all its
+    /// partitions again, including those that are stored already.
+    pub(super) fn follows_refused_batch(&self, batch: &BatchHeader) -> bool {
+        let awaited = self.enlistments.awaited_retry(batch);
+        if batch.is_transactional() || awaited.is_none_or(|awaited| batch.base_sequence <= awaited)
+        {
+            return false;
+        }
+
+        let producers = self.log.producers();
+        !producers.contains(batch.producer_id) || producers.check_sequence(batch).is_err()
     }
 
     /// Appends the entries that a marker request needs, if any; returns its outcome once the log is committed.
@@ -256,7 +270,6 @@ impl<T> Replica<T> {
 
         let open = self.log.transactions().open_of(id);
         if !batch.is_transactional() && open.is_none() {
-            self.check_first_sequence(batch, false)?;
             return Ok(Step::Place);
         }
         if batch.base_sequence < 0 && !matches!(admission, Some(Admission::Granted { .. })) {
@@ -314,14 +327,12 @@ impl<T> Replica<T> {
         batch: &BatchHeader,
         starts_at_zero: bool,
     ) -> Result<(), SequenceError> {
-        let awaited = self.enlistments.awaited_retry(batch);
-        let is_restricted = starts_at_zero || awaited.is_some();
-        if !is_restricted || self.log.producers().contains(batch.producer_id) {
+        if self.log.producers().contains(batch.producer_id) {
             return Ok(());
         }
 
         let got = batch.base_sequence;
-        match awaited {
+        match self.enlistments.awaited_retry(batch) {
             _ if starts_at_zero && got != 0 => Err(SequenceError::EpochNotAtZero { got }),
             Some(awaited) if got > awaited => Err(SequenceError::OutOfOrder {
                 got,
