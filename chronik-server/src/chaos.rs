@@ -16,7 +16,8 @@ pub struct FaultSettings {
     /// `CHRONIK_CHAOS_MAX_FEATURE_LEVEL` and `CHRONIK_CHAOS_SKIP_VERSION_GATE`.
     #[cfg(feature = "chaos")]
     pub features: chronik_fault::FeatureFaults,
-    /// `CHRONIK_CHAOS_DELAY_REPAIRS`: damaged data of partitions is never repaired, so that a test can observe it.
+    /// `CHRONIK_CHAOS_DELAY_REPAIRS`: damaged data of partitions is never repaired, and no backfill copies records from a
+    /// peer, so that a test can observe a replica that lacks them.
     #[cfg(feature = "chaos")]
     pub delays_repairs: bool,
 }

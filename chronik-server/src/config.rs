@@ -40,7 +40,7 @@ pub use security::{
 pub use threads::{ThreadCounts, usable_cores};
 pub use value::{
     AutoRebalance, Bootstrap, CollectorUrl, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat,
-    PartitionSeries, Peer, Size, SnapshotCompression, ValueError,
+    PartitionSeries, Peer, Size, SnapshotCompression, TopicPattern, ValueError,
 };
 
 config_table! {
@@ -342,6 +342,10 @@ config_table! {
         frame_max: Size = "4MiB", range "2MiB" to "64MiB", change Restart;
         /// Maximum time to wait for more records before a small WAL frame is written, so that they share an fsync.
         linger_max: Duration = "100us", range "0s" to "10ms", change Restart;
+        /// Time within which the bytes of a deleted topic, and of records that DeleteRecords has removed, leave the node's files. After half of it, the older records that are still in the WAL move to cold files, so keep it above 2.5 times the usual retention. See docs/storage.md.
+        erase_within: Duration = "21d", range "5s" to "3650d", change Restart;
+        /// Whether `wal.erase_within` also covers records that have expired or were compacted away. Records that are kept for more than half of that time are then always written twice.
+        erase_expired: bool = "false", change Restart;
     }
 
     /// The bucket for snapshots, tiered topics and backups, which all nodes share; see docs/object-storage.md.
@@ -434,8 +438,12 @@ config_table! {
     backup: Backup {
         /// Time between two scheduled backups; empty means that only `chronikctl backup create` makes them.
         every: Option<Duration> = "", range "1s" to "365d", change Restart;
-        /// Number of scheduled backups that are kept, and likewise of those that a command has created. Older ones are deleted.
+        /// Number of scheduled backups that are kept, and likewise of those that a command has created. An older one is deleted, unless it has the newest complete copy of a topic that still exists.
         keep: u32 = "7", range "1" to "1000", change Restart;
+        /// Topics that the scheduled backups hold, as names in which `*` stands for any text; empty means all. It takes effect at feature level 2.
+        topics: Vec<TopicPattern> = "", change Restart;
+        /// Topics that the scheduled backups leave out, even if `backup.topics` selects them. It takes effect at feature level 2.
+        exclude: Vec<TopicPattern> = "", change Restart;
     }
 
     /// Background reading of all stored data, which finds damage before a consumer does.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chronik_core::catalog::{Command, Outcome, TopicOutcome};
 use chronik_core::ids::NodeId;
 use chronik_core::repair::{
-    CheckedEntry, DamagedEntries, Fill, Losses, Method, RepairState, Step, describe_offsets,
+    DamagedEntries, Fill, Losses, Method, RepairState, Step, describe_offsets,
 };
 use chronik_wal::{ColdStore, Damage, FileId, ReplaceError, Replacement, Rewritten, Row, WalEvent};
 use tokio::runtime::{Builder, Runtime};
@@ -19,7 +19,7 @@ use crate::peer::Peers;
 use crate::rpc::{Reply, Request};
 use crate::shard::event::{ControlEvent, LogEvent};
 use crate::shard::{
-    CHANGES_MEMBERS, DamagedFile, RepairEvent, RepairJob, RepairReport, ShardRouter,
+    DamagedFile, RepairEvent, RepairJob, RepairReport, ShardRouter, row_of_peer_entry,
 };
 
 /// The limit for all that a repair reads, here and on other nodes.
@@ -279,7 +279,9 @@ impl Repairer {
                     self.pace(bytes);
                     fill.on_response(node, offer);
                 }
-                Step::Put(checked) => replacement.put(&row_of(&checked), &checked.entry.data)?,
+                Step::Put(checked) => {
+                    replacement.put(&row_of_peer_entry(&checked), &checked.entry.data)?
+                }
                 Step::Erase {
                     last_index,
                     term,
@@ -303,25 +305,5 @@ impl Repairer {
         } else {
             std::thread::sleep(Duration::from_secs(unpaced as u64) / BYTES_PER_SECOND)
         }
-    }
-}
-
-fn row_of(checked: &CheckedEntry) -> Row {
-    let entry = &checked.entry;
-    Row {
-        index: entry.index,
-        term: entry.term,
-        base_offset: checked.base_offset as u64,
-        record_count: checked.offset_span,
-        max_ts: checked.max_timestamp,
-        flags: if entry.changes_members {
-            CHANGES_MEMBERS
-        } else {
-            0
-        },
-        version: 0,
-        len: entry.data.len() as u32,
-        segment: 0,
-        position: 0,
     }
 }

@@ -13,12 +13,13 @@ use bytes::Bytes;
 use chronik_core::catalog::{Command, Proposal};
 use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::hibernation::Digest;
-use chronik_core::ids::{ClusterHistory, GroupUid, NodeId};
+use chronik_core::ids::{ClusterHistory, GroupUid, NodeId, TopicId};
 use chronik_core::membership::fencing::{LostEntries, MemberStatus, RollbackVerdict};
 use chronik_core::membership::witness::{Committed, Exchange};
 use chronik_core::partition::manifest::Object;
-use chronik_core::plan::handover::Holding;
 use chronik_core::repair::Offer;
+use chronik_core::tier::Holding;
+use chronik_core::tier::backup::{Commit, Side};
 use chronik_core::wire::{Reader, WireError, Writer, at_most};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -64,7 +65,7 @@ pub(crate) enum Request {
         is_ineligible: bool,
         is_disk_full: bool,
     },
-    /// All groups whose replica on the sender is damaged.
+    /// All groups whose replica on the sender is damaged. None of its replicas is incomplete.
     Damaged(Vec<GroupUid>),
     /// Of the partitions that the sender believes the receiver to lead.
     Digest(Digest),
@@ -91,7 +92,7 @@ pub(crate) enum Request {
         node: NodeId,
         incarnation: u64,
     },
-    /// Asks for the first entries of a range that is damaged on the sender.
+    /// Asks for the first entries of a range that is damaged or missing on the sender.
     Entries {
         group: GroupUid,
         first_index: u64,
@@ -116,6 +117,15 @@ pub(crate) enum Request {
     Positions { boot: u64, exchange: Exchange },
     /// Asks for the receiver's commit index in these groups, whose only voter the sender is. Feature level 2.
     Commits(Vec<GroupUid>),
+    /// The sender is about to take the cut of a backup that leaves out these topics. Feature level 2.
+    JoinCut { cut: u64, excluded: Vec<TopicId> },
+    /// For the node that takes this cut: on which side of it are these transactions? Feature level 2.
+    PlaceCommits { cut: u64, commits: Vec<Commit> },
+    /// Replaces [`Request::Damaged`] while the sender also has replicas that lack older records. Feature level 2.
+    Impaired {
+        damaged: Vec<GroupUid>,
+        incomplete: Vec<GroupUid>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,6 +164,8 @@ pub(crate) enum Reply {
     Positions(Exchange),
     /// One for each of the groups of which the node has a replica.
     Commits(Vec<Committed>),
+    /// `None` if the cut has ended.
+    Side(Option<Side>),
 }
 
 pub(crate) const MAX_REPORTED_OBJECTS: usize = 64;

@@ -123,7 +123,7 @@ impl Session {
             .with_group_id(GroupId(text(group)))
             .with_producer_id(ProducerId(self.producer_id))
             .with_producer_epoch(self.epoch)
-            .with_generation_id(-1)
+            .with_generation_id_or_member_epoch(-1)
             .with_topics(vec![topic]);
         let response = connection.call(self.version(3, 5), &request, REQUEST_TIMEOUT)?;
         let result = first_entry(first_entry(response.topics)?.partitions)?;

@@ -6,7 +6,7 @@ use super::ctl::{Reply, exit_code};
 use super::{Operator, Reported, topics};
 use crate::nemesis::{Proof, World};
 use crate::seed::Rng;
-use crate::workload::{BackedUpTopic, OPERATED_PARTITIONS};
+use crate::workload::{BackedUpTopic, OPERATED_PARTITIONS, TRANSFERS_PARTITIONS, TRANSFERS_TOPIC};
 
 /// The name of the invariant in histories and reports.
 pub(crate) const BACKUP_BROKEN: &str = "backup-broken";
@@ -19,6 +19,8 @@ const NO_BACKUP: &str = "there is no backup";
 pub(super) struct Backups {
     /// Whether the run has tried to create one.
     is_used: bool,
+    /// Whether the topic of the bank transfers is known to exist.
+    has_transfers: bool,
     kept: Vec<Backup>,
     /// Restores that the cluster has accepted, and that go on during the next commands and faults.
     restores: Vec<Restore>,
@@ -31,6 +33,7 @@ struct Backup {
     id: u64,
     address: String,
     topics: Vec<BackedUpTopic>,
+    has_transfers: bool,
 }
 
 #[derive(Debug)]
@@ -54,6 +57,12 @@ impl Backups {
         self.restores.retain(|restore| restore.name != topic);
     }
 
+    fn name_next_copy(&mut self) -> &'static str {
+        self.copies += 1;
+        // The tool's clients take topic names that last as long as the run.
+        format!("restored-{}", self.copies).leak()
+    }
+
     fn plan_restore(&mut self, backup: &Backup, place: Place, rng: &mut Rng) -> Option<Restore> {
         let source = rng.pick(&backup.topics)?.clone();
         let mut name = source.name();
@@ -62,9 +71,7 @@ impl Backups {
             backup.address, backup.id
         );
         if place == Place::BesideOriginal {
-            self.copies += 1;
-            // The tool's clients take topic names that last as long as the run.
-            name = format!("restored-{}", self.copies).leak();
+            name = self.name_next_copy();
             arguments = format!("{arguments} --as {name}");
         }
 
@@ -82,9 +89,18 @@ pub(super) fn create(operator: &mut Operator, world: &mut World) -> String {
 
 fn run_create(operator: &mut Operator, world: &mut World) -> Reply {
     operator.backups.is_used = true;
+    if !operator.backups.has_transfers {
+        operator.backups.has_transfers = create_transfers_topic(operator, world);
+    }
+
+    let has_transfers = operator.backups.has_transfers;
+    if has_transfers {
+        operator.transfers.resume();
+    }
     let (reply, topics) = operator
         .topics
         .record_backup(|| operator.run(world, &format!("{CREATE} --yes -o json")));
+    operator.transfers.pause();
 
     if reply.is_accepted() {
         // Without these fields, the backup fails its verification.
@@ -93,9 +109,28 @@ fn run_create(operator: &mut Operator, world: &mut World) -> Reply {
             id: data["backup_id"].as_u64().unwrap_or_default(),
             address: data["address"].as_str().unwrap_or_default().to_owned(),
             topics,
+            has_transfers,
         });
     }
     reply
+}
+
+/// Returns whether the topic exists now. A leader whose clock is behind still accepts its records.
+fn create_transfers_topic(operator: &Operator, world: &mut World) -> bool {
+    let usable_nodes = operator.members.len() - operator.drained.len();
+    let replicas = usable_nodes.clamp(1, 3);
+    let arguments = format!(
+        "topic create {TRANSFERS_TOPIC} --partitions {TRANSFERS_PARTITIONS} --replicas {replicas} \
+         --config retention.ms=-1 --config message.timestamp.after.max.ms={} --yes",
+        i64::MAX
+    );
+    if operator.run(world, &arguments).is_accepted() {
+        return true;
+    }
+
+    // An attempt that has timed out may have created the topic.
+    let described = operator.run(world, &format!("topic describe {TRANSFERS_TOPIC}"));
+    described.is_accepted()
 }
 
 pub(super) fn verify(
@@ -159,7 +194,8 @@ pub(super) fn check_restores(operator: &mut Operator, world: &mut World) -> Resu
     Ok(())
 }
 
-/// Checks that the cluster at rest can be backed up, that every kept backup verifies, and that a topic of each restores.
+/// Checks that the cluster at rest can be backed up, that every kept backup verifies, that a topic of each restores,
+/// and that its transfers add up to zero.
 pub(super) fn check_at_end(operator: &mut Operator, world: &mut World) -> Result<(), Reported> {
     if !operator.backups.is_used {
         return Ok(());
@@ -172,6 +208,9 @@ pub(super) fn check_at_end(operator: &mut Operator, world: &mut World) -> Result
 
     for backup in operator.backups.kept.clone() {
         check_verifies(operator, world, &backup)?;
+        if backup.has_transfers {
+            check_total(operator, world, &backup)?;
+        }
 
         let Some(restore) =
             operator
@@ -180,19 +219,43 @@ pub(super) fn check_at_end(operator: &mut Operator, world: &mut World) -> Result
         else {
             continue;
         };
-        let arguments = format!("{} --within 30s --yes", restore.arguments);
-        if let Err(reply) = repeat_until_accepted(|| operator.run(world, &arguments)) {
-            let text = describe_failure(&arguments, &reply);
-            return Err(match reply.code {
-                None | Some(exit_code::UNAVAILABLE | exit_code::NEGATIVE) => {
-                    report_timeout(world, &text)
-                }
-                Some(_) => report_violation(world, BACKUP_BROKEN, text),
-            });
-        }
+        run_restore(operator, world, &restore.arguments)?;
         check_restored(operator, world, &restore)?;
     }
     Ok(())
+}
+
+/// Restores the transfers of a backup, adds them up, and removes them.
+fn check_total(
+    operator: &mut Operator,
+    world: &mut World,
+    backup: &Backup,
+) -> Result<(), Reported> {
+    let name = operator.backups.name_next_copy();
+    let arguments = format!(
+        "backup restore '{}' --backup {} --topic {TRANSFERS_TOPIC} --as {name}",
+        backup.address, backup.id
+    );
+    run_restore(operator, world, &arguments)?;
+
+    let transfers = &operator.transfers;
+    judge_audit(world, BACKUP_BROKEN, name, || transfers.audit_total(name))?;
+    topics::delete(operator, world, name);
+    Ok(())
+}
+
+/// Restores in a cluster without a fault, and waits for the end.
+fn run_restore(operator: &Operator, world: &mut World, arguments: &str) -> Result<(), Reported> {
+    let arguments = format!("{arguments} --within 30s --yes");
+    let Err(reply) = repeat_until_accepted(|| operator.run(world, &arguments)) else {
+        return Ok(());
+    };
+
+    let text = describe_failure(&arguments, &reply);
+    Err(match reply.code {
+        None | Some(exit_code::UNAVAILABLE | exit_code::NEGATIVE) => report_timeout(world, &text),
+        Some(_) => report_violation(world, BACKUP_BROKEN, text),
+    })
 }
 
 fn check_verifies(operator: &Operator, world: &mut World, backup: &Backup) -> Result<(), Reported> {

@@ -106,7 +106,7 @@ fn reassign(operator: &mut Operator, world: &mut World, rng: &mut Rng) -> String
     replicas.truncate(choose_replica_count(operator, rng));
 
     let arguments = format!(
-        "partition reassign {topic}/{partition} --to {}",
+        "partition reassign {topic}/{partition} --to-node {}",
         replicas.join(",")
     );
     describe(&arguments, &start_operation(operator, world, &arguments))
@@ -168,7 +168,7 @@ fn reassign_and_cancel(operator: &mut Operator, world: &mut World, rng: &mut Rng
 
     let targets: Vec<String> = targets.iter().map(u32::to_string).collect();
     let arguments = format!(
-        "partition reassign {} --to {}",
+        "partition reassign {} --to-node {}",
         group.name,
         targets.join(",")
     );

@@ -31,7 +31,7 @@ use crate::history::RunClock;
 use crate::nemesis::{Proof, Victims, World};
 use crate::scenario::{Fault, Formation, Parameters, Scenario};
 use crate::seed::Rng;
-use crate::workload::{Clients, OperatedTopics, Progress};
+use crate::workload::{Clients, OperatedTopics, Progress, Transfers};
 
 /// Time for the leaders to notice a fault. A change that they propose before then is not their mistake.
 const DETECTION: Duration = Duration::from_secs(4);
@@ -61,6 +61,7 @@ pub(crate) struct Operator {
     /// The commands of `doctor` that were run since the latest fault began. Repeating them would only take time.
     followed_advice: BTreeSet<String>,
     topics: OperatedTopics,
+    transfers: Transfers,
     backups: Backups,
     /// Whether the operated topics and the idle group's offset were created.
     has_data: bool,
@@ -114,6 +115,7 @@ impl Operator {
             followed_advice: BTreeSet::new(),
             backups: Backups::default(),
             has_data: false,
+            transfers: Transfers::start(bootstrap.clone(), clients.seed, world.network.as_ref())?,
             topics: OperatedTopics::start(bootstrap, clients.seed, world.network.as_ref())?,
             progress: Arc::clone(&clients.progress),
             clock,

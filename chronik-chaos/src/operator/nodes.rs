@@ -261,7 +261,7 @@ fn finish_maintenance(
 }
 
 fn is_in_maintenance(operator: &Operator, world: &World, node: u32) -> bool {
-    let status = operator.query(world, "node maintenance status");
+    let status = operator.query(world, "node list");
     let mut rows = status["nodes"].as_array().into_iter().flatten();
     rows.any(|row| row["node_id"] == node && !row["maintenance_ms"].is_null())
 }

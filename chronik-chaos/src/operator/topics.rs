@@ -163,7 +163,7 @@ fn change_policy(
     }
 
     let arguments = format!("topic alter {topic} --set {setting}");
-    let reply = operator.run(world, &format!("{arguments} --yes"));
+    let reply = operator.run(world, &format!("{arguments} --accept-data-loss --yes"));
 
     // Ledgers are judged only between commands, so it is early enough to note the change now.
     operator.topics.with_ledger(topic, |ledger| {

@@ -57,6 +57,7 @@ builtin! {
     "move-waste",
     "move-small-batches",
     "move-memory",
+    "erasure-power-loss",
     "damaged-cold",
     "damaged-cold-twice",
     "lossy-network",

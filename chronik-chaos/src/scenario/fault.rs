@@ -218,6 +218,7 @@ pub(crate) enum MoveRule {
     Waste,
     SmallBatches,
     Memory,
+    Erasure,
 }
 
 /// What takes the space of a full disk.

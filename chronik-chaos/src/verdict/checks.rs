@@ -391,7 +391,7 @@ pub(super) fn operator_checks(report: &Report, facts: &Facts) -> Vec<Check> {
         (LOST_BEFORE_RETENTION, "no acknowledged record or committed offset is lost before its retention"),
         (NO_LIVE_MAJORITY, "every Raft group keeps a live majority, and accepts writes with it"),
         (HEALTH_UNTRUE, "`health` does not say healthy while a voter is down or a partition commits nothing"),
-        (BACKUP_BROKEN, "a kept backup verifies, and restores the records that were acknowledged before it began"),
+        (BACKUP_BROKEN, "a kept backup verifies, and restores whole transactions and the records that were acknowledged before it began"),
         (DOCTOR_COMMAND_FAILS, "every command that `doctor` prints parses, and succeeds unless it needs a forcing flag"),
     ];
     guarantees

@@ -13,6 +13,7 @@ mod processor;
 mod producer;
 mod replicas;
 mod router;
+mod transfers;
 mod watcher;
 
 use std::io;
@@ -38,6 +39,7 @@ pub(crate) use processor::{OUTPUT_TOPIC, STATE_TOPIC, TRANSACTIONAL_ID_PREFIX, t
 pub(crate) use producer::{attempt_result, is_final};
 pub(crate) use replicas::read_replicas;
 pub(crate) use router::{cluster_view, coordinator_of, replicas_on};
+pub(crate) use transfers::{TRANSFERS_PARTITIONS, TRANSFERS_TOPIC, Transfers};
 
 use self::black_box::BlackBox;
 use self::member::{Behavior, Member};

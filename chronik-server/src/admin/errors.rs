@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use chronik_admin::v1::Expect;
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, CheckCode, Code};
 use chronik_core::catalog::{Catalog, CatalogError, Command, Outcome};
 use chronik_core::feature::FeatureDisabled;
 use chronik_core::ids::NodeId;
@@ -53,7 +53,7 @@ pub(super) fn audit_full(error: AuditFull) -> AdminError {
 
 pub(super) fn catching_up() -> AdminError {
     let message = "the node is starting: its catalog has not caught up with the metadata leader";
-    AdminError::new(Code::NotReady, message).hint("chronikctl health --wait")
+    AdminError::new(Code::NotReady, message).hint("chronikctl wait healthy")
 }
 
 pub(super) fn unknown_node(node: NodeId) -> AdminError {
@@ -91,7 +91,7 @@ pub(super) fn bucket_error(error: BucketError) -> AdminError {
 }
 
 /// A feature was used before the cluster reached its level.
-fn feature_disabled(error: FeatureDisabled) -> AdminError {
+pub(super) fn feature_disabled(error: FeatureDisabled) -> AdminError {
     blocked("FEATURE_DISABLED", error).hint("chronikctl upgrade status")
 }
 
@@ -135,10 +135,10 @@ pub(super) fn catalog_error(error: CatalogError) -> AdminError {
             blocked("NODE_HAS_REPLICAS", &error).hint(format!("chronikctl node drain {node}"))
         }
         CatalogError::NoMajorityWithout { .. } => {
-            blocked("WOULD_LOSE_QUORUM", &error).hint("chronikctl node list")
+            blocked(CheckCode::WouldLoseQuorum.name(), &error).hint("chronikctl node list")
         }
         CatalogError::VotersChanged | CatalogError::NodeIsVoter(_) => {
-            with_code(Code::Stale).hint("chronikctl raft status --group meta")
+            with_code(Code::Stale).hint("chronikctl raft status meta")
         }
         CatalogError::NotReassigning
         | CatalogError::NoOperation(_)
@@ -161,5 +161,5 @@ pub(super) fn propose_error(error: ProposeError) -> AdminError {
             return blocked("UPGRADE_BLOCKED", reason.clone()).hint("chronikctl upgrade status");
         }
     };
-    AdminError::new(code, error.to_string()).hint("chronikctl raft status --group meta")
+    AdminError::new(code, error.to_string()).hint("chronikctl raft status meta")
 }

@@ -363,7 +363,7 @@ impl Fanout {
 
         let message = format!("{group} has no leader");
         Err(AdminError::new(Code::NoLeader, message)
-            .hint(format!("chronikctl raft status --group {group}")))
+            .hint(format!("chronikctl raft status {group}")))
     }
 
     /// Prefers the local replica's view of the leader, which is the most accurate.
@@ -411,8 +411,7 @@ impl Fanout {
         message: String,
     ) -> AdminError {
         let endpoint = leader.and_then(|leader| self.endpoints.get(leader));
-        AdminError::not_leader(message, endpoint)
-            .hint(format!("chronikctl raft status --group {group}"))
+        AdminError::not_leader(message, endpoint).hint(format!("chronikctl raft status {group}"))
     }
 
     /// Builds the error for a partition that this node cannot serve.
@@ -434,6 +433,7 @@ fn bucket_to_proto(status: &UploadStatus, metrics: &Metrics) -> NodeBucket {
         upload_error: status.error.clone(),
         backup_overdue: metrics.backup.overdue.get() != 0,
         unreadable_backups: metrics.backup.unreadable.get().unsigned_abs(),
+        missed_backup_partitions: metrics.backup.missed.get().unsigned_abs(),
         visible_nodes: status
             .visible_nodes
             .iter()
@@ -453,7 +453,7 @@ pub(super) fn reports_of(responses: &Responses<NodeReport>) -> Reports<'_> {
 /// A node of another version may not know the request.
 fn unexpected_response(node: NodeId) -> AdminError {
     let message = format!("node {node}: unexpected response; it may run another version");
-    AdminError::new(Code::Internal, message).hint("chronikctl version --nodes")
+    AdminError::new(Code::Internal, message).hint("chronikctl upgrade status")
 }
 
 fn frozen_node(node: NodeId, thread: &str) -> AdminError {

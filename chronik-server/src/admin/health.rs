@@ -4,6 +4,7 @@ mod advertised;
 mod bucket;
 mod deletions;
 mod discarded;
+mod erasure;
 mod half_failed;
 mod lost_majority;
 mod min_insync;
@@ -30,6 +31,7 @@ pub(super) use advertised::check_advertised;
 pub(super) use bucket::{check_bucket, deletion_hold};
 pub(super) use deletions::{check_deletions, pause_to_proto};
 pub(super) use discarded::find_discarded_replicas;
+pub(super) use erasure::check_erasure;
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
 pub(super) use min_insync::{apply_min_insync_replicas, check_min_insync_replicas};
 pub(super) use only_copy::{check_other_clusters, foreign_node_to_proto};
@@ -259,6 +261,13 @@ fn assess_group(
             let mut members = leader.progress.iter().filter(|peer| !is_observer(peer));
             if members.any(|peer| !is_catching_up(peer.node_id) && lags(&peer)) {
                 problems.push(FindingCode::Lagging);
+            }
+
+            if views
+                .iter()
+                .any(|view| is_voter(view.node_id) && view.backfill_bytes > 0)
+            {
+                problems.push(FindingCode::ReplicasIncomplete);
             }
         }
     }

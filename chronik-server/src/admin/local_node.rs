@@ -1,7 +1,7 @@
 //! What a node reports about itself without contacting other nodes, even during recovery.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -86,6 +86,10 @@ impl LocalNode {
         self.info.node
     }
 
+    pub(super) fn data_dir(&self) -> &Path {
+        &self.info.data_dir
+    }
+
     pub(super) fn readiness(&self) -> Readiness {
         self.readiness.borrow().clone()
     }
@@ -108,11 +112,13 @@ impl LocalNode {
                 .map(|change| history::to_proto(self.info.node, change)),
         };
 
+        let wal = &self.metrics.wal;
         NodeReport {
             status: Some(self.status(inspection, Some(catalog)).await),
             replicas: inspection.groups.iter().map(replica).collect(),
             bucket: None,
             foreign_peers: Vec::new(),
+            is_erasure_overdue: wal.oldest_deletion.get() > wal.erase_within.get(),
             feature_levels: Some(levels_to_proto(LevelRange::supported())),
         }
     }
@@ -454,6 +460,8 @@ fn view_to_proto(node: NodeId, view: &GroupView) -> RaftView {
         first: Some(view.first),
         last: Some(view.last),
         term_start: view.term_start,
+        backfill_bytes: view.backfill.missing_bytes,
+        incomplete: view.backfill.is_incomplete,
         since_ms: Some(view.since.as_millis() as u64),
         voters: nodes(&view.voters),
         learners: nodes(&view.learners),

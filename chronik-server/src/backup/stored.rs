@@ -176,7 +176,8 @@ fn find(
 impl StoredError {
     /// Converts this to a machine-readable error, with a hint on what to try next.
     pub fn to_admin(&self) -> AdminError {
-        let settings = "check `[object_store]` in the file of --config; see docs/object-storage.md";
+        let settings =
+            "check `[object_store]` in the node's configuration file; see docs/object-storage.md";
         let (code, hint) = match self {
             Self::Missing(_) | Self::Bucket(BucketError::NotFound(_)) => (
                 Code::NotFound,

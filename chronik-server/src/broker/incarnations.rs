@@ -173,7 +173,8 @@ impl Incarnations {
 
         let mut others = current.clone();
         others.retain(|other| *other != self.node);
-        let positions = ObservedPositions::collect(&groups, &self.peers, &others, &view).await;
+        let positions =
+            ObservedPositions::collect(self.node, &groups, &self.peers, &others, &view).await;
         let voter_sets = |group| positions.voter_sets(group);
         if let Some(group) = without_majority(&view.catalog, node, voter_sets, is_in_sync) {
             return Some(RollbackVerdict::NoMajority(group));

@@ -4,6 +4,7 @@
 //! handle to its parts, each of which owns the handles that it needs.
 
 mod append;
+mod cuts;
 mod fetch;
 mod incarnations;
 mod leadership;
@@ -40,6 +41,7 @@ pub use crate::shard::{ProducerLimit, UploadState};
 pub use append::{Appends, PendingAppend, check_batch_size};
 pub use chronik_core::partition::Acks;
 pub use chronik_wal::ReadSession;
+pub(crate) use cuts::{Collected, CutLease, Cuts, LocalCut};
 pub(crate) use fetch::FetchAttempt;
 pub use fetch::{FetchLimits, Fetched, Fetcher};
 pub use incarnations::Incarnations;
@@ -108,6 +110,7 @@ pub struct Broker {
     incarnations: Incarnations,
     repair_source: RepairSource,
     tier: Tier,
+    cuts: Cuts,
     ownership: Ownership,
     transactions: TransactionCalls,
 }
@@ -140,10 +143,12 @@ impl Broker {
 
         let leadership = Leadership::new(node, shard.clone(), peers.clone(), metadata.clone());
         let (transactions, transaction_queue) = TransactionCalls::new();
+        let cuts = Cuts::new(node, shard.clone(), peers.clone());
         let broker = Broker {
             ownership: Ownership::new(remote.bucket().clone(), proposals.clone(), metadata.clone()),
-            offsets: Offsets::new(shard.clone(), fetcher.clone(), remote),
+            offsets: Offsets::new(shard.clone(), fetcher.clone(), remote, cuts.clone()),
             tier: Tier::new(shard.clone()),
+            cuts,
             topics: Topics::new(
                 settings.clone(),
                 metadata.clone(),
@@ -232,6 +237,10 @@ impl Broker {
 
     pub fn tier(&self) -> &Tier {
         &self.tier
+    }
+
+    pub(crate) fn cuts(&self) -> &Cuts {
+        &self.cuts
     }
 
     pub(crate) fn ownership(&self) -> &Ownership {

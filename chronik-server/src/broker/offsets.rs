@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_wal::SearchTarget;
+use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
 use super::remote_reads::RemoteReads;
 use super::{
-    Bounds, Description, Fetcher, GroupError, KeptState, OffsetQuery, ProducerState, ReadError,
-    Source, TrimError,
+    Bounds, Cuts, Description, Fetcher, GroupError, KeptState, OffsetQuery, ProducerState,
+    ReadError, Source, TrimError,
 };
 use crate::shard::ShardRouter;
 use crate::shard::event::{DataEvent, Find, Position, Query};
@@ -41,16 +42,23 @@ pub struct Offsets {
     shard: ShardRouter,
     fetcher: Fetcher,
     remote: RemoteReads,
+    cuts: Cuts,
     /// Which replica answers the queries for an offset.
     source: Source,
 }
 
 impl Offsets {
-    pub(super) fn new(shard: ShardRouter, fetcher: Fetcher, remote: RemoteReads) -> Self {
+    pub(super) fn new(
+        shard: ShardRouter,
+        fetcher: Fetcher,
+        remote: RemoteReads,
+        cuts: Cuts,
+    ) -> Self {
         Offsets {
             shard,
             fetcher,
             remote,
+            cuts,
             source: Source::Leader,
         }
     }
@@ -152,6 +160,11 @@ impl Offsets {
 
     /// Drops records below `offset` (-1: all that are committed) and returns the new start of the log.
     pub async fn trim(&self, group: GroupUid, offset: i64) -> Result<i64, TrimError> {
+        // Kafka Streams deletes what it has processed. A backup whose cut is earlier still needs those records.
+        if let Some(cut) = self.cuts.current() {
+            self.cuts.prepare_deletion(&cut, group).boxed().await;
+        }
+
         let (reply, response) = oneshot::channel();
         self.shard.send(DataEvent::DeleteRecords {
             group,
@@ -206,8 +219,12 @@ impl Offsets {
 
     /// Stores a state that replaces all records below `offset`: it is included in the next checkpoint, after which the
     /// records are trimmed. For internal topics, whose coordinator can load from it. It is dropped unless this node
-    /// still leads the partition in `epoch`.
+    /// still leads the partition in `epoch`, and also while a backup needs the records to read the state as of its cut.
     pub fn save_snapshot(&self, group: GroupUid, epoch: i32, offset: i64, state: Bytes) {
+        if self.cuts.current().is_some_and(|cut| cut.awaits_offsets()) {
+            return;
+        }
+
         self.shard.send(DataEvent::KeepState {
             group,
             epoch,

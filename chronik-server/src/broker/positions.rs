@@ -1,6 +1,7 @@
-//! Asks the leaders of all Raft groups which replicas they have observed to be caught up.
+//! Asks the leaders of all Raft groups which replicas they have observed to be caught up, and the replicas whether they
+//! have their older records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_admin::availability::{self, Position};
@@ -20,9 +21,13 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// What each partition adds to that timeout, because a report lists all replicas of its node.
 const REPORT_TIME_PER_PARTITION: Duration = Duration::from_micros(25);
 
-/// The observations of each Raft group's newest leader. A group whose leader has not responded has none.
 #[derive(Default)]
-pub(super) struct ObservedPositions(BTreeMap<GroupUid, Observation>);
+pub(super) struct ObservedPositions {
+    /// The observations of each Raft group's newest leader. A group whose leader has not responded has none.
+    of_leaders: BTreeMap<GroupUid, Observation>,
+    /// The replicas whose node has responded, and has not reported them as incomplete.
+    complete: BTreeSet<(GroupUid, NodeId)>,
+}
 
 struct Observation {
     term: u64,
@@ -34,6 +39,7 @@ struct Observation {
 impl ObservedPositions {
     /// Combines this node's replicas with the reports of `others`.
     pub(super) async fn collect(
+        own_node: NodeId,
         local: &[GroupView],
         peers: &Peers,
         others: &[NodeId],
@@ -41,7 +47,7 @@ impl ObservedPositions {
     ) -> ObservedPositions {
         let mut positions = ObservedPositions::default();
         for replica in local {
-            positions.add_local(replica);
+            positions.add_local(own_node, replica);
         }
 
         let partitions = view.catalog.partition_count() as u32;
@@ -56,15 +62,19 @@ impl ObservedPositions {
     }
 
     pub(super) fn is_caught_up(&self, group: GroupUid, node: NodeId) -> bool {
-        let observation = self.0.get(&group);
+        let observation = self.of_leaders.get(&group);
         observation.is_some_and(|observation| observation.caught_up.contains(&node))
+            && self.complete.contains(&(group, node))
     }
 
     pub(super) fn voter_sets(&self, group: GroupUid) -> Option<[Vec<NodeId>; 2]> {
-        Some(self.0.get(&group)?.voter_sets.clone())
+        Some(self.of_leaders.get(&group)?.voter_sets.clone())
     }
 
-    fn add_local(&mut self, replica: &GroupView) {
+    fn add_local(&mut self, own_node: NodeId, replica: &GroupView) {
+        if !replica.backfill.is_incomplete {
+            self.complete.insert((replica.group, own_node));
+        }
         let Some(term_start) = replica.term_start else {
             return;
         };
@@ -89,6 +99,13 @@ impl ObservedPositions {
 
     fn add_report(&mut self, report: NodeReport) {
         for replica in report.replicas {
+            if let Some(view) = &replica.view
+                && !view.incomplete
+            {
+                self.complete
+                    .insert((GroupUid(replica.group_id), NodeId(view.node_id)));
+            }
+
             // Only a leader reports progress.
             let Some(leader) = replica.view.filter(|view| !view.progress.is_empty()) else {
                 continue;
@@ -107,9 +124,9 @@ impl ObservedPositions {
     }
 
     fn add(&mut self, group: GroupUid, observation: Observation) {
-        let known = self.0.get(&group);
+        let known = self.of_leaders.get(&group);
         if known.is_none_or(|known| known.term < observation.term) {
-            self.0.insert(group, observation);
+            self.of_leaders.insert(group, observation);
         }
     }
 }
@@ -151,9 +168,22 @@ mod tests {
             progress: vec![follower],
             ..RaftView::default()
         };
+        report_of(leader)
+    }
+
+    /// What node 2 reports of its own replica.
+    fn follower_report(incomplete: bool) -> NodeReport {
+        report_of(RaftView {
+            node_id: 2,
+            incomplete,
+            ..RaftView::default()
+        })
+    }
+
+    fn report_of(view: RaftView) -> NodeReport {
         let replica = NodeReplica {
             group_id: GROUP.0,
-            view: Some(leader),
+            view: Some(view),
             ..NodeReplica::default()
         };
         NodeReport {
@@ -165,12 +195,22 @@ mod tests {
     #[test]
     fn only_what_the_newest_leader_has_observed_counts() {
         let mut positions = ObservedPositions::default();
+        positions.add_report(follower_report(false));
         assert!(!positions.is_caught_up(GROUP, NodeId(2)));
         positions.add_report(report(1, 100));
         assert!(positions.is_caught_up(GROUP, NodeId(2)));
 
         positions.add_report(report(2, 0));
         positions.add_report(report(1, 100));
+        assert!(!positions.is_caught_up(GROUP, NodeId(2)));
+    }
+
+    #[test]
+    fn a_replica_counts_only_if_it_is_known_to_have_its_older_records() {
+        let mut positions = ObservedPositions::default();
+        positions.add_report(report(1, 100));
+        assert!(!positions.is_caught_up(GROUP, NodeId(2)));
+        positions.add_report(follower_report(true));
         assert!(!positions.is_caught_up(GROUP, NodeId(2)));
     }
 }

@@ -14,7 +14,7 @@ use crate::broker::{Broker, View};
 use crate::cluster::fencing::query_member_status;
 use crate::peer::{ClusterIdentity, Peers};
 use crate::rpc::{BootstrapState, Request};
-use crate::shard::NodeUpdate;
+use crate::shard::{Impaired, NodeUpdate};
 use crate::storage::data_dir::{DataDir, DirectoryIdentity};
 
 /// The task that keeps a node registered in its cluster.
@@ -166,7 +166,20 @@ impl Registration {
                 is_ineligible,
                 is_disk_full,
             },
-            NodeUpdate::Damaged(groups) => Request::Damaged(groups),
+            // Below feature level 2 no replica is listed as incomplete.
+            NodeUpdate::Impaired(Impaired {
+                damaged,
+                incomplete,
+            }) => {
+                if incomplete.is_empty() {
+                    Request::Damaged(damaged)
+                } else {
+                    Request::Impaired {
+                        damaged,
+                        incomplete,
+                    }
+                }
+            }
             NodeUpdate::Digest(digest) => Request::Digest(digest),
             NodeUpdate::Starting => Request::Starting,
         };

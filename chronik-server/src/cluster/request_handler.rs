@@ -19,7 +19,7 @@ use crate::rpc::{
     self, BootstrapState, NodeDescription, Reply, Request, TransactionReply, TransactionRequest,
 };
 use crate::shard::event::ControlEvent;
-use crate::shard::{NodeUpdate, ShardRouter, SyncWatch, TierEvent};
+use crate::shard::{Impaired, NodeUpdate, ShardRouter, SyncWatch, TierEvent};
 use crate::telemetry::metrics::{Metrics, PeerRefusal};
 use crate::telemetry::traces::VariantName;
 
@@ -249,8 +249,23 @@ impl Inbox for PeerRequestHandler {
                     shard.deliver_update(from, NodeUpdate::Starting);
                     Reply::Accepted
                 }
-                Request::Damaged(groups) => {
-                    shard.deliver_update(from, NodeUpdate::Damaged(groups));
+                Request::Damaged(damaged) => {
+                    let impaired = Impaired {
+                        damaged,
+                        incomplete: Vec::new(),
+                    };
+                    shard.deliver_update(from, NodeUpdate::Impaired(impaired));
+                    Reply::Accepted
+                }
+                Request::Impaired {
+                    damaged,
+                    incomplete,
+                } => {
+                    let impaired = Impaired {
+                        damaged,
+                        incomplete,
+                    };
+                    shard.deliver_update(from, NodeUpdate::Impaired(impaired));
                     Reply::Accepted
                 }
                 Request::Join { directory, levels } => {
@@ -321,6 +336,13 @@ impl Inbox for PeerRequestHandler {
                 Request::Commits(groups) => {
                     let commits = witness.list_commits(groups).await;
                     commits.map_or(Reply::NotLeader(None), Reply::Commits)
+                }
+                Request::JoinCut { cut, excluded } => {
+                    broker.cuts().join(cut, from, excluded);
+                    Reply::Accepted
+                }
+                Request::PlaceCommits { cut, commits } => {
+                    Reply::Side(broker.cuts().place(cut, &commits))
                 }
                 Request::Transactions(requests) => {
                     Reply::Transactions(transactions(requests).await)

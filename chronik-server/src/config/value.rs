@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use chronik_core::tier::backup::TopicSelection;
 use tracing_subscriber::filter::Targets;
 
 /// What the values of a key look like, for people and for the file format.
@@ -93,6 +94,10 @@ pub struct Endpoint {
 /// The URL to which traces are posted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectorUrl(String);
+
+/// A topic name in which `*` stands for any text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicPattern(pub String);
 
 /// Another node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -416,6 +421,22 @@ impl Value for String {
             Ok(text.to_owned())
         } else {
             Err(ValueError::Syntax { expected })
+        }
+    }
+}
+
+impl Value for TopicPattern {
+    const KIND: Kind = Kind {
+        name: "topic pattern",
+        placeholder: "PATTERN",
+        literal: Literal::Quoted,
+    };
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let expected = "a topic name in which * stands for any text, like shop.*";
+        match TopicSelection::check_pattern(text) {
+            Ok(()) => Ok(TopicPattern(text.to_owned())),
+            Err(_) => Err(ValueError::Syntax { expected }),
         }
     }
 }

@@ -9,8 +9,9 @@ mod runtime;
 mod transaction;
 pub(crate) mod transport;
 
-pub(crate) use group::image;
 pub use group::{CoordinatorHandle, OFFSETS_TOPIC, Options, new};
+pub(crate) use group::{image, image_until};
 pub use runtime::{CoordinatorRuntime, RuntimeOptions};
-pub(crate) use runtime::{LoadError, partition_index};
+pub(crate) use runtime::{LoadError, ReplayEnd, partition_index};
+pub(crate) use transaction::list_commits;
 pub use transaction::{TRANSACTIONS_TOPIC, TransactionHandle, new_transactions};

@@ -35,20 +35,12 @@ described, so that MirrorMaker and existing manifests can create their topics.
 | config | takes effect |
 |---|---|
 ";
-/// APIs of Kafka that the generated codec does not know.
-const APIS_WITHOUT_CODEC: [(i16, &str); 2] =
-    [(88, "StreamsGroupHeartbeat"), (89, "StreamsGroupDescribe")];
 
 /// The page, as Markdown.
 pub fn reference() -> String {
     let mut text = [HEAD, include_str!("differences.md"), APIS_HEAD].concat();
-    let mut apis: Vec<_> = ApiKey::iter()
-        .map(|api| (api as i16, format!("{api:?}")))
-        .collect();
-    apis.extend(APIS_WITHOUT_CODEC.map(|(key, name)| (key, name.to_owned())));
-    apis.sort();
-
-    for (key, name) in apis {
+    for api_key in ApiKey::iter() {
+        let key = api_key as i16;
         let row = versions::find(key);
         let rights = row.map(|api| api.rule.to_string()).unwrap_or_default();
         let cost = row.map(|api| api.cost.to_string()).unwrap_or_default();
@@ -57,7 +49,10 @@ pub fn reference() -> String {
             Some((min, max)) if min == max => min.to_string(),
             Some((min, max)) => format!("{min} to {max}"),
         };
-        let _ = writeln!(text, "| {key} | {name} | {versions} | {rights} | {cost} |");
+        let _ = writeln!(
+            text,
+            "| {key} | {api_key:?} | {versions} | {rights} | {cost} |"
+        );
     }
 
     text.push_str(CONFIGS_HEAD);

@@ -19,6 +19,7 @@ use chronik_core::feature::{Feature, FeatureLevel, UnsupportedLevel};
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::membership::fencing::Fenced;
 use chronik_core::security::Founding;
+use chronik_core::tier::backup::TopicSelection;
 use chronik_core::transaction_coordinator;
 use chronik_fault::injected;
 use tokio::net::TcpListener;
@@ -523,6 +524,7 @@ async fn start_services(
             every_ms: config.backup.every.map(|every| every.as_millis() as u64),
             keep: config.backup.keep as usize,
         },
+        backup_selection: backup_selection(&config),
     });
     let restores = admin.clone().run_restores(stopping.clone());
     let watch = admin.clone().monitor_cluster(stopping.clone());
@@ -1380,6 +1382,7 @@ async fn recover(
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
         producer_id_expiration: config.retention.producer_id_expiration,
+        erases_expired: config.wal.erase_expired,
         max_listed_aborts: config.transaction.max_listed_aborts as usize,
         max_producers: config.limits.producers as usize,
         max_partitions: config.cluster.max_partitions,
@@ -1417,6 +1420,15 @@ fn tier_options(config: &Config) -> shard::TierOptions {
         check_interval: tier.check_interval,
         threads: tier.threads as usize,
         is_private: config.object_store.url.is_none(),
+    }
+}
+
+fn backup_selection(config: &Config) -> TopicSelection {
+    let topics = config.backup.topics.iter();
+    let exclude = config.backup.exclude.iter();
+    TopicSelection {
+        topics: topics.map(|pattern| pattern.0.clone()).collect(),
+        exclude: exclude.map(|pattern| pattern.0.clone()).collect(),
     }
 }
 
@@ -1666,10 +1678,14 @@ async fn publish_readiness(
     (host, port): (String, u16),
 ) {
     loop {
-        let not_ready = health.borrow_and_update().not_ready.clone();
+        let Health {
+            not_ready,
+            backfilling,
+            ..
+        } = health.borrow_and_update().clone();
         let waiting = waits_for.borrow_and_update().clone();
         let frozen_thread = frozen.borrow_and_update().as_deref().map(describe_frozen);
-        let reason = frozen_thread.or(waiting).or(not_ready);
+        let reason = frozen_thread.or(waiting).or(not_ready).or(backfilling);
         let next = reason.map_or_else(Readiness::serving, Readiness::waiting_for);
         let was_ready = readiness.borrow().ready;
         let changed = readiness.send_if_modified(|current| {

@@ -98,7 +98,7 @@ Examples:
   chronik-server wal dump /var/lib/chronik
       list the partitions and their offsets
   chronik-server wal dump /var/lib/chronik --partition orders/0 > orders-0.jsonl
-      export the records; load them with: chronikctl produce orders --from-dump --uncommitted include --file orders-0.jsonl
+      export the records; load them with: chronikctl produce orders --from-dump all --file orders-0.jsonl
   chronik-server wal dump /var/lib/chronik/discarded/orders/0-1767225600000.log > orders-0.jsonl
       export the records of a replica that a recovery has discarded; the node may be running
   chronik-server wal set-aside /var/lib/chronik

@@ -192,7 +192,11 @@ impl RootCache {
                 _ => StoredBackup::read_root(bucket, id, object).await,
             };
             match read {
-                Ok(backup) => _ = roots.insert(id, (object.clone(), backup)),
+                Ok(backup) => {
+                    // A survey that is cancelled after a timeout thereby leaves less to the next one.
+                    self.lock().insert(id, (object.clone(), backup.clone()));
+                    roots.insert(id, (object.clone(), backup));
+                }
                 Err(BackupError::Bucket(error)) => return Err(error),
                 // It was deleted after the listing.
                 Err(BackupError::NotFound(_)) => {}

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use chronik_core::partition::manifest::Object;
+use chronik_core::partition::manifest::{Object, ObjectName};
 
 use super::{RemoteError, download_object};
-use crate::bucket::{Bucket, BucketError};
+use crate::bucket::{Bucket, BucketError, ObjectInfo};
 
 #[derive(Debug, Default)]
 pub struct Inventory {
@@ -52,6 +52,18 @@ pub async fn take_inventory(
         }
     }
     Ok(inventory)
+}
+
+/// Returns the objects in the listing of a partition's prefix, with their sizes.
+pub fn parse_sizes(prefix: &str, listed: &[ObjectInfo]) -> HashMap<ObjectName, u64> {
+    let mut sizes = HashMap::new();
+    for info in listed {
+        let name = info.key.strip_prefix(prefix).unwrap_or_default();
+        if let Some(name) = ObjectName::parse(name.trim_start_matches('/')) {
+            sizes.insert(name, info.size);
+        }
+    }
+    sizes
 }
 
 /// Reads and checks every byte of an object. Returns what is wrong with it; an error says nothing about the object.

@@ -5,9 +5,11 @@
 //! | `readers` | pure: what a read gets, what is downloaded ahead of it, and whose turn it is when memory is short |
 //! | `cache` | pure: footers and blocks in memory, and which of them may be evicted |
 //! | `backups` | lists the backups at an address, and reads their roots and sections |
+//! | `backup_damage` | flags the backups that name a missing or damaged object |
 //! | `download` | downloads that are verified, and repeated if they arrive damaged |
 //! | `inventory` | compares the objects that are named with those that the bucket has |
 
+pub mod backup_damage;
 pub mod backups;
 mod cache;
 mod download;

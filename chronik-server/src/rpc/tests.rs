@@ -96,6 +96,17 @@ fn requests() -> Vec<Request> {
     };
     vec![
         Request::Admin(Bytes::from_static(b"a request")),
+        Request::JoinCut {
+            cut: 9,
+            excluded: vec![TopicId([7; 16])],
+        },
+        Request::PlaceCommits {
+            cut: 9,
+            commits: vec![Commit {
+                producer_id: PRODUCER.id,
+                serial: Serial(5),
+            }],
+        },
         Request::Transactions(transaction_requests()),
         Request::Probe { peers: 7 },
         Request::Join {
@@ -164,6 +175,10 @@ fn requests() -> Vec<Request> {
         },
         Request::Commits(vec![GROUP]),
         Request::Damaged(vec![GroupUid(1030)]),
+        Request::Impaired {
+            damaged: vec![GroupUid(1030)],
+            incomplete: vec![GroupUid(1031)],
+        },
         Request::CleanOffsets(vec![CleanLog {
             group: GroupUid(1030),
             replica: 3,
@@ -177,6 +192,9 @@ fn replies() -> Vec<Reply> {
     let [entries, lacks] = offers();
     vec![
         Reply::Transactions(transaction_replies()),
+        Reply::Side(Some(Side::Before)),
+        Reply::Side(Some(Side::After)),
+        Reply::Side(None),
         Reply::BootstrapState(BootstrapState::Empty { directory: [1; 16] }),
         Reply::BootstrapState(BootstrapState::Bootstrapping {
             seen: vec![(NodeId(0), [2; 16]), (NodeId(9), [3; 16])],

@@ -20,7 +20,8 @@ use tracing::{info, warn};
 use super::damage::DamagedReplicas;
 use super::event::NodeLiveness;
 use super::history::History;
-use super::replica::{Replica, ReplicaTable};
+use super::incomplete::IncompleteReplicas;
+use super::replica::ReplicaTable;
 use crate::telemetry::metrics::{Metrics, Visit};
 
 pub(crate) struct Elections {
@@ -48,6 +49,7 @@ struct Failover {
 struct ElectionHost<'a> {
     replicas: &'a ReplicaTable,
     damaged: &'a DamagedReplicas,
+    incomplete: &'a IncompleteReplicas,
     is_disk_full: bool,
     /// Whether lookups count towards the metric of visited replicas. An event about one group has been counted already.
     counts_visits: bool,
@@ -131,12 +133,14 @@ impl Elections {
         event: Event,
         replicas: &mut ReplicaTable,
         damaged: &DamagedReplicas,
+        incomplete: &IncompleteReplicas,
         is_disk_full: bool,
     ) {
         let is_node_wide = !matches!(event, Event::Group(..));
         let host = ElectionHost {
             replicas,
             damaged,
+            incomplete,
             is_disk_full,
             counts_visits: is_node_wide,
             holds_sole_voters: self.holds_sole_voters,
@@ -229,11 +233,13 @@ impl Elections {
         &mut self,
         replicas: &ReplicaTable,
         damaged: &DamagedReplicas,
+        incomplete: &IncompleteReplicas,
         is_disk_full: bool,
     ) {
         let host = ElectionHost {
             replicas,
             damaged,
+            incomplete,
             is_disk_full,
             counts_visits: true,
             holds_sole_voters: self.holds_sole_voters,
@@ -257,7 +263,12 @@ impl Host for ElectionHost<'_> {
         if self.holds_sole_voters && replica.group().is_sole_voter() {
             return None;
         }
-        Some(local_replica(replica))
+        Some(LocalReplica {
+            raft: replica.group(),
+            assignment: replica.assignment().nodes(),
+            is_ranked: replica.assignment().is_ranked(),
+            incomplete: self.incomplete.nodes_of(group),
+        })
     }
 
     fn groups(&self) -> impl Iterator<Item = GroupUid> {
@@ -272,6 +283,10 @@ impl Host for ElectionHost<'_> {
         self.damaged.is_damaged_on(node, group)
     }
 
+    fn incomplete_groups(&self) -> impl Iterator<Item = GroupUid> {
+        self.incomplete.local_groups()
+    }
+
     fn is_disk_full(&self) -> bool {
         self.is_disk_full
     }
@@ -281,14 +296,6 @@ impl Host for ElectionHost<'_> {
         catalog
             .flat_map(|catalog| &catalog.maintenance)
             .map(|mark| mark.node)
-    }
-}
-
-fn local_replica(replica: &Replica) -> LocalReplica<'_> {
-    LocalReplica {
-        raft: replica.group(),
-        assignment: replica.assignment().nodes(),
-        is_ranked: replica.assignment().is_ranked(),
     }
 }
 

@@ -44,12 +44,13 @@ pub(crate) use read::{Data, Find, Found, Position, Read, ReadReply};
 pub use read::{Description, KeptState, OffsetQuery, ProducerState, ReadError, Source};
 pub(crate) use repair::{DamagedFile, RepairEvent, RepairJob, RepairReport, StoredLog};
 pub use tier::UploadState;
+pub(crate) use tier::{BackfillState, BackfillTask, ReplicaJob, ReplicaOutcome, ReplicaWork};
 pub(crate) use tier::{
     BucketCondition, Location, RemoteLog, ReplicaRestore, TierEvent, TierJob, TierOptions,
     describe_object,
 };
 pub(crate) use tier::{CaptureState, CaptureTarget, PartitionCapture};
-pub(crate) use tier::{ReplicaJob, ReplicaOutcome, ReplicaWork};
+pub(crate) use tier::{FrozenPartition, PlannedEntries, Tail};
 pub(crate) use transaction::{Enlisted, Question, Questions};
 
 /// The closed list of events that a shard handles.
@@ -113,13 +114,20 @@ pub(crate) enum NodeUpdate {
         is_ineligible: bool,
         is_disk_full: bool,
     },
-    /// All groups whose replica on the sender is damaged.
-    Damaged(Vec<GroupUid>),
+    Impaired(Impaired),
     /// A hash of the partitions that the sender believes the receiver to lead. If the receiver disagrees, it repeats
     /// its leader and ISR updates.
     Digest(Digest),
     /// The sender is not ready yet, and needs to hear which partitions have a leader.
     Starting,
+}
+
+/// All groups whose replica on one node should not lead while another can.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Impaired {
+    pub(crate) damaged: Vec<GroupUid>,
+    /// These replicas have yet to backfill older records.
+    pub(crate) incomplete: Vec<GroupUid>,
 }
 
 /// The result of disk I/O.
@@ -357,7 +365,9 @@ impl Event {
                     EventKind::LeaderAndIsr
                 }
                 NodeUpdate::CleanOffsets(_) => EventKind::Clean,
-                NodeUpdate::LeaderIneligible { .. } | NodeUpdate::Damaged(_) => EventKind::Liveness,
+                NodeUpdate::LeaderIneligible { .. } | NodeUpdate::Impaired(_) => {
+                    EventKind::Liveness
+                }
             },
             Event::Log(LogEvent::Wal(_)) => EventKind::Log,
             Event::Log(LogEvent::EntriesRead { .. } | LogEvent::ChunkCopied(_)) => {

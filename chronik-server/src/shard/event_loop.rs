@@ -43,8 +43,8 @@ use super::damage::DamagedReplicas;
 use super::discards::Discards;
 use super::elections::Elections;
 use super::event::{
-    CatalogUpdate, ControlEvent, DataEvent, Event, Inspection, LogEvent, NodeUpdate, PeerEvent,
-    Query, RepairEvent, Transfer, TransferError, Transferring,
+    CatalogUpdate, ControlEvent, DataEvent, Event, Impaired, Inspection, LogEvent, NodeUpdate,
+    PeerEvent, Query, RepairEvent, Transfer, TransferError, Transferring,
 };
 use super::full_peers::FullPeers;
 use super::health::{self, HealthMonitor};
@@ -356,11 +356,18 @@ impl Shard {
                         is_eligible: !is_ineligible,
                     });
                 }
-                NodeUpdate::Damaged(groups) => {
-                    for group in self.damaged.set_remote(from, groups) {
+                NodeUpdate::Impaired(Impaired {
+                    damaged,
+                    incomplete,
+                }) => {
+                    for group in self.damaged.set_remote(from, damaged) {
                         self.repairs.make_due(group);
                         self.replicas.mark_changed(group);
                     }
+
+                    let shard = self.replicas.shard();
+                    let owned = incomplete.into_iter().filter(|group| shard.owns(*group));
+                    self.tiering.incomplete_mut().set_remote(from, owned);
                 }
                 NodeUpdate::Digest(received) => {
                     let own = self.metadata.tracker().digest(self.settings.node);
@@ -388,6 +395,10 @@ impl Shard {
             }
             LogEvent::ChunkCopied(result) => self.on_chunk_copied(*result),
             LogEvent::PassFinished(pass) => {
+                if let Some(partition) = self.replicas.partition_mut(pass.group) {
+                    partition.on_compacted();
+                }
+
                 let replicas = &mut self.replicas;
                 let index = self.log.index();
                 self.compactor
@@ -542,6 +553,7 @@ impl Shard {
                     &self.damaged,
                     &self.catch_up,
                     |replica| self.tiering.handover_wait(replica),
+                    |replica| self.tiering.backfill_state(replica, replicas, index),
                     has_slot,
                 );
                 let liveness = self.elections.describe_liveness();
@@ -792,8 +804,13 @@ impl Shard {
 
     /// Transfers leadership as an operator requested, unless that would stall the group.
     fn transfer_leadership(&mut self, transfer: &Transfer) -> Result<Transferring, TransferError> {
-        let (to, plan) =
-            inspect::plan_transfer(transfer, &self.replicas, &self.damaged, self.is_alive())?;
+        let (to, plan) = inspect::plan_transfer(
+            transfer,
+            &self.replicas,
+            &self.damaged,
+            self.tiering.incomplete(),
+            self.is_alive(),
+        )?;
         if !transfer.is_dry_run {
             let name = self.replicas.name(transfer.group);
             info!(partition = %name, to = %plan.to, term = plan.term, "transferring leadership at an operator's request");
@@ -891,7 +908,7 @@ impl Shard {
             .execute_confirmed_trims(&mut self.replicas, &mut self.log);
         if now >= self.retention.next_deadline(self.log.is_disk_full()) {
             self.retention
-                .check_next_replicas(now, &mut self.replicas, &self.log);
+                .check_next_replicas(now, &mut self.replicas, &mut self.log);
         }
 
         self.compactor
@@ -995,7 +1012,8 @@ impl Shard {
             self.unsettled.remove(&group);
             if let Some(replica) = self.replicas.get(group) {
                 gauges::publish_replica(replica, &self.replicas, self.log.index());
-                self.tiering.track_if_it_has_objects(replica);
+                self.tiering
+                    .review(replica, &self.replicas, self.log.index());
                 if membership::is_unsettled(replica, &self.replicas, &self.is_alive()) {
                     self.unsettled.insert(group);
                 }
@@ -1082,6 +1100,9 @@ impl Shard {
         self.metadata
             .finish_reassignments(round.reassigned, &mut self.replicas);
 
+        if self.tiering.incomplete_mut().take_change() {
+            self.announce_impaired();
+        }
         if round.is_full {
             self.announce_eligibility();
             let offsets = self
@@ -1098,15 +1119,23 @@ impl Shard {
         let is_disk_full = self.log.is_disk_full();
         let is_ineligible =
             is_disk_full || self.elections.is_shutting_down() || self.replicas.is_cut_off();
-        let shard = self.replicas.shard();
-        if shard.is_first() {
+        if self.replicas.shard().is_first() {
             self.broadcaster.send(NodeUpdate::LeaderIneligible {
                 is_ineligible,
                 is_disk_full,
             });
         }
+        self.announce_impaired();
+    }
+
+    /// Announces to the other nodes which single replicas should not lead.
+    fn announce_impaired(&self) {
+        let impaired = Impaired {
+            damaged: self.damaged.local_groups(),
+            incomplete: self.tiering.incomplete().local_groups().collect(),
+        };
         self.broadcaster
-            .announce_damage(shard, self.damaged.local_groups());
+            .announce_impaired(self.replicas.shard(), impaired);
     }
 
     /// Publishes the catalog and the unreachable nodes to the rest of this node. Only the first shard has a view to
@@ -1123,16 +1152,32 @@ impl Shard {
     fn publish_health(&mut self) {
         if let Some(me) = self.metadata.identity() {
             let liveness = self.elections.liveness();
-            self.health
-                .publish(me, &mut self.replicas, &self.log, &self.peers, liveness);
+            let index = self.log.index();
+            self.health.publish(
+                me,
+                &mut self.replicas,
+                &self.log,
+                &self.peers,
+                liveness,
+                |replica, replicas| {
+                    self.tiering
+                        .backfill_state(replica, replicas, index)
+                        .is_incomplete
+                },
+            );
         }
     }
 
     /// Passes an event to the election policy, and executes what that decides.
     fn step_elections(&mut self, event: election::Event) {
         let is_disk_full = self.log.is_disk_full();
-        self.elections
-            .step(event, &mut self.replicas, &self.damaged, is_disk_full);
+        self.elections.step(
+            event,
+            &mut self.replicas,
+            &self.damaged,
+            self.tiering.incomplete(),
+            is_disk_full,
+        );
     }
 
     fn step_group_election(&mut self, group: GroupUid, event: GroupEvent) {
@@ -1141,8 +1186,12 @@ impl Shard {
 
     fn complete_handoff_if_done(&mut self) {
         let is_disk_full = self.log.is_disk_full();
-        self.elections
-            .complete_handoff_if_done(&self.replicas, &self.damaged, is_disk_full);
+        self.elections.complete_handoff_if_done(
+            &self.replicas,
+            &self.damaged,
+            self.tiering.incomplete(),
+            is_disk_full,
+        );
     }
 
     /// Returns a test for whether a node is alive, which this node always is.

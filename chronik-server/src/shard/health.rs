@@ -19,7 +19,7 @@ use chronik_core::shard::ShardId;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::lateness::LateReplicas;
+use super::lateness::{LateReplicas, must_keep_up};
 use super::log_io::LogIo;
 use super::peer_io::PeerIo;
 use super::readiness::Readiness;
@@ -31,6 +31,8 @@ use crate::telemetry::metrics::{Metrics, PauseCause};
 pub(crate) struct Health {
     /// Why the node is not ready; `None` while it is ready.
     pub(crate) not_ready: Option<String>,
+    /// Why an operator must still wait for a node that has started and caught up in Raft: a replica lacks older records.
+    pub(crate) backfilling: Option<String>,
     pub(crate) has_metadata_leader: bool,
     pub(crate) has_leaderless_replica: bool,
     /// The latest evidence that the data directory was rolled back.
@@ -67,6 +69,7 @@ impl NodeHealth {
         shards[shard.number()] = health;
         let health = Health {
             not_ready: shards.iter().find_map(|shard| shard.not_ready.clone()),
+            backfilling: shards.iter().find_map(|shard| shard.backfilling.clone()),
             has_metadata_leader: shards[0].has_metadata_leader,
             has_leaderless_replica: shards.iter().any(|shard| shard.has_leaderless_replica),
             lost_entries: shards.iter().find_map(|shard| shard.lost_entries),
@@ -84,6 +87,8 @@ pub(crate) struct HealthMonitor {
     node: Arc<NodeHealth>,
     readiness: Readiness,
     late_replicas: LateReplicas,
+    /// The replicas that were incomplete when `readiness` ended its wait, and may still be. It is `None` until then.
+    awaited_backfills: Option<Vec<GroupUid>>,
     /// The node has been paused or cut off, and its replicas have not asked their leaders yet what they have missed.
     was_absent: bool,
     quorum_contact: QuorumContact<Instant>,
@@ -105,6 +110,7 @@ impl HealthMonitor {
         HealthMonitor {
             node,
             late_replicas: LateReplicas::new(readiness.leaderless_timeout()),
+            awaited_backfills: None,
             was_absent: false,
             readiness,
             quorum_contact: QuorumContact::new(isolation_timeout),
@@ -142,6 +148,7 @@ impl HealthMonitor {
         log: &LogIo,
         peers: &PeerIo,
         liveness: &Liveness<Instant>,
+        is_incomplete: impl Fn(&Replica, &ReplicaTable) -> bool,
     ) {
         self.readiness.check_all_if_due(me, replicas);
         let is_isolated = self.check_isolation(replicas, liveness);
@@ -180,8 +187,20 @@ impl HealthMonitor {
             None => None,
         };
 
+        let mut backfilling = None;
+        if let Some(group) = self.find_awaited_backfill(replicas, is_incomplete)
+            && !log.is_disk_full()
+        {
+            backfilling = Some(format!(
+                "the node is starting: its replica of {} still lacks older records; see `chronikctl storage status`{}",
+                replicas.name(group),
+                unreachable()
+            ));
+        }
+
         let health = Health {
             not_ready: peers.unsupported_reason().map(str::to_owned).or(not_ready),
+            backfilling,
             has_metadata_leader: replicas
                 .get(GroupUid::META)
                 .and_then(Replica::leader)
@@ -190,6 +209,41 @@ impl HealthMonitor {
             lost_entries: peers.lost_entries(),
         };
         self.node.publish(replicas.shard(), health);
+    }
+
+    /// Returns a replica that has been incomplete since the node started.
+    ///
+    /// A replica that becomes incomplete later does not count. A restore or a longer local retention does that to all
+    /// replicas of a topic at once, and would make every node unready.
+    fn find_awaited_backfill(
+        &mut self,
+        replicas: &ReplicaTable,
+        is_incomplete: impl Fn(&Replica, &ReplicaTable) -> bool,
+    ) -> Option<GroupUid> {
+        if !self.readiness.is_ready() {
+            return None;
+        }
+
+        let is_awaited =
+            |replica: &Replica| must_keep_up(replica) && is_incomplete(replica, replicas);
+        let awaited = self.awaited_backfills.get_or_insert_with(|| {
+            let mut groups = Vec::new();
+            for replica in replicas.iter() {
+                // As in `readiness`, a partition without a leader is not waited for.
+                if replica.leader().is_some() && is_awaited(replica) {
+                    groups.push(replica.uid());
+                }
+            }
+            groups
+        });
+
+        while let Some(&group) = awaited.last() {
+            if replicas.get(group).is_some_and(is_awaited) {
+                return Some(group);
+            }
+            awaited.pop();
+        }
+        None
     }
 
     /// Returns whether the node has lost contact with the metadata quorum.

@@ -15,8 +15,10 @@ use chronik_wal::Index;
 use super::catch_up::CatchUpThrottle;
 use super::damage::DamagedReplicas;
 use super::event::{
-    CatchUp, DamagedFile, GroupView, LogEnd, Progress, Role, Transfer, TransferError, Transferring,
+    BackfillState, CatchUp, DamagedFile, GroupView, LogEnd, Progress, Role, Transfer,
+    TransferError, Transferring,
 };
+use super::incomplete::IncompleteReplicas;
 use super::replica::{Replica, ReplicaTable};
 
 /// A target that lags by more entries would have to receive them first, and the group accepts no writes meanwhile.
@@ -33,6 +35,7 @@ pub(crate) fn describe_groups(
     damaged: &DamagedReplicas,
     throttle: &CatchUpThrottle,
     handover_wait: impl Fn(&Replica) -> Option<HandoverWait>,
+    backfill_state: impl Fn(&Replica) -> BackfillState,
     has_free_slot: bool,
 ) -> Vec<GroupView> {
     let now = Instant::now();
@@ -40,6 +43,7 @@ pub(crate) fn describe_groups(
     for replica in replicas.iter() {
         let mut view = describe_replica(replica, now);
         view.log_bytes = index.bytes(replica.uid().0);
+        view.backfill = backfill_state(replica);
         view.damage = list_damage(replica, damaged);
 
         let group = replica.group();
@@ -83,6 +87,7 @@ pub(crate) fn plan_transfer(
     transfer: &Transfer,
     replicas: &ReplicaTable,
     damaged: &DamagedReplicas,
+    incomplete: &IncompleteReplicas,
     is_alive: impl Fn(NodeId) -> bool,
 ) -> Result<(ReplicaId, Transferring), TransferError> {
     let replica = replicas.get(transfer.group).ok_or(TransferError::Unknown)?;
@@ -104,17 +109,24 @@ pub(crate) fn plan_transfer(
     let is_worse = |node: NodeId| {
         damaged.is_damaged_on(node, transfer.group) && damaged.local(transfer.group).is_none()
     };
+    // The same holds for a replica that lacks older records.
+    let is_less_complete = |node: NodeId| {
+        incomplete.nodes_of(transfer.group).contains(&node) && !incomplete.has_local(transfer.group)
+    };
     let mut voters = view.progress.iter().filter(|peer| {
         view.voters.contains(&peer.replica) && replicas.is_current_incarnation(peer.replica)
     });
     let to = match transfer.to {
         Some(node) if node == me => return Err(TransferError::AlreadyLeader(node)),
         Some(node) if is_worse(node) => return Err(TransferError::Damaged(node)),
+        Some(node) if is_less_complete(node) => return Err(TransferError::Incomplete(node)),
         Some(node) => voters
             .find(|voter| voter.replica.node() == node)
             .ok_or(TransferError::NotAVoter(node))?,
         None => {
-            let may_lead = |node: NodeId| node != me && is_alive(node) && !is_worse(node);
+            let may_lead = |node: NodeId| {
+                node != me && is_alive(node) && !is_worse(node) && !is_less_complete(node)
+            };
             let candidates = voters.filter(|voter| may_lead(voter.replica.node()));
             let is_in_service = |node: NodeId| {
                 replicas
@@ -154,7 +166,7 @@ pub(crate) fn plan_transfer(
     Ok((to.replica, plan))
 }
 
-/// Describes what the replica itself knows. The caller fills in its size, its damage and its catch-up.
+/// Describes what the replica itself knows. The caller fills in its size, its backfill, its damage and its catch-up.
 fn describe_replica(replica: &Replica, now: Instant) -> GroupView {
     let group = replica.group();
     let members = group.members();
@@ -218,6 +230,7 @@ fn describe_replica(replica: &Replica, now: Instant) -> GroupView {
         learners: ids(&members.learners),
         outgoing: ids(&members.voters_outgoing),
         log_bytes: 0,
+        backfill: BackfillState::default(),
         catch_up: None,
         damage: None,
         log,

@@ -92,7 +92,7 @@ impl LateReplicas {
 }
 
 /// An observer may lag, and so may a replica that a reassignment adds or removes, because that may be throttled.
-fn must_keep_up(replica: &Replica) -> bool {
+pub(super) fn must_keep_up(replica: &Replica) -> bool {
     if replica.uid() == GroupUid::META {
         return true;
     }

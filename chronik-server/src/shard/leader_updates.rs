@@ -21,7 +21,7 @@ use chronik_core::shard::{MAX_SHARDS, ShardId, slot_of};
 use tokio::sync::mpsc;
 
 use super::damage::DamagedReplicas;
-use super::event::NodeUpdate;
+use super::event::{Impaired, NodeUpdate};
 use super::maintenance::RECONCILE_INTERVAL;
 use super::replica::{Replica, ReplicaTable};
 use crate::rpc::LeaderAndIsr;
@@ -31,7 +31,7 @@ use crate::rpc::LeaderAndIsr;
 pub(crate) struct UpdateBroadcaster {
     /// Channel to the task that sends updates to other nodes.
     updates: mpsc::Sender<NodeUpdate>,
-    damaged: Arc<DamagedGroups>,
+    impaired: Arc<ImpairedGroups>,
     /// The latest update of each group that is led here or has no leader. The key begins with the slot, so that the
     /// groups of one slot are a range.
     current: BTreeMap<(usize, GroupUid), LeaderAndIsr>,
@@ -51,8 +51,8 @@ pub(crate) struct UpdateBroadcaster {
     was_ready: bool,
 }
 
-/// The damaged replicas of each shard, because [`NodeUpdate::Damaged`] lists those of the whole node.
-pub(crate) type DamagedGroups = Mutex<[Vec<GroupUid>; MAX_SHARDS]>;
+/// The damaged and incomplete replicas of each shard, because [`NodeUpdate::Impaired`] lists those of the whole node.
+pub(crate) type ImpairedGroups = Mutex<[Impaired; MAX_SHARDS]>;
 
 /// What a round of leader and ISR updates leaves to do.
 #[derive(Default)]
@@ -78,11 +78,11 @@ pub(crate) fn full_round_interval(tick: Duration) -> Duration {
 impl UpdateBroadcaster {
     pub(crate) fn new(
         updates: mpsc::Sender<NodeUpdate>,
-        damaged: Arc<DamagedGroups>,
+        impaired: Arc<ImpairedGroups>,
     ) -> UpdateBroadcaster {
         UpdateBroadcaster {
             updates,
-            damaged,
+            impaired,
             current: BTreeMap::new(),
             unsent: BTreeSet::new(),
             reassigning: BTreeSet::new(),
@@ -99,14 +99,21 @@ impl UpdateBroadcaster {
         let _ = self.updates.try_send(update);
     }
 
-    /// Replaces this shard's list of damaged replicas, and announces the list of the whole node if that is a change.
-    /// The first shard announces it in any case, which makes up for lost messages.
-    pub(crate) fn announce_damage(&self, shard: ShardId, groups: Vec<GroupUid>) {
-        let mut damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
-        if shard.is_first() || damaged[shard.number()] != groups {
-            damaged[shard.number()] = groups;
-            self.send(NodeUpdate::Damaged(damaged.concat()));
+    /// Replaces this shard's damaged and incomplete replicas, and announces those of the whole node if that is a change.
+    /// The first shard announces them in any case, which makes up for lost messages.
+    pub(crate) fn announce_impaired(&self, shard: ShardId, impaired: Impaired) {
+        let mut shards = self.impaired.lock().unwrap_or_else(PoisonError::into_inner);
+        if !shard.is_first() && shards[shard.number()] == impaired {
+            return;
         }
+        shards[shard.number()] = impaired;
+
+        let mut all = Impaired::default();
+        for part in shards.iter() {
+            all.damaged.extend(&part.damaged);
+            all.incomplete.extend(&part.incomplete);
+        }
+        self.send(NodeUpdate::Impaired(all));
     }
 
     /// Publishes the ISR of a partition that this node leads, and queues the group's update if it has changed.

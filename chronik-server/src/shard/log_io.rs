@@ -413,6 +413,13 @@ impl LogIo {
         }
     }
 
+    /// Queues the record that has the bytes of a partition's records below `offset` erased by the deadline, together with
+    /// all that has left its log so far. `offset` must not be above the log start offset.
+    pub(crate) fn write_erasure(&mut self, group: GroupUid, offset: i64) {
+        let record = Record::erasure(group.0, offset as u64);
+        self.queue_task(vec![record], Token::Unawaited(group));
+    }
+
     /// Submits the tasks of a cycle at once. While the writer's queue is full or a checkpoint waits for other shards, they
     /// stay here, in order.
     pub(crate) fn submit(&mut self) {
@@ -556,6 +563,12 @@ impl LogIo {
                 && partition.core().local_start().index == before.index + 1
             {
                 partition.extend_back_to(after);
+
+                // An object is downloaded as a whole, and so may bring back records that a client has deleted.
+                let start_offset = partition.log().start_offset();
+                if (after.offset as i64) < start_offset {
+                    self.write_erasure(group, start_offset);
+                }
                 backfilled.push(group);
             }
         }

@@ -39,6 +39,7 @@ mod event_loop;
 mod full_peers;
 mod health;
 mod inboxes;
+mod incomplete;
 mod inspect;
 mod lateness;
 mod leader_updates;
@@ -68,7 +69,7 @@ mod wal_records;
 pub use event::UploadState;
 pub(crate) use event::{CaptureState, CaptureTarget, PartitionCapture};
 pub(crate) use event::{
-    DamagedFile, Location, Membership, MetaBootstrap, NodeUpdate, RemoteLog, RepairEvent,
+    DamagedFile, Impaired, Location, Membership, MetaBootstrap, NodeUpdate, RemoteLog, RepairEvent,
     RepairJob, RepairReport, TierEvent, TierJob, TierOptions, describe_object,
 };
 pub(crate) use event_loop::startup::{Start, StartError, Started, start};
@@ -81,4 +82,4 @@ pub(crate) use router::ShardRouter;
 pub(crate) use session_marks::SessionMarks;
 pub(crate) use snapshot_source::StateLog;
 pub(crate) use stopped_log::{StoppedLog, StoppedLogError};
-pub(crate) use wal_records::CHANGES_MEMBERS;
+pub(crate) use wal_records::{CHANGES_MEMBERS, row_of_peer_entry};

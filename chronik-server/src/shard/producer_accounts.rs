@@ -65,7 +65,8 @@ impl ProducerAccounts {
             && header.is_idempotent()
             && header.base_sequence >= 0
         {
-            let (producer, sequence) = (header.producer_id, header.base_sequence);
+            let producer = header.producer_id;
+            let sequence = header.base_sequence;
             self.lock()
                 .note_refusal(append.group, producer, sequence, self.now_ms());
         }

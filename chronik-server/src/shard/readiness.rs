@@ -6,7 +6,8 @@
 //! waited for, or one lost partition would keep the node from ever serving the others.
 //!
 //! Each shard decides for its own groups, and `health` combines the results. Once a shard is ready, it stays so;
-//! `health` adds what makes a running node unready, such as the replicas that `lateness` finds behind.
+//! `health` adds what makes a running node unready, such as the replicas that `lateness` finds behind. It also waits for
+//! the older records that the replicas have yet to backfill.
 
 use std::time::{Duration, Instant};
 

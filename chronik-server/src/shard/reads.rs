@@ -215,6 +215,7 @@ pub(crate) fn describe_partitions(
         Some(Description {
             bounds: partition.bounds(),
             trailing_markers: partition.log().count_trailing_markers(),
+            aborted_tail_start: partition.log().find_aborted_tail(),
             bytes: index.bytes(group.0),
             leads: is_confirmed_leader(replica),
         })

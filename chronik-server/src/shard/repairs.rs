@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::plan::handover::Holding;
 use chronik_core::raft::Trim;
 use chronik_core::repair::{CompactedReplica, LocalLog, Method, Peer, RepairState, SkipConsent};
+use chronik_core::tier::Holding;
 use chronik_wal::{FileId, From, Index};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -222,6 +222,14 @@ impl RepairQueue {
         } else if let Some(retry) = self.retries.get_mut(&group) {
             let is_final = is_lost && !was_interrupted;
             retry.at = Instant::now() + if is_final { LOST_RETRY } else { retry.delay };
+        }
+
+        // The peer may not have cut the deleted records out of its copy of the first batch yet.
+        if report.has_progress
+            && let Some(partition) = replicas.get(group).and_then(Replica::partition)
+            && partition.log().begins_with_deleted_records()
+        {
+            log.write_erasure(group, partition.log().deleted_below());
         }
 
         if let Some((index, offset)) = report.obsolete

@@ -69,7 +69,10 @@ impl StoppedLog {
                     metadata = Some((latest_catalog(&replica).map_err(unreadable)?, replica));
                 }
                 State::Partition(replica) => {
-                    let log = ReplicaLog::of(replica.core().group(), replica.log().end_offset());
+                    let log = ReplicaLog {
+                        is_incomplete: replica.log().starts_in_bucket(),
+                        ..ReplicaLog::of(replica.core().group(), replica.log().end_offset())
+                    };
                     partitions.insert(uid, log);
                 }
             }

@@ -20,8 +20,10 @@
 //! the records below it are gone. A *local* trim, which a check makes, only frees this replica's disk of records that
 //! consumers can still fetch from the bucket. [`replica_jobs`] does the opposite for a replica that holds too little.
 //!
-//! For a backup, a partition uploads all that it has committed, at once and even if its topic does not upload.
+//! For a backup, a partition uploads all that it has committed, at once and even if its topic does not upload. If it
+//! has transactions or a client deletes its records, the backup then takes its log from the [`freezer`].
 
+mod freezer;
 mod replica_jobs;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -30,7 +32,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{Catalog, Topic};
-use chronik_core::ids::GroupUid;
+use chronik_core::feature::Feature;
+use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::manifest::{Object, ObjectName};
 use chronik_core::partition::{Control, Log};
 use chronik_core::plan::handover::{Handover, HandoverWait};
@@ -47,14 +50,17 @@ use tracing::{error, warn};
 
 use super::damage::DamagedReplicas;
 use super::event::{
-    BucketCondition, CaptureState, CaptureTarget, Location, PartitionCapture, ReplicaJob,
-    ReplicaRestore, TierEvent, TierFailure, TierJob, TierOptions, TierStatus, UploadState,
+    BackfillState, BucketCondition, CaptureState, CaptureTarget, Location, PartitionCapture,
+    ReplicaJob, ReplicaRestore, TierEvent, TierFailure, TierJob, TierOptions, TierStatus,
+    UploadState,
 };
+use super::incomplete::IncompleteReplicas;
 use super::log_io::LogIo;
 use super::maintenance::TopicPass;
 use super::replica::{Replica, ReplicaKey, ReplicaTable};
 use super::request::Ticket;
 use crate::telemetry::metrics::{Metrics, Visit};
+use freezer::Freezer;
 use replica_jobs::ReplicaJobs;
 pub(crate) use replica_jobs::recovers_from_bucket;
 
@@ -63,13 +69,15 @@ pub(crate) struct Tiering {
     next_check_at: Instant,
     /// The partitions that the running check has yet to visit.
     check: TopicPass,
-    /// The local replicas that upload, have a manifest, or were asked for a backup.
+    /// The local replicas that upload, have a manifest, may have tails, or were asked for a backup.
     partitions: FxHashMap<GroupUid, TieredPartition>,
     /// The partitions that may have a next step. It holds each at most once.
     queue: VecDeque<GroupUid>,
     job_sender: mpsc::Sender<TierJob>,
     running_jobs: usize,
+    freezer: Freezer,
     replica_jobs: ReplicaJobs,
+    incomplete: IncompleteReplicas,
     /// A probe has shown that the bucket is neither emptied nor newer than the cluster. Until then the manifests are no
     /// proof that the bucket has any records, so nothing is trimmed locally.
     are_manifests_trusted: bool,
@@ -123,6 +131,9 @@ struct LostObject {
     description: String,
     next_offset: i64,
     reported_at: Instant,
+    /// A report that came too soon after the last search. It may be the only one, because a backfill takes the records
+    /// from a peer and never asks for the object again.
+    deferred: Option<Object>,
 }
 
 /// Sums over the partitions of a shard.
@@ -152,6 +163,7 @@ const LOST_RETRY: Duration = Duration::from_secs(5);
 
 impl Tiering {
     pub(crate) fn new(
+        own_node: NodeId,
         options: TierOptions,
         job_sender: mpsc::Sender<TierJob>,
         replica_job_sender: mpsc::Sender<ReplicaJob>,
@@ -165,7 +177,9 @@ impl Tiering {
             queue: VecDeque::new(),
             job_sender,
             running_jobs: 0,
+            freezer: Freezer::default(),
             replica_jobs: ReplicaJobs::new(replica_job_sender, options.threads),
+            incomplete: IncompleteReplicas::new(own_node),
             are_manifests_trusted: options.is_private,
             read_error: None,
             outage: None,
@@ -180,6 +194,24 @@ impl Tiering {
         self.status.clone()
     }
 
+    pub(crate) fn incomplete(&self) -> &IncompleteReplicas {
+        &self.incomplete
+    }
+
+    pub(crate) fn incomplete_mut(&mut self) -> &mut IncompleteReplicas {
+        &mut self.incomplete
+    }
+
+    /// Returns what a replica lacks right now, unlike [`Tiering::incomplete`], which is as of its last review.
+    pub(crate) fn backfill_state(
+        &self,
+        replica: &Replica,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> BackfillState {
+        self.replica_jobs.backfill_state(replica, replicas, index)
+    }
+
     fn describe_restore(
         &self,
         group: GroupUid,
@@ -187,12 +219,11 @@ impl Tiering {
         index: &Index,
     ) -> Option<ReplicaRestore> {
         let replica = replicas.get(group)?;
-        let backfill = self.replica_jobs.plan_backfill(replica, replicas, index);
         Some(ReplicaRestore {
             group,
             is_leader: replica.group().is_serving(),
             awaits_restore: log_of(replica)?.awaits_restore(),
-            backfill_bytes: backfill.map_or(0, |backfill| backfill.missing_bytes),
+            backfill_bytes: self.backfill_state(replica, replicas, index).missing_bytes,
             backfill_error: self.replica_jobs.error_of(group),
         })
     }
@@ -219,8 +250,7 @@ impl Tiering {
             return false;
         };
 
-        let backfill = self.replica_jobs.plan_backfill(replica, replicas, index);
-        backfill.is_none()
+        self.backfill_state(replica, replicas, index).missing_bytes == 0
             && replicas.is_catalog_current()
             && !Backfill::is_postponed(log, &TierConfig::of(topic))
     }
@@ -247,6 +277,8 @@ impl Tiering {
         wal: &mut LogIo,
         damaged: &DamagedReplicas,
     ) {
+        self.freezer.tick(replicas, wal.index());
+
         // An outdated catalog may name topics that no longer upload. Steps that delete also need a permit.
         let is_check_due = now >= self.next_check_at || self.check.is_running();
         if is_check_due && replicas.is_catalog_current() {
@@ -259,6 +291,7 @@ impl Tiering {
 
             let has_check_ended = !self.check.is_running();
             if has_check_ended {
+                self.repeat_deferred_reports(replicas);
                 self.publish_status(replicas, wal.index());
             }
         }
@@ -287,6 +320,9 @@ impl Tiering {
             }
             TierEvent::ReplicaJobFinished { replica, result } => {
                 self.replica_jobs.on_finished(replica, *result, replicas);
+                if let Some(replica) = replicas.get(replica.group) {
+                    self.update_completeness(replica, replicas, index);
+                }
             }
             TierEvent::ReuploadEnded {
                 group,
@@ -315,6 +351,7 @@ impl Tiering {
                     }
                     BucketCondition::Unreadable(reason) => self.read_error = Some(reason),
                 }
+                self.replica_jobs.set_bucket_error(self.read_error.clone());
                 _ = reply.send(());
             }
             TierEvent::Capture { targets, reply } => {
@@ -323,6 +360,17 @@ impl Tiering {
                     captures.extend(self.capture_partition(target, replicas, index));
                 }
                 _ = reply.send(captures);
+            }
+            TierEvent::Freeze {
+                groups,
+                excluded,
+                reply,
+            } => {
+                let mut frozen = Vec::new();
+                for group in groups {
+                    frozen.extend(self.freezer.freeze(group, &excluded, replicas, index));
+                }
+                _ = reply.send(frozen);
             }
             TierEvent::Uploads(reply) => {
                 let states = replicas
@@ -349,17 +397,49 @@ impl Tiering {
         self.start_steps(replicas, index);
     }
 
-    /// Includes a partition in the checks if it has objects, also when its topic does not upload: objects from an earlier
-    /// backup or config still have to expire and be deleted.
-    pub(crate) fn track_if_it_has_objects(&mut self, replica: &Replica) {
-        if log_of(replica).is_some_and(|log| !log.manifest().is_unused()) {
-            self.partitions.entry(replica.uid()).or_default();
+    /// Looks at a replica that may have changed.
+    pub(crate) fn review(&mut self, replica: &Replica, replicas: &ReplicaTable, index: &Index) {
+        // The checks include a partition with objects also when its topic does not upload: objects from an earlier backup
+        // or config still have to expire and be deleted.
+        let group = replica.uid();
+        let has_manifest = log_of(replica).is_some_and(|log| !log.manifest().is_unused());
+        if has_manifest || may_have_tails(replica, replicas) {
+            self.partitions.entry(group).or_default();
         }
+
+        // A new replica does not wait for the next check, because it may become a voter before that.
+        if self.incomplete.has_local(group) || self.replica_jobs.may_lack_records(replica) {
+            let backfill = self.update_completeness(replica, replicas, index);
+            self.replica_jobs.check(group, backfill);
+        }
+    }
+
+    /// Notes for the choice of leaders whether a replica is incomplete, and returns what it lacks.
+    fn update_completeness(
+        &mut self,
+        replica: &Replica,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> BackfillState {
+        let backfill = self.backfill_state(replica, replicas, index);
+
+        // A leader that handed off without telling the other nodes why would get the leadership back at once.
+        let can_announce = replicas
+            .catalog()
+            .is_some_and(|catalog| catalog.require(Feature::IncompleteReplicas).is_ok());
+
+        // A replica that has given up on the bucket counts too. It would otherwise be preferred to one that is still
+        // downloading, although only that one can serve the older records.
+        let lacks_records = backfill.missing_bytes > 0;
+        self.incomplete
+            .set_local(replica.uid(), lacks_records && can_announce);
+        backfill
     }
 
     pub(crate) fn remove_group(&mut self, group: GroupUid) {
         self.partitions.remove(&group);
         self.replica_jobs.remove_group(group);
+        self.incomplete.set_local(group, false);
     }
 
     /// Begins a check of the partitions of topics that upload, and of all that are known here already.
@@ -396,7 +476,8 @@ impl Tiering {
             };
             let config = TierConfig::of(topic);
             let trims_locally = config.trims_locally() && self.can_all_nodes_read_bucket(catalog);
-            self.replica_jobs.check(replica, replicas, wal.index());
+            let backfill = self.update_completeness(replica, replicas, wal.index());
+            self.replica_jobs.check(group, backfill);
 
             // If replicas may drop what the bucket has, a new replica need not copy it either. The Raft snapshot that this
             // replica would send as the leader then lets the new log begin at the manifest's end.
@@ -587,17 +668,36 @@ impl Tiering {
             return;
         }
 
-        let lost = self.lost_objects.get(&(group, object.name));
-        if lost.is_some_and(|lost| lost.reported_at.elapsed() < LOST_RETRY) {
+        let lost = self.lost_objects.get_mut(&(group, object.name));
+        let is_known = lost.is_some();
+        if let Some(lost) = lost
+            && lost.reported_at.elapsed() < LOST_RETRY
+        {
+            lost.deferred = Some(*object);
             return;
         }
 
         let uploader = &mut self.partitions.entry(group).or_default().uploader;
-        let is_first = lost.is_none() && !uploader.has_damaged_objects();
+        let is_first = !is_known && !uploader.has_damaged_objects();
         if uploader.on_damaged_object(object.name) && is_first {
             warn!(partition = %replica.name(), object = %object.name, "an object is missing or damaged; it is uploaded again if a replica has its records");
         }
         self.enqueue(group);
+    }
+
+    fn repeat_deferred_reports(&mut self, replicas: &ReplicaTable) {
+        let mut reports = Vec::new();
+        for ((group, _), lost) in &mut self.lost_objects {
+            if let Some(object) = lost.deferred.take() {
+                reports.push((*group, object));
+            }
+        }
+
+        for (group, object) in reports {
+            if let Some(replica) = replicas.get(group) {
+                self.on_damaged_object(replica, &object);
+            }
+        }
     }
 
     /// Keeps a lost object for the health report. Only its first report is logged.
@@ -624,6 +724,7 @@ impl Tiering {
             description: format!("{partition} offsets {first_offset} to {last_offset} ({name})"),
             next_offset: object.next_offset,
             reported_at: Instant::now(),
+            deferred: None,
         };
         if self.lost_objects.insert(key, lost).is_none() {
             error!(%partition, object = %name, first_offset, last_offset, "an object is missing or damaged, and no reachable replica has its records; restore it in the bucket");
@@ -644,8 +745,16 @@ impl Tiering {
         let log = log_of(replica)?;
         let raft = replica.group();
 
-        let uploader = &mut self.partitions.entry(group).or_default().uploader;
-        let is_uploaded = uploader.prepare_backup(log, raft.term(), target.offset);
+        let needs_cut = log.needs_cut();
+        if target.precedes_cut && !needs_cut {
+            return None;
+        }
+
+        let tiered = self.partitions.entry(group).or_default();
+        let is_upload_failing = tiered.is_upload_failing();
+        let is_uploaded = tiered
+            .uploader
+            .prepare_backup(log, raft.term(), target.offset);
         self.enqueue(group);
 
         let lost = target
@@ -674,6 +783,8 @@ impl Tiering {
             target_offset: target.offset,
             backlog_bytes: uploads.backlog_bytes,
             error: uploads.error,
+            is_upload_failing,
+            needs_cut,
             state,
         })
     }
@@ -827,6 +938,11 @@ impl TieredPartition {
         self.failures.insert(self.job_class, failure);
     }
 
+    fn is_upload_failing(&self) -> bool {
+        let failure = self.failures.get(&JobClass::Upload);
+        failure.is_some_and(|failure| failure.failed_at.elapsed() < REPORT_LIFETIME)
+    }
+
     /// Returns why jobs fail. A failing upload matters most, and sorts first.
     fn recent_error(&self) -> Option<&String> {
         let mut failures = self.failures.values();
@@ -893,6 +1009,19 @@ impl<'a> UploadInputs<'a> {
 
 fn log_of(replica: &Replica) -> Option<&Log> {
     Some(replica.partition()?.log())
+}
+
+/// Whether a backup may have uploaded objects of this partition that its manifest has never named.
+fn may_have_tails(replica: &Replica, replicas: &ReplicaTable) -> bool {
+    let Some(catalog) = replicas.catalog() else {
+        return false;
+    };
+    if !catalog.bucket.has_begun_backup() || !log_of(replica).is_some_and(Log::needs_cut) {
+        return false;
+    }
+
+    let topic = replicas.topic_of(replica);
+    topic.is_some_and(|(topic, _)| !topic.internal)
 }
 
 /// Returns the local bytes that wait for an upload. Control entries after the last uploaded record do not count.

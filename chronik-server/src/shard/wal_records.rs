@@ -5,8 +5,9 @@ use chronik_core::ids::GroupUid;
 use chronik_core::partition::Log;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Install, Members, changes_members};
+use chronik_core::repair::CheckedEntry;
 use chronik_core::wire;
-use chronik_wal::{Kind, Record};
+use chronik_wal::{Kind, Record, Row};
 
 /// The WAL flag of an entry that changes the group's members.
 pub(crate) const CHANGES_MEMBERS: u8 = 0x01;
@@ -58,7 +59,7 @@ pub(crate) fn entry_record(group: GroupUid, entry: Entry) -> Record {
 }
 
 /// The inverse of [`entry_record`].
-pub(crate) fn stored_entry(row: &chronik_wal::Row, data: Bytes) -> Entry {
+pub(crate) fn stored_entry(row: &Row, data: Bytes) -> Entry {
     let mut entry = Entry {
         index: row.index,
         term: row.term,
@@ -69,4 +70,25 @@ pub(crate) fn stored_entry(row: &chronik_wal::Row, data: Bytes) -> Entry {
         entry.set_entry_type(chronik_core::raft::eraftpb::EntryType::EntryConfChangeV2);
     }
     entry
+}
+
+/// Returns the row with which a repair or a backfill writes an entry of a peer into a cold file.
+pub(crate) fn row_of_peer_entry(checked: &CheckedEntry) -> Row {
+    let entry = &checked.entry;
+    Row {
+        index: entry.index,
+        term: entry.term,
+        base_offset: checked.base_offset as u64,
+        record_count: checked.offset_span,
+        max_ts: checked.max_timestamp,
+        flags: if entry.changes_members {
+            CHANGES_MEMBERS
+        } else {
+            0
+        },
+        version: 0,
+        len: entry.data.len() as u32,
+        segment: 0,
+        position: 0,
+    }
 }

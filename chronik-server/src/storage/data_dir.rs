@@ -370,6 +370,11 @@ impl DataDir {
         rollback::has_damaged_data(&self.path)
     }
 
+    /// The subdirectories into which earlier contents of a directory were moved.
+    pub(crate) fn list_set_aside(path: &Path) -> Vec<PathBuf> {
+        rollback::list_set_aside(path)
+    }
+
     /// Moves the contents of a stopped node's directory into a subdirectory, which is returned.
     pub(crate) fn set_aside(path: &Path) -> Result<PathBuf, DataDirError> {
         if !has_identity(path) && !path.join(LOG_DIR).join("pool").is_dir() {

@@ -11,7 +11,7 @@ use chronik_records::batch::{HEADER_LEN, LENGTH_PREFIX};
 
 use crate::clock;
 
-const DIRECTORY: &str = "discarded";
+pub(super) const DIRECTORY: &str = "discarded";
 const EXTENSION: &str = "log";
 
 /// The file of one replica while it is being written.

@@ -2,6 +2,7 @@
 
 pub mod data_dir;
 pub(crate) mod discarded;
+pub(crate) mod erasure;
 pub mod snapshot;
 
 /// The random id of a data directory: it distinguishes a wiped node from its earlier self.

@@ -281,7 +281,7 @@ metrics_table! {
         lag_records: SampledGauge<GroupLabels> = "chronik_consumer_lag_records";
         /// Age of the oldest batch after the committed offsets, by its records' timestamps; 0 without lag. Absent if a partition that lags has no readable timestamp.
         lag_seconds: SampledGauge<GroupLabels> = "chronik_consumer_lag_seconds";
-        /// 1 for the current verdict on a group: `DATA_LOST`, `AT_RISK`, `REBALANCING`, `STOPPED`, `NO_COMMITS`, `STALLED`, `SLOW`, `SKEWED`, `WATCHING` or `OK`. A group has one series at a time.
+        /// 1 for the current verdict on a group: `DATA_LOST`, `AT_RISK`, `STALLED`, `SLOW`, `SKEWED`, `REBALANCING`, `STOPPED`, `NO_COMMITS`, `BEHIND`, `WATCHING`, `IDLE` or `OK`. A group has one series at a time.
         status: SampledGauge<GroupStatusLabels> = "chronik_consumer_status";
         /// Groups that cannot be found stalled or slow, because their tenant has used up its share of `metrics.max_lag_histories`.
         unwatched: Gauge = "chronik_consumer_unwatched_groups";
@@ -529,6 +529,10 @@ metrics_table! {
         size: Gauge = "chronik_wal_size_bytes";
         /// The part of that size which holds deleted or moved records and padding.
         dead: Gauge = "chronik_wal_dead_bytes";
+        /// Age of the oldest deletion whose bytes may still be in the node's files; 0 if there is none.
+        oldest_deletion: Gauge = "chronik_wal_oldest_deletion_age_seconds";
+        /// The deadline for that age: `wal.erase_within`.
+        erase_within: Gauge = "chronik_wal_erasure_deadline_seconds";
         /// Memory of the WAL's index, calculated from its number of entries.
         index: Gauge = "chronik_wal_index_bytes";
         /// The budget for that memory: `wal.index_bytes`.
@@ -609,14 +613,18 @@ metrics_table! {
     backup: BackupMetrics {
         /// Backups in the bucket.
         kept: Gauge = "chronik_backups";
-        /// Backups whose root object is damaged, or in which a verification has found damage.
+        /// Backups of which an object is known to be missing or damaged.
         unreadable: Gauge = "chronik_backups_unreadable";
         /// When the newest backup was created, in seconds since 1970.
         newest: Gauge = "chronik_backup_newest_timestamp_seconds";
         /// 1 if the newest backup is older than twice `backup.every`, or if the first one has failed.
         overdue: Gauge = "chronik_backup_overdue";
+        /// Partitions that were unavailable at the latest attempt to back them up, which made that backup partial.
+        missed: Gauge = "chronik_backup_missed_partitions";
         /// Backups that could not be created.
         failures: Counter = "chronik_backup_failures_total";
+        /// Cuts that a backup had to take again, for example because a leader changed at that moment.
+        missed_cuts: Counter = "chronik_backup_missed_cuts_total";
     }
 
     /// Tiered storage, for the partitions that this node leads.
@@ -631,8 +639,10 @@ metrics_table! {
         merged: Counter = "chronik_tier_merged_bytes_total";
         /// What all replicas on this node have yet to download, to hold what `local.retention.*` says.
         backfill: ShardSum = "chronik_tier_backfill_bytes";
-        /// Size of the objects that they have downloaded for that.
+        /// What they have got for that, from the bucket or from other replicas.
         backfilled: Counter = "chronik_tier_backfilled_bytes_total";
+        /// The part of that which came from other replicas, because the bucket did not supply it.
+        backfilled_from_peers: Counter = "chronik_tier_backfilled_from_peers_bytes_total";
         /// Obsolete objects that were deleted.
         deleted: Counter = "chronik_tier_deleted_objects_total";
         /// Listings of a partition's objects.

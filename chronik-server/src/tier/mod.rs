@@ -3,19 +3,24 @@
 //! One task runs these loops until the node stops:
 //!
 //! - It starts a thread for each job. The shards divide `tier.threads` among them, which bounds the number of threads.
+//! - It uploads the tails of the logs that this node has frozen for a backup.
 //! - It probes the bucket, and tells the shards whether it can be read and whether it shows a newer state.
 //! - On the metadata leader, it deletes the objects of deleted topics, whose partitions no longer have a leader to do it.
+//! - Also there, it looks for the objects of backups that no partition's sweep sees.
 
+mod backup_checks;
 mod objects;
+mod peer_backfill;
 mod pins;
 mod replica_logs;
 mod replica_worker;
 mod reupload;
+mod tails;
 mod worker;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{BucketChange, Command, Hold};
 use chronik_core::ids::{GroupUid, TopicId};
@@ -32,6 +37,7 @@ use crate::peer::Peers;
 use crate::remote::backups::{RootCache, Survey, list_backups};
 use crate::shard::event::{BucketCondition, ControlEvent, ReplicaJob};
 use crate::shard::{ShardRouter, TierEvent, TierJob, TierOptions};
+use backup_checks::check_backups;
 use replica_worker::ReplicaWorker;
 use worker::{JobError, Worker};
 
@@ -56,6 +62,7 @@ struct PinnedTopics {
 }
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const BACKUP_CHECK_RETRY: Duration = Duration::from_mins(10);
 const CONCURRENT_DELETIONS: usize = 8;
 /// While all is well, the bucket is probed once in this many of `tier.check_interval`.
 const CHECKS_PER_PROBE: u32 = 6;
@@ -71,8 +78,10 @@ impl TierService {
         tokio::select! {
             () = self.run_jobs(jobs) => {}
             () = self.run_replica_jobs(replica_jobs) => {}
+            () = tails::serve_cuts(&self) => {}
             () = self.watch_bucket() => {}
             () = self.empty_deleted_topics() => {}
+            () = Box::pin(self.watch_backups()) => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }
@@ -188,6 +197,35 @@ impl TierService {
         }
     }
 
+    /// Checks the backups as often as a partition is swept. As there, the first check does not wait a whole interval.
+    async fn watch_backups(&self) {
+        let settings = self.options.settings;
+        let interval = Duration::from_millis(settings.sweep_every_ms.unsigned_abs());
+        let first_wait = Duration::from_millis(settings.delete_after_ms.unsigned_abs());
+        let mut next_check = Instant::now() + first_wait.min(interval);
+        loop {
+            tokio::time::sleep(self.options.check_interval).await;
+            let view = self.broker.view();
+            let is_leader = view.leader(GroupUid::META).node == Some(self.broker.settings().node);
+            let is_needed = view.catalog.bucket.is_used() && !self.options.is_private;
+            if !is_leader || !view.is_caught_up || !is_needed || Instant::now() < next_check {
+                continue;
+            }
+
+            let checked = match self.backups.survey(&self.bucket).await {
+                Ok(survey) => check_backups(&self.bucket, &survey, &view.catalog).await,
+                Err(error) => Err(error),
+            };
+            match checked {
+                Ok(()) => next_check = Instant::now() + interval,
+                Err(error) => {
+                    debug!(%error, "cannot check the backups; it is retried");
+                    next_check = Instant::now() + BACKUP_CHECK_RETRY.min(interval);
+                }
+            }
+        }
+    }
+
     /// Deletes the objects of deleted topics, after the same wait as for any other object.
     async fn empty_deleted_topics(&self) {
         let mut pinned = PinnedTopics::default();
@@ -274,7 +312,7 @@ impl TierService {
             let mut listed = bucket.list(&format!("{prefix}/{partition}")).await?;
             listed.retain(|object| {
                 let last_segment = object.key.rsplit('/').next().unwrap_or_default();
-                ObjectName::parse(last_segment).is_none_or(|name| !pins.contains(&name))
+                ObjectName::parse(last_segment).is_none_or(|name| !pins.contains_key(&name))
             });
             let count = listed.len() as u64;
 

@@ -9,6 +9,7 @@ use chronik_wal::Footer;
 
 use super::TierService;
 use crate::bucket::BucketError;
+use crate::remote::inventory::parse_sizes;
 use crate::remote::{RemoteError, download_footer, download_object};
 use crate::shard::event::ControlEvent;
 use crate::shard::{Location, TierEvent};
@@ -42,14 +43,8 @@ impl<'a> PartitionObjects<'a> {
     /// Returns the partition's objects in the bucket, with their sizes.
     pub(super) fn list(&self) -> Result<HashMap<ObjectName, u64>, BucketError> {
         let prefix = self.location.prefix();
-        let mut sizes = HashMap::new();
-        for listed in self.service.bucket.list(prefix).wait()? {
-            let name = listed.key.strip_prefix(prefix).unwrap_or_default();
-            if let Some(name) = ObjectName::parse(name.trim_start_matches('/')) {
-                sizes.insert(name, listed.size);
-            }
-        }
-        Ok(sizes)
+        let listed = self.service.bucket.list(prefix).wait()?;
+        Ok(parse_sizes(prefix, &listed))
     }
 
     pub(super) fn download_verified(

@@ -3,7 +3,7 @@
 //! A pinned object leaves its partition's deletion queue like any other. Once its last backup is gone, a sweep finds it as
 //! an orphan. `chronik_core::tier::backup::layout` explains why a survey of the bucket misses no backup.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use chronik_core::ids::TopicId;
 use chronik_core::partition::manifest::ObjectName;
@@ -11,7 +11,8 @@ use chronik_core::partition::manifest::ObjectName;
 use crate::bucket::BucketError;
 use crate::remote::backups::{BackupError, Survey};
 
-pub(super) type Pins = HashSet<ObjectName>;
+/// With the size of each object.
+pub(super) type Pins = HashMap<ObjectName, u64>;
 
 /// Returns the objects of a partition that the complete backups name. It fails if one of them cannot be read.
 pub(super) async fn find_pins(
@@ -27,7 +28,7 @@ pub(super) async fn find_pins(
     for backup in &survey.readable {
         let loaded = backup.load_partition(topic, partition).await;
         if let Some(found) = loaded.map_err(explain_refusal)? {
-            pins.extend(found.objects.iter().map(|object| object.name));
+            pins.extend(found.objects.iter().map(|object| (object.name, object.len)));
         }
     }
     Ok(pins)

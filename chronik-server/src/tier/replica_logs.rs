@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::manifest::Object;
-use chronik_core::plan::handover::{Handover, HandoverWait, Holding};
+use chronik_core::plan::handover::{Handover, HandoverWait};
 use chronik_core::repair::{Offer, OfferedEntry};
+use chronik_core::tier::Holding;
 use tokio::runtime::Handle;
 
 use super::TierService;
@@ -139,7 +140,7 @@ impl<'a> ReplicaLogs<'a> {
         }
     }
 
-    fn own_node(&self) -> NodeId {
+    pub(super) fn own_node(&self) -> NodeId {
         self.service.broker.settings().node
     }
 

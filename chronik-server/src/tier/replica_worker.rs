@@ -7,19 +7,18 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use chronik_core::partition::EpochStart;
 use chronik_core::partition::manifest::{Object, ObjectName};
-use chronik_core::tier::{
-    Backfill, ChosenReplica, Limits, RecoveredLog, RunReader, find_newest_run,
-};
-use chronik_wal::{Footer, From, ReplaceError};
+use chronik_core::tier::{Backfill, ChosenReplica, RecoveredLog, RunReader, find_newest_run};
+use chronik_wal::{Footer, From};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
 use super::TierService;
 use super::objects::PartitionObjects;
+use super::peer_backfill::{PeerBackfill, is_interruption, wrap_replace_error};
 use super::replica_logs::ReplicaLogs;
 use super::worker::JobError;
 use crate::remote::download_footer;
-use crate::shard::event::{ReplicaJob, ReplicaOutcome, ReplicaWork};
+use crate::shard::event::{BackfillTask, ReplicaJob, ReplicaOutcome, ReplicaWork};
 use crate::shard::{CHANGES_MEMBERS, describe_object};
 
 pub(super) struct ReplicaWorker<'a> {
@@ -48,11 +47,7 @@ impl ReplicaWorker<'_> {
         };
 
         match &job.work {
-            ReplicaWork::Backfill {
-                backfill,
-                limits,
-                room_bytes,
-            } => worker.backfill(backfill, *limits, *room_bytes),
+            ReplicaWork::Backfill(task) => worker.backfill(task, runtime),
             ReplicaWork::ReportDamage { leader, objects } => {
                 // To a node with a wrong URL or an unmounted directory, every object seems to be missing.
                 if runtime.block_on(service.check_bucket()).is_ok() {
@@ -79,16 +74,32 @@ impl ReplicaWorker<'_> {
         }
     }
 
+    /// The bucket comes first, because a download costs the other replicas nothing.
+    fn backfill(&self, task: &BackfillTask, runtime: &Handle) -> Result<ReplicaOutcome, JobError> {
+        let bucket_error = match &task.bucket_error {
+            Some(error) => error.clone(),
+            None => match self.backfill_from_bucket(task) {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) if is_interruption(&error) => return Ok(ReplicaOutcome::Interrupted),
+                Err(error) => error.to_string(),
+            },
+        };
+
+        let from_peers = PeerBackfill {
+            service: self.service,
+            replicas: ReplicaLogs::new(self.service, runtime, self.job.replica.group),
+            job: self.job,
+            task,
+        };
+        from_peers.run(&bucket_error)
+    }
+
     /// Puts one object in front of the local log.
-    fn backfill(
-        &self,
-        backfill: &Backfill,
-        limits: Limits,
-        room_bytes: u64,
-    ) -> Result<ReplicaOutcome, JobError> {
+    fn backfill_from_bucket(&self, task: &BackfillTask) -> Result<ReplicaOutcome, JobError> {
+        let backfill = &task.backfill;
         let start = backfill.local_start;
         let complete = ReplicaOutcome::Complete {
-            limits,
+            limits: task.limits,
             first_index: start.index,
         };
 
@@ -107,7 +118,7 @@ impl ReplicaWorker<'_> {
         {
             return Ok(complete);
         }
-        if object.bytes > room_bytes {
+        if object.bytes > task.room_bytes {
             return Err(JobError::DiskShort);
         }
 
@@ -117,21 +128,13 @@ impl ReplicaWorker<'_> {
             .inspect_err(|error| self.objects.report_if_damaged(&object, error))?;
         let group = self.job.replica.group.0;
         let store = &self.service.store;
-        match store.prepend(group, start.index, start.offset as u64, &footer, &bytes) {
-            Ok(()) => {
-                self.service
-                    .broker
-                    .metrics()
-                    .tier
-                    .backfilled
-                    .add(object.len);
-                Ok(ReplicaOutcome::Backfilled)
-            }
-            Err(ReplaceError::Busy | ReplaceError::Gone | ReplaceError::Stopped) => {
-                Ok(ReplicaOutcome::Interrupted)
-            }
-            Err(error) => Err(JobError::Replace(Box::new(error))),
-        }
+        store
+            .prepend(group, start.index, start.offset as u64, &footer, &bytes)
+            .map_err(wrap_replace_error)?;
+
+        let metrics = &self.service.broker.metrics().tier;
+        metrics.backfilled.add(object.len);
+        Ok(ReplicaOutcome::Backfilled)
     }
 
     /// Local retention usually ends inside an object, whose newest record is then recent although the trimmed ones are

@@ -3,11 +3,12 @@
 //! A worker changes only the bucket. Its result goes back to the shard, where the partition's uploader records it in the
 //! manifest. A job may therefore fail or be abandoned at any point: what it has written is an orphan for a later sweep.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::manifest::{DamagedPage, Object, ObjectName, PendingDeletion};
+use chronik_core::tier::backup::layout::damage_note_key;
 use chronik_core::tier::{Done, Job, PageEdit, Span, Sweep, Work};
 use chronik_fault::injected;
 use chronik_records::BatchHeader;
@@ -23,7 +24,8 @@ use super::reupload::Reuploader;
 use super::{CONCURRENT_DELETIONS, TierService, random};
 use crate::bucket::BucketError;
 use crate::remote::RemoteError;
-use crate::remote::backups::Survey;
+use crate::remote::backup_damage::{Suspects, UnflaggedBackups};
+use crate::remote::backups::{Survey, list_backups};
 use crate::shard::{Location, TierJob, describe_object};
 
 /// The shard describes where entries are on disk in a *read plan*, which keeps those files from being deleted. To hold
@@ -130,6 +132,8 @@ impl Worker<'_> {
                 Ok(Done::Written(objects))
             }
             Work::Reupload(reupload) => {
+                self.record_damage(&reupload.damaged)?;
+
                 let replicas = ReplicaLogs::new(self.service, self.runtime, self.group);
                 let reuploader = Reuploader {
                     worker: self,
@@ -312,7 +316,7 @@ impl Worker<'_> {
     }
 
     fn delete_objects(&self, mut names: Vec<ObjectName>, pins: &Pins) -> Result<(), JobError> {
-        names.retain(|name| !pins.contains(name));
+        names.retain(|name| !pins.contains_key(name));
         for chunk in names.chunks(CONCURRENT_DELETIONS) {
             // A request starts when it is created, so those of a chunk run concurrently.
             let requests: Vec<_> = chunk
@@ -346,13 +350,49 @@ impl Worker<'_> {
 
         // Pinned objects would crowd the real orphans out of a sweep. Nothing is lost if the pins are unknown here, because
         // the deletion checks them again.
-        let pins = self.load_pins(&self.survey_backups()?).unwrap_or_default();
+        let survey = self.survey_backups()?;
+        let loaded_pins = self.load_pins(&survey);
+        let are_pins_known = loaded_pins.is_ok();
+        let pins = loaded_pins.unwrap_or_default();
         let listed = self.objects.list()?;
-        for name in listed.keys().filter(|name| !pins.contains(*name)) {
+        for name in listed.keys().filter(|name| !pins.contains_key(*name)) {
             sweep.add_listed(*name);
         }
         self.probe_unlisted(&manifest_objects, &listed)?;
+
+        // Backups also name objects that have left the manifest.
+        let are_pins_listed = pins.iter().all(|(name, len)| listed.get(name) == Some(len));
+        if !are_pins_known || !are_pins_listed {
+            self.flag_backups(&survey, Suspects::Unlisted(&listed))?;
+        }
         Ok(sweep)
+    }
+
+    /// Tells the backups about damaged objects, before those leave the manifest and are never read again.
+    fn record_damage(&self, damaged: &BTreeSet<ObjectName>) -> Result<(), BucketError> {
+        let listing = self.runtime.block_on(list_backups(&self.service.bucket))?;
+        if listing.complete.is_empty() && listing.unfinished.is_empty() {
+            return Ok(());
+        }
+
+        // A backup that is being created reads the notes after it has stored its root. So it either finds these, or is
+        // in the survey below.
+        for name in damaged {
+            let key = damage_note_key(&self.location.key(*name));
+            let note = Bytes::from_static(b"it is missing or damaged");
+            self.service.bucket.put(&key, note).wait()?;
+        }
+        self.flag_backups(&self.survey_backups()?, Suspects::Named(damaged))
+    }
+
+    fn flag_backups(&self, survey: &Survey, suspects: Suspects<'_>) -> Result<(), BucketError> {
+        let location = self.location;
+        let mut unflagged = UnflaggedBackups::new(&self.service.bucket, survey);
+        self.runtime.block_on(unflagged.check_partition(
+            location.topic,
+            location.partition,
+            suspects,
+        ))
     }
 
     /// Returns the newest object or page of the manifest that the bucket lacks.
@@ -457,7 +497,7 @@ fn total_len(objects: &[Object]) -> u64 {
 }
 
 /// Whether an entry is a batch that the producer did not compress. Only such entries are worth compressing in an object.
-fn is_uncompressed(row: &Row, stored: &[u8]) -> bool {
+pub(super) fn is_uncompressed(row: &Row, stored: &[u8]) -> bool {
     let Ok(header) = BatchHeader::read(stored) else {
         return false;
     };

@@ -145,9 +145,13 @@ macro_rules! features {
 
 // What each level adds. The rows of a released level never change.
 features! {
+    BackupCuts V2 "backups that hold whole transactions",
     DirectoryChecks V2 "the checks that recognize an older copy of a data directory",
     ProducerEviction V2 "the eviction of idle producers, which are charged to their own user",
     DiskLatency V2 "the comparison of slow disks",
+    TrimErasure V2 "the erasure of trimmed records from the disks",
+    IncompleteReplicas V2 "the preference for leaders that have all their records",
+    PartialBackups V2 "a backup that leaves out topics or unavailable partitions",
     TestCommand TEST "a metadata command that exists only to test upgrades",
 }
 

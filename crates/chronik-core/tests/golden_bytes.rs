@@ -190,6 +190,13 @@ fn the_owners_and_the_eviction_of_producers_have_their_golden_bytes() {
     golden.check();
 }
 
+#[test]
+fn a_deletion_has_its_golden_bytes() {
+    let mut golden = new_golden("deletion");
+    golden.add("entry: delete", Control::Delete { offset: 1 }.encode());
+    golden.check();
+}
+
 fn offset_record(partition: i32, expires_at_ms: Option<i64>) -> Record {
     let key = OffsetKey {
         group: "billing".to_owned(),

@@ -15,6 +15,7 @@ use crate::limits::BLOCK_BYTES;
 use crate::read::open_files::OpenFiles;
 use crate::record::{Kind, Record, Row, Trim};
 use crate::write::manifest::GroupState;
+use crate::write::manifest::deletions::{Period, StoredDeletions};
 
 const GROUP: u64 = 0x51;
 pub(crate) const SALT: u32 = 0x5a17_5a17;
@@ -132,6 +133,29 @@ fn a_cold_file_and_its_checkpoint_have_their_golden_bytes() {
     golden.check();
 }
 
+#[test]
+fn the_deletions_in_a_checkpoint_have_their_golden_bytes() {
+    let period = Period {
+        began_ms: 1_800_000_000_000,
+        last_segment: 3,
+        offsets: [(GROUP, 75)].into(),
+    };
+    let checkpoint = Checkpoint {
+        deletions: Some(StoredDeletions {
+            saved_at_ms: 1_800_000_005_000,
+            periods: vec![period],
+        }),
+        ..Checkpoint::default()
+    };
+
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("checkpoint");
+    checkpoint.save(&path).unwrap();
+    let mut golden = new_golden("deletions");
+    golden.add("checkpoint", fs::read(path).unwrap());
+    golden.check();
+}
+
 fn sample_checkpoint(file: ColdFile) -> Checkpoint {
     let state = GroupState {
         create: Bytes::from_static(b"create"),
@@ -159,5 +183,6 @@ fn sample_checkpoint(file: ColdFile) -> Checkpoint {
         lsn: 12,
         groups: vec![(GROUP, state)],
         cold: vec![list],
+        deletions: None,
     }
 }

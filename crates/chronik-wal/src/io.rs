@@ -12,7 +12,7 @@ use bytes::Bytes;
 use memmap2::MmapMut;
 use rustix::fs::{Advice, FallocateFlags, OFlags};
 
-use crate::limits::BLOCK_BYTES;
+use crate::limits::{BLOCK_BYTES, MAINTENANCE_STEP_BYTES};
 
 /// How long `open` is retried on EMFILE or ENFILE.
 const EMFILE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -147,6 +147,39 @@ pub(crate) fn create_reserved(path: &Path, bytes: u64) -> io::Result<()> {
     }
 }
 
+/// Durably zeroes a file from `start` to its end, and keeps its blocks reserved. The usual file systems write no data for
+/// that. A file that is gone has nothing to zero.
+pub(crate) fn zero_from(path: &Path, start: u64) -> io::Result<()> {
+    use rustix::io::Errno;
+
+    let file = match open_write(path, false) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+    let end = file.metadata()?.len();
+    if start >= end {
+        return Ok(());
+    }
+
+    match rustix::fs::fallocate(&file, FallocateFlags::ZERO_RANGE, start, end - start) {
+        Ok(()) => {}
+        Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => write_zeros(&file, start, end)?,
+        Err(errno) => return Err(errno.into()),
+    }
+    file.sync_all()
+}
+
+fn write_zeros(file: &File, start: u64, end: u64) -> io::Result<()> {
+    let zeros = vec![0; MAINTENANCE_STEP_BYTES];
+    for position in (start..end).step_by(zeros.len()) {
+        let len = zeros.len().min(usize_of(end - position));
+        file.write_all_at(&zeros[..len], position)?;
+        // Otherwise the log's next fsync may have to flush all of it.
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
 /// Whether the directory's file system accepts an aligned direct write.
 pub(crate) fn probe_direct(directory: &Path) -> bool {
     let path = directory.join("probe");
@@ -267,6 +300,24 @@ mod tests {
     use rustix::io::Errno;
 
     use super::*;
+
+    #[test]
+    fn both_ways_to_zero_keep_the_start_and_the_length_of_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("segment");
+        let len = MAINTENANCE_STEP_BYTES + 3 * BLOCK_BYTES;
+        let mut expected = vec![7; BLOCK_BYTES];
+        expected.resize(len, 0);
+
+        std::fs::write(&path, vec![7; len]).unwrap();
+        zero_from(&path, BLOCK_BYTES as u64).unwrap();
+        assert!(std::fs::read(&path).unwrap() == expected);
+
+        std::fs::write(&path, vec![7; len]).unwrap();
+        let file = open_write(&path, false).unwrap();
+        write_zeros(&file, BLOCK_BYTES as u64, len as u64).unwrap();
+        assert!(std::fs::read(&path).unwrap() == expected);
+    }
 
     #[test]
     fn emfile_is_retried_and_eio_is_not() {

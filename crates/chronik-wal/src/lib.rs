@@ -19,6 +19,9 @@
 //! files and directories, change the manifest, checkpoint, and only then recycle or unlink. A [`Replacement`] rewrites
 //! cold files for compaction and repair, and a [`Scrub`] verifies a file; both run on the caller's thread.
 //!
+//! The bytes of a destroyed group, of a log that a snapshot has replaced, and of the records that a [`Record::erasure`]
+//! names leave all files within [`Options::erase_within`]. The checkpoint lists the deletions that are not erased yet.
+//!
 //! An [`ObjectBuilder`] makes a self-describing cold file in memory, for a bucket; a [`Footer`] decodes what is downloaded
 //! of it.
 //!
@@ -36,7 +39,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `format` | on-disk formats: frames and records, segment headers, index files, the checkpoint |
-//! | `write` | the WAL thread, the only one that appends: frames, fsyncs, rolls; the manifest of live entries, and the planning of rounds |
+//! | `write` | the WAL thread, the only one that appends: frames, fsyncs, rolls; the manifest of live entries, and the planning of rounds and erasures |
 //! | `read` | the owner's index, read plans, blocking reads, the block cache with prefetching, read sessions |
 //! | `maintenance` | the low-priority thread: preallocation, sealing, checkpoints, recycling, unlinking |
 //! | `mover` | the thread that moves entries to cold files; replacements and scrubbing |
@@ -99,7 +102,7 @@ pub use limits::{OBJECT_MAX_BYTES, OBJECT_TAIL_BYTES};
 pub use mover::replacement::{Replacement, Rewritten};
 pub use mover::scrub::{Scrub, ScrubStep};
 pub use mover::store::ColdStore;
-pub use options::{IoMode, Options, Stage, StageHook, segment_bytes_for_disk};
+pub use options::{CutEntry, IoMode, Options, Stage, StageHook, segment_bytes_for_disk};
 pub use read::block_cache::Prefetch;
 pub use read::index::{ColdPiece, Extent, From, Index, Retention};
 pub use read::plan::Plan;

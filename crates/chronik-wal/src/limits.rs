@@ -80,6 +80,15 @@ pub(crate) const MOVE_RETRY: Duration = Duration::from_secs(1);
 /// segments of the previous round are deleted.
 pub(crate) const MOVE_ATTEMPTS_WITHOUT_SPACE: u64 = 10;
 
+/// Deletions share a period for this fraction of the erasure deadline. The checkpoint lists at most so many periods.
+pub(crate) const DELETION_PERIODS_PER_DEADLINE: i64 = 16;
+pub(crate) const DELETION_PERIODS_MAX: usize = 64;
+
+/// An erasure that cannot go on is retried this often within its deadline, with a pause between these bounds.
+pub(crate) const ERASURE_RETRIES_PER_DEADLINE: i64 = 100;
+pub(crate) const ERASURE_RETRY_MIN_MS: i64 = 1000;
+pub(crate) const ERASURE_RETRY_MAX_MS: i64 = 600_000;
+
 /// Producers are never slowed to less than this.
 pub(crate) const RATE_LIMIT_MIN_BYTES_PER_S: u64 = 1 << 20;
 

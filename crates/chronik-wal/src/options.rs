@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::io::disk_bytes;
+use crate::mover::replacement::Rewritten;
+use crate::record::Row;
 
 /// By default a disk holds about this many segments, within these bounds for their size.
 const SEGMENTS_PER_DISK: u64 = 4096;
@@ -23,6 +25,9 @@ pub enum IoMode {
     /// Through the page cache.
     Buffered,
 }
+
+/// Returns what remains of an entry without its records below an offset. Only the owner knows what an entry holds.
+pub type CutEntry = fn(&Row, &[u8], u64) -> Rewritten;
 
 /// The log's location and sizes.
 #[derive(Debug, Clone)]
@@ -52,6 +57,12 @@ pub struct Options {
     pub open_files: usize,
     /// Maximum time to wait for more tasks while recent frames were tiny.
     pub linger_max: Duration,
+    /// The bytes of deleted records leave the files within this time. Moves for that begin after half of it.
+    pub erase_within: Duration,
+    /// The wall clock as the log is opened, which tells for how long it was closed.
+    pub opened_at_ms: i64,
+    /// By default, an entry is erased if all of its records are deleted.
+    pub cut_entry: CutEntry,
     /// Lets a test stop the process in the middle of a round.
     pub on_stage: StageHook,
 }
@@ -72,8 +83,19 @@ impl Options {
             read_bytes: 40 << 20,
             open_files: 256,
             linger_max: Duration::from_micros(100),
+            erase_within: Duration::from_hours(21 * 24),
+            opened_at_ms: 0,
+            cut_entry: erase_whole_entry,
             on_stage: StageHook::default(),
         }
+    }
+}
+
+fn erase_whole_entry(row: &Row, _stored: &[u8], offset: u64) -> Rewritten {
+    if row.next_offset() <= offset {
+        Rewritten::Erased
+    } else {
+        Rewritten::Unchanged
     }
 }
 

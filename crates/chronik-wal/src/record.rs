@@ -56,6 +56,9 @@ pub mod flags {
     /// In a segment, one record with this flag stands for a *run* of such entries from its index on. They have no
     /// timestamp, so that column holds their number. A read returns a row for each.
     pub const ERASED: u8 = 0x40;
+
+    /// Marks the [`super::Kind::TrimPrefix`] of a [`super::Record::erasure`].
+    pub(crate) const ERASURE: u8 = 0x20;
 }
 
 /// One record as submitted by its owner; the stored bytes are `head ++ body`.
@@ -91,6 +94,18 @@ impl Record {
             record_count: 0,
             head: Bytes::new(),
             body,
+        }
+    }
+
+    /// The record that has a group's records below `offset` erased from all files by the deadline, trimmed or not. The
+    /// owner must never serve them again.
+    ///
+    /// It is a trim of no entry, which a program without erasure ignores.
+    pub fn erasure(group: GroupUid, offset: u64) -> Self {
+        Self {
+            flags: flags::ERASURE,
+            base_offset: offset,
+            ..Self::new(Kind::TrimPrefix, group, Bytes::new())
         }
     }
 

@@ -1,7 +1,7 @@
 //! Counters of a running log, readable from any thread.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use crate::limits::SPAN_MEMORY_BYTES;
 use crate::maintenance::preallocation_rate::Written;
@@ -18,10 +18,12 @@ pub enum MoveRule {
     Memory,
     /// Compaction or a repair needs them in cold files.
     Requested,
+    /// Their segments may hold deleted records, which are due to be erased.
+    Erasure,
 }
 
 /// Bytes for each [`MoveRule`], in the order of its variants.
-pub(crate) type BytesByRule = [u64; 4];
+pub(crate) type BytesByRule = [u64; 5];
 
 /// A snapshot of the counters.
 #[derive(Debug, Clone, Default)]
@@ -74,6 +76,10 @@ pub struct Stats {
     pub pinned_segments: u64,
     /// A group that holds the oldest of them.
     pub pinned_by: Option<GroupUid>,
+    /// The age of the oldest deletion whose bytes may still be in a file.
+    pub oldest_deletion_age: Option<Duration>,
+    /// See [`crate::Options::erase_within`].
+    pub erase_within: Duration,
     /// See [`crate::Writer::rate_limit`].
     pub rate_limit: Option<u64>,
     /// No further segment is available: reject writes that users can retry. The remaining space is for trimming.
@@ -111,7 +117,7 @@ pub(crate) struct Counters {
     pub(crate) keep_bytes: AtomicU64,
     pub(crate) backlog_bytes: AtomicU64,
     pub(crate) index_budget_bytes: AtomicU64,
-    pub(crate) moved_by_rule: [AtomicU64; 4],
+    pub(crate) moved_by_rule: [AtomicU64; 5],
     pub(crate) spans: AtomicU64,
     pub(crate) cold_files: AtomicU64,
     pub(crate) cold_bytes: AtomicU64,
@@ -122,6 +128,11 @@ pub(crate) struct Counters {
     pub(crate) failed_rounds: AtomicU64,
     pub(crate) pinned_segments: AtomicU64,
     pub(crate) pinned_by: AtomicU64,
+    pub(crate) erase_within_ms: AtomicU64,
+    /// By [`Counters::now_ms`], and valid only while `has_deletions` is set.
+    oldest_deletion_ms: AtomicI64,
+    has_deletions: AtomicBool,
+    opened: Opened,
     /// 0 if producers are not slowed.
     pub(crate) rate_limit: AtomicU64,
     /// The WAL thread tells the maintenance thread how many spares to keep and how long the ballast must be, if that is
@@ -148,6 +159,16 @@ pub(crate) struct Counters {
     syncs: Buckets,
 }
 
+/// When the log was opened.
+#[derive(Debug)]
+struct Opened(Instant);
+
+impl Default for Opened {
+    fn default() -> Self {
+        Self(Instant::now())
+    }
+}
+
 #[derive(Debug)]
 struct Buckets(Box<[AtomicU64]>);
 
@@ -164,6 +185,28 @@ impl Counters {
 
     pub(crate) fn set(counter: &AtomicU64, value: u64) {
         counter.store(value, Ordering::Relaxed);
+    }
+
+    /// The time since the log was opened.
+    pub(crate) fn now_ms(&self) -> i64 {
+        i64::try_from(self.opened.0.elapsed().as_millis()).unwrap_or(i64::MAX)
+    }
+
+    pub(crate) fn set_oldest_deletion(&self, deleted_ms: Option<i64>) {
+        if let Some(deleted_ms) = deleted_ms {
+            self.oldest_deletion_ms.store(deleted_ms, Ordering::SeqCst);
+        }
+        self.has_deletions
+            .store(deleted_ms.is_some(), Ordering::SeqCst);
+    }
+
+    fn oldest_deletion_age(&self) -> Option<Duration> {
+        if !self.has_deletions.load(Ordering::SeqCst) {
+            return None;
+        }
+
+        let deleted_ms = self.oldest_deletion_ms.load(Ordering::SeqCst);
+        Some(Duration::from_millis(self.now_ms().abs_diff(deleted_ms)))
     }
 
     pub(crate) fn dequeued(&self) {
@@ -300,6 +343,8 @@ impl Counters {
             failed_rounds: get(&self.failed_rounds),
             pinned_segments: get(&self.pinned_segments),
             pinned_by: (get(&self.pinned_segments) > 0).then(|| get(&self.pinned_by)),
+            oldest_deletion_age: self.oldest_deletion_age(),
+            erase_within: Duration::from_millis(get(&self.erase_within_ms)),
             rate_limit: self.rate_limit(),
             disk_full: self.disk_full.load(Ordering::Relaxed),
             durable_lsn: get(&self.durable_lsn),

@@ -54,6 +54,7 @@ peer_calls! {
     CreateBackup(BackupCreateRequest) -> BackupRun(BackupRun);
     BackupProgress(BackupProgressRequest) -> BackupRun(BackupRun);
     BackupCapture(BackupCaptureRequest) -> BackupCaptures(BackupCaptures);
+    BackupPosition(BackupPositionRequest) -> BackupPosition(BackupCoordinatorPosition);
     BackupOffsets(BackupOffsetsRequest) -> BackupOffsets(BackupOffsets);
     BackupProbe(BackupProbeRequest) -> BackupProbe(BackupProbe);
     Trim(TrimRequest) -> Trimmed(Trimmed);

@@ -6,7 +6,7 @@ use chronik_admin::v1::{Health, NodeBucket, Reason};
 use chronik_core::catalog::{Catalog, Hold};
 
 use super::{EXAMPLES, Reports};
-use crate::admin::names::node_list;
+use crate::admin::names::{node_list, plural};
 
 type Buckets<'a> = [(u64, &'a NodeBucket)];
 
@@ -76,6 +76,21 @@ fn find_backup_problems(buckets: &Buckets<'_>) -> Vec<Reason> {
             count: 1,
             message: "the bucket has no backup from the last two intervals of `backup.every`"
                 .to_owned(),
+            hint: "chronikctl backup status".to_owned(),
+            items: Vec::new(),
+        });
+    }
+
+    let missed = buckets
+        .iter()
+        .map(|(_, bucket)| bucket.missed_backup_partitions);
+    let missed = missed.max().unwrap_or(0);
+    if missed > 0 {
+        let partitions = plural(missed as usize, "unavailable partition");
+        problems.push(Reason {
+            code: FindingCode::BackupPartial.name().to_owned(),
+            count: missed,
+            message: format!("the latest backup is partial: it lacks {partitions}"),
             hint: "chronikctl backup status".to_owned(),
             items: Vec::new(),
         });

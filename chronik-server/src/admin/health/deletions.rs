@@ -24,7 +24,7 @@ pub(in crate::admin) fn pause_to_proto(pause: Pause) -> DeletionPause {
 /// Returns one warning for each cause.
 pub(in crate::admin) fn check_deletions(nodes: &[NodeRow]) -> Vec<Reason> {
     let catalog = describe_pause(nodes, CATALOG, "chronikctl raft status");
-    let clock = describe_pause(nodes, CLOCK, "chronikctl status --extra");
+    let clock = describe_pause(nodes, CLOCK, "chronikctl status --all");
     catalog.into_iter().chain(clock).collect()
 }
 

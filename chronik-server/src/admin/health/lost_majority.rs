@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chronik_admin::FindingCode;
-use chronik_admin::v1::{LogEnd, PendingVoters, RaftGroup};
+use chronik_admin::v1::{LogEnd, PendingVoters, RaftGroup, RaftView};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::plan::recovery::{ReplicaLog, has_majority};
 use chronik_core::raft::Members;
@@ -20,12 +20,8 @@ impl LeaderlessLogs {
         for replica in reports.flat_map(|report| &report.replicas) {
             let logs = groups.entry(GroupUid(replica.group_id));
             let logs = logs.or_insert(Some(Vec::new()));
-            let is_damaged = replica
-                .view
-                .as_ref()
-                .is_some_and(|view| view.damage.is_some());
             match (logs.as_mut(), &replica.log_end) {
-                (Some(logs), Some(end)) => logs.push(log_from_proto(end, is_damaged)),
+                (Some(logs), Some(end)) => logs.push(log_from_proto(end, replica.view.as_ref())),
                 _ => *logs = None,
             }
         }
@@ -87,7 +83,7 @@ pub(in crate::admin) fn find_node_that_reaches(
     })
 }
 
-fn log_from_proto(end: &LogEnd, is_damaged: bool) -> ReplicaLog {
+fn log_from_proto(end: &LogEnd, view: Option<&RaftView>) -> ReplicaLog {
     ReplicaLog {
         replica: ReplicaId(end.replica_id),
         term: end.term,
@@ -104,8 +100,9 @@ fn log_from_proto(end: &LogEnd, is_damaged: bool) -> ReplicaLog {
             .iter()
             .map(|change| change.voters.clone())
             .collect(),
-        is_damaged,
+        is_damaged: view.is_some_and(|view| view.damage.is_some()),
         is_outdated: false,
+        is_incomplete: view.is_some_and(|view| view.backfill_bytes > 0),
     }
 }
 

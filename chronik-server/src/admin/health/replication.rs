@@ -39,7 +39,7 @@ pub(in crate::admin) fn check_replication(catalog: &Catalog, health: &mut Health
         let hint = match single.first() {
             Some(topic) if is_growing(topic) => "chronikctl rebalance status".to_owned(),
             Some(topic) => raise_command(&topic.name),
-            None => format!("chronikctl raft status --group {META}"),
+            None => format!("chronikctl raft status {META}"),
         };
         let message = "the metadata log or an internal topic has one replica, so one node's failure can stop the cluster; it grows once three nodes are reachable, unless an operator has reduced it";
         health.healthy = false;

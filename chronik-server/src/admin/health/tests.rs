@@ -43,6 +43,7 @@ fn report(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeReport {
         bucket: None,
         feature_levels: None,
         foreign_peers: Vec::new(),
+        is_erasure_overdue: false,
         status: Some(NodeStatus {
             node_id: node,
             ready: true,

@@ -109,7 +109,9 @@ fn describe_backfills(incomplete: &[(&NodeStatus, &Tiering)]) -> Option<Reason> 
         .iter()
         .find_map(|(_, tiering)| tiering.backfill_error.as_ref());
     let message = match error {
-        Some(error) => format!("replicas on {nodes} cannot get records from the bucket: {error}"),
+        Some(error) => {
+            format!("replicas on {nodes} cannot get the records that they lack: {error}")
+        }
         None => format!("replicas on {nodes} are downloading {missing} of older records"),
     };
     let examples = incomplete.iter().take(EXAMPLES);

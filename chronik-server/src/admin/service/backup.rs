@@ -4,15 +4,20 @@
 //! |---|---|
 //! | `manager`, `runs` | on the metadata leader: the queue of backups to create, the schedule, and expiry |
 //! | `create` | the steps of one backup |
+//! | `cut` | the instant that decides which transactions it holds |
 //! | `capture` | what the leaders of partitions do for it |
+//! | `coverage` | what a backup leaves out, and which backups have the newest copies |
 //! | `inspect` | summaries and verification |
 //! | `flags` | remembers in the bucket which backups a verification has found damaged |
 //! | `status` | compares the partitions with the newest backup |
 
 mod capture;
+mod coverage;
 mod create;
+mod cut;
 mod flags;
 mod inspect;
+mod leader_wait;
 mod manager;
 mod runs;
 mod status;
@@ -25,7 +30,7 @@ use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{BucketChange, Command, CopyStatus, CopyWatch, Outcome};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::tier::backup::layout::Doubt;
-use chronik_core::tier::backup::{Backup, Schedule};
+use chronik_core::tier::backup::{Backup, Coverage, Schedule, TopicSelection};
 use tokio::sync::Semaphore;
 use tracing::info;
 
@@ -40,6 +45,7 @@ use crate::broker::Broker;
 use crate::bucket::Bucket;
 use crate::config::BucketUrl;
 use crate::remote::backups::{BackupError, RootCache, StoredBackup, list_backups};
+use coverage::{describe_coverage, parse_selection};
 use flags::DamageFlags;
 use inspect::{Verification, record_damage, summarize};
 use runs::Runs;
@@ -49,6 +55,8 @@ pub(in crate::admin) struct BackupService {
     broker: Broker,
     bucket: Bucket,
     schedule: Schedule,
+    /// The topics of the scheduled backups.
+    selection: TopicSelection,
     /// Of this cluster's own backups.
     roots: RootCache,
     runs: Runs,
@@ -64,12 +72,14 @@ impl BackupService {
         broker: Broker,
         bucket: Bucket,
         schedule: Schedule,
+        selection: TopicSelection,
     ) -> Self {
         BackupService {
             fanout,
             broker,
             bucket,
             schedule,
+            selection,
             roots: RootCache::default(),
             runs: Runs::default(),
             downloads: Semaphore::new(inspect::CONCURRENT_DOWNLOADS),
@@ -81,7 +91,8 @@ impl BackupService {
         _: BackupStatusRequest,
     ) -> Result<BackupStatus, AdminError> {
         let own = self.report_local().await?;
-        let collect = status::collect_status(&self.fanout, &self.broker, &self.bucket, own);
+        let collect =
+            status::collect_status(&self.fanout, &self.broker, &self.bucket, &self.roots, own);
         let mut collected = Box::pin(collect).await?;
         collected.every_ms = self.schedule.every_ms;
         collected.keep = self.schedule.keep as u64;
@@ -94,8 +105,9 @@ impl BackupService {
     ) -> Result<BackupRun, AdminError> {
         check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
         self.require_bucket()?;
+        let selection = parse_selection(&request, &self.broker.view().catalog)?;
         if request.dry_run {
-            return self.plan_creation(request.request_id).await;
+            return Box::pin(self.plan_creation(request.request_id, selection)).await;
         }
 
         match self.find_remote_leader().await? {
@@ -142,9 +154,10 @@ impl BackupService {
         }
         backups.sort_by_key(|backup| backup.backup_id);
 
-        let mut addresses = Vec::new();
+        let mut found = Vec::new();
         if backups.is_empty() && !is_own {
-            addresses = inspect::find_addresses(&bucket)
+            let own = self.bucket.address();
+            found = Box::pin(inspect::find_addresses(&bucket, &own))
                 .await
                 .map_err(bucket_error)?;
         }
@@ -153,7 +166,8 @@ impl BackupService {
             address: bucket.address().to_string(),
             backups,
             unfinished: survey.listing.unfinished.into_iter().collect(),
-            addresses,
+            addresses: found.iter().map(|other| other.address.clone()).collect(),
+            found,
         })
     }
 
@@ -166,7 +180,12 @@ impl BackupService {
         let backup = backup.map_err(backup_error)?;
         let topics = backup.load_topics().await.map_err(backup_error)?;
 
+        let missing = &backup.root().coverage.missing;
         let topics = topics.into_iter().map(|topic| BackupTopic {
+            missing_partitions: match missing.get(&topic.id) {
+                Some(partitions) => partitions.numbers.iter().copied().collect(),
+                None => Vec::new(),
+            },
             name: topic.name,
             topic_id: topic.id.to_string(),
             end_offsets: topic.end_offsets,
@@ -199,6 +218,7 @@ impl BackupService {
         };
         result.backup_id = backup.root().id;
         result.bytes = backup.root().totals.bytes;
+        result.coverage = describe_coverage(&backup.root().coverage);
 
         let mut flags = None;
         if bucket.address() == self.bucket.address() {
@@ -322,6 +342,7 @@ impl BackupService {
             ));
         }
 
+        let selection = parse_selection(&request, &self.broker.view().catalog)?;
         let mut request_id = request.request_id;
         if request_id.is_empty() {
             request_id = uuid::Uuid::new_v4().to_string();
@@ -329,8 +350,8 @@ impl BackupService {
         let within = request
             .within_ms
             .map_or(DEFAULT_WITHIN, Duration::from_millis);
-        let run = self.describe_new_run(request_id, false);
-        self.runs.submit(run, within.min(MAX_WITHIN))
+        let run = self.describe_new_run(request_id, &selection, false);
+        self.runs.submit(run, selection, within.min(MAX_WITHIN))
     }
 
     pub(super) fn progress_local(
@@ -350,6 +371,13 @@ impl BackupService {
         Box::pin(capture::capture_partitions(&self.broker, request)).await
     }
 
+    pub(super) async fn read_position_local(
+        &self,
+        request: BackupPositionRequest,
+    ) -> Result<BackupCoordinatorPosition, AdminError> {
+        Box::pin(capture::read_position(&self.broker, request)).await
+    }
+
     pub(super) async fn store_offsets_local(
         &self,
         request: BackupOffsetsRequest,
@@ -367,32 +395,47 @@ impl BackupService {
         })
     }
 
-    async fn plan_creation(&self, request_id: String) -> Result<BackupRun, AdminError> {
+    async fn plan_creation(
+        &self,
+        request_id: String,
+        selection: TopicSelection,
+    ) -> Result<BackupRun, AdminError> {
         let survey = self
             .roots
             .survey(&self.bucket)
             .await
             .map_err(bucket_error)?;
-        let planned = Backup {
+        let mut planned = Backup {
             id: u64::MAX,
             ..Backup::default()
         };
+        planned.coverage.selection.clone_from(&selection);
         let expiring = Box::pin(self.find_expired(&survey, Some(&planned))).await;
 
         Ok(BackupRun {
             state: "planned".to_owned(),
-            expiring,
-            ..self.describe_new_run(request_id, false)
+            expiring: expiring.map_err(bucket_error)?,
+            ..self.describe_new_run(request_id, &selection, false)
         })
     }
 
-    fn describe_new_run(&self, request_id: String, scheduled: bool) -> BackupRun {
+    fn describe_new_run(
+        &self,
+        request_id: String,
+        selection: &TopicSelection,
+        scheduled: bool,
+    ) -> BackupRun {
+        let coverage = Coverage {
+            selection: selection.clone(),
+            ..Coverage::default()
+        };
         BackupRun {
             cluster_id: self.cluster_id(),
             address: self.bucket.address().to_string(),
             request_id,
             state: runs::RUNNING.to_owned(),
             scheduled,
+            coverage: describe_coverage(&coverage),
             ..BackupRun::default()
         }
     }

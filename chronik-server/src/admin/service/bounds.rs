@@ -58,6 +58,7 @@ pub(super) async fn bounds_local(broker: &Broker, request: &OffsetBoundsRequest)
                 end: bounds.high_watermark,
                 size_bytes: description.bytes,
                 trailing_markers: description.trailing_markers,
+                aborted_tail_start: description.aborted_tail_start,
                 last_stable_offset: Some(bounds.last_stable_offset),
             };
             Some((id.0, bounds))

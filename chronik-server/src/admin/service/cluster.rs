@@ -148,6 +148,7 @@ impl ClusterService {
         health::check_bucket(&reports, catalog, &mut health);
         health::check_tiering(&nodes, &mut health);
         health.warnings.extend(health::check_deletions(&nodes));
+        health.warnings.extend(health::check_erasure(&reports));
         health.warnings.extend(health::check_pools(&nodes));
         health.warnings.extend(health::check_restores(catalog));
         health

@@ -300,7 +300,7 @@ impl GroupService {
         let leader = self.broker.view().leader(partition).node.ok_or_else(|| {
             let message = format!("the coordinator of group {group} is not available");
             AdminError::new(Code::NoLeader, message)
-                .hint(format!("chronikctl raft status --group {partition}"))
+                .hint(format!("chronikctl raft status {partition}"))
         })?;
         Ok(Some(leader).filter(|leader| *leader != self.fanout.local_id()))
     }
@@ -556,7 +556,13 @@ fn set_bounds(offset: &mut GroupOffset, bounds: &PartitionBounds) {
     let markers = bounds
         .end
         .saturating_sub(i64::from(bounds.trailing_markers))..bounds.end;
-    offset.only_markers = Some(markers.contains(&offset.committed.max(bounds.start)));
+    let next = offset.committed.max(bounds.start);
+    offset.only_markers = Some(markers.contains(&next));
+
+    // The marker of the last committed transaction may lie between the commit and the aborted ones.
+    offset.maybe_aborted = bounds
+        .aborted_tail_start
+        .is_some_and(|start| (start.saturating_sub(1)..markers.start).contains(&next));
 }
 
 fn parse_target(text: &str) -> Result<SeekTarget, AdminError> {
@@ -578,7 +584,7 @@ fn resolve_target(offset: &GroupOffset, target: SeekTarget) -> Result<i64, Admin
         let name = format!("{}/{}", offset.topic, offset.partition);
         return Err(
             AdminError::new(Code::NoLeader, format!("{name} has no reachable leader"))
-                .hint(format!("chronikctl raft status --group {name}")),
+                .hint(format!("chronikctl raft status {name}")),
         );
     };
     Ok(match target {

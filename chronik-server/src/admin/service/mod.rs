@@ -35,7 +35,7 @@ use chronik_admin::v1::{
     ClusterEvent, EventsRequest, PeerRequest, PeerResponse, SnapshotChunk, SnapshotDownloadRequest,
 };
 use chronik_admin::{AdminError, Code};
-use chronik_core::tier::backup::Schedule;
+use chronik_core::tier::backup::{Schedule, TopicSelection};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
@@ -130,6 +130,7 @@ pub(crate) struct Components {
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) metric_limits: MetricLimits,
     pub(crate) backup_schedule: Schedule,
+    pub(crate) backup_selection: TopicSelection,
     pub(crate) auto_rebalance: AutoRebalance,
 }
 
@@ -183,6 +184,7 @@ impl AdminServices {
             traffic,
             metric_limits,
             backup_schedule,
+            backup_selection,
             auto_rebalance,
         } = components;
 
@@ -225,6 +227,7 @@ impl AdminServices {
                 broker.clone(),
                 bucket.clone(),
                 backup_schedule,
+                backup_selection,
             ),
             snapshots: SnapshotService::new(
                 fanout.clone(),
@@ -366,6 +369,9 @@ impl AdminServices {
             }
             Request::BackupCapture(request) => {
                 Response::BackupCaptures(self.backup.capture_local(request).await?)
+            }
+            Request::BackupPosition(request) => {
+                Response::BackupPosition(self.backup.read_position_local(request).await?)
             }
             Request::BackupOffsets(request) => {
                 Response::BackupOffsets(self.backup.store_offsets_local(request).await?)

@@ -537,7 +537,7 @@ fn unfinished_removal(node: NodeId) -> AdminError {
     let message = format!(
         "node {node} is not removed yet, and the metadata log may still need its vote; it may also still lose that vote later. Do not stop it if it runs, and bring back the voters that are down or stalled. Then repeat the command, or keep the node with `chronikctl node undrain {node}`"
     );
-    AdminError::new(Code::Deadline, message).hint("chronikctl raft status --group meta")
+    AdminError::new(Code::Deadline, message).hint("chronikctl raft status meta")
 }
 
 fn unknown_operation(id: u64) -> AdminError {

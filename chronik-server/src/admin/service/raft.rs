@@ -6,7 +6,7 @@ mod recovery;
 use std::sync::Arc;
 
 use chronik_admin::v1::*;
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, CheckCode, Code};
 use chronik_core::catalog::{Destination, Precondition, Reassignment, ReassignmentPlan};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::growth;
@@ -344,7 +344,7 @@ impl RaftService {
     }
 
     fn transfer_error(&self, name: &str, error: &TransferError) -> AdminError {
-        let status = format!("chronikctl raft status --group {name}");
+        let status = format!("chronikctl raft status {name}");
         let blocked = |check| blocked(check, error);
         let not_leader = |leader| {
             let message = format!(
@@ -369,8 +369,11 @@ impl RaftService {
             TransferError::Lagging { .. } => blocked("TARGET_LAGGING")
                 .hint("wait until it has caught up, or choose another node"),
             TransferError::Damaged(_) => blocked("TARGET_DAMAGED").hint("chronikctl doctor"),
+            TransferError::Incomplete(_) => {
+                blocked("TARGET_INCOMPLETE").hint("chronikctl wait caught-up")
+            }
             TransferError::NoOtherVoter => {
-                blocked("WOULD_LOSE_QUORUM").hint("chronikctl node list")
+                blocked(CheckCode::WouldLoseQuorum.name()).hint("chronikctl node list")
             }
             TransferError::InProgress => blocked("OPERATION_RUNNING").hint(status),
         }

@@ -10,6 +10,7 @@ mod offsets;
 mod start;
 mod status;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,9 @@ use chronik_admin::v1::{
 };
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::topic_config::LogConfig;
-use chronik_core::catalog::{Catalog, Command, Outcome, RestoreChange, RestorePhase, Topic};
+use chronik_core::catalog::{
+    Catalog, Command, Outcome, RestoreChange, RestorePhase, RestoreSource, Topic,
+};
 use chronik_core::ids::{GroupUid, TopicId};
 use tracing::{debug, info};
 
@@ -32,6 +35,7 @@ use crate::broker::Broker;
 use crate::bucket::Bucket;
 use crate::config::BucketUrl;
 use crate::coordinator::CoordinatorHandle;
+use crate::remote::backups::list_backups;
 use crate::shard::ShardRouter;
 use copier::Copier;
 use offsets::OffsetRestorer;
@@ -87,14 +91,22 @@ impl RestoreService {
         _: RestoreStatusRequest,
     ) -> Result<RestoreStatus, AdminError> {
         let view = self.broker.view();
-        let survey = self.survey_nodes().await?;
         let topics = unfinished_topics(&view.catalog);
+        let (survey, vanished) = tokio::join!(
+            self.survey_nodes(),
+            tokio::time::timeout(
+                REPORT_TIMEOUT,
+                Box::pin(self.find_vanished_sources(&topics))
+            )
+        );
+        let survey = survey?;
+        let vanished = vanished.unwrap_or_default();
 
         Ok(RestoreStatus {
             cluster_id: view.catalog.cluster_id.to_string(),
             topics: topics
                 .iter()
-                .filter_map(|topic| survey.describe_topic(topic))
+                .filter_map(|topic| survey.describe_topic(topic, &vanished))
                 .collect(),
             unreachable_nodes: survey.unreachable_nodes(),
             catalog_version: view.catalog.version,
@@ -232,6 +244,31 @@ impl RestoreService {
             }
             _ = views.changed().await;
         }
+    }
+
+    /// Returns the backups that these topics still need, and that no longer exist. Another cluster expires its backups
+    /// without knowing of this restore.
+    async fn find_vanished_sources(&self, topics: &[Arc<Topic>]) -> BTreeSet<RestoreSource> {
+        let mut sources = BTreeSet::new();
+        for topic in topics {
+            if let Some(restore) = &topic.restore
+                && topic.is_restoring()
+            {
+                sources.insert(restore.source.clone());
+            }
+        }
+
+        let mut vanished = BTreeSet::new();
+        for source in sources {
+            let Ok(bucket) = view_address(&self.bucket, &source.address) else {
+                continue;
+            };
+            let listed = list_backups(&bucket).await;
+            if listed.is_ok_and(|listing| !listing.complete.contains(&source.backup_id)) {
+                vanished.insert(source);
+            }
+        }
+        vanished
     }
 
     async fn survey_nodes(&self) -> Result<Survey, AdminError> {

@@ -103,7 +103,7 @@ impl StartupService {
         let readiness = self.local.readiness();
         if readiness.ready || readiness == Readiness::starting() {
             return AdminError::new(Code::NotReady, "the node is starting: recovering its log")
-                .hint("chronikctl health --wait");
+                .hint("chronikctl wait healthy");
         }
         AdminError::new(Code::NotReady, readiness.reasons.join("; ")).hint("chronikctl doctor")
     }

@@ -17,8 +17,9 @@ use crate::admin::fanout::{Fanout, PeerCall, QUERY_TIMEOUT};
 use crate::admin::local_node::{LocalNode, tiering_to_proto};
 use crate::admin::names;
 use crate::broker::Broker;
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, DEFAULT_DIR};
 use crate::shard::scrubber::{Pass, PassState, Scope, Scrubber};
+use crate::storage::erasure::list_exempt_directories;
 use check::BucketChecker;
 
 /// Maximum number of damaged ranges that a node lists.
@@ -31,6 +32,7 @@ pub(in crate::admin) struct StorageService {
     broker: Broker,
     local: Arc<LocalNode>,
     scrubber: Scrubber,
+    bucket: Bucket,
     checker: BucketChecker,
 }
 
@@ -43,11 +45,12 @@ impl StorageService {
         bucket: Bucket,
     ) -> Self {
         StorageService {
-            checker: BucketChecker::new(fanout.clone(), broker.clone(), bucket),
+            checker: BucketChecker::new(fanout.clone(), broker.clone(), bucket.clone()),
             fanout,
             broker,
             local,
             scrubber,
+            bucket,
         }
     }
 
@@ -88,6 +91,7 @@ impl StorageService {
             range: Some(range),
         });
         let wal = &inspection.wal;
+        let set_aside = list_exempt_directories(self.local.data_dir());
 
         Ok(NodeStorage {
             node_id: self.fanout.local_id().0,
@@ -109,7 +113,22 @@ impl StorageService {
             damaged_ranges,
             damage: damage.collect(),
             tiering: tiering_to_proto(&inspection.tier),
+            oldest_deletion_age_ms: wal.oldest_deletion_age.map(|age| age.as_millis() as u64),
+            erase_within_ms: wal.erase_within.as_millis() as u64,
+            set_aside_directories: set_aside
+                .iter()
+                .map(|path| path.display().to_string())
+                .collect(),
+            bucket_url: self.bucket_url(),
         })
+    }
+
+    /// The default bucket counts only once something has been stored in it.
+    fn bucket_url(&self) -> Option<String> {
+        if self.bucket.is_default() && !self.local.data_dir().join(DEFAULT_DIR).exists() {
+            return None;
+        }
+        Some(self.bucket.url().to_string())
     }
 
     pub(in crate::admin) async fn scrub(

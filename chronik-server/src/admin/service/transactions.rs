@@ -230,7 +230,7 @@ impl TransactionService {
         let leader = self.broker.view().leader(partition).node.ok_or_else(|| {
             let message = format!("the coordinator of transactional id {id:?} is not available");
             AdminError::new(Code::NoLeader, message)
-                .hint(format!("chronikctl raft status --group {partition}"))
+                .hint(format!("chronikctl raft status {partition}"))
         })?;
         Ok(Some(leader).filter(|leader| *leader != self.fanout.local_id()))
     }

@@ -7,7 +7,9 @@ use chronik_core::catalog::name;
 use chronik_core::consumer_group::{Config, Coordinator, Image};
 use chronik_core::ids::GroupUid;
 
-use super::runtime::{self, CoordinatorRuntime, InternalTopic, LoadError, RuntimeOptions};
+use super::runtime::{
+    self, CoordinatorRuntime, InternalTopic, LoadError, ReplayEnd, RuntimeOptions,
+};
 use crate::broker::Broker;
 use driver::GroupDriver;
 pub use handle::CoordinatorHandle;
@@ -39,5 +41,14 @@ pub fn new(
 
 /// Reads a partition's consumer groups from the local replica, whether or not it is the leader.
 pub(crate) async fn image(broker: &Broker, group: GroupUid) -> Result<Image, LoadError> {
-    runtime::read_local_image::<Coordinator>(broker, OFFSETS_TOPIC, group).await
+    runtime::read_local_image::<Coordinator>(broker, OFFSETS_TOPIC, group, None).await
+}
+
+/// Like [`image`], for an earlier state.
+pub(crate) async fn image_until(
+    broker: &Broker,
+    group: GroupUid,
+    end: ReplayEnd,
+) -> Result<Image, LoadError> {
+    runtime::read_local_image::<Coordinator>(broker, OFFSETS_TOPIC, group, Some(end)).await
 }

@@ -33,6 +33,15 @@ pub(super) struct Loaded<M: StateMachine> {
     pub(super) lacks_records: bool,
 }
 
+/// Where the replay ends that gives the state as of a backup's cut.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplayEnd {
+    /// For the batches and markers of transactions.
+    pub(crate) transactional: i64,
+    /// For all other batches. It is not beyond `transactional`.
+    pub(crate) plain: i64,
+}
+
 /// Why a partition cannot serve yet.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
@@ -46,6 +55,18 @@ pub(crate) enum LoadError {
     Stuck(i64),
     #[error("loading made no progress for {0:?}")]
     TimedOut(Duration),
+    #[error("a snapshot has replaced the records from offset {0} on")]
+    Superseded(i64),
+}
+
+impl ReplayEnd {
+    fn includes(self, batch: &BatchHeader) -> bool {
+        if batch.is_transactional() || batch.is_control() {
+            batch.base_offset < self.transactional
+        } else {
+            batch.base_offset < self.plain
+        }
+    }
 }
 
 impl LoadError {
@@ -71,6 +92,7 @@ pub(crate) async fn read_local_image<M: StateMachine>(
     broker: &Broker,
     topic: &str,
     group: GroupUid,
+    end: Option<ReplayEnd>,
 ) -> Result<M::Image, LoadError> {
     let loader = Loader {
         broker,
@@ -78,6 +100,7 @@ pub(crate) async fn read_local_image<M: StateMachine>(
         group,
         source: Source::Own,
         epoch: None,
+        end,
         timeout: Duration::MAX,
     };
 
@@ -105,6 +128,7 @@ pub(super) async fn load<M: StateMachine>(
         group,
         source: Source::Leader,
         epoch: Some(epoch),
+        end: None,
         timeout,
     };
     loader.read_when_ready().await
@@ -117,6 +141,8 @@ struct Loader<'a> {
     group: GroupUid,
     source: Source,
     epoch: Option<i32>,
+    /// By default the high watermark.
+    end: Option<ReplayEnd>,
     /// For each read. A limit on the whole load would keep a large state from ever being served.
     timeout: Duration,
 }
@@ -141,6 +167,11 @@ impl Loader<'_> {
         let stalled = |_| LoadError::TimedOut(self.timeout);
         let snapshot = timeout(self.timeout, offsets.load_snapshot(self.group, self.source));
         let mut snapshot = snapshot.await.map_err(stalled)??;
+        if let Some(end) = self.end
+            && snapshot.offset > end.plain
+        {
+            return Err(LoadError::Superseded(end.plain));
+        }
         if let Some(kept) = &snapshot.state
             && let Some(assembly) = Assembly::from_reference(snapshot.offset, kept)
         {
@@ -261,6 +292,10 @@ impl Loader<'_> {
 
             loaded.next_offset = header.next_offset();
             loaded.bytes_since_snapshot += batch.len() as u64;
+            if self.end.is_some_and(|end| !end.includes(&header)) {
+                continue;
+            }
+
             let offset = header.base_offset;
             if let Some(marker) = Marker::read(&header, batch) {
                 let outcome = if marker.is_commit {

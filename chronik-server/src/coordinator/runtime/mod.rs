@@ -25,8 +25,8 @@ use std::time::Duration;
 pub(super) use driver::{Call, Driver};
 pub use event_loop::CoordinatorRuntime;
 pub(super) use handle::{Leadership, RuntimeError, RuntimeHandle};
-pub(crate) use load::LoadError;
 pub(super) use load::read_local_image;
+pub(crate) use load::{LoadError, ReplayEnd};
 pub(super) use topic::InternalTopic;
 pub(crate) use topic::partition_index;
 

@@ -4,12 +4,14 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use chronik_core::ids::GroupUid;
-use chronik_core::transaction::{EnlistError, Grant, ProducerEpoch, Standing};
+use chronik_core::tier::backup::Commit;
+use chronik_core::transaction::{EnlistError, Grant, Outcome, ProducerEpoch, Standing};
 use chronik_core::transaction_coordinator::{Participant, TransactionError};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
-use crate::broker::{Appends, Broker, NO_MARKER, PendingAppend, View};
+use crate::broker::{Appends, Broker, LocalCut, NO_MARKER, PendingAppend, View};
 use crate::coordinator::{
     CoordinatorHandle, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TransactionHandle, partition_index,
 };
@@ -40,8 +42,12 @@ impl TransactionReceiver {
 
     /// Executes the requests concurrently, so that they share an fsync. Returns a reply to each.
     pub(crate) async fn serve(&self, requests: Vec<TransactionRequest>) -> Vec<TransactionReply> {
-        let view = &self.broker.view();
         let deadline = Instant::now() + SERVE_TIMEOUT;
+        if let Some(cut) = self.broker.cuts().current() {
+            self.place_commits(&cut, &requests).boxed().await;
+        }
+
+        let view = &self.broker.view();
         let now_ms = self.broker.deletion_guard().cluster_time_ms().cast_signed();
         let mut appends = Appends::default();
         let mut additions: HashMap<_, Vec<_>> = HashMap::new();
@@ -71,6 +77,28 @@ impl TransactionReceiver {
         let replies: Vec<_> = requests.into_iter().map(start).collect();
         self.broker.append(appends);
         join_all(replies).await
+    }
+
+    /// Every commit marker passes here, so that a backup can tell on which side of its cut the transaction is.
+    async fn place_commits(&self, cut: &LocalCut, requests: &[TransactionRequest]) {
+        let mut groups = Vec::new();
+        let mut commits = Vec::new();
+        for request in requests {
+            if let TransactionRequest::End { group, end } = request
+                && end.outcome == Outcome::Commit
+            {
+                groups.push(*group);
+                commits.push(Commit {
+                    producer_id: end.producer.id,
+                    serial: end.serial,
+                });
+            }
+        }
+
+        if !commits.is_empty() {
+            let cuts = self.broker.cuts();
+            cuts.prepare_change(cut, groups, commits).await;
+        }
     }
 
     /// `marker` is the append that a request for a data partition has begun; `added` are the partitions that an

@@ -35,7 +35,7 @@ pub(in crate::kafka) async fn handle(
         group: request.group_id.to_string(),
         tenant: context.tenant(),
         member: member(request.member_id, request.group_instance_id),
-        generation: request.generation_id,
+        generation: request.generation_id_or_member_epoch,
         retention_ms: None,
         topics: topics.collect(),
     };

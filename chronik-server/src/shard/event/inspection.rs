@@ -9,7 +9,7 @@ use chronik_core::plan::handover::HandoverWait;
 use chronik_core::plan::recovery::ReplicaLog;
 use tokio::sync::oneshot;
 
-use super::DamagedFile;
+use super::{BackfillState, DamagedFile};
 use crate::shard::history::Change;
 use crate::storage::snapshot::Part;
 
@@ -110,6 +110,7 @@ pub(crate) struct GroupView {
     /// On the leader, the index of its first entry in this term.
     pub(crate) term_start: Option<u64>,
     pub(crate) log_bytes: u64,
+    pub(crate) backfill: BackfillState,
     /// How long this term and leader have been known.
     pub(crate) since: Duration,
     pub(crate) voters: Vec<ReplicaId>,
@@ -202,6 +203,8 @@ pub(crate) enum TransferError {
     Lagging { node: NodeId, entries: u64 },
     #[error("the replica on node {0} is damaged")]
     Damaged(NodeId),
+    #[error("the replica on node {0} still lacks older records")]
+    Incomplete(NodeId),
     #[error("no other voter is available")]
     NoOtherVoter,
     #[error("a leadership transfer is already in progress")]

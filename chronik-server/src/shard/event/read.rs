@@ -129,6 +129,8 @@ pub struct Description {
     pub leads: bool,
     /// The number of transaction markers with which the log ends.
     pub trailing_markers: u32,
+    /// If the log ends in aborted transactions, the first offset of those.
+    pub aborted_tail_start: Option<i64>,
 }
 
 /// What a partition knows of a producer.

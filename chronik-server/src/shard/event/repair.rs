@@ -1,8 +1,8 @@
 //! What a shard exchanges with the repair thread, and with nodes that repair their replicas from this one.
 
 use chronik_core::ids::{GroupUid, ReplicaId};
-use chronik_core::plan::handover::Holding;
 use chronik_core::repair::{LocalLog, Method, Peer, RepairState, SkipConsent};
+use chronik_core::tier::Holding;
 use chronik_wal::{Damage, FileId, Plan};
 use tokio::sync::oneshot;
 

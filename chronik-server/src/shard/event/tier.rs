@@ -1,16 +1,20 @@
 //! What the shard exchanges with the tier threads and with readers of the bucket.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId, TopicId};
 use chronik_core::partition::Control;
-use chronik_core::partition::Open;
 use chronik_core::partition::manifest::{Object, ObjectName};
+use chronik_core::partition::{LocalStart, Open};
 use chronik_core::plan::handover::{Handover, HandoverWait};
-use chronik_core::tier::backup::PartitionBackup;
-use chronik_core::tier::{self, Backfill, ChosenReplica, Done, Job, Limits, RecoveredLog};
-use chronik_wal::ObjectSummary;
+use chronik_core::tier::backup::{FrozenLog, PartitionBackup};
+use chronik_core::tier::{
+    self, Backfill, ChosenReplica, Done, Job, Limits, PeerRecords, RecoveredLog,
+};
+use chronik_wal::{ObjectSummary, Plan};
 use tokio::sync::oneshot;
 
 use crate::shard::replica::{GroupName, Replica, ReplicaKey, ReplicaTable};
@@ -47,12 +51,7 @@ pub(crate) struct ReplicaJob {
 
 #[derive(Debug)]
 pub(crate) enum ReplicaWork {
-    /// Put one object in front of the local log, unless it takes more than `room_bytes`.
-    Backfill {
-        backfill: Box<Backfill>,
-        limits: Limits,
-        room_bytes: u64,
-    },
+    Backfill(Box<BackfillTask>),
     ReportDamage {
         leader: NodeId,
         objects: Vec<Object>,
@@ -63,9 +62,35 @@ pub(crate) enum ReplicaWork {
     Search(Box<ChosenReplica>),
 }
 
+/// Put one object in front of the local log, or else about as many entries of another replica.
+#[derive(Debug)]
+pub(crate) struct BackfillTask {
+    pub(crate) backfill: Backfill,
+    pub(crate) limits: Limits,
+    /// The disk space that it may take.
+    pub(crate) room_bytes: u64,
+    /// Why the node's probes cannot read the bucket. If this is set, the job does not wait for the bucket to fail again.
+    pub(crate) bucket_error: Option<String>,
+}
+
+/// What a local replica lacks of the records that it should hold.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BackfillState {
+    pub(crate) missing_bytes: u64,
+    /// It cannot stand in for another replica. One that lacks records still can if the bucket has failed to supply them,
+    /// and no other replica has them.
+    pub(crate) is_incomplete: bool,
+}
+
 #[derive(Debug)]
 pub(crate) enum ReplicaOutcome {
     Backfilled,
+    /// Neither the bucket nor a peer has supplied the records before `local_start`.
+    BackfillFailed {
+        reason: String,
+        local_start: LocalStart,
+        peers: PeerRecords,
+    },
     /// The records before this entry are beyond these limits.
     Complete {
         limits: Limits,
@@ -122,6 +147,13 @@ pub(crate) enum TierEvent {
         targets: Vec<CaptureTarget>,
         reply: oneshot::Sender<Vec<PartitionCapture>>,
     },
+    /// Freezes partitions for the cut of a backup. The response lacks those that have never had a transaction.
+    Freeze {
+        groups: Vec<GroupUid>,
+        /// The topics that the backup leaves out.
+        excluded: Arc<BTreeSet<TopicId>>,
+        reply: oneshot::Sender<Vec<FrozenPartition>>,
+    },
     /// Describes how far each partition that is led here is uploaded.
     Uploads(oneshot::Sender<Vec<UploadState>>),
 }
@@ -156,6 +188,8 @@ pub(crate) struct CaptureTarget {
     pub(crate) offset: i64,
     /// The objects that it has reported as missing or damaged.
     pub(crate) missing: Vec<ObjectName>,
+    /// The request prepares a cut, so it does not concern a partition that needs none.
+    pub(crate) precedes_cut: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -165,13 +199,42 @@ pub(crate) struct PartitionCapture {
     pub(crate) backlog_bytes: u64,
     /// Why its last job failed.
     pub(crate) error: Option<String>,
+    pub(crate) is_upload_failing: bool,
+    /// See `Log::needs_cut`.
+    pub(crate) needs_cut: bool,
     pub(crate) state: CaptureState,
+}
+
+#[derive(Debug)]
+pub(crate) struct FrozenPartition {
+    pub(crate) group: GroupUid,
+    /// `None` if its topic is excluded, or if this node does not serve as its leader.
+    pub(crate) log: Option<FrozenLog>,
+    pub(crate) tail: Option<Tail>,
+}
+
+/// Where the entries of [`FrozenLog::tail`] are on this disk. The plans pin those files, so neither compaction nor a
+/// deletion changes what they read.
+#[derive(Debug)]
+pub(crate) struct Tail {
+    pub(crate) group: GroupUid,
+    pub(crate) location: Location,
+    pub(crate) durable: PlannedEntries,
+    /// A majority without the leader can commit an entry, so the newest ones may not be on this disk yet.
+    pub(crate) later: Option<oneshot::Receiver<PlannedEntries>>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct PlannedEntries {
+    pub(crate) plan: Plan,
+    /// The plan may reach further, to entries that were not committed.
+    pub(crate) last_index: u64,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum CaptureState {
     Uploading,
-    /// This transaction keeps the last stable offset below the target.
+    /// This transaction keeps the last stable offset below the target. That happens only to a backup without a cut.
     OpenTransaction(Open),
     /// One of the missing objects cannot be uploaded again.
     Lost(String),

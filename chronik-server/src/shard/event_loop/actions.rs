@@ -105,6 +105,7 @@ impl Shard {
                         partition.notify_fetches();
                     }
                 }
+                Action::Erase(offset) => self.log.write_erasure(group, offset),
             }
         }
 

@@ -79,6 +79,7 @@ pub(crate) struct Start {
     pub(crate) cache_bytes: usize,
     pub(crate) retention_interval: Duration,
     pub(crate) producer_id_expiration: Duration,
+    pub(crate) erases_expired: bool,
     pub(crate) max_listed_aborts: usize,
     pub(crate) max_producers: usize,
     pub(crate) max_partitions: u32,
@@ -252,7 +253,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let (leader_changes, leader_receiver) = watch::channel(0);
     let (updates, update_receiver) = mpsc::channel(QUEUED_UPDATES * count);
     let throttle = Arc::default();
-    let damaged_groups = Arc::default();
+    let impaired_groups = Arc::default();
     let producer_limit = ProducerLimit::default();
     let producer_accounts = ProducerAccounts::new(
         start.max_producers,
@@ -311,7 +312,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
                 metrics.clone(),
             ),
             publisher: CatalogPublisher::new(other_shards),
-            broadcaster: UpdateBroadcaster::new(updates.clone(), Arc::clone(&damaged_groups)),
+            broadcaster: UpdateBroadcaster::new(updates.clone(), Arc::clone(&impaired_groups)),
             health: HealthMonitor::new(
                 health.clone(),
                 Readiness::new(leaderless_timeout(&start)),
@@ -328,7 +329,11 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             checkpointer: Checkpointer::new(start.snapshot_log_entries, start.log.segment_bytes),
             window: WindowMonitor::new(producer_limit.clone()),
             producer_accounts: producer_accounts.clone(),
-            retention: Retention::new(start.retention_interval, start.producer_id_expiration),
+            retention: Retention::new(
+                start.retention_interval,
+                start.producer_id_expiration,
+                start.erases_expired,
+            ),
             compactor: Compactor::start(
                 compaction,
                 reader.clone(),
@@ -339,6 +344,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             full_peers: Default::default(),
             transactions: OpenTransactions::new(questions.clone(), start.max_listed_aborts),
             tiering: Tiering::new(
+                start.node,
                 tier,
                 tier_jobs.clone(),
                 replica_jobs.clone(),
@@ -428,6 +434,12 @@ fn add_replicas(shards: &mut [Shard], rebuilt: Vec<Rebuilt>) {
         let uid = state.group().uid();
         let mut replica = Replica::new(state, nodes, shards[0].metadata.register_group(uid));
         let owner = &mut shards[shard_of(uid, shards.len())];
+        if let Some(partition) = replica.partition_mut()
+            && let Some(offset) = partition.core_mut().take_replayed_deletion()
+        {
+            owner.log.write_erasure(uid, offset);
+        }
+
         owner.health.readiness().add_replica(&mut replica);
         owner.replicas.insert(replica);
     }

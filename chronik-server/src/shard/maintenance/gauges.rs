@@ -144,6 +144,9 @@ fn publish_storage(metrics: &Metrics, stats: &Stats) {
     wal.index.set_unsigned(stats.index_bytes);
     wal.index_budget.set_unsigned(stats.index_budget_bytes);
     wal.pinned_segments.set_unsigned(stats.pinned_segments);
+    let deletion_age = stats.oldest_deletion_age.unwrap_or_default();
+    wal.oldest_deletion.set_unsigned(deletion_age.as_secs());
+    wal.erase_within.set_unsigned(stats.erase_within.as_secs());
     cold.files.set_unsigned(stats.cold_files);
     cold.size.set_unsigned(stats.cold_bytes);
     cold.moved.follow(stats.moved_bytes);
@@ -159,6 +162,7 @@ fn publish_storage(metrics: &Metrics, stats: &Stats) {
         (MoveCause::SmallBatches, MoveRule::SmallBatches),
         (MoveCause::Memory, MoveRule::Memory),
         (MoveCause::Requested, MoveRule::Requested),
+        (MoveCause::Erasure, MoveRule::Erasure),
     ] {
         wal.moved.at(cause).follow(stats.moved_for(rule));
     }

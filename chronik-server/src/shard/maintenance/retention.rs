@@ -2,7 +2,8 @@
 //! snapshot.
 //!
 //! The leader decides, and proposes a *control entry* with the new log start offset. Every replica trims its log when
-//! that entry commits, so all of them start at the same offset. The same periodic pass also expires idle producer ids.
+//! that entry commits, so all of them start at the same offset. The same periodic pass also expires idle producer ids,
+//! and under `wal.erase_expired` has the WAL erase the records that have expired or were compacted away.
 //!
 //! An operator may have raised a topic's retention a moment ago, without this node knowing yet. So a pass only *plans*
 //! a trim. The trim is executed after the catalog has been confirmed again, and only if the limits are still the same.
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::catalog::topic_config::LogConfig;
+use chronik_core::feature::Feature;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::Control;
 use tokio::sync::oneshot;
@@ -34,6 +36,7 @@ pub(crate) struct Retention {
     confirmed_at: Option<Instant>,
     interval: Duration,
     producer_id_expiration: Duration,
+    erases_expired: bool,
 }
 
 /// A topic's `retention.ms` and `retention.bytes`.
@@ -60,7 +63,11 @@ const STEP: usize = 128;
 const FULL_DISK_STEP: usize = 2048;
 
 impl Retention {
-    pub(crate) fn new(interval: Duration, producer_id_expiration: Duration) -> Retention {
+    pub(crate) fn new(
+        interval: Duration,
+        producer_id_expiration: Duration,
+        erases_expired: bool,
+    ) -> Retention {
         Retention {
             last_run: Instant::now(),
             pass: FullPass::default(),
@@ -68,6 +75,7 @@ impl Retention {
             confirmed_at: None,
             interval,
             producer_id_expiration,
+            erases_expired,
         }
     }
 
@@ -86,7 +94,7 @@ impl Retention {
         &mut self,
         now: Instant,
         replicas: &mut ReplicaTable,
-        wal: &LogIo,
+        wal: &mut LogIo,
     ) {
         let Ok(permit) = replicas.deletion_permit() else {
             return;
@@ -109,6 +117,10 @@ impl Retention {
                 && let Some(trim) = plan_trim(replica, limits, permit, wal)
             {
                 self.planned.insert(group, trim);
+            }
+
+            if self.erases_expired && !wal.is_disk_full() {
+                erase_expired(group, replicas, wal);
             }
 
             // Expiring producers frees no disk space, so it must not use the reserve of a full disk.
@@ -250,6 +262,16 @@ fn execute_trim(group: GroupUid, offset: i64, replicas: &mut ReplicaTable, wal: 
     }
 }
 
+/// Starts the erasure deadline for the records that a replica has lost to retention or compaction since the last pass.
+fn erase_expired(group: GroupUid, replicas: &mut ReplicaTable, wal: &mut LogIo) {
+    let is_compacted = wal.index().clean_offset(group.0) > 0;
+    if let Some(partition) = replicas.partition_mut(group)
+        && let Some(offset) = partition.take_expired_offset(is_compacted)
+    {
+        wal.write_erasure(group, offset);
+    }
+}
+
 /// Serves DeleteRecords: proposes a new log start offset, and responds once that is committed. An offset of -1 means
 /// the high watermark.
 pub(crate) fn delete_records(
@@ -269,12 +291,27 @@ pub(crate) fn delete_records(
     let high_watermark = log.high_watermark();
     let offset = if offset == -1 { high_watermark } else { offset };
 
+    // Records that have expired, or were trimmed below feature level 2, are not erased until a client deletes them. A
+    // repeated request adds no entry, because an idle Kafka Streams application repeats its last one for ever.
+    let catalog = replicas.catalog();
+    let can_erase = catalog.is_some_and(|catalog| catalog.require(Feature::TrimErasure).is_ok());
+    let done_below = if can_erase {
+        log.deleted_below()
+    } else {
+        start
+    };
+
     if offset > high_watermark {
         let _ = reply.send(Err(TrimError::AboveHighWatermark(high_watermark)));
-    } else if offset <= start {
+    } else if offset <= done_below {
         let _ = reply.send(Ok(start));
     } else {
-        replicas.propose_control(group, Ticket::Trim(reply), Control::Trim { offset }, None);
+        let control = if can_erase {
+            Control::Delete { offset }
+        } else {
+            Control::Trim { offset }
+        };
+        replicas.propose_control(group, Ticket::Trim(reply), control, None);
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The WAL moves some entries to cold files, for example the small ones behind its *window*. If that cannot keep
 //! up with the writes, the WAL computes a rate limit, which this file passes on to the producers' connections. If
-//! entries that cannot move keep the segments from being recycled, it warns and names their partition.
+//! entries that cannot move keep the segments from being recycled, it warns and names their partition. It also
+//! warns if the erasure of deleted records has missed its deadline.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -97,6 +98,14 @@ impl WindowMonitor {
         {
             let partition = replicas.name(GroupUid(group));
             warn!(%partition, segments = stats.pinned_segments, "uncommitted or damaged entries keep WAL segments from being freed; see `chronikctl doctor`");
+        } else if let Some(age) = stats.oldest_deletion_age
+            && age > stats.erase_within
+            && shard.is_first()
+        {
+            warn!(
+                age_seconds = age.as_secs(),
+                "deleted records are still on the disk after `wal.erase_within`; see `chronikctl storage status`"
+            );
         } else {
             return;
         }

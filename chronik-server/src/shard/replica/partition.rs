@@ -29,6 +29,8 @@ pub(crate) struct PartitionReplica {
     notified_high_watermark: i64,
     /// The last stable offset when the waiting fetches were last notified.
     notified_stable_offset: i64,
+    /// The last result of [`PartitionReplica::take_expired_offset`], unless the log was compacted since.
+    expired_offset: Option<i64>,
 }
 
 impl PartitionReplica {
@@ -40,6 +42,7 @@ impl PartitionReplica {
             cache: CachedBatches::default(),
             waiters: Vec::new(),
             sessions: Registrations::default(),
+            expired_offset: None,
         }
     }
 
@@ -69,6 +72,25 @@ impl PartitionReplica {
             index: trim.index + 1,
             offset: trim.offset as i64,
         });
+    }
+
+    /// Returns the offset below which this replica's records are gone, if records may have expired or been compacted away
+    /// since the last call. The first call of a process covers all that went before.
+    pub(crate) fn take_expired_offset(&mut self, is_compacted: bool) -> Option<i64> {
+        // A replica that is catching up has yet to receive some of the records below its log start offset.
+        let offset = self.log().start_offset().min(self.log().high_watermark());
+        let has_lost_records = offset > 0 || is_compacted;
+        if !has_lost_records || self.expired_offset == Some(offset) {
+            return None;
+        }
+
+        self.expired_offset = Some(offset);
+        Some(offset)
+    }
+
+    /// A compaction pass has ended, and may have removed records.
+    pub(crate) fn on_compacted(&mut self) {
+        self.expired_offset = None;
     }
 
     /// The offset bounds as readers see them.

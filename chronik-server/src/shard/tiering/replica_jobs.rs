@@ -1,6 +1,7 @@
 //! Schedules the work on the bucket that any replica does, and not only a leader.
 //!
-//! - A replica that lacks older records *backfills* them, one object per job (`chronik_core::tier::Backfill`).
+//! - A replica that lacks older records *backfills* them, one object per job (`chronik_core::tier::Backfill`). If the
+//!   bucket fails, the job copies them from another replica.
 //! - A follower tells its leader about the missing or damaged objects that it has come across.
 //! - The replica that a recovery has chosen searches the bucket for later records before it leads.
 //! - A leader asks how far the others have backfilled, before a reassignment drops a replica.
@@ -13,16 +14,19 @@ use std::time::{Duration, Instant};
 
 use chronik_core::catalog::{Catalog, Topic};
 use chronik_core::ids::GroupUid;
+use chronik_core::partition::LocalStart;
 use chronik_core::partition::manifest::Object;
 use chronik_core::plan::handover::{Handover, HandoverWait};
-use chronik_core::tier::{Backfill, ChosenReplica, Limits, RecoveredLog, TierConfig};
+use chronik_core::tier::{Backfill, ChosenReplica, Limits, PeerRecords, RecoveredLog, TierConfig};
 use chronik_wal::Index;
 use rustc_hash::FxHashMap;
 use tokio::sync::mpsc;
 use tracing::warn;
 
 use crate::rpc::MAX_REPORTED_OBJECTS;
-use crate::shard::event::{Location, ReplicaJob, ReplicaOutcome, ReplicaWork};
+use crate::shard::event::{
+    BackfillState, BackfillTask, Location, ReplicaJob, ReplicaOutcome, ReplicaWork,
+};
 use crate::shard::log_io::LogIo;
 use crate::shard::replica::{Replica, ReplicaKey, ReplicaTable};
 
@@ -36,6 +40,8 @@ pub(super) struct ReplicaJobs {
     /// The disk space that downloads may take.
     room_bytes: u64,
     search_failed_at: Option<Instant>,
+    /// Why the node's probes cannot read the bucket.
+    bucket_error: Option<String>,
 }
 
 #[derive(Default)]
@@ -45,6 +51,8 @@ struct JobState {
     /// As of the replica's last turn.
     missing_bytes: u64,
     complete: Option<Complete>,
+    /// The bucket has failed to supply the records before this local start, and no other replica had any of them.
+    exhausted_at: Option<LocalStart>,
     unreported: Vec<Object>,
     search: Option<Search>,
     handover: Option<Box<HandoverCheck>>,
@@ -106,6 +114,7 @@ impl ReplicaJobs {
             queue: VecDeque::new(),
             room_bytes: 0,
             search_failed_at: None,
+            bucket_error: None,
         }
     }
 
@@ -131,11 +140,11 @@ impl ReplicaJobs {
         self.states.remove(&group);
     }
 
-    pub(super) fn measure_room(&mut self, wal: &LogIo) {
-        if self.queue.is_empty() && self.running == 0 {
-            return;
-        }
+    pub(super) fn set_bucket_error(&mut self, error: Option<String>) {
+        self.bucket_error = error;
+    }
 
+    pub(super) fn measure_room(&mut self, wal: &LogIo) {
         let stats = wal.writer().stats();
         let free_bytes = wal.writer().writable_bytes();
         let all_bytes = free_bytes.saturating_add(stats.wal_bytes + stats.cold_bytes);
@@ -143,13 +152,43 @@ impl ReplicaJobs {
     }
 
     /// Gives a replica its turn, if it may have something to do.
-    pub(super) fn check(&mut self, replica: &Replica, replicas: &ReplicaTable, index: &Index) {
-        let group = replica.uid();
-        let backfill = self.plan_backfill(replica, replicas, index);
-        if backfill.is_some() || self.states.contains_key(&group) {
-            let state = self.states.entry(group).or_default();
-            state.missing_bytes = backfill.map_or(0, |backfill| backfill.missing_bytes);
+    pub(super) fn check(&mut self, group: GroupUid, backfill: BackfillState) {
+        if backfill.missing_bytes > 0 || self.states.contains_key(&group) {
+            self.states.entry(group).or_default().missing_bytes = backfill.missing_bytes;
             self.enqueue(group);
+        }
+    }
+
+    /// Whether the log begins in the bucket, and later than local retention has left it. This reads no config, so it is
+    /// cheap enough for every review of a replica.
+    pub(super) fn may_lack_records(&self, replica: &Replica) -> bool {
+        let Some(partition) = replica.partition() else {
+            return false;
+        };
+        if !partition.log().starts_in_bucket() {
+            return false;
+        }
+
+        let state = self.states.get(&replica.uid());
+        let complete = state.and_then(|state| state.complete);
+        complete.is_none_or(|complete| complete.first_index < replica.local_start().index)
+    }
+
+    pub(super) fn backfill_state(
+        &self,
+        replica: &Replica,
+        replicas: &ReplicaTable,
+        index: &Index,
+    ) -> BackfillState {
+        let Some(backfill) = self.plan_backfill(replica, replicas, index) else {
+            return BackfillState::default();
+        };
+
+        let state = self.states.get(&replica.uid());
+        let exhausted_at = state.and_then(|state| state.exhausted_at);
+        BackfillState {
+            missing_bytes: backfill.missing_bytes,
+            is_incomplete: exhausted_at != Some(backfill.local_start),
         }
     }
 
@@ -242,7 +281,7 @@ impl ReplicaJobs {
         check.wait
     }
 
-    pub(super) fn plan_backfill(
+    fn plan_backfill(
         &self,
         replica: &Replica,
         replicas: &ReplicaTable,
@@ -299,6 +338,19 @@ impl ReplicaJobs {
         state.is_running = false;
         match result {
             Ok(ReplicaOutcome::Backfilled) => state.failure = None,
+            Ok(ReplicaOutcome::BackfillFailed {
+                reason,
+                local_start,
+                peers,
+            }) => {
+                match peers {
+                    PeerRecords::Older => state.exhausted_at = None,
+                    PeerRecords::NothingOlder => state.exhausted_at = Some(local_start),
+                    // A peer that restarts does not undo what it has reported.
+                    PeerRecords::Unknown => {}
+                }
+                state.record_failure(format!("{}: {reason}", replicas.name(group)));
+            }
             Ok(ReplicaOutcome::Complete {
                 limits,
                 first_index,
@@ -452,6 +504,7 @@ impl ReplicaJobs {
         state.missing_bytes = backfill.map_or(0, |backfill| backfill.missing_bytes);
         let Some(backfill) = backfill else {
             state.failure = None;
+            state.exhausted_at = None;
             return None;
         };
 
@@ -461,11 +514,18 @@ impl ReplicaJobs {
             return None;
         }
 
-        Some(ReplicaWork::Backfill {
-            backfill: Box::new(backfill),
+        // During an outage each attempt on the bucket may take a timeout, so it waits until the peers have failed too.
+        let mut bucket_error = None;
+        if state.failure.is_none() {
+            bucket_error.clone_from(&self.bucket_error);
+        }
+
+        Some(ReplicaWork::Backfill(Box::new(BackfillTask {
+            backfill,
             limits: Backfill::limits(config),
             room_bytes: self.room_bytes / (self.running as u64 + 1),
-        })
+            bucket_error,
+        })))
     }
 }
 
@@ -482,7 +542,7 @@ impl JobState {
             None => {
                 warn!(
                     reason,
-                    "a replica cannot get records from the bucket; it is retried"
+                    "a replica cannot get the records that it lacks; it is retried"
                 );
                 FIRST_PAUSE
             }

@@ -13,7 +13,9 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{DataDirError, has_log, replace_copy, replace_file};
+use crate::clock;
 use crate::config::{Config, IoMode};
+use crate::storage::erasure::cut_entry;
 
 /// The file in the data directory.
 pub(super) const FILE: &str = "meta.toml";
@@ -114,6 +116,9 @@ impl DirectoryIdentity {
         options.preallocated_segments = config.wal.preallocated_segments as usize;
         options.frame_max = config.wal.frame_max.bytes() as usize;
         options.linger_max = config.wal.linger_max;
+        options.erase_within = config.wal.erase_within;
+        options.opened_at_ms = clock::wall_ms();
+        options.cut_entry = cut_entry;
         options.read_bytes = config.cache.read_bytes.bytes() as usize;
         options.io = match config.wal.io {
             IoMode::Auto => chronik_wal::IoMode::Auto,

@@ -39,6 +39,18 @@ pub(super) fn has_damaged_data(data_dir: &Path) -> bool {
     })
 }
 
+pub(super) fn list_set_aside(data_dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| is_set_aside(&entry.file_name().to_string_lossy()))
+        .map(|entry| entry.path())
+        .collect()
+}
+
+fn is_set_aside(name: &str) -> bool {
+    name.starts_with(PREFIX) || name.starts_with(DAMAGED_PREFIX)
+}
+
 /// Leaves the directory empty, without an identity. Returns where the data is now.
 pub(super) fn set_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
     begin_damaged(data_dir)?;
@@ -95,8 +107,7 @@ fn move_contents(data_dir: &Path, pending: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data_dir)? {
         let name = entry?.file_name();
         let text = name.to_string_lossy();
-        let is_kept = text.starts_with(PREFIX) || text.starts_with(DAMAGED_PREFIX);
-        let stays = text == lock::FILE || text == "lost+found" || is_kept;
+        let stays = text == lock::FILE || text == "lost+found" || is_set_aside(&text);
         // After an interrupted attempt the new identity file must not replace the old one.
         if !stays && !pending.join(&name).exists() {
             fs::rename(data_dir.join(&name), pending.join(&name))?;

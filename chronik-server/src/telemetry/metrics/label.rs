@@ -356,6 +356,8 @@ labels! {
         Memory = "memory",
         /// Compaction or a repair needs them there.
         Requested = "requested",
+        /// Their segments may hold deleted records, and half of `wal.erase_within` has passed.
+        Erasure = "erasure",
     }
 
     /// What a segment file is.

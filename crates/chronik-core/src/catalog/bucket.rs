@@ -85,6 +85,10 @@ impl BucketState {
         }
     }
 
+    pub fn has_begun_backup(&self) -> bool {
+        !self.own_backups.is_empty()
+    }
+
     /// Whether a copy of this cluster has created the backup, or a state that was rolled back.
     pub fn is_foreign_backup(&self, id: u64) -> bool {
         let is_full = self.own_backups.len() >= MAX_OWN_BACKUPS;

@@ -87,7 +87,7 @@ pub enum CatalogError {
     #[error("operation {0} has no reassignment in progress")]
     NoOperation(u64),
     #[error(
-        "{user} has created {held} partitions, and {added} more would exceed its limit of {limit}; delete topics, or raise the limit with `chronikctl quota set --max-partitions`"
+        "{user} has created {held} partitions, and {added} more would exceed its limit of {limit}; delete topics, or raise the limit with `chronikctl quota set max_partitions=COUNT`"
     )]
     TooManyUserPartitions {
         user: Principal,

@@ -141,7 +141,7 @@ impl Pass {
         }
 
         match control {
-            Control::Trim { .. } | Control::Keep { .. } => false,
+            Control::Trim { .. } | Control::Delete { .. } | Control::Keep { .. } => false,
             Control::Open(open) => !self.transactions.needs_open_entry(open.first_offset),
             Control::Settled { below } => !self.transactions.needs_settled_entry(*below),
             Control::ExpireProducers(_)
@@ -190,7 +190,11 @@ pub fn without_records(header: &BatchHeader) -> BatchHeader {
     }
 }
 
-fn rewrite(header: &BatchHeader, retained: &[Record<&[u8]>], horizon: Option<i64>) -> Retained {
+pub(super) fn rewrite(
+    header: &BatchHeader,
+    retained: &[Record<&[u8]>],
+    horizon: Option<i64>,
+) -> Retained {
     let rebased = horizon.map_or(*header, |horizon| header.with_delete_horizon(horizon));
     let newest = retained.iter().map(|record| record.timestamp_ms).max();
     let max_timestamp = match newest {

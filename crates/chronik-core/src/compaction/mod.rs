@@ -13,6 +13,7 @@
 //! [`TransactionView`](crate::partition::TransactionView).
 
 mod clean;
+mod cut;
 mod head;
 mod offset_map;
 mod plan;
@@ -23,6 +24,7 @@ mod tests;
 mod transaction_tests;
 
 pub use clean::{Outcome, Pass, Retained, index_keys, without_records};
+pub use cut::cut_records;
 pub use head::Head;
 pub use offset_map::{OffsetMap, OffsetMapFull};
 pub use plan::{

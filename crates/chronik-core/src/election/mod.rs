@@ -47,6 +47,9 @@ pub trait Host {
     /// Whether another node reported its replica of a group as damaged.
     fn is_damaged_on(&self, node: NodeId, group: GroupUid) -> bool;
 
+    /// The groups whose local replica is incomplete; see [`LocalReplica::incomplete`].
+    fn incomplete_groups(&self) -> impl Iterator<Item = GroupUid>;
+
     fn is_disk_full(&self) -> bool;
 
     /// The nodes that lead only what no other node can.
@@ -61,9 +64,21 @@ pub struct LocalReplica<'a> {
     pub assignment: &'a [NodeId],
     /// The assignment is the whole election order, because the topic prefers zones.
     pub is_ranked: bool,
+    /// The nodes, this one included, whose replica has yet to backfill older records. They lead only if no other can.
+    pub incomplete: &'a [NodeId],
 }
 
 impl LocalReplica<'_> {
+    /// Whether the replica on a node lacks older records, although the local one is complete.
+    fn is_more_complete_than(&self, node: NodeId) -> bool {
+        self.incomplete.contains(&node) && !self.is_incomplete()
+    }
+
+    fn is_incomplete(&self) -> bool {
+        let node = ReplicaId(self.raft.replica()).node();
+        self.incomplete.contains(&node)
+    }
+
     /// The assigned nodes in the order in which they should lead.
     fn priority(&self) -> Vec<NodeId> {
         if self.is_ranked {
@@ -83,7 +98,8 @@ pub enum Event {
     Timer,
     /// The event loop has made no progress for this long, although work was due. Time spent on work does not count.
     Stalled(Duration),
-    /// The periodic check for groups to return to their preferred leaders, or to hand off during maintenance.
+    /// The periodic check for groups to return to their preferred leaders, and for those to hand off during maintenance
+    /// or because the local replica is incomplete.
     BalanceLeaders,
     /// This node is shutting down. Repeating the event retries the transfers that did not succeed.
     ShuttingDown,
@@ -181,7 +197,7 @@ pub enum Cause {
     Stopping,
     /// The leader's replica is being removed from the group.
     Reassigned,
-    /// The disk of this node is slow or full, or its replica is damaged.
+    /// The disk of this node is slow or full, or its replica is damaged or incomplete.
     Storage,
     /// This node cannot follow the metadata log.
     CutOff,

@@ -41,6 +41,8 @@ pub struct Scheduler<T> {
     pinned: BTreeMap<GroupUid, T>,
     /// The host's nodes in maintenance, as of the latest event. They come last in every election order.
     maintenance: Vec<NodeId>,
+    /// The groups whose local replica was incomplete at the latest balancing, and at which one that was first seen.
+    incomplete_since: BTreeMap<GroupUid, T>,
     is_shutting_down: bool,
     /// The output of the current step.
     actions: Vec<Action>,
@@ -64,6 +66,7 @@ impl<T: Time> Scheduler<T> {
             cut_off_until: None,
             pinned: BTreeMap::new(),
             maintenance: Vec::new(),
+            incomplete_since: BTreeMap::new(),
             is_shutting_down: false,
             actions: Vec::new(),
         }
@@ -159,6 +162,7 @@ impl<T: Time> Scheduler<T> {
             Event::Stalled(duration) => self.require_confirmation_if_absent(duration, host),
             Event::BalanceLeaders => {
                 self.pinned.retain(|_, until| now < *until);
+                self.leave_incomplete_groups(now, host);
                 if self.maintenance.contains(&self.settings.node) {
                     self.resume_sweep(now, Sweep::HandOff(Cause::Maintenance), host);
                 } else {
@@ -313,6 +317,19 @@ impl<T: Time> Scheduler<T> {
         }
     }
 
+    /// Notes which local replicas are incomplete, and hands off those that have been so for long enough.
+    fn leave_incomplete_groups(&mut self, now: T, host: &impl Host) {
+        let known = std::mem::take(&mut self.incomplete_since);
+        for group in host.incomplete_groups() {
+            let since = known.get(&group).copied().unwrap_or(now);
+            self.incomplete_since.insert(group, since);
+        }
+
+        if !self.incomplete_since.is_empty() {
+            self.resume_sweep(now, Sweep::LeaveIncomplete, host);
+        }
+    }
+
     /// Visits the first groups at once, which in a small cluster are all of them.
     fn start_sweep(&mut self, now: T, sweep: Sweep, host: &impl Host) {
         self.sweeps.start(sweep);
@@ -332,7 +349,7 @@ impl<T: Time> Scheduler<T> {
 
     fn advance_sweep(&mut self, now: T, sweep: Sweep, host: &impl Host) {
         let is_obsolete = match sweep {
-            Sweep::Balance => self.is_shutting_down,
+            Sweep::Balance | Sweep::LeaveIncomplete => self.is_shutting_down,
             Sweep::HandOff(Cause::Storage) => {
                 self.unwritable_until.is_none_or(|until| until <= now)
             }
@@ -375,6 +392,15 @@ impl<T: Time> Scheduler<T> {
             | Sweep::Reachable(_)
             | Sweep::HandOff(_)
             | Sweep::LeaveSlowDisk => self.led_groups().collect(),
+            Sweep::LeaveIncomplete => {
+                let mut groups = Vec::new();
+                for (group, since) in &self.incomplete_since {
+                    if now >= *since + self.settings.max_incomplete && self.led.contains(group) {
+                        groups.push(*group);
+                    }
+                }
+                groups
+            }
             Sweep::Requested => self.requested.keys().copied().collect(),
             Sweep::Balance => {
                 let groups = self.misplaced.keys().copied();
@@ -438,6 +464,12 @@ impl<T: Time> Scheduler<T> {
             Sweep::LeaveSlowDisk => {
                 let to = self.targets(host).best_with_better_disk(replica);
                 self.transfer(now, replica, to, Cause::Storage);
+            }
+            Sweep::LeaveIncomplete => {
+                if raft.is_serving() && replica.is_incomplete() {
+                    let to = self.targets(host).ready_and_complete(replica);
+                    self.transfer(now, replica, to, Cause::Storage);
+                }
             }
             Sweep::Requested => {
                 if let Some(node) = self.requested.remove(&group) {
@@ -672,6 +704,7 @@ impl<T: Time> Scheduler<T> {
         let order = replica.priority();
         let position = |node: NodeId| {
             (
+                replica.incomplete.contains(&node),
                 self.maintenance.contains(&node),
                 self.disks.is_slow(node),
                 position_in(&order, node),

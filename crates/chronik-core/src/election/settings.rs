@@ -39,6 +39,9 @@ pub struct Settings {
     pub max_elections: usize,
     /// Time until a node that came back counts as stable: it may be about to fail again.
     pub stable_after: Duration,
+    /// How long a leader may be incomplete before it hands off. A restore or a new topic config makes all replicas
+    /// incomplete at once, and the others need this time to notice and to report that.
+    pub max_incomplete: Duration,
     /// How long an operator's choice of a leader lasts.
     pub pin_duration: Duration,
     /// Maximum time that clients asking for the leader wait for an election to finish. Most finish sooner: a dead
@@ -75,6 +78,7 @@ impl Settings {
             max_visits: 1024,
             max_elections: 512,
             stable_after: Duration::from_secs(10),
+            max_incomplete: Duration::from_secs(10),
             pin_duration: Duration::from_secs(600),
             failover_wait: Duration::from_millis(600),
             reconnect_wait: Duration::from_millis(250),

@@ -24,6 +24,8 @@ pub(super) enum Sweep {
     HandOff(Cause),
     /// Transfers leadership to a node with a better disk.
     LeaveSlowDisk,
+    /// Transfers leadership from an incomplete replica to a complete one.
+    LeaveIncomplete,
     /// Transfers leadership to the node that an operator chose.
     Requested,
     /// Transfers leadership to the preferred leader.
@@ -35,7 +37,11 @@ impl Sweep {
     pub(super) fn starts_transfers(self) -> bool {
         matches!(
             self,
-            Sweep::HandOff(_) | Sweep::LeaveSlowDisk | Sweep::Requested | Sweep::Balance
+            Sweep::HandOff(_)
+                | Sweep::LeaveSlowDisk
+                | Sweep::LeaveIncomplete
+                | Sweep::Requested
+                | Sweep::Balance
         )
     }
 }

@@ -75,6 +75,7 @@ impl Host for Leader {
             raft: &self.raft,
             assignment: &NODES,
             is_ranked: false,
+            incomplete: &[],
         })
     }
 
@@ -88,6 +89,10 @@ impl Host for Leader {
 
     fn is_damaged_on(&self, _: NodeId, _: GroupUid) -> bool {
         false
+    }
+
+    fn incomplete_groups(&self) -> impl Iterator<Item = GroupUid> {
+        std::iter::empty()
     }
 
     fn is_disk_full(&self) -> bool {

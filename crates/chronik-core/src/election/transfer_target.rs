@@ -33,6 +33,7 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
             && self.liveness.is_alive(node)
             && self.liveness.is_eligible(node)
             && !self.host.is_damaged_on(node, raft.uid())
+            && !replica.is_more_complete_than(node)
             && self.host.is_current_incarnation(ReplicaId(to));
         if is_ready { Some(to) } else { None }
     }
@@ -47,6 +48,16 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
         }
 
         order.retain(|node| !self.maintenance.contains(node));
+        order
+            .into_iter()
+            .find_map(|node| self.ready_on(replica, node))
+    }
+
+    /// Returns the highest-priority voter that is ready and complete.
+    pub(super) fn ready_and_complete(&self, replica: LocalReplica<'_>) -> Option<u64> {
+        let mut order = replica.priority();
+        order.retain(|node| !replica.incomplete.contains(node));
+        order.sort_by_key(|node| self.maintenance.contains(node));
         order
             .into_iter()
             .find_map(|node| self.ready_on(replica, node))
@@ -68,8 +79,8 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
             .find(has_entry)
     }
 
-    /// Returns the live voter with the longest log. One that cannot write, is damaged, is being removed, is in
-    /// maintenance or has a slow disk is chosen only if there is no other.
+    /// Returns the live voter with the longest log. One that cannot write, is damaged, is being removed, is
+    /// incomplete, is in maintenance or has a slow disk is chosen only if there is no other.
     pub(super) fn best_available(&self, replica: LocalReplica<'_>) -> Option<u64> {
         self.best_among(replica, |_| true)
     }
@@ -116,9 +127,16 @@ impl<T: Time, H: Host> TransferTargets<'_, T, H> {
                 let is_intact = !self.host.is_damaged_on(node(peer), raft.uid());
                 let is_assigned = position != usize::MAX;
                 let is_in_service = !self.maintenance.contains(&node(peer));
-                let health = (can_write(peer), is_intact, is_assigned, is_in_service);
+                let is_complete = !replica.incomplete.contains(&node(peer));
+                let health = (can_write(peer), is_intact, is_assigned, is_complete);
                 let is_disk_ok = !self.disks.is_slow(node(peer));
-                (health, is_disk_ok, peer.matched, Reverse(position))
+                (
+                    health,
+                    is_in_service,
+                    is_disk_ok,
+                    peer.matched,
+                    Reverse(position),
+                )
             })
             .map(|peer| peer.replica)
     }

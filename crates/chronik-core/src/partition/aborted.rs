@@ -81,6 +81,29 @@ impl AbortedList {
         AbortScan::new(self.unlisted()?, fetch_offset, end_offset)
     }
 
+    /// Returns the first offset of the newest transactions, if the marker of the last is at or after `from` and each of
+    /// the others reaches the next. One offset may lie in between, for the marker of a committed transaction.
+    pub(super) fn find_run_start(&self, from: i64) -> Option<i64> {
+        let older = self
+            .chunks
+            .last()
+            .into_iter()
+            .flat_map(|chunk| chunk.unpack().into_iter().rev());
+        let mut newest_first = self.newest.iter().rev().copied().chain(older);
+
+        let last = newest_first
+            .next()
+            .filter(|last| last.marker_offset >= from)?;
+        let mut run_start = last.first_offset;
+        for aborted in newest_first {
+            if aborted.marker_offset.saturating_add(2) < run_start {
+                break;
+            }
+            run_start = run_start.min(aborted.first_offset);
+        }
+        Some(run_start)
+    }
+
     pub fn has_unlisted(&self) -> bool {
         self.unlisted.is_some()
     }
@@ -341,6 +364,20 @@ mod tests {
         let mut out = Writer::new();
         list.encode(&mut out);
         out.finish()
+    }
+
+    #[test]
+    fn a_run_of_aborted_transactions_ends_at_the_first_gap() {
+        let mut list = AbortedList::default();
+        for (first_offset, marker_offset) in [(0, 3), (10, 12), (14, 15), (16, 19)] {
+            list.push(Aborted {
+                producer_id: 7,
+                first_offset,
+                marker_offset,
+            });
+        }
+        assert_eq!(list.find_run_start(19), Some(10));
+        assert_eq!(list.find_run_start(20), None);
     }
 
     #[test]

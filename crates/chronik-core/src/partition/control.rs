@@ -17,6 +17,8 @@ use crate::wire::{Reader, WireError, Writer, read_all};
 pub enum Control {
     /// Deletes the records below `offset`.
     Trim { offset: i64 },
+    /// The same at a client's request, which also has their bytes erased from the disks. It needs feature level 2.
+    Delete { offset: i64 },
     /// Deletes the records below `offset` and replaces them with `state`.
     Keep { offset: i64, state: Bytes },
     /// Forgets idle producers. It takes effect when it is appended, like the batches around it.
@@ -119,6 +121,7 @@ const SETTLED: u8 = 6;
 const RESTORED: u8 = 7;
 const PRODUCER_OWNER: u8 = 8;
 const EVICT_PRODUCERS: u8 = 9;
+const DELETE: u8 = 16;
 
 impl Control {
     /// Returns whether an entry's bytes are a control entry rather than batches.
@@ -129,7 +132,9 @@ impl Control {
     /// From this offset on, records are kept.
     pub fn offset(&self) -> i64 {
         match self {
-            Control::Trim { offset } | Control::Keep { offset, .. } => *offset,
+            Control::Trim { offset }
+            | Control::Delete { offset }
+            | Control::Keep { offset, .. } => *offset,
             Control::ExpireProducers(_)
             | Control::Open(_)
             | Control::Settled { .. }
@@ -145,6 +150,7 @@ impl Control {
         out.i64(MARK);
         match self {
             Control::Trim { offset } => out.u8(TRIM).i64(*offset),
+            Control::Delete { offset } => out.u8(DELETE).i64(*offset),
             Control::Keep { offset, state } => out.u8(KEEP).i64(*offset).blob(state),
             Control::ExpireProducers(expiry) => out
                 .u8(EXPIRE_PRODUCERS)
@@ -174,6 +180,9 @@ impl Control {
 
         let control = match input.u8()? {
             TRIM => Control::Trim {
+                offset: input.i64()?,
+            },
+            DELETE => Control::Delete {
                 offset: input.i64()?,
             },
             KEEP => Control::Keep {

@@ -24,6 +24,8 @@ use crate::wire::{Reader, WireError, Writer};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     start_offset: i64,
+    /// The highest offset of a committed [`Control::Delete`], or 0.
+    deleted_below: i64,
     /// The offset at which the first entry after Raft's trim point begins. It is below the log start offset if the first
     /// records of that entry are deleted, and above it if earlier records are in the bucket or backfilled.
     first_entry_offset: i64,
@@ -82,6 +84,13 @@ pub struct LocalStart {
     pub offset: i64,
 }
 
+impl LocalStart {
+    /// Whether a log that begins here has records that a log which begins at `other` lacks.
+    pub fn is_before(self, other: LocalStart) -> bool {
+        self.index < other.index && self.offset < other.offset
+    }
+}
+
 /// The position assigned to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Appended {
@@ -104,6 +113,10 @@ const STATE_VERSION: u8 = 8;
 const SNAPSHOT_VERSION: u8 = 7;
 /// Stands in an encoded log where 0 or 1 otherwise says whether a manifest follows.
 const AWAITS_RESTORE: u8 = 2;
+/// The bits that say which further parts of an encoded log follow.
+const HAS_TRANSACTIONS: u8 = 1;
+/// Only a [`Control::Delete`] sets this one, so it does not occur below feature level 2.
+const HAS_DELETION: u8 = 2;
 
 impl Log {
     /// The initial log of a partition that is restored from a backup with these offsets.
@@ -129,6 +142,22 @@ impl Log {
     /// The log start offset, over the local disk and the bucket.
     pub fn start_offset(&self) -> i64 {
         self.start_offset
+    }
+
+    /// Every replica erases the records below this offset, because a client has deleted them. Retention does not move it.
+    pub fn deleted_below(&self) -> i64 {
+        self.deleted_below.min(self.start_offset)
+    }
+
+    /// Whether the first entry on this disk was written with records that a client has deleted since.
+    pub fn begins_with_deleted_records(&self) -> bool {
+        self.first_entry_offset() < self.deleted_below()
+    }
+
+    /// Whether a backup needs this log as of its cut. A later state may have a part of a later transaction. Or a client may
+    /// have deleted records that are unread according to the backup's consumer offsets.
+    pub fn needs_cut(&self) -> bool {
+        !self.transactions.is_unused() || self.deleted_below > 0
     }
 
     /// The offset that the next record will get.
@@ -180,6 +209,19 @@ impl Log {
             }
         }
         markers.trailing_ones()
+    }
+
+    /// Returns the first offset of the aborted transactions with which the committed log ends, if it does. Records of other
+    /// producers may lie between theirs.
+    pub fn find_aborted_tail(&self) -> Option<i64> {
+        let aborted = self.transactions.aborted();
+        if aborted.is_empty() {
+            return None;
+        }
+        match self.count_trailing_markers() {
+            0 => None,
+            markers => aborted.find_run_start(self.high_watermark() - i64::from(markers)),
+        }
     }
 
     /// Returns the entry that the leader should propose once all members are clean below `tombstones_below`, if any.
@@ -436,7 +478,7 @@ impl Log {
         self.uncommitted.iter().any(|entry| {
             matches!(
                 entry.control,
-                Some(Control::Manifest { .. } | Control::Trim { .. })
+                Some(Control::Manifest { .. } | Control::Trim { .. } | Control::Delete { .. })
             )
         })
     }
@@ -503,6 +545,18 @@ impl Log {
     /// A leader begins its term here, even if it never appends a record.
     pub fn note_epoch(&mut self, epoch: i32) {
         self.begin_epoch(epoch);
+    }
+
+    /// The highest offset of the [`Control::Delete`] entries that committing `index` would apply.
+    pub(super) fn deletion_through(&self, index: u64) -> Option<i64> {
+        self.uncommitted
+            .iter()
+            .take_while(|entry| entry.index <= index)
+            .filter_map(|entry| match entry.control {
+                Some(Control::Delete { offset }) => Some(offset),
+                _ => None,
+            })
+            .max()
     }
 
     /// Moves the high watermark to the end of the last entry at or below `index`; returns whether it moved.
@@ -634,9 +688,7 @@ impl Log {
     pub(super) fn snapshot_from(&self, first_entry_offset: i64, as_of: u64) -> Bytes {
         // A replica that is catching up already has the producers and transactions of a later entry.
         let producers_as_of = as_of.max(self.producers_as_of);
-        let mut transactions = self.transactions.clone();
-        transactions.truncate(producers_as_of.saturating_add(1));
-        transactions.commit(producers_as_of);
+        let mut transactions = self.transactions.copy_as_of(producers_as_of);
         if self.awaits_restore {
             transactions = Transactions::default();
         }
@@ -779,7 +831,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Encodes the manifest and the transactions. Most partitions use neither, and then each takes a single byte.
+    /// Encodes the manifest, the transactions and the deleted offset. Most partitions have none, which takes two bytes.
     fn encode_optional_parts(
         &self,
         manifest_as_of: u64,
@@ -796,9 +848,21 @@ impl Log {
         }
 
         let has_transactions = !transactions.is_unused();
-        out.u8(has_transactions.into());
+        let has_deletion = self.deleted_below > 0;
+        let mut parts = 0;
+        if has_transactions {
+            parts |= HAS_TRANSACTIONS;
+        }
+        if has_deletion {
+            parts |= HAS_DELETION;
+        }
+
+        out.u8(parts);
         if has_transactions {
             transactions.encode(out);
+        }
+        if has_deletion {
+            out.i64(self.deleted_below);
         }
     }
 
@@ -811,8 +875,13 @@ impl Log {
                 self.manifest = Manifest::decode(input)?;
             }
         }
-        if input.u8()? != 0 {
+
+        let parts = input.u8()?;
+        if parts & HAS_TRANSACTIONS != 0 {
             self.transactions = Transactions::decode(input)?;
+        }
+        if parts & HAS_DELETION != 0 {
+            self.deleted_below = input.i64()?.max(0);
         }
         Ok(())
     }
@@ -847,6 +916,9 @@ impl Log {
             }
         }
 
+        if matches!(control, Control::Delete { .. }) {
+            self.deleted_below = self.deleted_below.max(offset);
+        }
         if let Control::Settled { below } = control {
             self.transactions.settle(below);
         }

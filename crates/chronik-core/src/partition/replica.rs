@@ -82,6 +82,9 @@ pub enum Action<T> {
     HighWatermark(i64),
     /// Records below this offset are deleted on all replicas: storage that holds only such records may be trimmed.
     LogStart(i64),
+    /// A client has deleted the records below this offset, so their bytes must leave the disk. A new replica gets this for
+    /// deletions from before its snapshot too, because it may have copied some of those records.
+    Erase(i64),
     /// Ask the producer's coordinator, and call [`Replica::enlisted`] within a bounded time, whatever happens.
     Enlist(Question, Enlist),
 }
@@ -107,6 +110,8 @@ pub struct Replica<T> {
     cycle_entries: Vec<Bytes>,
     is_tiered: bool,
     waits_for_own_disk: bool,
+    /// See [`Replica::take_replayed_deletion`].
+    replayed_deletion: Option<i64>,
 }
 
 struct Queued<T> {
@@ -149,6 +154,7 @@ impl<T> Replica<T> {
         mut log: Log,
     ) -> Replica<T> {
         let group = RaftGroup::new(settings, stored);
+        let replayed_deletion = log.deletion_through(group.committed());
         // The injected bug of the manifest affects new commits only, not replayed ones.
         without_faults(|| log.committed(group.committed()));
         Replica {
@@ -164,7 +170,14 @@ impl<T> Replica<T> {
             cycle_entries: Vec::new(),
             is_tiered: false,
             waits_for_own_disk: false,
+            replayed_deletion,
         }
+    }
+
+    /// Returns the offset of an [`Action::Erase`] for the entries that the restart found to be committed. The previous
+    /// process may have stopped before it had executed that action.
+    pub fn take_replayed_deletion(&mut self) -> Option<i64> {
+        self.replayed_deletion.take()
     }
 
     pub fn group(&self) -> &RaftGroup {
@@ -701,11 +714,15 @@ impl<T> Replica<T> {
 
     fn committed(&mut self, index: u64, out: &mut Vec<Action<T>>) {
         let start_offset = self.log.start_offset();
+        let deletion = self.log.deletion_through(index);
         if self.log.committed(index) {
             out.push(Action::HighWatermark(self.log.high_watermark()));
         }
         if self.log.start_offset() > start_offset {
             out.push(Action::LogStart(self.log.start_offset()));
+        }
+        if let Some(offset) = deletion {
+            out.push(Action::Erase(offset));
         }
         self.complete_proposed(out);
         self.complete_duplicates(out);

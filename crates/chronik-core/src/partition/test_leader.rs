@@ -33,6 +33,8 @@ pub(crate) struct Leader {
     pub(crate) replica: Replica<()>,
     pub(crate) entries: Vec<Entry>,
     pub(crate) questions: Vec<Question>,
+    /// The offsets of all [`Action::Erase`] so far.
+    pub(crate) erasures: Vec<i64>,
     /// While this is set, nothing becomes durable, and so nothing is committed.
     pub(crate) is_stalled: bool,
     unsynced: Vec<u64>,
@@ -48,6 +50,7 @@ impl Leader {
             replica: restore.into_replica(&SETTINGS),
             entries,
             questions: Vec::new(),
+            erasures: Vec::new(),
             is_stalled: false,
             unsynced: Vec::new(),
         };
@@ -68,6 +71,7 @@ impl Leader {
                 match action {
                     Action::Respond((), outcome) => outcomes.push(outcome),
                     Action::Enlist(question, _) => self.questions.push(question),
+                    Action::Erase(offset) => self.erasures.push(offset),
                     Action::Raft(RaftAction::Persist(persist)) => {
                         self.entries.extend(persist.entries.iter().cloned());
                         self.unsynced.push(persist.number);

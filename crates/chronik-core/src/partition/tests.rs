@@ -6,7 +6,7 @@ use chronik_records::batch::{self, BatchHeader, HEADER_LEN};
 use proptest::prelude::*;
 
 use super::producers::SequenceError;
-use super::{Appended, Control, Log, Rejected};
+use super::{Appended, Control, Log, Rejected, Restore, test_leader};
 use crate::wire::{Reader, Writer};
 
 fn header(producer: i64, epoch: i16, sequence: i32, count: i32) -> BatchHeader {
@@ -340,4 +340,61 @@ fn expiry_is_the_same_after_late_commits_snapshots_restarts_and_truncation() {
     let mut restarted = Log::decode(&mut Reader::new(&out.finish())).unwrap();
     restarted.truncate(4);
     assert_eq!(restarted, before);
+}
+
+#[test]
+fn a_log_remembers_deletions_by_clients_also_in_checkpoints_and_snapshots() {
+    let mut leader = test_leader::Leader::new();
+    for _ in 0..3 {
+        leader.send_plain();
+    }
+
+    for (control, deleted_below) in [
+        (Control::Trim { offset: 2 }, 0),
+        (Control::Delete { offset: 2 }, 2),
+        (Control::Delete { offset: 1 }, 2),
+        (Control::Trim { offset: 3 }, 2),
+    ] {
+        leader.control(control);
+        let log = leader.log();
+
+        let mut out = Writer::new();
+        log.encode(&mut out);
+        let restarted = Log::decode(&mut Reader::new(&out.finish())).unwrap();
+        let snapshot = log.snapshot(leader.replica.group().committed());
+        let installed = Log::installed(&snapshot).unwrap();
+        for copy in [log, &restarted, &installed] {
+            assert_eq!(copy.deleted_below(), deleted_below);
+            assert_eq!(copy.needs_cut(), deleted_below > 0);
+            assert_eq!(copy.begins_with_deleted_records(), deleted_below > 0);
+        }
+    }
+
+    let mut trimmed = leader.log().clone();
+    trimmed.trim_entries(2);
+    assert!(!trimmed.begins_with_deleted_records());
+}
+
+#[test]
+fn only_a_deletion_by_a_client_is_erased_and_a_restart_does_not_lose_it() {
+    let mut leader = test_leader::Leader::new();
+    for _ in 0..3 {
+        leader.send_plain();
+    }
+    leader.control(Control::Trim { offset: 2 });
+    assert!(leader.erasures.is_empty());
+
+    // The log start offset stays, as on a replica that got it with a snapshot.
+    leader.control(Control::Delete { offset: 1 });
+    leader.control(Control::Delete { offset: 3 });
+    assert_eq!(leader.erasures, [1, 3]);
+    assert_eq!(leader.log().start_offset(), 3);
+
+    let mut restore = Restore::new_group(vec![1]);
+    for entry in &leader.entries {
+        restore.entry(entry);
+    }
+    restore.hard_state(leader.replica.group().hard_state());
+    let mut restarted = restore.into_replica::<()>(&test_leader::SETTINGS);
+    assert_eq!(restarted.take_replayed_deletion(), Some(3));
 }

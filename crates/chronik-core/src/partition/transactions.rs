@@ -70,6 +70,14 @@ impl Transactions {
         self.open.get(&producer_id)
     }
 
+    /// The open transactions that a commit marker would commit.
+    pub(crate) fn committable(&self) -> impl Iterator<Item = Open> {
+        self.open
+            .values()
+            .filter(|transaction| !transaction.is_abandoned)
+            .map(|transaction| transaction.open)
+    }
+
     pub fn aborted(&self) -> &AbortedList {
         &self.aborted
     }
@@ -231,6 +239,21 @@ impl Transactions {
         copy.commit(u64::MAX);
         copy.abandon(end_offset);
         copy
+    }
+
+    /// Returns the state after the committed entry `index`.
+    pub(crate) fn copy_as_of(&self, index: u64) -> Transactions {
+        let mut copy = self.clone();
+        copy.truncate(index.saturating_add(1));
+        copy.commit(index);
+        copy
+    }
+
+    /// Ends a backup at `end_offset`. The open transactions of the `committed` producers need no marker, because a consumer
+    /// drops only what the aborted list names. The others are abandoned.
+    pub(crate) fn end_without_markers(&mut self, end_offset: i64, committed: &BTreeSet<i64>) {
+        self.retain_open(|transaction| !committed.contains(&transaction.open.producer.id));
+        self.abandon(end_offset);
     }
 
     pub(super) fn retain_open(&mut self, keeps: impl Fn(&OpenTransaction) -> bool) {

@@ -1,6 +1,6 @@
 //! Decides whether a reassignment may drop a replica of a partition that has objects in the bucket.
 //!
-//! A replica that Raft considers caught up may still lack older records, which it backfills from the bucket. If the
+//! A replica that Raft considers caught up may still lack older records, which it backfills. If the
 //! bucket has lost them, the leaving replica may have the last copy. So that replica stays until each remaining voter
 //! holds what `local.retention.*` says, or at least all that the leaving one has.
 //!
@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use super::membership::{LeaderView, Step, Target};
-use crate::partition::LocalStart;
 use crate::raft::Change;
+use crate::tier::Holding;
 
 /// The replicas whose disks the leader compares before it takes a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,14 +19,6 @@ pub struct Handover {
     pub leaving: u64,
     pub is_leaving_down: bool,
     pub remaining: Vec<u64>,
-}
-
-/// What a replica reports about its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Holding {
-    pub start: LocalStart,
-    /// It has nothing to backfill.
-    pub is_complete: bool,
 }
 
 /// Why the leaving replica has to stay.

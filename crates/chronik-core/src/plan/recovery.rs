@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::catalog::{Catalog, CatalogError, PartitionRecovery, Topic};
+use crate::feature::Feature;
 use crate::ids::{GroupUid, NodeId, ReplicaId};
 use crate::raft::{Install, MAX_POSITION, MAX_TERM, Members, RaftGroup, Trim};
 use crate::wire::{Reader, WireError, Writer};
@@ -31,6 +32,8 @@ pub struct ReplicaLog {
     pub is_damaged: bool,
     /// Its data directory is an older copy. A recovery may keep its log, but it does not vote without one.
     pub is_outdated: bool,
+    /// It depends on the bucket for older records, which another replica may have on its disk.
+    pub is_incomplete: bool,
 }
 
 /// The recovery of a partition, as an operator sees it.
@@ -120,6 +123,7 @@ const SURVEY_WITH_PROMOTION: u8 = 2;
 /// The flags of an encoded [`ReplicaLog`].
 const DAMAGED: u8 = 1;
 const OUTDATED: u8 = 2;
+const INCOMPLETE: u8 = 4;
 
 /// Whether these replicas of one Raft group can elect a leader, and keep one through the membership changes in its log.
 pub fn has_majority(logs: &[ReplicaLog]) -> bool {
@@ -153,6 +157,13 @@ pub fn plan_partition(
     logs.retain(|log| log.replica == catalog.replica_in(partition, log.replica.node()));
     if has_majority(&logs) {
         return None;
+    }
+
+    // Version 0.1.0 ignores this flag, and every survivor must derive the same plan.
+    if catalog.require(Feature::IncompleteReplicas).is_err() {
+        for log in &mut logs {
+            log.is_incomplete = false;
+        }
     }
 
     let kept = most_up_to_date(&logs);
@@ -189,8 +200,9 @@ pub fn plan_partition(
 fn most_up_to_date<'a>(logs: impl IntoIterator<Item = &'a ReplicaLog>) -> Option<&'a ReplicaLog> {
     let logs = logs.into_iter().filter(|log| log.last_index > 0);
     logs.max_by_key(|log| {
-        // Of equal logs, an observer's is kept last: its zone is not meant to have voters.
-        let quality = (!log.is_damaged, log.members.is_voter(log.replica.0));
+        // Of logs with the same records, an observer's is kept last: its zone is not meant to have voters.
+        let is_voter = log.members.is_voter(log.replica.0);
+        let quality = (!log.is_damaged, !log.is_incomplete, is_voter);
         (log.last_term, log.last_index, quality, log.replica)
     })
 }
@@ -235,6 +247,7 @@ impl ReplicaLog {
             pending_voters: group.pending_voters(),
             is_damaged: false,
             is_outdated: false,
+            is_incomplete: false,
         }
     }
 
@@ -252,7 +265,11 @@ impl ReplicaLog {
             out.count(voters.len());
             voters.iter().for_each(|voter| _ = out.u64(*voter));
         }
-        out.u8((u8::from(self.is_damaged) * DAMAGED) | (u8::from(self.is_outdated) * OUTDATED));
+
+        let mut flags = u8::from(self.is_damaged) * DAMAGED;
+        flags |= u8::from(self.is_outdated) * OUTDATED;
+        flags |= u8::from(self.is_incomplete) * INCOMPLETE;
+        out.u8(flags);
     }
 
     fn decode(input: &mut Reader<'_>) -> Result<ReplicaLog, WireError> {
@@ -271,10 +288,12 @@ impl ReplicaLog {
                 .collect::<Result<_, _>>()?,
             is_damaged: false,
             is_outdated: false,
+            is_incomplete: false,
         };
         let flags = input.u8()?;
         log.is_damaged = flags & DAMAGED != 0;
         log.is_outdated = flags & OUTDATED != 0;
+        log.is_incomplete = flags & INCOMPLETE != 0;
 
         if log.last_index < MAX_POSITION {
             Ok(log)

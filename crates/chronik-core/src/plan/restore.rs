@@ -124,6 +124,13 @@ pub fn plan_restore(
             Some(_) => TopicOwners::default(),
             None => old.owners.clone(),
         };
+
+        // The groups of the original do not read a copy. With offsets on it, they would seem to have stopped.
+        let phase = if name == &*old.name {
+            RestorePhase::Offsets
+        } else {
+            RestorePhase::Records
+        };
         topics.push(RestoredTopic {
             new: NewTopic {
                 name: name.to_owned(),
@@ -142,7 +149,7 @@ pub fn plan_restore(
                 source_id: old.id,
                 source_name: old.name.to_string(),
                 bytes: 0,
-                phase: RestorePhase::Offsets,
+                phase,
                 skips_damaged: false,
                 logs: Vec::new(),
             },

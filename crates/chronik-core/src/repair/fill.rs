@@ -306,8 +306,12 @@ impl<'a> Fill<'a> {
             || !self.has_taken_batch
             || !self.pending.is_empty();
 
+        // The peer may have erased the records below the log start offset.
+        let deleted = self.log.start_offset.saturating_sub(base).min(span).max(0);
+        let has_live_records = (span - deleted..=span).contains(&i64::from(header.record_count));
+
         is_within
-            && (self.is_lenient || (is_adjacent && i64::from(header.record_count) == span))
+            && (self.is_lenient || (is_adjacent && has_live_records))
             && u64::try_from(header.leader_epoch) == Ok(entry.term)
             && header.len() == entry.data.len()
             && header.crc == batch::checksum(&entry.data)

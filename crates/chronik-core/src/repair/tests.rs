@@ -383,3 +383,17 @@ fn a_compacted_replica_is_rebuilt_only_from_an_intact_leader_with_a_quorum() {
     assert_eq!(method(&[damaged(0), down], false), Method::Copy);
     assert_eq!(method(&[], false), Method::Copy);
 }
+
+#[test]
+fn a_peer_may_have_erased_the_deleted_records_of_a_batch_but_no_others() {
+    // The second entry has the offsets 2 and 3, and the peer has one of those records.
+    let replicas = [Replica::with(2..=2, Held::Partial)];
+    for (start_offset, is_complete) in [(2, false), (3, true), (4, true)] {
+        let log = LocalLog {
+            start_offset,
+            ..local_log()
+        };
+        let (_, losses) = repair(&log, &replicas, false);
+        assert_eq!(losses.offsets.is_empty(), is_complete, "{start_offset}");
+    }
+}

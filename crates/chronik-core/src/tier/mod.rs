@@ -38,7 +38,7 @@ mod tests;
 #[cfg(test)]
 mod transaction_tests;
 
-pub use backfill::Backfill;
+pub use backfill::{Backfill, Holding, PeerRecords};
 pub use config::{Limits, Settings, TierConfig};
 pub use delay::DeletionDelay;
 pub use job::{Done, Job, PageEdit, Paged, Span, Sweep, Work};

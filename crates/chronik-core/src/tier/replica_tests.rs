@@ -75,6 +75,54 @@ fn nothing_is_backfilled_until_the_leader_has_decided_what_a_switch_off_keeps() 
 }
 
 #[test]
+fn a_replica_has_all_that_there_is_only_if_no_peer_may_have_more() {
+    let config = TierConfig::default();
+    let backfill = Backfill::plan(&trimmed_log(), start_at(20), 0, &config, 100).unwrap();
+    for (peer_offset, is_complete, is_any_silent, expected) in [
+        (19, false, false, PeerRecords::Older),
+        (0, true, true, PeerRecords::Older),
+        (20, false, false, PeerRecords::NothingOlder),
+        (30, false, true, PeerRecords::Unknown),
+        (20, true, true, PeerRecords::NothingOlder),
+    ] {
+        let start = start_at(peer_offset);
+        let reports = [Holding { start, is_complete }];
+        let found = backfill.compare_with_peers(&reports, is_any_silent);
+        assert_eq!(found, expected, "{reports:?}");
+    }
+
+    let alone = backfill.compare_with_peers(&[], false);
+    assert_eq!(alone, PeerRecords::NothingOlder);
+}
+
+#[test]
+fn a_log_that_local_retention_may_have_left_does_not_wait_for_a_dead_peer() {
+    for (ms, own_offset, peer_offset, expected) in [
+        (Some(75), 25, 25, PeerRecords::NothingOlder),
+        (Some(75), 25, 24, PeerRecords::Older),
+        // These replicas certainly lack a record that they should hold.
+        (Some(75), 30, 30, PeerRecords::Unknown),
+        (Some(80), 25, 25, PeerRecords::Unknown),
+        (None, 25, 25, PeerRecords::Unknown),
+    ] {
+        let config = TierConfig {
+            uploads: true,
+            local_retention: Limits { ms, bytes: None },
+            ..TierConfig::default()
+        };
+        let own_start = start_at(own_offset);
+        let backfill = Backfill::plan(&trimmed_log(), own_start, 5, &config, 100).unwrap();
+
+        let reports = [Holding {
+            start: start_at(peer_offset),
+            is_complete: false,
+        }];
+        let found = backfill.compare_with_peers(&reports, true);
+        assert_eq!(found, expected, "{ms:?}, {own_offset}, {peer_offset}");
+    }
+}
+
+#[test]
 fn a_replica_can_supply_an_object_if_it_has_all_records_that_are_not_deleted() {
     let entry = object(10, 20);
     let reupload = Reupload {

@@ -583,7 +583,10 @@ impl Uploader {
     fn plan_sweep(&self, context: &UploadContext<'_>) -> Option<PlannedJob> {
         let manifest = context.log.manifest();
         let is_due = self.next_sweep_ms? <= context.now_ms;
-        let uses_bucket = context.config.uploads || !manifest.is_unused();
+
+        // The tail of a frozen log is in no manifest, and may be all that the partition has ever uploaded.
+        let may_have_tails = context.log.needs_cut() && context.bucket.has_begun_backup();
+        let uses_bucket = context.config.uploads || !manifest.is_unused() || may_have_tails;
         let may_delete = context.expire_as_of_ms.is_some();
         if !is_due || !uses_bucket || !may_delete {
             return None;

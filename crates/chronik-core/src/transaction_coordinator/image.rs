@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::entry::Entry;
+use super::entry::{Entry, Phase};
 use super::record;
+use crate::tier::backup::Commit;
+use crate::transaction::Outcome;
 use crate::wire::WireError;
 
 /// All transactional ids of one partition of `__transaction_state`, as of the records applied so far.
@@ -44,6 +46,20 @@ impl Image {
     pub fn unfinished(&self) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
         let ids = self.unfinished.values();
         ids.filter_map(|id| self.entries.get_key_value(id))
+    }
+
+    /// The committed transactions whose markers may not all be written.
+    pub fn list_commits(&self) -> Vec<Commit> {
+        let mut commits = Vec::new();
+        for (_, entry) in self.unfinished() {
+            if entry.phase == Phase::Prepare(Outcome::Commit) {
+                commits.push(Commit {
+                    producer_id: entry.producer.id,
+                    serial: entry.serial,
+                });
+            }
+        }
+        commits
     }
 
     pub(super) fn find_unfinished(&self, producer_id: i64) -> Option<(&Arc<str>, &Entry)> {

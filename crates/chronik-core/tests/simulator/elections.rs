@@ -56,6 +56,8 @@ struct NodeHost<'a> {
     hosted: &'a BTreeMap<usize, HostedReplica>,
     assignments: &'a [Vec<NodeId>],
     maintenance: &'a [NodeId],
+    incomplete: &'a [NodeId],
+    node: NodeId,
     is_disk_full: bool,
 }
 
@@ -98,6 +100,7 @@ impl Host for NodeHost<'_> {
             is_ranked: false,
             raft: self.hosted.get(&group)?.replica.group(),
             assignment: &self.assignments[group],
+            incomplete: self.incomplete,
         })
     }
 
@@ -111,6 +114,14 @@ impl Host for NodeHost<'_> {
 
     fn is_damaged_on(&self, _: NodeId, _: GroupUid) -> bool {
         false
+    }
+
+    fn incomplete_groups(&self) -> impl Iterator<Item = GroupUid> {
+        let mut groups = Vec::new();
+        if self.incomplete.contains(&self.node) {
+            groups.extend(self.groups());
+        }
+        groups.into_iter()
     }
 
     fn is_disk_full(&self) -> bool {
@@ -133,6 +144,8 @@ pub(crate) fn step_scheduler(world: &mut World, node: usize, event: election::Ev
         hosted: &state.hosted,
         assignments: &world.assignments,
         maintenance: &world.maintenance,
+        incomplete: &world.incomplete,
+        node: node_id(node),
         is_disk_full: state.disk.full_until > world.now,
     };
     let now = Duration::from_micros(world.now * TIME_SCALE);
@@ -288,6 +301,8 @@ fn has_handed_off(world: &World, node: usize) -> bool {
         hosted: &state.hosted,
         assignments: &world.assignments,
         maintenance: &world.maintenance,
+        incomplete: &world.incomplete,
+        node: node_id(node),
         is_disk_full: state.disk.full_until > world.now,
     };
     !state.elections.scheduler.has_transferable_leadership(&host)

@@ -97,7 +97,7 @@ impl World {
                 Action::Respond(ticket, answer) => answers.push((ticket, answer)),
                 Action::HighWatermark(offset) => self.high_watermark(node, group, offset),
                 Action::LogStart(_) => self.coverage.log_starts_advanced += 1,
-                Action::Enlist(..) => {}
+                Action::Erase(_) | Action::Enlist(..) => {}
             }
         }
 

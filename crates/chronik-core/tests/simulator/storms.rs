@@ -179,6 +179,35 @@ fn a_node_in_maintenance_leads_only_what_no_other_node_should() {
 }
 
 #[test]
+fn an_incomplete_replica_leads_only_while_no_complete_one_can() {
+    let mut world = start(30, None);
+    let share = led_by(&world, 0);
+    assert!(share > 0);
+
+    world.incomplete = Vec::from_iter((0..3).map(node_id));
+    let terms = sum_of_terms(&world);
+    world.run_until(world.now + 2000 * MILLISECOND);
+    assert_eq!(sum_of_terms(&world), terms, "no replica is better");
+
+    world.incomplete = vec![node_id(0)];
+    run_until(&mut world, 600, "it hands off", |world| {
+        has_all_leaders(world) && led_by(world, 0) == 0
+    });
+    let terms = sum_of_terms(&world);
+    world.run_until(world.now + 1500 * MILLISECOND);
+    assert_eq!(sum_of_terms(&world), terms, "no leader returns to it");
+
+    world.crash(1, Crash::Kill);
+    run_until(&mut world, 600, "every leader is replaced", has_all_leaders);
+    assert_eq!(led_by(&world, 0), 0);
+
+    world.incomplete.clear();
+    run_until(&mut world, 600, "its leaders return", |world| {
+        led_by(world, 0) == share
+    });
+}
+
+#[test]
 fn preferred_leaders_return_in_one_round_of_balancing() {
     let mut world = start(GROUPS, None);
     // The preferred leader counts as stable after a second. Few ticks keep the test short.

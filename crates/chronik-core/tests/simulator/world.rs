@@ -43,6 +43,8 @@ pub(crate) struct World {
     pub(crate) assignments: Vec<Vec<NodeId>>,
     /// The nodes that the catalog has in maintenance.
     pub(crate) maintenance: Vec<NodeId>,
+    /// The nodes that have reported all their replicas as incomplete.
+    pub(crate) incomplete: Vec<NodeId>,
     /// The members that an operator wants a group to have.
     pub(crate) targets: BTreeMap<usize, Target>,
     pub(crate) trace: Trace,
@@ -161,6 +163,7 @@ impl World {
             histories: Vec::new(),
             assignments: Vec::new(),
             maintenance: Vec::new(),
+            incomplete: Vec::new(),
             targets: BTreeMap::new(),
             trace,
             coverage: Coverage::default(),

@@ -5,7 +5,12 @@
 //!
 //! It continues with the number of groups that have cold files (u64), and for each
 //! its uid, clean offset, number of files (u64) and their descriptors.
+//!
+//! It ends with the deletions that are not erased yet: the time of the checkpoint and the number of periods, and for each
+//! its time, last segment, number of groups, and their uids and offsets (all 64 bits). Version 0.1.0 neither writes nor
+//! reads that part, and ignores it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::slice;
@@ -19,6 +24,7 @@ use crate::format::frame::{u32_at, u64_at};
 use crate::format::segment::{FORMAT_VERSION, LSN_MAX, check_format};
 use crate::record::{GroupUid, StateParts, Trim};
 use crate::write::manifest::GroupState;
+use crate::write::manifest::deletions::{Period, StoredDeletions};
 
 const MAGIC: [u8; 8] = *b"CHRONCKP";
 const CHECKED_FROM: usize = 16;
@@ -34,6 +40,8 @@ pub(crate) struct Checkpoint {
     pub(crate) lsn: u64,
     pub(crate) groups: Vec<(GroupUid, GroupState)>,
     pub(crate) cold: Vec<ColdList>,
+    /// `None` if the program that wrote it did not keep track of them.
+    pub(crate) deletions: Option<StoredDeletions>,
 }
 
 /// The cold files of one group.
@@ -56,7 +64,8 @@ impl Checkpoint {
         let blob_bytes: usize = blobs.flatten().flatten().map(Bytes::len).sum();
         let list_bytes = |list: &ColdList| 3 * 8 + list.files.len() * ColdFile::ENCODED_BYTES;
         let cold_bytes = 8 + self.cold.iter().map(list_bytes).sum::<usize>();
-        GROUPS_FROM + self.groups.len() * GROUP_BYTES + blob_bytes + cold_bytes
+        let deletion_bytes = self.deletions.as_ref().map_or(0, deletion_bytes);
+        GROUPS_FROM + self.groups.len() * GROUP_BYTES + blob_bytes + cold_bytes + deletion_bytes
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -70,6 +79,9 @@ impl Checkpoint {
             encode_group(*uid, group, &mut out);
         }
         encode_cold(&self.cold, &mut out);
+        if let Some(deletions) = &self.deletions {
+            encode_deletions(deletions, &mut out);
+        }
 
         debug_assert_eq!(out.len(), self.file_bytes());
         let checksum = checksum(&out);
@@ -105,10 +117,19 @@ impl Checkpoint {
 
         let cold = decode_cold(&mut cursor)
             .ok_or_else(|| corrupt(cursor.position, "a list of cold files is invalid"))?;
+
+        let mut deletions = None;
+        if cursor.position < bytes.len() {
+            let decoded = decode_deletions(&mut cursor)
+                .ok_or_else(|| corrupt(cursor.position, "the list of deletions is invalid"))?;
+            deletions = Some(decoded);
+        }
+
         Ok(Self {
             lsn: u64_at(bytes, 16),
             groups,
             cold,
+            deletions,
         })
     }
 }
@@ -152,6 +173,50 @@ fn decode_cold(cursor: &mut Cursor<'_>) -> Option<Vec<ColdList>> {
     }
 
     Some(lists)
+}
+
+fn deletion_bytes(deletions: &StoredDeletions) -> usize {
+    let periods = deletions.periods.iter();
+    let numbers: usize = periods.map(|period| 3 + 2 * period.offsets.len()).sum();
+    (2 + numbers) * 8
+}
+
+fn encode_deletions(deletions: &StoredDeletions, out: &mut Vec<u8>) {
+    out.extend_from_slice(&deletions.saved_at_ms.to_le_bytes());
+    out.extend_from_slice(&(deletions.periods.len() as u64).to_le_bytes());
+    for period in &deletions.periods {
+        out.extend_from_slice(&period.began_ms.to_le_bytes());
+        out.extend_from_slice(&u64::from(period.last_segment).to_le_bytes());
+        out.extend_from_slice(&(period.offsets.len() as u64).to_le_bytes());
+        for (group, offset) in &period.offsets {
+            out.extend_from_slice(&group.to_le_bytes());
+            out.extend_from_slice(&offset.to_le_bytes());
+        }
+    }
+}
+
+fn decode_deletions(cursor: &mut Cursor<'_>) -> Option<StoredDeletions> {
+    let saved_at_ms = cursor.number()?.cast_signed();
+    let mut periods = Vec::new();
+    for _ in 0..cursor.number()? {
+        let began_ms = cursor.number()?.cast_signed();
+        let last_segment = u32::try_from(cursor.number()?).ok()?;
+        let mut offsets = BTreeMap::new();
+        for _ in 0..cursor.number()? {
+            offsets.insert(cursor.number()?, cursor.number()?);
+        }
+
+        periods.push(Period {
+            began_ms,
+            last_segment,
+            offsets,
+        });
+    }
+
+    Some(StoredDeletions {
+        saved_at_ms,
+        periods,
+    })
 }
 
 /// Returns the parts of each blob.
@@ -276,11 +341,20 @@ mod tests {
             clean_offset: 9,
             files: (1..=files).map(file).collect(),
         };
+        let period = Period {
+            began_ms: -4,
+            last_segment: 2,
+            offsets: BTreeMap::from([(5, 8)]),
+        };
 
         Checkpoint {
             lsn: 3,
             groups: vec![(5, GroupState::default())],
             cold: vec![list],
+            deletions: Some(StoredDeletions {
+                saved_at_ms: 6,
+                periods: vec![period],
+            }),
         }
     }
 
@@ -296,6 +370,15 @@ mod tests {
             bytes[8] -= 1;
             assert_eq!(decode(bytes), None);
         }
+    }
+
+    #[test]
+    fn a_checkpoint_of_the_first_release_says_nothing_about_deletions() {
+        let released = Checkpoint {
+            deletions: None,
+            ..checkpoint(3)
+        };
+        assert_eq!(decode(released.encode()), Some(released));
     }
 
     proptest! {

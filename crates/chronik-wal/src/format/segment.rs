@@ -362,7 +362,8 @@ impl Drop for Segment {
         if *self.retired.get_mut() {
             // If the maintenance thread is gone, the first checkpoint after the next start finds the segment
             // dead again.
-            self.maintenance.free(std::mem::take(&mut self.path));
+            let path = std::mem::take(&mut self.path);
+            self.maintenance.free(self.number, path);
         }
     }
 }

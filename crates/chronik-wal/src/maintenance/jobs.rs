@@ -12,7 +12,7 @@ use crate::record::GroupUid;
 
 #[derive(Debug, Default)]
 struct Freed {
-    segments: Vec<PathBuf>,
+    segments: Vec<(u32, PathBuf)>,
     cold: Vec<(GroupUid, ColdFile)>,
 }
 
@@ -58,8 +58,8 @@ impl Jobs {
 
     /// Lists a segment for recycling. The thread that drops the last reference can neither block on the queue nor retry
     /// later.
-    pub(crate) fn free(&self, segment: PathBuf) {
-        lock(&self.freed).segments.push(segment);
+    pub(crate) fn free(&self, number: u32, path: PathBuf) {
+        lock(&self.freed).segments.push((number, path));
         // If the queue is full, the jobs in it also make the maintenance thread check the list.
         self.try_send(Job::Recycle);
     }
@@ -94,7 +94,7 @@ impl JobReceiver {
         !lock(&self.freed).segments.is_empty()
     }
 
-    pub(crate) fn take_freed(&self) -> Option<PathBuf> {
+    pub(crate) fn take_freed(&self) -> Option<(u32, PathBuf)> {
         lock(&self.freed).segments.pop()
     }
 
@@ -121,7 +121,7 @@ mod tests {
     fn no_freed_segment_is_lost_however_many_there_are() {
         let (jobs, taken) = Jobs::new();
         for number in 0..3 * QUEUE_JOBS {
-            jobs.free(number.to_string().into());
+            jobs.free(number as u32, number.to_string().into());
         }
         assert!(matches!(taken.next(None), Ok(Job::Recycle)));
         let freed = std::iter::from_fn(|| taken.take_freed());

@@ -14,11 +14,11 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use crate::cold::ColdDirectory;
-use crate::error::WalError;
+use crate::error::{FileId, ReplaceError, WalError};
 use crate::format::checkpoint::Checkpoint;
 use crate::format::index_file::{RowRange, SealEvent, SealedRows};
 use crate::format::segment::{Layout, Segment, rows_path};
-use crate::io::{is_disk_full, replace_file, sync_directory, usize_of};
+use crate::io::{is_disk_full, replace_file, sync_directory, usize_of, zero_from};
 use crate::limits::{
     PREALLOCATION_BYTES_PER_S, UNLINK_BYTES_PER_S, UNLINK_MIN_BYTES, WINDOW_BYTES,
 };
@@ -53,6 +53,8 @@ pub(crate) enum Job {
     SpareTaken,
     /// The WAL thread gave up a spare segment.
     RemoveSpare(PathBuf),
+    /// Makes the removal of spares durable, once no cold file waits to be unlinked.
+    SyncPool,
     /// A reader has rebuilt this index file; the job only passes that on.
     Healed(PathBuf),
     Stop,
@@ -74,6 +76,8 @@ pub(crate) struct SealJob {
     pub(crate) first_lsn: u64,
     pub(crate) last_lsn: u64,
     pub(crate) events: Vec<(GroupUid, SealEvent)>,
+    /// Where its frames end, if the rest of the file may hold deleted records from an earlier use.
+    pub(crate) stale_from: Option<u64>,
 }
 
 /// What the other threads of the log tell the WAL thread.
@@ -90,14 +94,23 @@ pub(crate) enum Report {
     },
     SpareReady {
         path: PathBuf,
+        /// The segment that it was before, unless it is filled with zeros.
+        previous_segment: Option<u32>,
     },
-    Recycled,
+    Recycled {
+        segment: u32,
+    },
+    PoolSynced,
     Healed(PathBuf),
-    /// Cold files or a spare were unlinked, so there is more free space.
-    Unlinked,
+    /// These cold files or a spare were unlinked, so there is more free space.
+    Unlinked(Vec<FileId>),
     /// The mover has seen all files of earlier processes.
     Swept,
     Moved(Moved),
+    Cut {
+        group: GroupUid,
+        result: Result<(), ReplaceError>,
+    },
     Request(Request),
     Failed(WalError),
 }
@@ -123,6 +136,10 @@ pub(crate) struct Maintenance {
     due: Option<Instant>,
     /// Unlinking has its own pace, so that a large deletion delays nothing else.
     next_unlink: Instant,
+    /// The cold files that were unlinked since the last report.
+    unlinked: Vec<FileId>,
+    /// A [`Job::SyncPool`] has yet to be answered.
+    is_pool_sync_due: bool,
 }
 
 impl Maintenance {
@@ -150,6 +167,8 @@ impl Maintenance {
             has_sealed: false,
             due,
             next_unlink: Instant::now(),
+            unlinked: Vec::new(),
+            is_pool_sync_due: false,
         }
     }
 
@@ -182,7 +201,7 @@ impl Maintenance {
             };
 
             self.unlink_one();
-            if let Err(error) = done {
+            if let Err(error) = done.and_then(|()| self.sync_pool_if_due()) {
                 self.report(Report::Failed(error));
                 break;
             }
@@ -204,15 +223,36 @@ impl Maintenance {
         {
             let bytes =
                 std::fs::metadata(self.cold.path(group, &file)).map_or(0, |file| file.len());
-            let _ = self.cold.remove(group, &file);
+            if self.cold.remove(group, &file).is_ok() {
+                self.unlinked.push(FileId::Cold {
+                    group,
+                    first_index: file.first_index,
+                    generation: file.generation,
+                });
+            }
             if !self.counters.is_disk_full() {
                 let pause = throttle_delay(bytes.max(UNLINK_MIN_BYTES), UNLINK_BYTES_PER_S);
                 self.next_unlink = Instant::now() + pause;
             }
             if !self.jobs.has_unlinked() {
-                self.report(Report::Unlinked);
+                let files = std::mem::take(&mut self.unlinked);
+                self.report(Report::Unlinked(files));
             }
         }
+    }
+
+    /// The report ends an erasure, so it waits for all unlinks. The WAL thread cannot wait for the files that its manifest
+    /// never listed: those that an earlier process has left, and those of a round or a replacement that it has refused.
+    fn sync_pool_if_due(&mut self) -> Result<(), WalError> {
+        if !self.is_pool_sync_due || self.jobs.has_unlinked() {
+            return Ok(());
+        }
+        self.is_pool_sync_due = false;
+
+        let directory = self.pool.directory();
+        sync_directory(directory).map_err(|source| failed("sync", directory, source))?;
+        self.report(Report::PoolSynced);
+        Ok(())
     }
 
     fn do_job(&mut self, job: Job) -> Result<(), WalError> {
@@ -250,8 +290,9 @@ impl Maintenance {
                 self.pool.taken();
                 remove_if_exists(&path).map_err(|source| failed("remove", &path, source))?;
                 // The report also wakes the WAL thread, which may have more spares to remove than the queue holds.
-                self.report(Report::Unlinked);
+                self.report(Report::Unlinked(Vec::new()));
             }
+            Job::SyncPool => self.is_pool_sync_due = true,
             Job::Stop => {}
         }
 
@@ -335,7 +376,13 @@ impl Maintenance {
             let sealed = SealedRows::from_events(job.last_lsn, &mut job.events);
             let bytes = sealed.encode(number, job.segment.salt(), job.first_lsn, job.last_lsn);
             let path = job.segment.rows_path();
-            match replace_file(&path, &bytes) {
+
+            // The index file comes second, so that a start after a crash finds the segment unsealed and zeroes it again.
+            let zeroed = match job.stale_from {
+                Some(position) => zero_from(job.segment.path(), position),
+                None => Ok(()),
+            };
+            match zeroed.and_then(|()| replace_file(&path, &bytes)) {
                 Ok(()) => {
                     self.has_sealed = true;
                     job.segment.set_sealed(job.first_lsn, job.last_lsn);
@@ -388,21 +435,26 @@ impl Maintenance {
 
     fn recycle_one(&mut self) -> Result<(), WalError> {
         match self.jobs.take_freed() {
-            Some(path) => self.recycle(&path),
+            Some((number, path)) => self.recycle(number, &path),
             None => Ok(()),
         }
     }
 
-    fn recycle(&mut self, path: &Path) -> Result<(), WalError> {
+    fn recycle(&mut self, number: u32, path: &Path) -> Result<(), WalError> {
         // Remove the index file first: a segment without one is rescanned.
         let spare = remove_if_exists(&rows_path(path)).and_then(|()| self.pool.recycle(path));
         let spare = spare.map_err(|source| failed("recycle", path, source))?;
         let directory = &self.layout.log;
         sync_directory(directory).map_err(|source| failed("sync", directory, source))?;
-        self.report(Report::Recycled);
+
+        // The spare is reported first. Otherwise an erasure could end in between, without knowing of the file.
         if let Some(path) = spare {
-            self.report(Report::SpareReady { path });
+            self.report(Report::SpareReady {
+                path,
+                previous_segment: Some(number),
+            });
         }
+        self.report(Report::Recycled { segment: number });
 
         self.check_reserve();
         Ok(())
@@ -426,7 +478,10 @@ impl Maintenance {
                     .pool
                     .finish(preallocation)
                     .map_err(|source| failed("preallocate", self.pool.directory(), source))?;
-                self.report(Report::SpareReady { path });
+                self.report(Report::SpareReady {
+                    path,
+                    previous_segment: None,
+                });
             }
             Err(error) if is_disk_full(&error) => {
                 preallocation.abandon();

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::cold::{ColdDirectory, ColdError, ColdFile, ColdReader, DamagedRange};
 use crate::error::{Damage, FileId, ReadError};
 use crate::maintenance::jobs::Jobs;
-use crate::options::{Options, StageHook};
+use crate::options::{CutEntry, Options, StageHook};
 use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, Trim};
 use crate::stats::Counters;
@@ -21,6 +21,7 @@ pub(crate) struct ColdContext {
     /// Above the generation of every file on disk, once the mover has looked for unknown files.
     pub(crate) next_generation: AtomicU64,
     pub(crate) direct: bool,
+    pub(crate) cut_entry: CutEntry,
     pub(crate) on_stage: StageHook,
 }
 
@@ -33,6 +34,7 @@ impl ColdContext {
             counters: Arc::default(),
             next_generation: AtomicU64::new(1),
             direct,
+            cut_entry: options.cut_entry,
             on_stage: options.on_stage.clone(),
         }
     }

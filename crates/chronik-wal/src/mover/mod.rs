@@ -2,8 +2,10 @@
 //!
 //! The WAL thread plans a round. The mover reads each segment once, writes all files, syncs them, and reports. The WAL
 //! thread then changes the manifest and asks for a checkpoint, and only that frees the segments. Compaction, repair and
-//! scrubbing use the same parts on the callers' threads.
+//! scrubbing use the same parts on the callers' threads. Between two rounds, the mover also cuts deleted records out of
+//! cold files.
 
+pub(crate) mod cut;
 pub(crate) mod held;
 pub(crate) mod live;
 pub(crate) mod output;
@@ -24,7 +26,7 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use crate::cold::{ColdFile, WritePool};
-use crate::error::{Damage, WalError};
+use crate::error::{Damage, ReplaceError, WalError};
 use crate::io::is_disk_full;
 use crate::limits::{
     MOVE_BUFFER_BYTES, MOVE_BYTES_PER_S, MOVE_IDLE_BYTES_PER_S, MOVE_SYNC_COST_BYTES,
@@ -36,14 +38,22 @@ use crate::record::{GroupUid, MovePolicy, Row};
 use crate::stats::Counters;
 use crate::write::appender::AbortOnPanic;
 
+use self::cut::{Cut, cut_files};
 use self::held::{ColdContext, HeldFile};
 use self::live::{LiveEntries, Source};
 use self::output::{Output, Written, sync_root};
 use self::pace::Pace;
-use self::store::Reporter;
+use self::store::ColdStore;
 
 /// A mover that has had no round for this long gives up its buffers and its writing threads.
 const POOL_IDLE_AFTER: Duration = Duration::from_secs(30);
+
+/// A job for the mover, which has one at a time.
+#[derive(Debug)]
+pub(crate) enum MoverJob {
+    Round(Round),
+    Cut(Cut),
+}
 
 /// What one round moves.
 #[derive(Debug, Default)]
@@ -88,23 +98,31 @@ pub(crate) struct MovedGroup {
 }
 
 /// The mover's thread. `known` are the files of the checkpoint that the log started from.
-pub(crate) fn run(
-    context: &Arc<ColdContext>,
-    known: Vec<(GroupUid, ColdFile)>,
-    rounds: &Receiver<Round>,
-    reporter: &Reporter,
-) {
+pub(crate) fn run(store: &ColdStore, known: Vec<(GroupUid, ColdFile)>, jobs: &Receiver<MoverJob>) {
     let _abort = AbortOnPanic;
+    let ColdStore { context, reporter } = store;
     run_in_background(&context.counters, || sweep::discard_unknown(context, known));
     reporter.send(Report::Swept);
 
-    while let Ok(first) = rounds.recv() {
+    while let Ok(first) = jobs.recv() {
         let pool = Arc::new(WritePool::with_threads(MOVE_WRITES_IN_FLIGHT));
         let mut next = Some(first);
-        while let Some(round) = next {
-            reporter.send(Report::Moved(move_round(context, &pool, round)));
-            next = rounds.recv_timeout(POOL_IDLE_AFTER).ok();
+        while let Some(job) = next {
+            reporter.send(match job {
+                MoverJob::Round(round) => Report::Moved(move_round(context, &pool, round)),
+                MoverJob::Cut(cut) => run_cut(store, &cut),
+            });
+            next = jobs.recv_timeout(POOL_IDLE_AFTER).ok();
         }
+    }
+}
+
+fn run_cut(store: &ColdStore, cut: &Cut) -> Report {
+    let mut result = Err(ReplaceError::Stopped);
+    run_in_background(&store.context.counters, || result = cut_files(store, cut));
+    Report::Cut {
+        group: cut.group,
+        result,
     }
 }
 

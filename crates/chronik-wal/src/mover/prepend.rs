@@ -1,10 +1,11 @@
-//! Puts the entries of an object in front of a group's log, which moves its trim point back.
+//! Puts older entries in front of a group's log, which moves its trim point back.
 //!
 //! This is a [`crate::Replacement`] that begins before the log does. No record is written for it: the next checkpoint
 //! stores the new files and the new trim point together, and a crash before that leaves the log as it was.
 
 use crate::cold::{Footer, Item};
 use crate::error::ReplaceError;
+use crate::mover::replacement::Replacement;
 use crate::mover::store::{ColdStore, Wanted};
 use crate::read::index::From;
 use crate::record::{GroupUid, Trim};
@@ -17,9 +18,29 @@ pub(crate) struct Prepend {
     pub(crate) old_trim_index: u64,
 }
 
-const MISFIT: &str = "the object's records do not lead up to the start of the local log";
+const MISFIT: &str = "the older records do not lead up to the start of the local log";
 
 impl ColdStore {
+    /// Begins to add the entries after `new_trim` in front of the log, which must still begin at `first_index`. The caller
+    /// writes all entries before that one, and commits with the clean offset 0.
+    pub fn begin_prepend(
+        &self,
+        group: GroupUid,
+        first_index: u64,
+        new_trim: Trim,
+    ) -> Result<Replacement, ReplaceError> {
+        let old_trim_index = first_index.saturating_sub(1);
+        if new_trim.index >= old_trim_index {
+            return Err(ReplaceError::Invalid(MISFIT));
+        }
+
+        let prepend = Prepend {
+            new_trim,
+            old_trim_index,
+        };
+        self.begin(group, Wanted::Prepend(prepend))
+    }
+
     /// Adds those entries of a whole object that precede the log, which must still begin at `first_index` and
     /// `first_offset`. If the object ends earlier, a gap follows it. The group's clean offset becomes 0.
     ///
@@ -44,11 +65,7 @@ impl ColdStore {
             term: footer.terms()[0].term,
             offset: summary.first_offset,
         };
-        let prepend = Prepend {
-            new_trim,
-            old_trim_index,
-        };
-        let mut replacement = self.begin(group, Wanted::Prepend(prepend))?;
+        let mut replacement = self.begin_prepend(group, first_index, new_trim)?;
 
         for number in footer.blocks_from(From::Index(0)) {
             let block = footer

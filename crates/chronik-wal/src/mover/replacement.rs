@@ -84,6 +84,10 @@ impl Replacement {
         self.next_index
     }
 
+    pub(crate) fn install_lsn(&self) -> u64 {
+        self.lease.install_lsn
+    }
+
     /// The last entry that is replaced.
     pub fn last_index(&self) -> u64 {
         *self.lease.last_index

@@ -101,6 +101,18 @@ impl Plan {
         *max_bytes
     }
 
+    /// Lets a plan from [`crate::Index::plan`] begin at a later entry. A reader may still be given some earlier ones.
+    pub fn skip_to(&mut self, index: u64) {
+        if let Pick::Bytes { from, .. } = &mut self.pick {
+            *from = From::Index(index);
+        }
+
+        self.parts.retain(|part| match part {
+            Part::Rows { rows, .. } => rows.last().is_some_and(|row| row.index >= index),
+            Part::Run { last_index, .. } | Part::Sealed { last_index, .. } => *last_index >= index,
+        });
+    }
+
     /// Returns the newest record timestamp of the first entry that a read would return, without reading an entry of the
     /// WAL. It may read other files, so call it where blocking is allowed.
     pub fn first_timestamp(&self) -> Option<i64> {

@@ -49,13 +49,14 @@ use crate::format::checkpoint::Checkpoint;
 use crate::format::frame::{RecordHeader, RecordView};
 use crate::format::index_file::{Directory, SealEvent, SealedRows};
 use crate::format::segment::{Segment, SegmentHeader};
-use crate::io::{drop_cache, open_read, open_write, replace_file};
+use crate::io::{drop_cache, open_read, open_write, replace_file, zero_from};
 use crate::maintenance::jobs::{JobReceiver, Jobs};
 use crate::mover::held::ColdContext;
 use crate::options::Options;
 use crate::read::index::Index;
 use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, Kind, Row, Trim};
+use crate::write::manifest::deletions::Deletions;
 use crate::write::manifest::{LogManifest, NO_SEGMENT};
 
 /// The state of a recovery. The caller reads the results from the fields that it can see.
@@ -97,6 +98,8 @@ pub(super) struct Replay<'a> {
     // Repairs are written only when the whole log has proved consistent, so that a failed start leaves the evidence.
     rebuilt_index_files: Vec<(Arc<Segment>, Vec<u8>)>,
     rebuilt_headers: Vec<(PathBuf, SegmentHeader)>,
+    /// Where the frames end in segments whose seal was interrupted. Deleted records of an earlier use may follow.
+    stale_tails: Vec<FilePosition>,
 
     // Segments and cold files keep handles to these, so they are created here and passed on to the running log.
     pub(super) context: Arc<ColdContext>,
@@ -119,6 +122,8 @@ struct RebuiltIndex {
     directory: Directory,
     bytes: Vec<u8>,
     are_all_frames_intact: bool,
+    /// Where the frames end.
+    end_position: u64,
 }
 
 impl<'a> Replay<'a> {
@@ -136,6 +141,14 @@ impl<'a> Replay<'a> {
             // Segments may still hold entries that are trimmed. `apply_checkpoint_bounds` removes them later.
             index.reset(uid, Trim::default());
             manifest.add_group(uid, state);
+        }
+
+        // Version 0.1.0 kept no track of deletions, so any of its segments may hold deleted records.
+        let has_unknown_deletions = checkpoint.deletions.is_none() && checkpoint.lsn > 0;
+        let deletions = manifest.deletions_mut();
+        *deletions = Deletions::load(checkpoint.deletions.unwrap_or_default(), options);
+        if has_unknown_deletions {
+            deletions.note_deletion();
         }
 
         let (jobs, job_receiver) = Jobs::new();
@@ -173,6 +186,7 @@ impl<'a> Replay<'a> {
             losses: Losses::default(),
             rebuilt_index_files: Vec::new(),
             rebuilt_headers: Vec::new(),
+            stale_tails: Vec::new(),
             context,
             files,
             jobs,
@@ -389,6 +403,12 @@ impl<'a> Replay<'a> {
         for (path, header) in self.rebuilt_headers.drain(..) {
             header::rewrite_header(&path, &header);
         }
+        for tail in self.stale_tails.drain(..) {
+            if zero_from(&tail.path, tail.position).is_err() {
+                // A later erasure then removes the whole segment.
+                self.manifest.deletions_mut().note_deletion();
+            }
+        }
         for (segment, bytes) in self.rebuilt_index_files.drain(..) {
             let index_path = segment.rows_path();
             if replace_file(&index_path, &bytes).is_err() {
@@ -485,6 +505,12 @@ impl<'a> Replay<'a> {
         if rebuilt.are_all_frames_intact && !self.salvage.is_read_only() {
             segment.set_sealed(directory.first_lsn, directory.last_lsn);
             self.rebuilt_index_files.push((segment, rebuilt.bytes));
+
+            // Only the next segment proves that no frame follows.
+            if known_last_lsn.is_some() && self.manifest.deletions().oldest().is_some() {
+                let tail = FilePosition::new(&file.path, rebuilt.end_position);
+                self.stale_tails.push(tail);
+            }
         } else {
             segment
                 .keep_rows_in_memory(&rebuilt.bytes)
@@ -567,6 +593,7 @@ impl<'a> Replay<'a> {
                 ranges: sealed.ranges,
             },
             are_all_frames_intact,
+            end_position: end.position,
         })
     }
 

@@ -28,7 +28,9 @@ use crate::read::open_files::OpenFiles;
 use crate::read::reader::Reader;
 use crate::record::GroupUid;
 use crate::stats::Counters;
-use crate::write::appender::{Active, Appender, Command, LoopState, Moves, NextSegment};
+use crate::write::appender::{
+    Active, Appender, Command, LoopState, Moves, NextSegment, Spare, UNKNOWN_SEGMENT,
+};
 use crate::write::manifest::LogManifest;
 use crate::write::manifest::rules::Rules;
 use crate::write::writer::Writer;
@@ -76,6 +78,8 @@ impl Recovered {
             Rules::new(&parts.options).keep_bytes(),
         );
         Counters::set(&counters.index_budget_bytes, parts.options.index_bytes);
+        let erase_within_ms = parts.manifest.deletions().deadline_ms().unsigned_abs();
+        Counters::set(&counters.erase_within_ms, erase_within_ms);
         Counters::set(&counters.durable_lsn, durable_lsn);
         Counters::set(&counters.checkpoint_lsn, self.checkpoint_lsn);
 
@@ -102,21 +106,22 @@ impl Recovered {
             context: parts.context,
             reporter,
         };
-        let (rounds, round_receiver) = sync_channel(1);
+        let (mover_jobs, mover_receiver) = sync_channel(1);
         let store = cold_store.clone();
         let known = parts.known_cold;
         let mover = spawn("wal-mover", &parts.layout.log, move || {
-            mover::run(&store.context, known, &round_receiver, &store.reporter)
+            mover::run(&store, known, &mover_receiver)
         })?;
 
         // The other replayed segments are full, and get their index files in the background.
+        let has_deletions = parts.manifest.deletions().oldest().is_some();
         let backlog: VecDeque<Job> = parts
             .unsealed
             .into_iter()
-            .map(|full| Job::Seal(full.into_seal_job()))
+            .map(|full| Job::Seal(full.into_seal_job(has_deletions)))
             .collect();
         let log = parts.layout.log.clone();
-        let moves = Moves::new(rounds, mover, &parts.options, parts.spares.len());
+        let moves = Moves::new(mover_jobs, mover, &parts.options, parts.spares.len());
         let mut appender = Appender {
             state: LoopState::new(parts.options.frame_max, backlog),
             options: parts.options,
@@ -125,7 +130,7 @@ impl Recovered {
             manifest: parts.manifest,
             active,
             next_lsn,
-            spares: parts.spares.into(),
+            spares: parts.spares.into_iter().map(inherit_spare).collect(),
             counters: Arc::clone(&counters),
             commands: command_receiver,
             reports: report_receiver,
@@ -136,6 +141,7 @@ impl Recovered {
             sink,
         };
         appender.count_segments();
+        appender.date_deletions();
 
         let thread = spawn("chronik-wal", &log, move || appender.run())?;
         let writer = Writer {
@@ -174,7 +180,7 @@ impl Parts {
         first_lsn: u64,
         direct: bool,
     ) -> Result<Active, OpenError> {
-        let spare = self.spares.pop();
+        let spare = self.spares.pop().map(inherit_spare);
         if spare.is_some() {
             self.pool.taken();
         }
@@ -190,7 +196,7 @@ impl Parts {
             segment_bytes: self.options.segment_bytes,
         };
         let new_file = next_segment
-            .activate_file(spare.as_deref())
+            .activate_file(spare.as_ref())
             .map_err(|source| io_error("create", &path, source))?;
 
         let segment = Arc::new(Segment::new(
@@ -216,7 +222,15 @@ impl Parts {
             first_lsn,
             events: Vec::new(),
             erased_entries: 0,
+            previous_segment: new_file.previous_segment,
         })
+    }
+}
+
+fn inherit_spare(path: PathBuf) -> Spare {
+    Spare {
+        path,
+        previous_segment: Some(UNKNOWN_SEGMENT),
     }
 }
 
@@ -233,11 +247,13 @@ pub(super) struct Unsealed {
 }
 
 impl Unsealed {
-    fn into_seal_job(self) -> SealJob {
+    /// `has_deletions` says whether the checkpoint lists any. Those that were replayed cover this segment as a whole.
+    fn into_seal_job(self, has_deletions: bool) -> SealJob {
         let Self {
             segment,
             first_lsn,
             last_lsn,
+            position,
             events,
             ..
         } = self;
@@ -246,6 +262,7 @@ impl Unsealed {
             first_lsn,
             last_lsn,
             events,
+            stale_from: if has_deletions { Some(position) } else { None },
         }
     }
 }
@@ -276,6 +293,7 @@ fn reopen_as_active(newest: Unsealed, direct: bool) -> Result<Active, OpenError>
             .map(|(_, event)| event.omitted_entries())
             .sum(),
         events,
+        previous_segment: Some(UNKNOWN_SEGMENT),
     })
 }
 

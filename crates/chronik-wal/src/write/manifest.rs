@@ -2,6 +2,7 @@
 //! hold live entries. The WAL thread feeds it every record it writes, and recovery every record it finds.
 
 mod cold;
+pub(crate) mod deletions;
 pub(crate) mod reserve;
 pub(crate) mod rounds;
 pub(crate) mod rules;
@@ -11,16 +12,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_fault::injected;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
+use crate::error::FileId;
 use crate::format::frame::{RecordHeader, record_bytes};
 use crate::format::index_file::RowRange;
 use crate::format::segment::Segment;
 use crate::mover::held::HeldFile;
-use crate::record::{GroupUid, Kind, Row, StateParts, Trim};
+use crate::record::{GroupUid, Kind, Row, StateParts, Trim, flags};
 use crate::stats::MoveRule;
 
 use self::cold::GroupCold;
+use self::deletions::Deletions;
 use self::rules::DueEntries;
 
 /// The segment of the placeholders between sealed segments. It has no files.
@@ -128,6 +131,11 @@ impl SegmentUse {
         self.file_bytes.saturating_sub(self.live_bytes)
     }
 
+    /// Whether it is sealed, and either is empty or has yet to be marked for the mover.
+    pub(crate) fn needs_checkpoint_to_leave(&self) -> bool {
+        self.sealed && (self.live_spans == 0 || self.due.is_none())
+    }
+
     /// Whether it takes a move to free it. One without live entries needs only a checkpoint.
     fn is_movable(&self) -> bool {
         self.sealed && self.live_spans > 0
@@ -160,6 +168,9 @@ pub(crate) struct LogManifest {
     segments: BTreeMap<u32, SegmentUse>,
     /// Cold files that the checkpoint on disk may still list.
     dropped: Vec<HeldFile>,
+    /// Segments and cold files that have left the log, until the maintenance thread has recycled or unlinked them.
+    departed: FxHashSet<FileId>,
+    deletions: Deletions,
     cold_totals: ColdTotals,
     /// The owner may be waiting for entries to be moved.
     has_wanted: bool,
@@ -229,7 +240,35 @@ impl LogManifest {
     }
 
     pub(crate) fn remove_segment(&mut self, number: u32) -> Option<Arc<Segment>> {
-        self.segments.remove(&number).map(|gone| gone.segment)
+        let removed = self.segments.remove(&number)?;
+
+        // Every start removes the segment of the placeholders. It has no file, so an erasure would wait for ever for the
+        // report that it was recycled.
+        if number != NO_SEGMENT {
+            self.departed.insert(FileId::Segment(number));
+        }
+        Some(removed.segment)
+    }
+
+    pub(crate) fn departed_files(&self) -> impl Iterator<Item = FileId> {
+        self.departed.iter().copied()
+    }
+
+    pub(crate) fn is_departing(&self, file: FileId) -> bool {
+        self.departed.contains(&file)
+    }
+
+    /// A file that had left the log was recycled or unlinked.
+    pub(crate) fn forget_file(&mut self, file: FileId) {
+        self.departed.remove(&file);
+    }
+
+    pub(crate) fn deletions(&self) -> &Deletions {
+        &self.deletions
+    }
+
+    pub(crate) fn deletions_mut(&mut self) -> &mut Deletions {
+        &mut self.deletions
     }
 
     pub(crate) fn contains(&self, uid: GroupUid) -> bool {
@@ -292,6 +331,15 @@ impl LogManifest {
             .groups
             .get_mut(&header.group)
             .ok_or(SequenceError::UnknownGroup)?;
+        let discards_log = matches!(header.kind, Kind::SnapshotInstall | Kind::GroupDestroy);
+        if discards_log {
+            self.deletions.forget_group(header.group);
+            // A log that has used no offset has never had a record.
+            if group.state.next_offset > 0 {
+                self.deletions.note_deletion();
+            }
+        }
+
         match header.kind {
             Kind::GroupCreate => {}
             Kind::Entry => return self.append(header, segment),
@@ -307,6 +355,9 @@ impl LogManifest {
                 }
             }
             Kind::TrimPrefix => {
+                if header.flags & flags::ERASURE != 0 {
+                    self.deletions.note_offset(header.group, trim.offset);
+                }
                 if trim.index > group.state.last_index {
                     return Err(SequenceError::Gap {
                         last_index: group.state.last_index,

@@ -7,6 +7,7 @@ mod cold;
 mod damage;
 mod density;
 mod erased_runs;
+mod erasure;
 mod full_disk;
 mod kill;
 mod model;

@@ -5,16 +5,17 @@
 //!
 //! Failed writes are ignored, because a verification must also work with a bucket that is full or read-only.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use chronik_core::partition::manifest::Object;
 use chronik_core::tier::backup::PartitionBackup;
-use chronik_core::tier::backup::layout::{BACKUPS, flag_key};
+use chronik_core::tier::backup::layout::{BACKUPS, DAMAGED_DESCRIPTION, flag_key};
 
 use crate::bucket::{Bucket, BucketError};
-use crate::remote::backups::{RootCache, StoredBackup};
+use crate::remote::backup_damage::{Suspects, UnflaggedBackups};
+use crate::remote::backups::RootCache;
 
-/// The cause for damage to the backup's own parts. Any other cause is the key of an object.
-const DESCRIPTION: &str = "the description of the backup";
 const MAX_CAUSE_BYTES: u64 = 1024;
 
 pub(super) struct DamageFlags {
@@ -23,8 +24,7 @@ pub(super) struct DamageFlags {
     id: u64,
     /// Empty if it has no flag.
     cause: Bytes,
-    /// The other backups that have no flag.
-    unflagged: Vec<StoredBackup>,
+    others: UnflaggedBackups,
 }
 
 impl DamageFlags {
@@ -34,12 +34,11 @@ impl DamageFlags {
         id: u64,
     ) -> Result<DamageFlags, BucketError> {
         let survey = roots.survey(bucket).await?;
-        let flagged = survey.listing.flagged;
-        let mut unflagged = survey.readable;
-        unflagged.retain(|other| other.root().id != id && !flagged.contains(&other.root().id));
+        let mut others = UnflaggedBackups::new(bucket, &survey);
+        others.remove(id);
 
         let mut cause = Bytes::new();
-        if flagged.contains(&id) {
+        if survey.listing.flagged.contains(&id) {
             for object in bucket.list(BACKUPS).await? {
                 if object.key == flag_key(id) {
                     let read = bucket.get(&object.key, 0..object.size.min(MAX_CAUSE_BYTES));
@@ -52,12 +51,13 @@ impl DamageFlags {
             bucket: bucket.clone(),
             id,
             cause,
-            unflagged,
+            others,
         })
     }
 
     pub(super) async fn on_description_checked(&mut self, is_damaged: bool) {
-        self.update_own(Bytes::from(DESCRIPTION), is_damaged).await;
+        self.update_own(Bytes::from(DAMAGED_DESCRIPTION), is_damaged)
+            .await;
     }
 
     /// Also flags the other backups that share a damaged object.
@@ -68,28 +68,17 @@ impl DamageFlags {
         is_damaged: bool,
     ) {
         let cause = Bytes::from(partition.object_key(object));
-        self.update_own(cause.clone(), is_damaged).await;
+        self.update_own(cause, is_damaged).await;
         if !is_damaged {
             return;
         }
 
-        for other in std::mem::take(&mut self.unflagged) {
-            let loaded = other
-                .load_partition(partition.topic, partition.partition)
-                .await;
-            let shares_object = match loaded {
-                Ok(Some(found)) => found.objects.iter().any(|named| named.name == object.name),
-                _ => false,
-            };
-            if shares_object {
-                _ = self
-                    .bucket
-                    .put(&flag_key(other.root().id), cause.clone())
-                    .await;
-            } else {
-                self.unflagged.push(other);
-            }
-        }
+        let names = BTreeSet::from([object.name]);
+        let suspects = Suspects::Named(&names);
+        let check = self
+            .others
+            .check_partition(partition.topic, partition.partition, suspects);
+        _ = Box::pin(check).await;
     }
 
     async fn update_own(&mut self, checked: Bytes, is_damaged: bool) {

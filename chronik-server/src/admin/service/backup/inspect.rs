@@ -4,15 +4,19 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_admin::v1::{BackupDamage, BackupPosition, BackupSummary, BackupVerification};
+use chronik_admin::v1::{
+    BackupAddress, BackupDamage, BackupPosition, BackupSummary, BackupVerification,
+};
 use chronik_core::partition::manifest::Object;
 use chronik_core::tier::backup::layout::damage_note_key;
 use chronik_core::tier::backup::{Backup, PartitionBackup};
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
+use super::coverage::describe_coverage;
 use super::flags::DamageFlags;
 use crate::bucket::{Bucket, BucketError};
+use crate::config::BucketUrl;
 use crate::remote::backups::{BackupError, StoredBackup, list_backups};
 use crate::remote::inventory::find_damage;
 
@@ -164,12 +168,16 @@ pub(super) fn summarize(root: &Backup) -> BackupSummary {
         objects: root.totals.objects,
         bytes: root.totals.bytes,
         error: None,
+        coverage: describe_coverage(&root.coverage),
     }
 }
 
 /// Returns the addresses with backups up to two levels below this one. After the loss of a cluster, an operator knows the
-/// bucket's URL, but hardly the history id.
-pub(super) async fn find_addresses(bucket: &Bucket) -> Result<Vec<String>, BucketError> {
+/// bucket's URL, but hardly the history id. The new cluster may already have a backup of its `own`.
+pub(super) async fn find_addresses(
+    bucket: &Bucket,
+    own: &BucketUrl,
+) -> Result<Vec<BackupAddress>, BucketError> {
     let mut prefixes = VecDeque::from(bucket.list_dirs("").await?);
     let mut found = Vec::new();
     for _ in 0..MAX_SEARCHED_PREFIXES {
@@ -178,14 +186,27 @@ pub(super) async fn find_addresses(bucket: &Bucket) -> Result<Vec<String>, Bucke
         };
 
         let address = bucket.address().join(&prefix);
-        let listing = list_backups(&bucket.view(&address)).await?;
+        let view = bucket.view(&address);
+        let listing = list_backups(&view).await?;
         if !listing.complete.is_empty() {
-            found.push(address.to_string());
+            let newest = match StoredBackup::open(&view, None).await {
+                Ok(backup) => Some(summarize(backup.root())),
+                Err(BackupError::Bucket(error)) => return Err(error),
+                Err(BackupError::NotFound(_) | BackupError::Damaged { .. }) => None,
+            };
+            found.push(BackupAddress {
+                address: address.to_string(),
+                own: address == *own,
+                backups: listing.complete.len() as u64,
+                newest,
+            });
         } else if !prefix.contains('/') {
             for name in bucket.list_dirs(&prefix).await? {
                 prefixes.push_back(format!("{prefix}/{name}"));
             }
         }
     }
+
+    found.sort_by_key(|address| address.newest.as_ref().map(|newest| newest.created_ms));
     Ok(found)
 }

@@ -2,14 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_admin::v1::NodeConfigRequest;
+use chronik_admin::v1::{NodeConfigRequest, Setting};
+use chronik_core::feature::Feature;
 use chronik_core::ids::GroupUid;
+use chronik_core::tier::backup::copies::find_last_copies;
 use chronik_core::tier::backup::layout::{PARTS, flag_key, intent_key, parse_part_key, root_key};
-use chronik_core::tier::backup::{Backup, Schedule};
+use chronik_core::tier::backup::{Backup, Schedule, TopicSelection};
 use futures_util::FutureExt;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use super::coverage::{find_missed_partitions, load_newest_copies};
 use super::create::Creation;
 use super::runs::Run;
 use super::{BackupService, DEFAULT_WITHIN};
@@ -23,6 +26,12 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(30);
 const SURVEY_RETRY: Duration = Duration::from_secs(5);
 /// Nothing is deleted while a backup is created, so the schedule leaves a gap of up to this length after each one.
 const MAX_GAP: Duration = Duration::from_mins(10);
+
+/// What another node's settings say about scheduled backups.
+struct PeerSchedule {
+    every_ms: u64,
+    selection: TopicSelection,
+}
 
 impl BackupService {
     /// Runs until it is dropped.
@@ -81,9 +90,24 @@ impl BackupService {
             transactions,
             runs: &self.runs,
             run,
+            leader_wait: None,
+            cut: None,
         };
 
-        match creation.create().boxed().await {
+        let created = creation.create().boxed().await;
+        let current = self.runs.current();
+        let problems = current
+            .map(|run| run.status.problems.join("; "))
+            .unwrap_or_default();
+
+        match created {
+            Ok(root) if root.coverage.is_partial() => {
+                warn!(
+                    backup = root.id,
+                    problems, "created a partial backup, because some partitions are unavailable"
+                );
+                Ok(())
+            }
             Ok(root) => {
                 info!(
                     backup = root.id,
@@ -94,10 +118,6 @@ impl BackupService {
                 Ok(())
             }
             Err(error) => {
-                let current = self.runs.current();
-                let problems = current
-                    .map(|run| run.status.problems.join("; "))
-                    .unwrap_or_default();
                 warn!(
                     error,
                     problems, "cannot create a backup; the earlier ones are kept"
@@ -123,6 +143,7 @@ impl BackupService {
         let mut survey = Survey::default();
         let mut next_survey = Instant::now();
         let mut schedule = self.schedule;
+        let mut selection = self.selection.clone();
         let mut next_poll = Instant::now();
         loop {
             tokio::time::sleep(TICK).await;
@@ -130,7 +151,9 @@ impl BackupService {
             let has_prefix = !self.broker.view().catalog.cluster_id.is_empty();
             let is_responsible = has_prefix && self.is_leader() && !self.bucket.is_default();
             if is_responsible && self.schedule.every_ms.is_none() && Instant::now() >= next_poll {
-                schedule.every_ms = Box::pin(self.find_interval_of_peers()).await;
+                let found = Box::pin(self.find_schedule_of_peers()).await;
+                schedule.every_ms = found.as_ref().map(|peer| peer.every_ms);
+                selection = found.map(|peer| peer.selection).unwrap_or_default();
                 next_poll = Instant::now() + SURVEY_INTERVAL;
             }
 
@@ -161,16 +184,26 @@ impl BackupService {
             let now_ms = self.broker.deletion_guard().cluster_time_ms();
             let reliable = survey.reliable_roots(&self.broker.view().catalog);
             if is_idle && Instant::now() >= gap_end && schedule.is_due(&reliable, now_ms) {
-                let run = self.describe_new_run(uuid::Uuid::new_v4().to_string(), true);
-                _ = self.runs.submit(run, DEFAULT_WITHIN);
+                self.submit_scheduled(selection.clone());
             }
         }
+    }
+
+    fn submit_scheduled(&self, mut selection: TopicSelection) {
+        // Until an upgrade is finalized, a backup of too much is better than none.
+        let view = self.broker.view();
+        if view.catalog.require(Feature::PartialBackups).is_err() {
+            selection = TopicSelection::default();
+        }
+
+        let run = self.describe_new_run(uuid::Uuid::new_v4().to_string(), &selection, true);
+        _ = self.runs.submit(run, selection, DEFAULT_WITHIN);
     }
 
     /// Deletes the expired backups, and the unfinished ones of earlier leaders.
     async fn survey_and_expire(&self, survey: &mut Survey) -> Result<(), BucketError> {
         *survey = self.roots.survey(&self.bucket).await?;
-        let expired = Box::pin(self.find_expired(survey, None)).await;
+        let expired = Box::pin(self.find_expired(survey, None)).await?;
         let running = self.runs.current().and_then(|run| run.status.backup_id);
         let mut abandoned = survey.listing.unfinished.clone();
         abandoned.retain(|id| Some(*id) != running);
@@ -201,33 +234,46 @@ impl BackupService {
     }
 
     /// Returns the backups that have expired, or will have once the `planned` one exists.
-    pub(super) async fn find_expired(&self, survey: &Survey, planned: Option<&Backup>) -> Vec<u64> {
+    pub(super) async fn find_expired(
+        &self,
+        survey: &Survey,
+        planned: Option<&Backup>,
+    ) -> Result<Vec<u64>, BucketError> {
+        let view = self.broker.view();
         let backups = survey.roots();
-        let mut reliable = survey.reliable_roots(&self.broker.view().catalog);
+        let mut reliable = survey.reliable_roots(&view.catalog);
         reliable.extend(planned);
 
+        // A catalog that is behind may lack a topic whose last copy is in an old backup.
         let mut schedule = self.schedule;
-        if schedule.find_expired(&backups, &reliable).is_empty() {
-            return Vec::new();
+        if !view.is_caught_up || schedule.find_expired(&backups, &reliable).is_empty() {
+            return Ok(Vec::new());
         }
 
         schedule.keep = self.find_highest_keep().await.unwrap_or(usize::MAX);
-        schedule.find_expired(&backups, &reliable)
+        let mut expired = schedule.find_expired(&backups, &reliable);
+
+        let copies = load_newest_copies(survey, &view.catalog).await?;
+        let last_copies = find_last_copies(&copies, |id| {
+            let Some(topic) = view.catalog.topic_by_id(id) else {
+                return false;
+            };
+            planned.is_none_or(|backup| !backup.coverage.holds_all_of(topic))
+        });
+        expired.retain(|id| !last_copies.contains(id));
+        Ok(expired)
     }
 
-    /// Returns the shortest `backup.every` of the other nodes, in milliseconds. Without it, the backups would stop
+    /// Returns the schedule with the shortest `backup.every` among the other nodes. Without it, the backups would stop
     /// silently when a node that lacks the setting becomes the leader.
-    async fn find_interval_of_peers(&self) -> Option<u64> {
+    async fn find_schedule_of_peers(&self) -> Option<PeerSchedule> {
         let request = NodeConfigRequest::default();
         let responses = self.fanout.broadcast(request).await.ok()?;
 
         responses
             .into_values()
-            .flat_map(|response| response.result.unwrap_or_default().settings)
-            .filter(|setting| setting.name == "backup.every")
-            .filter_map(|setting| humantime::parse_duration(&setting.value).ok())
-            .map(|every| every.as_millis() as u64)
-            .min()
+            .filter_map(|response| parse_schedule(&response.result.ok()?.settings))
+            .min_by_key(|schedule| schedule.every_ms)
     }
 
     /// Asks the nodes for `backup.keep`, so that one which lacks the setting deletes nothing when it becomes the leader.
@@ -268,9 +314,37 @@ impl BackupService {
         let mut damaged = survey.listing.flagged.clone();
         damaged.extend(survey.damaged.keys());
         metrics.unreadable.set_len(damaged.len());
+        let missed = find_missed_partitions(survey, &self.broker.view().catalog);
+        metrics.missed.set_len(missed.len());
         metrics.newest.set_unsigned(newest_ms / 1000);
         metrics.overdue.set(is_overdue.into());
     }
+}
+
+/// Returns `None` if the node has no schedule.
+fn parse_schedule(settings: &[Setting]) -> Option<PeerSchedule> {
+    let every = humantime::parse_duration(find_value(settings, "backup.every")).ok()?;
+    Some(PeerSchedule {
+        every_ms: every.as_millis() as u64,
+        selection: TopicSelection {
+            topics: split_list(find_value(settings, "backup.topics")),
+            exclude: split_list(find_value(settings, "backup.exclude")),
+        },
+    })
+}
+
+/// The value of a setting that the node does not know is empty.
+fn find_value<'a>(settings: &'a [Setting], name: &str) -> &'a str {
+    let setting = settings.iter().find(|setting| setting.name == name);
+    setting.map_or("", |setting| setting.value.as_str())
+}
+
+fn split_list(text: &str) -> Vec<String> {
+    text.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Deletes a backup itself. The objects that only it has named are left to the sweeps of their partitions.

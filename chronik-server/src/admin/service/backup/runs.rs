@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::v1::BackupRun;
 use chronik_admin::{AdminError, Code};
+use chronik_core::tier::backup::TopicSelection;
 use tokio::sync::Notify;
 
 pub(super) const RUNNING: &str = "running";
 const COMPLETE: &str = "complete";
+const PARTIAL: &str = "partial";
 const FAILED: &str = "failed";
 
 const MAX_QUEUED: usize = 8;
@@ -33,6 +35,7 @@ struct State {
 #[derive(Clone)]
 pub(super) struct Run {
     pub(super) status: BackupRun,
+    pub(super) selection: TopicSelection,
     pub(super) deadline: Instant,
 }
 
@@ -41,6 +44,7 @@ impl Runs {
     pub(super) fn submit(
         &self,
         status: BackupRun,
+        selection: TopicSelection,
         within: Duration,
     ) -> Result<BackupRun, AdminError> {
         let mut state = self.lock();
@@ -54,6 +58,7 @@ impl Runs {
 
         state.queue.push_back(Run {
             status: status.clone(),
+            selection,
             deadline: Instant::now() + within,
         });
         self.submitted.notify_one();
@@ -138,7 +143,10 @@ impl State {
     }
 
     fn record_outcome(&mut self, mut status: BackupRun, result: Result<(), String>) {
+        let coverage = status.coverage.as_ref();
+        let is_partial = coverage.is_some_and(|coverage| coverage.missing_partitions > 0);
         match result {
+            Ok(()) if is_partial => status.state = PARTIAL.to_owned(),
             Ok(()) => status.state = COMPLETE.to_owned(),
             Err(error) => {
                 status.state = FAILED.to_owned();

@@ -1,4 +1,4 @@
-//! Compares each partition's high watermark with the newest backup that the bucket has right now.
+//! Compares each partition's high watermark with its newest copy among the backups that the bucket has right now.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,15 +10,17 @@ use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::TopicId;
 use chronik_core::tier::backup::Listing;
+use chronik_core::tier::backup::copies::{BackupTopics, find_end_offsets};
 use tokio::time::timeout;
 
+use super::coverage::{describe_missing, find_missed_partitions, load_newest_copies};
 use super::inspect::summarize;
 use crate::admin::errors::overloaded;
 use crate::admin::fanout::Fanout;
 use crate::admin::health::deletion_hold;
 use crate::broker::Broker;
 use crate::bucket::Bucket;
-use crate::remote::backups::{BackupError, StoredBackup, list_backups};
+use crate::remote::backups::{BackupError, RootCache, StoredBackup, list_backups};
 
 /// For the bucket, and for a report that lists every partition which a node leads.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,7 +31,8 @@ struct NewestBackup {
     summary: Option<BackupSummary>,
     listing: Listing,
     /// By topic id, because a topic that was created again is not in the backup.
-    end_offsets: BTreeMap<TopicId, Vec<i64>>,
+    end_offsets: BTreeMap<(TopicId, u32), i64>,
+    missed_partitions: Vec<String>,
 }
 
 pub(super) async fn report_uploads(broker: &Broker) -> Result<NodeBackupReport, AdminError> {
@@ -56,11 +59,12 @@ pub(super) async fn collect_status(
     fanout: &Fanout,
     broker: &Broker,
     bucket: &Bucket,
+    roots: &RootCache,
     own: NodeBackupReport,
 ) -> Result<BackupStatus, AdminError> {
     let (reports, loaded) = tokio::join!(
         collect_reports(fanout, broker, own),
-        timeout(REPORT_TIMEOUT, load_newest(bucket))
+        timeout(REPORT_TIMEOUT, Box::pin(load_newest(broker, bucket, roots)))
     );
     let reports = reports?;
     let loaded = match loaded {
@@ -83,6 +87,11 @@ pub(super) async fn collect_status(
         newest = NewestBackup::default();
     }
 
+    let mut missed = None;
+    if !newest.missed_partitions.is_empty() {
+        missed = Some(describe_missing(newest.missed_partitions.clone()));
+    }
+
     let latest_run = reports.iter().find_map(|report| report.latest_run.clone());
     Ok(BackupStatus {
         cluster_id: view.catalog.cluster_id.to_string(),
@@ -93,23 +102,45 @@ pub(super) async fn collect_status(
         now_ms: broker.deletion_guard().cluster_time_ms(),
         error,
         latest_run,
+        missed,
         ..BackupStatus::default()
     })
 }
 
-async fn load_newest(bucket: &Bucket) -> Result<NewestBackup, BackupError> {
+async fn load_newest(
+    broker: &Broker,
+    bucket: &Bucket,
+    roots: &RootCache,
+) -> Result<NewestBackup, BackupError> {
     if bucket.is_default() {
         return Ok(NewestBackup::default());
     }
 
     let backup = StoredBackup::open(bucket, None).await?;
     let listing = list_backups(bucket).await?;
-    let topics = backup.load_topics().await?.into_iter();
-    Ok(NewestBackup {
+    let topics = backup.load_topics().await?;
+    let mut newest = NewestBackup {
         summary: Some(summarize(backup.root())),
         listing,
-        end_offsets: topics.map(|topic| (topic.id, topic.end_offsets)).collect(),
-    })
+        ..NewestBackup::default()
+    };
+
+    // The caller discards the result if this backup is not reliable.
+    if backup.root().coverage.is_whole() {
+        newest.end_offsets = find_end_offsets(&[BackupTopics {
+            root: backup.root(),
+            is_reliable: true,
+            topics,
+        }]);
+        return Ok(newest);
+    }
+
+    let survey = roots.survey(bucket).await?;
+    let view = broker.view();
+    let copies = load_newest_copies(&survey, &view.catalog).await?;
+    newest.end_offsets = find_end_offsets(&copies);
+    newest.missed_partitions = find_missed_partitions(&survey, &view.catalog);
+    Ok(newest)
 }
 
 /// Returns the reports of the nodes that respond, once this node's catalog is as new as theirs.
@@ -154,7 +185,6 @@ fn compare_partitions(
 
     let mut rows = Vec::new();
     for topic in catalog.topics.values().filter(|topic| !topic.internal) {
-        let end_offsets = newest.end_offsets.get(&topic.id);
         for (number, partition) in topic.partitions.iter().enumerate() {
             let mut row = led
                 .remove(&partition.group.0)
@@ -164,7 +194,7 @@ fn compare_partitions(
                     ..PartitionBackup::default()
                 });
             row.group = format!("{}/{number}", topic.name);
-            row.backed_up_offset = end_offsets.and_then(|ends| ends.get(number)).copied();
+            row.backed_up_offset = newest.end_offsets.get(&(topic.id, number as u32)).copied();
 
             let first_missing = row.start_offset.max(row.backed_up_offset.unwrap_or(0));
             row.missing_offsets = row.end_offset.max(first_missing).abs_diff(first_missing);

@@ -230,10 +230,10 @@ fn explain_wait(
         let leaving = catch_up.leaving_node;
         let text = match catch_up.leaving_first_offset {
             Some(offset) => format!(
-                "node {node} has yet to download older records from the bucket; node {leaving} has them from offset {offset}"
+                "node {node} has yet to download older records; node {leaving} has them from offset {offset}"
             ),
             None => format!(
-                "node {node} has yet to download older records from the bucket; node {leaving} may have them, but does not respond"
+                "node {node} has yet to download older records; node {leaving} may have them, but does not respond"
             ),
         };
         set_wait(state, WaitCode::Backfilling, Some(node), text);

@@ -47,8 +47,9 @@ pub(super) fn plan_rollback(
         let previous = partition.rollback_replicas();
         if previous.is_empty() {
             let message = format!("the previous replicas of {group} are not recorded");
-            return Err(blocked("PREVIOUS_REPLICAS_UNKNOWN", message)
-                .hint(format!("chronikctl partition reassign {group} --to NODES")));
+            return Err(blocked("PREVIOUS_REPLICAS_UNKNOWN", message).hint(format!(
+                "chronikctl partition reassign {group} --to-node NODES"
+            )));
         }
 
         let removed = previous

@@ -1,7 +1,7 @@
 //! Validates membership changes: the current voters, the resulting voters, and the effect on the quorum.
 
 use chronik_admin::v1::Quorum;
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, CheckCode, Code};
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId};
 
@@ -79,7 +79,7 @@ pub(super) fn voters_after(
     let is_learner = learners.contains(&node);
     let reject =
         |check: &str, message: String, hint: String| Err(blocked(check, message).hint(hint));
-    let status = format!("chronikctl raft status --group {name}");
+    let status = format!("chronikctl raft status {name}");
     let mut after = voters.clone();
 
     match change {
@@ -89,12 +89,12 @@ pub(super) fn voters_after(
         }
         Change::Add if is_learner => {
             let message = format!("node {node} is already a learner of {name}");
-            let hint = format!("chronikctl raft member promote {node} --group {name}");
+            let hint = format!("chronikctl raft member add {name} {node}");
             return reject("ALREADY_LEARNER", message, hint);
         }
         Change::Promote if !is_learner => {
             let message = format!("node {node} is not a learner of {name}");
-            let hint = format!("chronikctl raft member add {node} --group {name}");
+            let hint = format!("chronikctl raft member add {name} {node}");
             return reject("NOT_A_LEARNER", message, hint);
         }
         Change::Add | Change::Promote => after.push(node),
@@ -104,8 +104,8 @@ pub(super) fn voters_after(
         }
         Change::Remove if voters.len() == 1 => {
             let message = format!("node {node} has the only replica of {name}");
-            let hint = format!("chronikctl raft member add NODE --group {name}");
-            return reject("LAST_REPLICA", message, hint);
+            let hint = format!("chronikctl raft member add {name} NODE");
+            return reject(CheckCode::LastReplica.name(), message, hint);
         }
         Change::Remove => after.retain(|voter| *voter != node),
     }
@@ -125,9 +125,7 @@ pub(super) fn check_metadata_voters(
     let message = format!(
         "the metadata log keeps {target} voters in this cluster and would grow back; first promote another node, or, if the cluster is to shrink, drain nodes until fewer than {target} remain"
     );
-    Err(blocked("TOO_FEW_VOTERS", message).hint(format!(
-        "chronikctl raft member promote NODE --group {META}"
-    )))
+    Err(blocked("TOO_FEW_VOTERS", message).hint(format!("chronikctl raft member add {META} NODE")))
 }
 
 pub(super) fn quorum(voters: &[NodeId], is_alive: impl Fn(NodeId) -> bool) -> Quorum {
@@ -149,7 +147,7 @@ pub(super) fn check_quorum(name: &str, after: &Quorum) -> Result<(), AdminError>
     let all = after.voters.len();
     let message =
         format!("{name} would need {needed} of {all} voters, with only {alive} reachable");
-    Err(blocked("WOULD_LOSE_QUORUM", message).hint("chronikctl node list"))
+    Err(blocked(CheckCode::WouldLoseQuorum.name(), message).hint("chronikctl node list"))
 }
 
 #[cfg(test)]

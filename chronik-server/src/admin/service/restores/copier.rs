@@ -23,7 +23,8 @@ use tracing::warn;
 use super::view_address;
 use crate::broker::Broker;
 use crate::bucket::{Bucket, BucketError, random};
-use crate::remote::backups::{BackupError, StoredBackup};
+use crate::remote::backup_damage::{Suspects, UnflaggedBackups};
+use crate::remote::backups::{BackupError, RootCache, StoredBackup};
 use crate::remote::download_object;
 use crate::shard::event::{ControlEvent, ReplicaRestore};
 use crate::shard::{Location, ShardRouter, TierEvent, describe_object};
@@ -32,6 +33,8 @@ pub(super) struct Copier {
     broker: Broker,
     shard: ShardRouter,
     bucket: Bucket,
+    /// Of this cluster's own backups.
+    roots: RootCache,
     progress: Mutex<BTreeMap<GroupUid, Progress>>,
 }
 
@@ -93,6 +96,7 @@ impl Copier {
             broker,
             shard,
             bucket,
+            roots: RootCache::default(),
             progress: Mutex::default(),
         }
     }
@@ -350,6 +354,10 @@ impl Copier {
         // The objects of a backup that has expired during the restore are not damaged, and a newer backup may have them.
         self.open_source(&task.restore.source).await?;
 
+        if task.restore.source.address == self.bucket.address().to_string() {
+            _ = Box::pin(self.flag_own_backups(partition, damaged)).await;
+        }
+
         let mut description = describe_damage(partition, &damaged[0]);
         if damaged.len() > 1 {
             description = format!("{description}, and so are {} more", damaged.len() - 1);
@@ -369,6 +377,23 @@ impl Copier {
         let skipped = format!("records were given up: {description}");
         self.update_progress(task.group, |progress| progress.skipped = Some(skipped));
         Ok(())
+    }
+
+    async fn flag_own_backups(
+        &self,
+        partition: &PartitionBackup,
+        damaged: &[Object],
+    ) -> Result<(), BucketError> {
+        let names: BTreeSet<ObjectName> = damaged.iter().map(|object| object.name).collect();
+        let survey = self.roots.survey(&self.bucket).await?;
+        let mut unflagged = UnflaggedBackups::new(&self.bucket, &survey);
+        unflagged
+            .check_partition(
+                partition.topic,
+                partition.partition,
+                Suspects::Named(&names),
+            )
+            .await
     }
 
     fn update_progress(&self, group: GroupUid, update: impl FnOnce(&mut Progress)) {

@@ -37,7 +37,7 @@ pub(super) struct OffsetRestorer {
 /// The topics that come from one backup.
 #[derive(Default)]
 struct Targets {
-    /// By their ids in the backup. A topic may be restored under several names.
+    /// By their ids in the backup. Version 0.1.0 gives offsets to a copy too, so a topic may have several names.
     topics: BTreeMap<TopicId, Vec<Arc<Topic>>>,
     /// For some of them, the operator has not given up what is damaged.
     needs_everything: bool,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_admin::v1::{Disk, RestoreStartRequest, RestoreStatus};
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, CheckCode, Code};
 use chronik_core::catalog::{
     Catalog, Command, NewRestore, RestoreChange, RestorePhase, RestoreSource, RestoredLog,
     RestoredTopic,
@@ -14,23 +14,25 @@ use chronik_core::plan::restore::{
     RestorePlan, RestoreRefused, Selection, estimate_local_bytes, find_begun_backup,
     plan_local_limits, plan_restore,
 };
-use chronik_core::tier::backup::{PartitionBackup, Section};
+use chronik_core::tier::backup::layout::Doubt;
+use chronik_core::tier::backup::{Backup, BackupSearch, PartitionBackup, Section, UnclearChoice};
 use futures_util::future::join_all;
 use tracing::info;
 
 use super::status::{COPYING, DOWNLOADING, PLANNED, describe_source};
 use super::{propose_change, view_address};
 use crate::admin::errors::{
-    PROPOSE_TIMEOUT, backup_error, blocked, catching_up, check_cluster, validate,
+    PROPOSE_TIMEOUT, backup_error, blocked, bucket_error, catching_up, check_cluster, validate,
 };
 use crate::admin::fanout::Fanout;
 use crate::admin::health::DISK_FULL_PERCENT;
 use crate::admin::names::plural;
 use crate::broker::{Broker, is_avoided, new_topic_id};
 use crate::bucket::Bucket;
-use crate::remote::backups::{BackupError, StoredBackup, list_backups};
+use crate::remote::backups::{BackupError, RootCache, StoredBackup, list_backups};
 
 const CONCURRENT_SECTIONS: usize = 16;
+const MAX_NAMED_PARTITIONS: usize = 20;
 /// The command may have every partition of a large cluster.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -61,7 +63,8 @@ pub(super) async fn start_restore(
 
     let source = view_address(bucket, &request.address)?;
     let address = source.address().to_string();
-    let backup = choose_backup(catalog, &source, &request)
+    let mut search = BackupSearch::new(request.topics.clone());
+    let backup = Box::pin(choose_backup(catalog, &source, &request, &mut search))
         .await
         .map_err(backup_error)?;
     let old_catalog = backup.load_catalog().await.map_err(backup_error)?;
@@ -85,6 +88,23 @@ pub(super) async fn start_restore(
     )
     .map_err(|refused| refusal_error(&refused, &selection.source))?;
 
+    let doubts = search
+        .review(&old_catalog)
+        .map_err(|unclear| unclear_choice_error(&unclear, &selection.source, bucket))?;
+    let mut warnings: Vec<String> = doubts.iter().map(ToString::to_string).collect();
+    warnings.extend(check_missing_partitions(
+        backup.root(),
+        &plan.restore.topics,
+        request.skip_damaged,
+    )?);
+    if request.topics.is_empty() {
+        warnings.extend(describe_absent_topics(backup.root(), &old_catalog));
+    }
+    let listing = list_backups(&source).await.map_err(bucket_error)?;
+    if listing.flagged.contains(&backup.root().id) {
+        warnings.push(Doubt::Damaged(backup.root().id).to_string());
+    }
+
     let now_ms = broker.deletion_guard().cluster_time_ms().cast_signed();
     let needed_bytes = load_logs(&backup, &old_catalog, now_ms, &mut plan.restore.topics)
         .await
@@ -102,6 +122,7 @@ pub(super) async fn start_restore(
     plan.notes.extend(check_disks(fanout, &needed_bytes).await?);
 
     let mut status = describe_plan(catalog, &plan, &selection.source);
+    status.warnings = warnings;
     if request.dry_run {
         return Ok(status);
     }
@@ -133,11 +154,13 @@ pub(super) async fn start_restore(
     Ok(status)
 }
 
-/// Opens the backup that the request names or has begun with, or else the newest one that has its topics.
+/// Opens the backup that the request names or has begun with, or else the newest one that has its topics. The `search`
+/// stays empty unless it has made the choice.
 async fn choose_backup(
     catalog: &Catalog,
     source: &Bucket,
     request: &RestoreStartRequest,
+    search: &mut BackupSearch,
 ) -> Result<StoredBackup, BackupError> {
     let new_names = match &request.new_name {
         Some(name) => std::slice::from_ref(name),
@@ -148,24 +171,83 @@ async fn choose_backup(
         return StoredBackup::open(source, Some(id)).await;
     }
 
-    let listing = list_backups(source).await?;
-    for id in listing.complete.into_iter().rev() {
-        let backup = StoredBackup::open(source, Some(id)).await?;
-        let topics = backup.load_topics().await?;
-        let names: BTreeSet<String> = topics.into_iter().map(|topic| topic.name).collect();
-        if request.topics.iter().all(|name| names.contains(name)) {
-            return Ok(backup);
+    let survey = RootCache::default().survey(source).await?;
+    let mut unreadable = survey.damaged.clone();
+    for chunk in survey.readable.rchunks(CONCURRENT_SECTIONS) {
+        let mut requests = Vec::new();
+        for backup in chunk {
+            requests.push(backup.load_topics());
+        }
+        let responses = join_all(requests).await;
+        for (backup, loaded) in chunk.iter().zip(responses).rev() {
+            match loaded {
+                Ok(topics) => search.add(backup.root(), topics),
+                Err(error @ BackupError::Bucket(_)) => return Err(error),
+                Err(error) => _ = unreadable.insert(backup.root().id, error),
+            }
         }
     }
 
-    // The planner says which topic is missing.
-    StoredBackup::open(source, None).await
+    // A newer backup that cannot be read may be the one that is meant.
+    if let Some((id, error)) = unreadable.pop_last()
+        && Some(id) > search.chosen_id()
+    {
+        return Err(error);
+    }
+
+    // If no backup has the topics, this opens the newest one, and the planner says which topic it lacks.
+    StoredBackup::open(source, search.chosen_id()).await
 }
 
 fn awaits_offsets(catalog: &Catalog, plan: &RestorePlan) -> bool {
+    let mut planned = plan.restore.topics.iter();
     let mut begun = plan.begun.iter().filter_map(|id| catalog.topic_by_id(*id));
-    !plan.restore.topics.is_empty()
+    planned.any(|topic| topic.restore.phase == RestorePhase::Offsets)
         || begun.any(|topic| topic.restore_phase() == RestorePhase::Offsets)
+}
+
+/// Fails if a partial backup lacks partitions of the planned topics, unless the operator gives them up. It then returns
+/// a warning.
+fn check_missing_partitions(
+    root: &Backup,
+    topics: &[RestoredTopic],
+    skips_damaged: bool,
+) -> Result<Option<String>, AdminError> {
+    let ids: BTreeSet<TopicId> = topics.iter().map(|topic| topic.restore.source_id).collect();
+    let needs_offsets = topics
+        .iter()
+        .any(|topic| topic.restore.phase == RestorePhase::Offsets);
+    let mut missing = root.coverage.name_missing_for_restore(&ids, needs_offsets);
+    if missing.is_empty() {
+        return Ok(None);
+    }
+
+    let partitions = plural(missing.len(), "partition");
+    missing.truncate(MAX_NAMED_PARTITIONS);
+    let message = format!(
+        "backup {} is partial: it lacks {partitions} ({})",
+        root.id,
+        missing.join(", ")
+    );
+    if !skips_damaged {
+        let hint = "choose an older backup with --backup, or restore those partitions empty with --skip-damaged";
+        return Err(blocked("BACKUP_PARTIAL", message).hint(hint));
+    }
+    Ok(Some(format!("{message}, whose records are given up")))
+}
+
+/// Returns a warning for each topic of which a partial backup has nothing. `catalog` is that of the backup.
+fn describe_absent_topics(root: &Backup, catalog: &Catalog) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (id, missing) in &root.coverage.missing {
+        if catalog.topic_by_id(*id).is_none() {
+            warnings.push(format!(
+                "backup {} lacks topic {}, which was still being restored; take that topic from an older backup",
+                root.id, missing.topic_name
+            ));
+        }
+    }
+    warnings
 }
 
 /// Damaged consumer offsets would hold up every topic, so this fails unless the operator gives them up. It then returns
@@ -208,7 +290,8 @@ async fn check_disks(
             && *needed > bytes_until_full(disk)
         {
             notes.push(format!(
-                "DISK_SPACE: node {node} needs {} MiB for its replicas, and has room for {} MiB",
+                "{}: node {node} needs {} MiB for its replicas, and has room for {} MiB",
+                CheckCode::DiskSpace,
                 needed.div_ceil(1 << 20),
                 bytes_until_full(disk) >> 20
             ));
@@ -356,7 +439,26 @@ fn describe_plan(catalog: &Catalog, plan: &RestorePlan, source: &RestoreSource) 
         catalog_version: catalog.version,
         backup_id: Some(source.backup_id),
         notes,
+        warnings: Vec::new(),
     }
+}
+
+fn unclear_choice_error(
+    unclear: &UnclearChoice,
+    source: &RestoreSource,
+    bucket: &Bucket,
+) -> AdminError {
+    let hint = match unclear {
+        UnclearChoice::Empty(id) => format!(
+            "find the address of a lost cluster with `chronikctl backup list {}`, or restore only users and settings with --backup {id}",
+            bucket.url()
+        ),
+        UnclearChoice::Unselected { .. } | UnclearChoice::Recreated { .. } => format!(
+            "choose one with --backup; see `chronikctl backup list {}`",
+            source.address
+        ),
+    };
+    blocked("BACKUP_UNCLEAR", unclear).hint(hint)
 }
 
 fn refusal_error(refused: &RestoreRefused, source: &RestoreSource) -> AdminError {

@@ -1,15 +1,16 @@
 //! Sums up what the nodes report about their replicas of restored topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::{NodeRestores, ReplicaRestoreStatus, TopicRestoreStatus};
-use chronik_core::catalog::{Partition, RestorePhase, Topic, TopicRestore};
+use chronik_core::catalog::{Partition, RestorePhase, RestoreSource, Topic, TopicRestore};
 use chronik_core::ids::NodeId;
 
 pub(super) const PLANNED: &str = "planned";
 pub(super) const COPYING: &str = "copying";
 pub(super) const DOWNLOADING: &str = "downloading";
 const RESTORED: &str = "restored";
+const STUCK: &str = "stuck";
 const MAX_PROBLEMS_PER_TOPIC: usize = 8;
 
 #[derive(Default)]
@@ -49,7 +50,12 @@ impl Survey {
         })
     }
 
-    pub(super) fn describe_topic(&self, topic: &Topic) -> Option<TopicRestoreStatus> {
+    /// `vanished` are the backups that their addresses no longer have.
+    pub(super) fn describe_topic(
+        &self,
+        topic: &Topic,
+        vanished: &BTreeSet<RestoreSource>,
+    ) -> Option<TopicRestoreStatus> {
         let restore = topic.restore.as_ref()?;
         let mut status = describe_source(&topic.name, restore, COPYING);
         if restore.phase == RestorePhase::Offsets {
@@ -85,6 +91,18 @@ impl Survey {
             status.problems.truncate(MAX_PROBLEMS_PER_TOPIC);
         }
 
+        // What has been read of the backup may suffice, so only a failed step shows that the restore is stuck.
+        if topic.is_restoring() && vanished.contains(&restore.source) {
+            if self.has_failed_step(topic) {
+                status.phase = STUCK.to_owned();
+            }
+            let source = &restore.source;
+            status.problems = vec![format!(
+                "{}: backup {} at {} has expired or was deleted; delete the topic, and restore it from another backup",
+                topic.name, source.backup_id, source.address
+            )];
+        }
+
         if !topic.is_restoring() {
             let is_downloading = has_waiting_replica || status.backfill_bytes > 0;
             let phase = if is_downloading {
@@ -97,6 +115,16 @@ impl Survey {
             status.copied_bytes = status.bytes;
         }
         Some(status)
+    }
+
+    fn has_failed_step(&self, topic: &Topic) -> bool {
+        let lacks_offsets =
+            topic.restore_phase() == RestorePhase::Offsets && self.offsets_problem.is_some();
+        let lacks_records = topic.partitions.iter().any(|partition| {
+            self.leader_of(partition)
+                .is_some_and(|leader| leader.is_damaged)
+        });
+        lacks_offsets || lacks_records
     }
 
     fn replicas_of(&self, partition: &Partition) -> &[ReplicaRestoreStatus] {

@@ -5,14 +5,14 @@
 
 use std::collections::HashSet;
 
-use bytes::Bytes;
 use chronik_core::compaction::{Outcome, Pass, Retained, without_records};
 use chronik_core::partition::Control;
-use chronik_records::{BatchHeader, batch, compress, decompress_records};
+use chronik_records::{BatchHeader, batch, decompress_records};
 use chronik_wal::{Rewritten, Row};
 
 use crate::limits::LARGE_BATCH_BYTES;
 use crate::shard::wal_records::CHANGES_MEMBERS;
+use crate::storage::erasure::{assemble_compressed, assemble_entry};
 
 /// Decides whether each log entry is kept, rewritten or erased.
 #[derive(Debug)]
@@ -119,12 +119,8 @@ impl Cleaner {
             Retained::Unchanged => Rewritten::Unchanged,
             Retained::Nothing if !self.must_keep_empty_batch(&header) => Rewritten::Erased,
             Retained::Nothing if header.record_count == 0 => Rewritten::Unchanged,
-            Retained::Nothing => replacement(&without_records(&header), &[]),
-            Retained::Records(header, records) => match header.compression() {
-                Ok(codec) => replacement(&header, &compress(codec, &records)),
-                // The batch was decompressed above, so its codec is known.
-                Err(_) => Rewritten::Unchanged,
-            },
+            Retained::Nothing => assemble_entry(&without_records(&header), &[]),
+            Retained::Records(header, records) => assemble_compressed(&header, &records),
         }
     }
 
@@ -132,13 +128,6 @@ impl Cleaner {
     fn must_keep_empty_batch(&self, header: &BatchHeader) -> bool {
         header.next_offset() >= self.end_offset
             || self.producer_batches.contains(&header.base_offset)
-    }
-}
-
-fn replacement(header: &BatchHeader, records: &[u8]) -> Rewritten {
-    Rewritten::Replaced {
-        bytes: Bytes::from(batch::assemble(header, records)),
-        max_ts: header.max_timestamp,
     }
 }
 

@@ -37,9 +37,13 @@ fn only_the_features_above_the_current_level_and_up_to_the_target_are_added() {
     assert_eq!(
         added,
         [
+            Feature::BackupCuts,
             Feature::DirectoryChecks,
             Feature::ProducerEviction,
-            Feature::DiskLatency
+            Feature::DiskLatency,
+            Feature::TrimErasure,
+            Feature::IncompleteReplicas,
+            Feature::PartialBackups
         ]
     );
     assert!(Feature::added_between(FeatureLevel::V2, FeatureLevel::V2).is_empty());

@@ -56,6 +56,7 @@ fn log(node: u64, voters: &[u64], (last_term, last_index): (u64, u64)) -> Replic
         pending_voters: Vec::new(),
         is_damaged: false,
         is_outdated: false,
+        is_incomplete: false,
     }
 }
 
@@ -280,6 +281,44 @@ fn a_recovery_that_is_committed_twice_takes_effect_once() {
         assert!(matches!(catalog.apply(command), Outcome::Rejected(_)));
         assert_eq!((catalog.topics, catalog.recoveries), once);
     }
+}
+
+#[test]
+fn of_equally_long_logs_a_complete_one_is_kept_from_feature_level_2_on() {
+    use crate::feature::FeatureLevel;
+
+    // The level, the last index of the incomplete replica on node 2, and the node whose log is kept.
+    for (level, last_index, kept) in [
+        (FeatureLevel::V2, 9, 1),
+        (FeatureLevel::V2, 10, 2),
+        (FeatureLevel::V1, 9, 2),
+    ] {
+        let mut catalog = catalog();
+        catalog.feature_level = level;
+        let topic = catalog.topic("t").unwrap().clone();
+        let incomplete = ReplicaLog {
+            is_incomplete: true,
+            ..log(2, &FIVE, (2, last_index))
+        };
+
+        let logs = vec![log(1, &FIVE, (2, 9)), incomplete];
+        let plan = plan_partition(&catalog, (&topic, 1), logs, &nodes(&[1, 2]), 0).unwrap();
+        assert_eq!(plan.recovery.replica.node(), NodeId(kept), "{level:?}");
+    }
+}
+
+#[test]
+fn a_survey_remembers_which_replicas_are_incomplete() {
+    let mut survey = two_of_five();
+    for log in survey.survivors[0].partitions.values_mut() {
+        log.is_incomplete = true;
+    }
+
+    let decoded = Survey::decode(&survey.encode()).unwrap();
+    assert_eq!(
+        decoded.survivors[0].partitions,
+        survey.survivors[0].partitions
+    );
 }
 
 #[test]

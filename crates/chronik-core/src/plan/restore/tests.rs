@@ -55,13 +55,17 @@ fn backup() -> Catalog {
 }
 
 fn plan(catalog: &Catalog, topics: &[&str]) -> RestorePlan {
+    plan_as(catalog, topics, None)
+}
+
+fn plan_as(catalog: &Catalog, topics: &[&str], new_name: Option<&str>) -> RestorePlan {
     let selection = Selection {
         source: RestoreSource {
             address: "s3://logs/green/1".to_owned(),
             backup_id: 7,
         },
         topics: topics.iter().map(ToString::to_string).collect(),
-        new_name: None,
+        new_name: new_name.map(str::to_owned),
         super_users: vec!["User:root".to_owned()],
         max_partitions: 100,
     };
@@ -122,6 +126,18 @@ fn a_single_topic_keeps_its_inherited_retention_which_applies_only_in_the_end() 
     }
     assert_eq!(retention_ms(&catalog), Some(5));
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
+}
+
+#[test]
+fn only_a_topic_with_its_own_name_gets_consumer_offsets() {
+    for (new_name, first_phase) in [
+        (None, RestorePhase::Offsets),
+        (Some("orders"), RestorePhase::Offsets),
+        (Some("copy"), RestorePhase::Records),
+    ] {
+        let planned = plan_as(&cluster(2, "alice"), &["orders"], new_name);
+        assert_eq!(planned.restore.topics[0].restore.phase, first_phase);
+    }
 }
 
 #[test]

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use super::majorities::{target_of, view_with};
 use crate::partition::LocalStart;
-use crate::plan::handover::{Handover, Holding};
+use crate::plan::handover::Handover;
 use crate::plan::membership::next_step;
+use crate::tier::Holding;
 
 /// The first voter leads.
 fn plan(voters: &[u64], learners: &[u64], dead: &[u64], target: &[u64]) -> Option<Handover> {

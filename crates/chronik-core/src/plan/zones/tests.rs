@@ -309,6 +309,7 @@ fn a_promoted_zone_continues_from_its_observers_without_the_lost_nodes() {
             pending_voters: Vec::new(),
             is_damaged: false,
             is_outdated: false,
+            is_incomplete: false,
         };
 
         let observed = before

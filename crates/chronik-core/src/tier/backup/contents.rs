@@ -14,12 +14,13 @@ pub struct PartitionBackup {
     pub topic: TopicId,
     pub partition: u32,
     pub start_offset: i64,
-    /// The last Raft entry in the objects. Every transaction with a record before it is decided.
+    /// The last Raft entry in the objects. A transaction without a marker before it is committed, unless it is open in
+    /// `transactions`.
     pub end: Position,
     /// No client had seen a higher leader epoch.
     pub leader_term: u64,
     pub epochs: Vec<EpochStart>,
-    /// As of the end. A transaction that was aborted beyond it is open here, and marked to be aborted again.
+    /// As of the end. The open ones are marked to be aborted by a restore.
     #[serde(with = "as_blob")]
     pub transactions: Transactions,
     /// In log order. A stored backup lists the contents of manifest pages, and never a page itself.
@@ -98,6 +99,24 @@ impl PartitionBackup {
             epochs,
             transactions: log.transactions().copy_below(end.offset),
             objects,
+        }
+    }
+
+    /// Stands in for a partition that was unavailable, so that the other partitions of its topic can be restored.
+    pub fn empty(topic: TopicId, partition: u32) -> Self {
+        PartitionBackup {
+            topic,
+            partition,
+            start_offset: 0,
+            end: Position {
+                index: 1,
+                term: 1,
+                offset: 0,
+            },
+            leader_term: 1,
+            epochs: Vec::new(),
+            transactions: Transactions::default(),
+            objects: Vec::new(),
         }
     }
 

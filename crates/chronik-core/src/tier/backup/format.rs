@@ -8,12 +8,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::contents::{PartitionBackup, TopicBackup, Totals};
+use super::coverage::Coverage;
 use crate::catalog::Catalog;
 use crate::ids::TopicId;
 use crate::partition::manifest::checksum;
 use crate::wire::{ANY_SIZE, Reader, WireError, Writer, encoded_len};
 
 const VERSION: u8 = 1;
+/// Further values follow those of the first version. Such a root is written only from feature level 2 on.
+const EXTENDED_VERSION: u8 = 2;
 /// A leader reads the section of its partition before it deletes objects, so sections are small.
 const PARTITION_SECTION_BYTES: usize = 32 << 10;
 const PART_BYTES: usize = 4 << 20;
@@ -37,6 +40,9 @@ pub struct Backup {
     pub offsets: Vec<Section>,
     /// In the order of topic ids and partition numbers.
     pub partitions: Vec<PartitionSection>,
+    /// A root of the first version has none, and its backup leaves nothing out.
+    #[serde(skip)]
+    pub coverage: Coverage,
 }
 
 /// A range of bytes in one of the backup's parts.
@@ -87,16 +93,24 @@ pub struct BackupWriter {
 
 impl Backup {
     pub fn encode(&self) -> Bytes {
-        let body = encode_value(self);
+        let mut version = VERSION;
+        let mut body = Writer::new();
+        body.value(self);
+        if !self.coverage.is_whole() {
+            version = EXTENDED_VERSION;
+            self.encode_coverage(&mut body);
+        }
+
+        let body = body.finish();
         let mut out = Writer::new();
-        out.u8(VERSION).u32(checksum(&body)).raw(&body);
+        out.u8(version).u32(checksum(&body)).raw(&body);
         out.finish()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Backup, DamagedBackup> {
         let mut input = Reader::new(bytes);
         let version = input.u8()?;
-        if version != VERSION {
+        if version != VERSION && version != EXTENDED_VERSION {
             return Err(input.unknown("backup version", version.into()).into());
         }
 
@@ -105,7 +119,18 @@ impl Backup {
         if checksum(body) != expected {
             return Err(DamagedBackup::Checksum);
         }
-        decode_value(body)
+
+        let mut root: Backup = input.value(ANY_SIZE)?;
+        if version == EXTENDED_VERSION {
+            root.decode_coverage(&mut input)?;
+        }
+        input.end()?;
+        Ok(root)
+    }
+
+    /// Whether it stands for the whole cluster: it is scheduled, or selects all topics.
+    pub fn is_regular(&self) -> bool {
+        self.is_scheduled || self.coverage.selection.is_all()
     }
 
     /// Returns the only section that may describe this partition.
@@ -114,6 +139,29 @@ impl Backup {
             (entry.first_topic, entry.first_partition) <= (topic, partition)
         });
         Some(&self.partitions[after.checked_sub(1)?].section)
+    }
+
+    /// Returns the size that each of its parts must have, by part number.
+    pub fn measure_parts(&self) -> BTreeMap<u64, u64> {
+        let mut sections = vec![self.catalog, self.topics];
+        sections.extend_from_slice(&self.offsets);
+        sections.extend(self.partitions.iter().map(|entry| entry.section));
+
+        let mut sizes: BTreeMap<u64, u64> = BTreeMap::new();
+        for section in sections {
+            let size = sizes.entry(section.part).or_default();
+            *size = section.range().end.max(*size);
+        }
+        sizes
+    }
+
+    fn encode_coverage(&self, out: &mut Writer) {
+        out.value(&self.coverage);
+    }
+
+    fn decode_coverage(&mut self, input: &mut Reader<'_>) -> Result<(), WireError> {
+        self.coverage = input.value(ANY_SIZE)?;
+        Ok(())
     }
 }
 
@@ -167,10 +215,20 @@ impl BackupWriter {
         }
     }
 
+    /// Gives the parts numbers that no earlier attempt at this backup has used. A write of that one may still arrive.
+    pub fn set_attempt(&mut self, attempt: u32) {
+        self.part.number = u64::from(attempt) << 32;
+    }
+
     /// Adds consumer offsets, which their coordinator has stored in a part of their own.
     pub fn add_offsets(&mut self, section: Section, groups: u64) {
         self.root.offsets.push(section);
         self.root.group_count = self.root.group_count.saturating_add(groups);
+    }
+
+    /// What the backup leaves out. The caller still adds each missing partition of a selected topic, as an empty one.
+    pub fn coverage_mut(&mut self) -> &mut Coverage {
+        &mut self.root.coverage
     }
 
     /// Adds the next partition in the order of topic ids and partition numbers. Returns a part if one is full.
@@ -196,7 +254,7 @@ impl BackupWriter {
     /// Returns the last part and the root.
     ///
     /// `catalog` is the one whose partitions were added, and `latest` is at least as new as their records. A topic that
-    /// lacks a partition is left out: it was deleted meanwhile, or is being restored.
+    /// lacks a partition is left out: it is not selected, was deleted meanwhile, or is being restored.
     pub fn finish(mut self, catalog: &Catalog, latest: &Catalog) -> (Part, Backup) {
         self.end_partition_section();
 
@@ -205,6 +263,9 @@ impl BackupWriter {
         for topic in catalog.topics.values().filter(|topic| !topic.internal) {
             let totals = self.totals.get(&topic.id).copied().unwrap_or_default();
             if totals.partitions < topic.partitions.len() as u64 {
+                if !topic.is_restoring() {
+                    self.root.coverage.missing.remove(&topic.id);
+                }
                 deleted.push(topic.id);
                 continue;
             }

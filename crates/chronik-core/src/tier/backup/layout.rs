@@ -8,13 +8,16 @@
 use std::collections::BTreeSet;
 
 use crate::catalog::BucketState;
+use crate::partition::manifest::ObjectName;
 
 /// The prefix of roots and intents.
 pub const BACKUPS: &str = "backups";
 /// The prefix of parts, which the frequent listing of the roots need not include.
 pub const PARTS: &str = "backup-parts";
-/// A verification notes each damaged object here, under the object's own key. The next backup then does not trust it.
+/// Each object that is found damaged is noted here, under its own key. The next backup then does not trust it.
 pub const DAMAGE_NOTES: &str = "damaged";
+/// What a flag contains if the backup's own parts are damaged. Any other flag contains the key of an object.
+pub const DAMAGED_DESCRIPTION: &str = "the description of the backup";
 
 /// The ids of the backups at one address. A later backup has a higher id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +25,7 @@ pub struct Listing {
     pub complete: BTreeSet<u64>,
     /// These have an intent and no root. They may come to name any object, so none may be deleted.
     pub unfinished: BTreeSet<u64>,
-    /// The complete backups in which a verification has found damage.
+    /// The complete backups that are known to name a missing or damaged object.
     pub flagged: BTreeSet<u64>,
 }
 
@@ -111,4 +114,13 @@ pub fn parse_part_key(key: &str) -> Option<u64> {
 
 pub fn damage_note_key(object_key: &str) -> String {
     format!("{DAMAGE_NOTES}/{object_key}")
+}
+
+/// Returns the prefix of the partition and the name of the object that a note is about.
+pub fn parse_damage_note_key(key: &str) -> Option<(&str, ObjectName)> {
+    let (prefix, name) = key
+        .strip_prefix(DAMAGE_NOTES)?
+        .strip_prefix('/')?
+        .rsplit_once('/')?;
+    Some((prefix, ObjectName::parse(name)?))
 }

@@ -27,11 +27,12 @@ impl Schedule {
     }
 
     /// Whether a whole interval has passed since a backup became due. Without any backup, one failure is enough.
+    /// A command's backup of a few topics does not count.
     pub fn is_overdue(&self, backups: &[&Backup], has_failed: bool, now_ms: u64) -> bool {
         let Some(every_ms) = self.every_ms else {
             return false;
         };
-        match backups.last() {
+        match backups.iter().rfind(|backup| backup.is_regular()) {
             Some(newest) => now_ms.abs_diff(newest.created_ms) > every_ms.saturating_mul(2),
             None => has_failed,
         }
@@ -41,7 +42,7 @@ impl Schedule {
     ///
     /// Age alone expires nothing, so neither a wrong clock nor failing backups can remove the last good one. Scheduled
     /// backups and the others are counted separately; otherwise a script that creates backups in a loop would push out
-    /// the whole history.
+    /// the whole history. The caller spares those with the [last copy](super::copies::find_last_copies) of a topic.
     pub fn find_expired(&self, backups: &[&Backup], reliable: &[&Backup]) -> Vec<u64> {
         let mut expired = Vec::new();
         for is_scheduled in [true, false] {

@@ -1,9 +1,13 @@
 //! The format of backups, their listing and their schedule.
 
+use std::collections::BTreeMap;
+
 use chronik_golden::Golden;
 use proptest::prelude::*;
 
-use super::layout::{intent_key, parse_part_key, part_key, root_key};
+use super::layout::{
+    damage_note_key, intent_key, parse_damage_note_key, parse_part_key, part_key, root_key,
+};
 use super::*;
 use crate::catalog::Catalog;
 use crate::ids::TopicId;
@@ -54,6 +58,25 @@ fn root(id: u64, is_scheduled: bool) -> Backup {
             first_partition: 6,
             section,
         }],
+        coverage: Coverage::default(),
+    }
+}
+
+fn partial_root() -> Backup {
+    let missing = MissingPartitions {
+        topic_name: "orders".to_owned(),
+        numbers: [1, 5].into(),
+    };
+    let coverage = Coverage {
+        selection: TopicSelection {
+            topics: vec!["o*".to_owned()],
+            exclude: vec!["old".to_owned()],
+        },
+        missing: [(TOPIC, missing)].into(),
+    };
+    Backup {
+        coverage,
+        ..root(1000, true)
     }
 }
 
@@ -82,6 +105,7 @@ fn the_formats_match_their_golden_bytes() {
 
     let mut golden = Golden::new(env!("CARGO_MANIFEST_DIR"), "backup");
     golden.add("root", root(1000, true).encode());
+    golden.add("partial root", partial_root().encode());
     golden.add("partitions", encode_value(&vec![partition(6)]));
     golden.add("topics", encode_value(&vec![topic]));
     golden.add("offsets", encode_value(&vec![group]));
@@ -129,6 +153,30 @@ fn an_intent_without_a_root_is_an_unfinished_backup() {
 }
 
 #[test]
+fn a_note_names_its_partition_and_object() {
+    let partition = partition(3);
+    let object = partition.objects[0];
+    let key = damage_note_key(&partition.object_key(&object));
+    let parsed = parse_damage_note_key(&key);
+    assert_eq!(parsed, Some((partition.prefix().as_str(), object.name)));
+    assert_eq!(parse_damage_note_key("damaged/other"), None);
+}
+
+#[test]
+fn the_root_knows_the_size_of_each_part() {
+    let mut writer = BackupWriter::new(1, 1, false);
+    assert!(
+        writer
+            .add_partition(PartitionBackup::empty(TOPIC, 0))
+            .is_none()
+    );
+    let (part, root) = writer.finish(&Catalog::default(), &Catalog::default());
+    let expected = BTreeMap::from([(0, part.bytes.len() as u64)]);
+    assert_eq!(root.measure_parts(), expected);
+    assert!(PartitionBackup::empty(TOPIC, 0).is_valid());
+}
+
+#[test]
 fn commands_neither_postpone_nor_expire_scheduled_backups() {
     let schedule = Schedule {
         every_ms: Some(100),
@@ -161,6 +209,29 @@ proptest! {
         prop_assert!(Backup::decode(&bytes[..at]).is_err());
         bytes[at] ^= flip;
         prop_assert!(Backup::decode(&bytes).is_err());
+    }
+
+    #[test]
+    fn a_changed_coverage_is_rejected(at: prop::sample::Index, flip in 1..=255u8) {
+        let mut bytes = partial_root().encode().to_vec();
+        prop_assert_eq!(Backup::decode(&bytes), Ok(partial_root()));
+
+        let at = at.index(bytes.len());
+        prop_assert!(Backup::decode(&bytes[..at]).is_err());
+        bytes[at] ^= flip;
+        prop_assert!(Backup::decode(&bytes).is_err());
+    }
+
+    #[test]
+    fn a_forged_coverage_is_rejected_or_usable(at: prop::sample::Index, byte: u8) {
+        let mut bytes = encode_value(&partial_root().coverage).to_vec();
+        let at = at.index(bytes.len());
+        bytes[at] = byte;
+
+        if let Ok(coverage) = decode_value::<Coverage>(&bytes) {
+            _ = coverage.selection.selects("orders");
+            prop_assert!(coverage.name_missing().len() < bytes.len());
+        }
     }
 
     #[test]

@@ -65,6 +65,11 @@ impl Checkpoints {
         self.is_requested
     }
 
+    /// Whether a checkpoint is requested, or is being written.
+    pub(super) fn is_pending(&self) -> bool {
+        self.is_requested || !self.in_flight.is_empty()
+    }
+
     pub(super) fn request_at(&self) -> Option<Instant> {
         self.request_at
     }

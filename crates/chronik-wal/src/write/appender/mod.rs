@@ -4,6 +4,7 @@
 //! This file has the loop and the path of a write. `reclaim` has what the thread does in between to get disk space back.
 
 mod checkpoints;
+mod erasure;
 mod frames;
 mod reclaim;
 mod segments;
@@ -13,7 +14,6 @@ mod throttle;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::JoinHandle;
@@ -42,7 +42,7 @@ use crate::write::manifest::LogManifest;
 use self::checkpoints::Checkpoints;
 use self::frames::{FrameBuilder, WalFrame};
 pub(crate) use self::reclaim::Moves;
-pub(crate) use self::segments::NextSegment;
+pub(crate) use self::segments::{NextSegment, Spare, UNKNOWN_SEGMENT};
 
 pub(crate) enum Command<T> {
     Submit(Vec<Task<T>>),
@@ -67,6 +67,8 @@ pub(crate) struct Active {
     pub(crate) events: Vec<(GroupUid, SealEvent)>,
     /// The entries of runs that have no record of their own.
     pub(crate) erased_entries: u64,
+    /// The segment whose bytes the file still has after `position`.
+    pub(crate) previous_segment: Option<u32>,
 }
 
 impl Active {
@@ -98,7 +100,7 @@ pub(crate) struct Appender<T, S> {
     pub(crate) manifest: LogManifest,
     pub(crate) active: Active,
     pub(crate) next_lsn: u64,
-    pub(crate) spares: VecDeque<PathBuf>,
+    pub(crate) spares: VecDeque<Spare>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) commands: Inbox<Command<T>>,
     pub(crate) reports: Receiver<Report>,
@@ -172,6 +174,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.drain_commands();
             self.handle_reports()?;
             self.run_timers();
+            self.advance_erasure()?;
             self.dispatch_jobs();
 
             match self.state.work.front() {
@@ -205,6 +208,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
         let timers = [
             self.moves.retry_at,
+            self.moves.review_erasure_at,
             self.moves.spare_demand.idle_at(),
             self.state.checkpoints.request_at(),
         ];
@@ -329,7 +333,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
     /// Lets the mover abandon its round and the maintenance thread finish its jobs, and forwards their reports.
     fn stop_maintenance(mut self) {
-        self.moves.rounds = None;
+        self.moves.jobs = None;
         self.state.backlog.push_back(Job::Stop);
         while !self.maintenance.is_finished() || !self.moves.thread.is_finished() {
             self.dispatch_jobs();
@@ -372,6 +376,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
 
         if frame.has_deletion {
+            self.date_deletions();
             self.check_reclaimable();
         }
         if !frame.done.is_empty() {
@@ -486,6 +491,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             first_lsn: self.next_lsn,
             events: Vec::new(),
             erased_entries: 0,
+            previous_segment: new_file.previous_segment,
         };
         let full = std::mem::replace(&mut self.active, next);
         self.seal_segment(full);
@@ -518,11 +524,21 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             used.last_lsn = last_lsn;
         }
 
+        // A deletion covers the segments up to the active one. So only a segment that is sealed while a deletion waits for
+        // its erasure can outlive that erasure, and must not keep what an earlier use of its file has left.
+        let has_deletions = self.manifest.deletions().oldest().is_some();
+        let stale_from = if has_deletions && full.previous_segment.is_some() {
+            Some(full.position)
+        } else {
+            None
+        };
+
         let request = SealJob {
             segment: full.segment,
             first_lsn: full.first_lsn,
             last_lsn,
             events: full.events,
+            stale_from,
         };
         self.state.backlog.push_back(Job::Seal(request));
         self.dispatch_jobs();

@@ -10,21 +10,24 @@
 //!
 //! Compaction and repair *replace* cold files. They take a lease on the old files, and then follow steps 2 to 4.
 //!
+//! The *erasure* of deleted records uses both. `erasure` decides its steps, and `advance_erasure` takes them.
+//!
 //! A round needs space before it frees any. For a full disk the log keeps a *ballast* file, which the mover deletes to make
 //! room.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use chronik_fault::injected;
 
-use super::Appender;
 use super::checkpoints::AcceptedReplacement;
+use super::erasure::{self, Erasure, Situation, Step};
 use super::spares::SpareDemand;
 use super::throttle::Throttle;
-use crate::error::{ReplaceError, WalError};
+use super::{Appender, Spare, take_expired};
+use crate::error::{FileId, ReplaceError, WalError};
 use crate::event::{SegmentChange, WalEvent};
 use crate::format::checkpoint::Checkpoint;
 use crate::io::free_bytes;
@@ -34,7 +37,7 @@ use crate::limits::{
 use crate::maintenance::pool::SURPLUS;
 use crate::maintenance::{CheckpointJob, Job, Report};
 use crate::mover::store::{LeaseRequest, Request, Wanted};
-use crate::mover::{Moved, Round};
+use crate::mover::{Moved, MoverJob};
 use crate::options::{Options, Stage};
 use crate::record::{GroupUid, MovePolicy, StateParts};
 use crate::stats::{BytesByRule, Counters, MoveRule};
@@ -46,7 +49,7 @@ use crate::write::manifest::rules::Rules;
 #[derive(Debug)]
 pub(crate) struct Moves {
     /// `None` once the log is closing.
-    pub(super) rounds: Option<SyncSender<Round>>,
+    pub(super) jobs: Option<SyncSender<MoverJob>>,
     pub(super) thread: JoinHandle<()>,
     rules: Rules,
     throttle: Throttle,
@@ -64,18 +67,23 @@ pub(crate) struct Moves {
     attempts_without_space: u64,
     /// Replacements that wait for a lease on their cold files.
     waiting: Vec<LeaseRequest>,
+    erasure: Erasure,
+    /// The mover is cutting deleted records out of cold files.
+    is_cutting: bool,
+    /// When to look for the next step of the erasure.
+    pub(super) review_erasure_at: Option<Instant>,
 }
 
 impl Moves {
     pub(crate) fn new(
-        rounds: SyncSender<Round>,
+        jobs: SyncSender<MoverJob>,
         thread: JoinHandle<()>,
         options: &Options,
         spares: usize,
     ) -> Self {
         let rules = Rules::new(options);
         Self {
-            rounds: Some(rounds),
+            jobs: Some(jobs),
             thread,
             rules,
             throttle: Throttle::new(rules.keep_bytes(), options.segment_bytes),
@@ -88,15 +96,27 @@ impl Moves {
             retry_at: None,
             attempts_without_space: 0,
             waiting: Vec::new(),
+            erasure: Erasure::default(),
+            is_cutting: false,
+            review_erasure_at: Some(Instant::now()),
         }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.is_swept && self.running_bytes == 0 && !self.is_cutting
+    }
+
+    /// Returns whether the mover has taken the job.
+    fn send_job(&self, job: MoverJob) -> bool {
+        let mover = self.jobs.as_ref();
+        mover.is_some_and(|mover| mover.try_send(job).is_ok())
     }
 }
 
 impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// Starts a round, if there is work and the last one has released its segments.
     pub(super) fn start_round(&mut self) {
-        let is_idle = self.moves.is_swept && self.moves.running_bytes == 0;
-        if !is_idle || self.state.checkpoints.has_unrecorded_round() {
+        if !self.moves.is_idle() || self.state.checkpoints.has_unrecorded_round() {
             return;
         }
 
@@ -133,7 +153,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.moves.throttle.note_idle();
         }
 
-        if let (Some(mut round), Some(mover)) = (plan.round, &self.moves.rounds) {
+        if let Some(mut round) = plan.round {
             round.ballast = if round.disk_bytes > free / 2 {
                 Some(self.layout.ballast())
             } else {
@@ -142,8 +162,11 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
 
             let bytes = round.disk_bytes;
             let by_rule = rounds::count_by_rule(&self.manifest, &round);
-            round.is_awaited = self.moves.is_freeing_space || self.manifest.has_requested_moves();
-            if mover.try_send(round).is_ok() {
+            let deletions = self.manifest.deletions();
+            let is_erasing = deletions.due_segment(self.counters.now_ms()).is_some();
+            round.is_awaited =
+                self.moves.is_freeing_space || is_erasing || self.manifest.has_requested_moves();
+            if self.moves.send_job(MoverJob::Round(round)) {
                 self.moves.running_bytes = bytes;
                 self.moves.running_by_rule = by_rule;
 
@@ -171,7 +194,11 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// Marks what is due to move.
     fn apply_rules(&mut self) {
         let is_disk_short = self.is_disk_short();
-        let marked = self.moves.rules.mark_due(&mut self.manifest, is_disk_short);
+        let now_ms = self.counters.now_ms();
+        let marked = self
+            .moves
+            .rules
+            .mark_due(&mut self.manifest, is_disk_short, now_ms);
         self.moves.throttle.set_backlog(marked.bytes);
         self.moves.is_freeing_space =
             marked.has_waste && (marked.is_waste_urgent || self.moves.is_freeing_space);
@@ -377,6 +404,108 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         Ok(())
     }
 
+    /// Gives the deletions that the manifest has noted the current time.
+    pub(crate) fn date_deletions(&mut self) {
+        let now_ms = self.counters.now_ms();
+        let active = self.active.segment.short_number();
+        if self.manifest.deletions_mut().assign_period(now_ms, active) {
+            // Until a checkpoint has the time, a restart would begin the deadline anew.
+            self.counters.set_wants_checkpoint(true);
+            self.moves.review_erasure_at = Some(Instant::now());
+        }
+        self.publish_oldest_deletion();
+    }
+
+    fn publish_oldest_deletion(&self) {
+        let oldest = self.manifest.deletions().oldest();
+        self.counters
+            .set_oldest_deletion(oldest.map(|period| period.began_ms));
+    }
+
+    /// Takes the steps of the erasure that are possible now, if a thread has reported or its time has come.
+    pub(super) fn advance_erasure(&mut self) -> Result<(), WalError> {
+        if !take_expired(&mut self.moves.review_erasure_at) || self.counters.is_closing() {
+            return Ok(());
+        }
+
+        let now_ms = self.counters.now_ms();
+        loop {
+            let situation = self.erasure_situation(now_ms);
+            let Some(step) = self.moves.erasure.next_step(&mut self.manifest, situation) else {
+                break;
+            };
+            if !self.take_erasure_step(step)? {
+                break;
+            }
+        }
+
+        let review_ms = erasure::next_review_ms(&self.manifest, now_ms);
+        self.moves.review_erasure_at = review_ms.and_then(|review_ms| {
+            Instant::now().checked_add(Duration::from_millis(review_ms.abs_diff(now_ms)))
+        });
+        Ok(())
+    }
+
+    fn erasure_situation(&self, now_ms: i64) -> Situation {
+        let spares = self.spares.iter();
+        Situation {
+            now_ms,
+            active_segment: self.active.segment.short_number(),
+            active_previous_segment: self.active.previous_segment,
+            spare_previous_segment: spares.filter_map(|spare| spare.previous_segment).min(),
+            is_disk_full: self.counters.is_disk_full(),
+            is_mover_idle: self.moves.is_idle(),
+            awaits_checkpoint: self.state.checkpoints.is_pending(),
+        }
+    }
+
+    /// Returns `false` if the step is not possible now.
+    fn take_erasure_step(&mut self, step: Step) -> Result<bool, WalError> {
+        match step {
+            Step::Roll => return self.roll_segment(),
+            Step::Checkpoint => self.request_checkpoint(),
+            Step::Cut(cut) => {
+                self.moves.is_cutting = self.moves.send_job(MoverJob::Cut(cut));
+                return Ok(self.moves.is_cutting);
+            }
+            Step::RemoveSpares { last_segment } => {
+                for spare in std::mem::take(&mut self.spares) {
+                    if erasure::is_at_most(spare.previous_segment, last_segment) {
+                        self.state.backlog.push_back(Job::RemoveSpare(spare.path));
+                    } else {
+                        self.spares.push_back(spare);
+                    }
+                }
+                self.count_segments();
+            }
+            Step::SyncPool => self.state.backlog.push_back(Job::SyncPool),
+        }
+        Ok(true)
+    }
+
+    /// A cut that has failed is attempted again after those of the other groups.
+    fn on_cut(&mut self, group: GroupUid, result: Result<(), ReplaceError>) {
+        self.moves.is_cutting = false;
+        match result {
+            Ok(()) => self.manifest.deletions_mut().finish_group(group),
+            Err(ReplaceError::Damaged(damage)) => (self.sink)(WalEvent::Damaged { group, damage }),
+            Err(ReplaceError::Io(error)) => {
+                Counters::add(&self.counters.failed_rounds, 1);
+                (self.sink)(WalEvent::MoveFailed(error));
+            }
+            // A trim, a compaction or a repair has come in between.
+            Err(_) => {}
+        }
+        self.start_round();
+    }
+
+    /// No file has bytes of the oldest period of deletions any more.
+    fn on_erased(&mut self) {
+        self.moves.erasure.finish_period(&mut self.manifest);
+        self.counters.set_wants_checkpoint(true);
+        self.publish_oldest_deletion();
+    }
+
     /// Tells the maintenance thread how long the ballast must be.
     fn size_ballast(&self) {
         let checkpoint_bytes = checkpoint_space(self.state.checkpoints.file_bytes());
@@ -406,7 +535,7 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         Counters::set(&self.counters.spare_limit, limit as u64);
         while self.spares.len() > limit {
             let spare = self.spares.pop_back().expect("there are too many");
-            self.state.backlog.push_back(Job::RemoveSpare(spare));
+            self.state.backlog.push_back(Job::RemoveSpare(spare.path));
         }
     }
 
@@ -424,13 +553,19 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
             self.manifest.set_policy(uid, policy);
         }
 
+        if self.moves.running_bytes == 0 {
+            self.manifest.forget_trimmed_offsets();
+        }
+
         self.counters.set_wants_checkpoint(false);
         let lsn = self.next_lsn - 1;
+        let deletions = self.manifest.deletions().to_stored(self.counters.now_ms());
         let states = self.manifest.states();
         let checkpoint = Checkpoint {
             lsn,
             groups: states.map(|(uid, state)| (uid, state.clone())).collect(),
             cold: self.manifest.cold_lists(),
+            deletions: Some(deletions),
         };
 
         let file_bytes = checkpoint.file_bytes() as u64;
@@ -525,6 +660,10 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     }
 
     pub(super) fn handle_report(&mut self, report: Report) -> Result<(), WalError> {
+        if self.manifest.deletions().oldest().is_some() {
+            self.moves.review_erasure_at = Some(Instant::now());
+        }
+
         match report {
             Report::Sealed { segment, ranges } => {
                 self.manifest.set_sealed(segment, &ranges);
@@ -546,19 +685,33 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
                 }
             }
             Report::Checkpointed { lsn, number, dead } => self.on_checkpointed(lsn, number, dead),
-            Report::SpareReady { path } => {
-                self.spares.push_back(path);
+            Report::SpareReady {
+                path,
+                previous_segment,
+            } => {
+                self.spares.push_back(Spare {
+                    path,
+                    previous_segment,
+                });
                 self.count_segments();
             }
             Report::Healed(path) => (self.sink)(WalEvent::Healed(path)),
-            Report::Recycled => {
+            Report::Recycled { segment } => {
+                self.manifest.forget_file(FileId::Segment(segment));
                 Counters::add(&self.counters.recycled, 1);
                 self.publish_free_space();
                 if self.counters.rounds.load(Ordering::Relaxed) > 0 {
                     self.options.on_stage.reach(Stage::Recycled);
                 }
             }
-            Report::Unlinked => self.publish_free_space(),
+            Report::Unlinked(files) => {
+                for file in files {
+                    self.manifest.forget_file(file);
+                }
+                self.publish_free_space();
+            }
+            Report::PoolSynced => self.on_erased(),
+            Report::Cut { group, result } => self.on_cut(group, result),
             Report::Swept => self.on_swept()?,
             Report::Moved(moved) => self.on_moved(moved)?,
             Report::Request(request) => self.handle_request(request)?,

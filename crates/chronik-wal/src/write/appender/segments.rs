@@ -14,6 +14,17 @@ use crate::limits::BLOCK_BYTES;
 use crate::maintenance::remove_if_exists;
 use crate::options::Options;
 
+/// A file in the pool that is ready to become a segment.
+#[derive(Debug)]
+pub(crate) struct Spare {
+    pub(crate) path: PathBuf,
+    /// The segment whose bytes it still has; `None` if it is filled with zeros.
+    pub(crate) previous_segment: Option<u32>,
+}
+
+/// Stands for the earlier use of a file that another process has left. It counts as older than any segment.
+pub(crate) const UNKNOWN_SEGMENT: u32 = 0;
+
 /// The description of a segment that is about to be created.
 pub(crate) struct NextSegment<'a> {
     pub(crate) layout: &'a Layout,
@@ -29,12 +40,14 @@ pub(crate) struct NewSegmentFile {
     pub(crate) file: File,
     pub(crate) salt: u32,
     pub(crate) was_spare: bool,
+    /// See [`Spare::previous_segment`].
+    pub(crate) previous_segment: Option<u32>,
 }
 
 impl NextSegment<'_> {
     /// Takes the oldest spare, or creates a new file. The last spare is a reserve: it leaves room for the records that
     /// trim the log once the disk is full, so it is taken only when no new file can be created.
-    pub(super) fn take_file(&self, spares: &mut VecDeque<PathBuf>) -> io::Result<NewSegmentFile> {
+    pub(super) fn take_file(&self, spares: &mut VecDeque<Spare>) -> io::Result<NewSegmentFile> {
         if spares.len() > 1 {
             return self.take_spare(spares);
         }
@@ -44,7 +57,7 @@ impl NextSegment<'_> {
         }
     }
 
-    fn take_spare(&self, spares: &mut VecDeque<PathBuf>) -> io::Result<NewSegmentFile> {
+    fn take_spare(&self, spares: &mut VecDeque<Spare>) -> io::Result<NewSegmentFile> {
         let are_spares_too_short = self.segment_bytes > self.options.segment_bytes;
         if are_spares_too_short {
             return self.activate_file(None);
@@ -58,9 +71,9 @@ impl NextSegment<'_> {
 
     /// Turns a spare file, or a new one, into this segment. The header is synced before the file is renamed, so that
     /// every file in the log's directory has a valid header whenever the process stops.
-    pub(crate) fn activate_file(&self, spare: Option<&Path>) -> io::Result<NewSegmentFile> {
+    pub(crate) fn activate_file(&self, spare: Option<&Spare>) -> io::Result<NewSegmentFile> {
         let path = match spare {
-            Some(spare) => spare.to_owned(),
+            Some(spare) => spare.path.clone(),
             None => self.create_file()?,
         };
 
@@ -85,6 +98,7 @@ impl NextSegment<'_> {
             file,
             salt,
             was_spare: spare.is_some(),
+            previous_segment: spare.and_then(|spare| spare.previous_segment),
         })
     }
 

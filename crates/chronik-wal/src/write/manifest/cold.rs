@@ -6,6 +6,7 @@ use super::{ColdTotals, LogManifest, LogState};
 use crate::error::{Damage, FileId, ReplaceError};
 use crate::event::ColdChange;
 use crate::format::checkpoint::ColdList;
+use crate::mover::cut::Cut;
 use crate::mover::held::{ColdContext, HeldFile};
 use crate::mover::live::Source;
 use crate::mover::output::Written;
@@ -83,6 +84,18 @@ impl LogState {
         Ok(lease)
     }
 
+    fn has_lease(&self) -> bool {
+        self.cold.lease.strong_count() > 0
+    }
+
+    /// Whether a record below this offset may be in an entry or a cold file, or in one that a replacement is writing.
+    fn may_store_below(&self, offset: u64) -> bool {
+        let first = self.cold.files.first();
+        self.state.trim.offset < offset
+            || first.is_some_and(|held| held.file.first_offset < offset)
+            || self.has_lease()
+    }
+
     fn is_leased(&self, last: &HeldFile) -> bool {
         let lease = self.cold.lease.upgrade();
         lease.is_some_and(|last_index| *last_index >= last.file.first_index)
@@ -154,6 +167,7 @@ impl LogManifest {
             self.cold_totals.bytes -= old.file.len;
             let nth = files.binary_search_by_key(&old.file.first_index, |new| new.file.first_index);
             if !nth.is_ok_and(|nth| files[nth].is_same_file(old)) {
+                self.departed.insert(old.id());
                 self.dropped.push(old.clone());
             }
         }
@@ -343,7 +357,7 @@ impl LogManifest {
         wanted: &Wanted,
     ) -> Result<Option<Lease>, ReplaceError> {
         let group = self.groups.get_mut(&uid).ok_or(ReplaceError::Gone)?;
-        if group.cold.lease.strong_count() > 0 {
+        if group.has_lease() {
             return Err(ReplaceError::Busy);
         }
 
@@ -388,6 +402,37 @@ impl LogManifest {
         };
         group.cold.lease = Arc::downgrade(&lease.last_index);
         Ok(Some(lease))
+    }
+
+    /// Whether a replacement of the group's files is running.
+    pub(crate) fn has_lease(&self, uid: GroupUid) -> bool {
+        self.groups.get(&uid).is_some_and(|group| group.has_lease())
+    }
+
+    /// Returns the cut of the cold files that begin below an offset, if there are any.
+    pub(crate) fn plan_cut(&self, uid: GroupUid, offset: u64) -> Option<Cut> {
+        let group = self.groups.get(&uid)?;
+        let files = group.cold.files.iter();
+        let last = files
+            .take_while(|held| held.file.first_offset < offset)
+            .last()?;
+
+        Some(Cut {
+            group: uid,
+            install_lsn: group.state.install_lsn,
+            offset,
+            indexes: group.state.trim.index + 1..=last.file.last_index,
+        })
+    }
+
+    /// Forgets the deleted offsets that trims have passed, which need no cut. No round may be running, because it could
+    /// add a file with trimmed entries.
+    pub(crate) fn forget_trimmed_offsets(&mut self) {
+        let groups = &self.groups;
+        self.deletions.retain_offsets(|uid, offset| {
+            let group = groups.get(&uid);
+            group.is_some_and(|group| group.may_store_below(offset))
+        });
     }
 
     /// All sealed segments and cold files, with their lengths.

@@ -1,6 +1,6 @@
 //! Decides, without I/O, which entries are worth a second write.
 //!
-//! A sealed segment normally stays until retention has emptied it. Three rules move entries to cold files before that: see
+//! A sealed segment normally stays until retention has emptied it. Four rules move entries to cold files before that: see
 //! [`MoveRule`]. They are applied afresh at every checkpoint, which brings the commit indexes, and their result is never
 //! stored. A wrong decision therefore costs space or I/O, but no record.
 
@@ -69,15 +69,25 @@ impl Rules {
     }
 
     /// Replaces the manifest's marks with those that the rules call for now.
-    pub(crate) fn mark_due(&self, manifest: &mut LogManifest, is_disk_short: bool) -> Marked {
+    pub(crate) fn mark_due(
+        &self,
+        manifest: &mut LogManifest,
+        is_disk_short: bool,
+        now_ms: i64,
+    ) -> Marked {
         let newest_wasteful = self.find_waste(manifest, is_disk_short);
+        let newest_to_erase = manifest.deletions.due_segment(now_ms);
         let mut due = Tally::default();
         for (number, used) in &mut manifest.segments {
-            if used.due == Some(MoveRule::Waste) {
+            if matches!(used.due, Some(MoveRule::Waste | MoveRule::Erasure)) {
                 used.due = None;
             }
             if used.is_movable() && newest_wasteful.is_some_and(|newest| *number <= newest) {
                 used.due.get_or_insert(MoveRule::Waste);
+            }
+            // Waste takes precedence, because only a round for waste may use the reserve of a full disk.
+            if used.is_movable() && newest_to_erase.is_some_and(|newest| *number <= newest) {
+                used.due.get_or_insert(MoveRule::Erasure);
             }
             if used.due.is_some() {
                 due.spans += used.live_spans;
@@ -101,7 +111,10 @@ impl Rules {
     /// Whether the next checkpoint would mark more segments for their waste.
     pub(crate) fn has_unmarked_waste(&self, manifest: &LogManifest, is_disk_short: bool) -> bool {
         let newest = self.find_waste(manifest, is_disk_short);
-        newest.is_some_and(|number| manifest.segments[&number].due.is_none())
+        newest.is_some_and(|number| {
+            let due = manifest.segments[&number].due;
+            matches!(due, None | Some(MoveRule::Erasure))
+        })
     }
 
     pub(crate) fn is_index_full(&self, manifest: &LogManifest) -> bool {
